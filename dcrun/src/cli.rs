@@ -128,6 +128,14 @@ pub struct Cli {
     )]
     pub plan: Option<Option<PlanFormat>>,
 
+    /// The queue [also: --partition] [default: the first that you may use]
+    #[arg(short = 'p', long, alias = "partition", value_name = "NAME", help_heading = "Cluster")]
+    pub queue: Option<String>,
+
+    /// The account that is charged [default: the first that has you]
+    #[arg(short = 'A', long, value_name = "NAME", help_heading = "Cluster")]
+    pub account: Option<String>,
+
     /// Number of nodes, or a minimum and a maximum, as in 2-4
     #[arg(short = 'N', long, value_name = "NODES", help_heading = "Cluster")]
     pub nodes: Option<String>,

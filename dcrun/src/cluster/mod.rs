@@ -227,6 +227,7 @@ fn submission(
         time_limit_ns: asked.view.time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
         detached,
         keep: asked.view.keep,
+        ticket: asked.view.ticket.clone(),
         inputs: made.inputs.encode(),
         allocation: asked.target.allocation,
         state: made.state.clone(),

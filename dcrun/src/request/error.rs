@@ -101,6 +101,8 @@ pub enum RequestError {
     /// `--partial` of a job that merges nothing.
     #[error("--partial is for --merge; leave it out, or say what to merge into")]
     PartialWithoutMerge,
+    #[error("{0}")]
+    Ticket(String),
     #[error("--continue needs this dcrun to stay: leave out --detach")]
     ContinueDetached,
     #[error("--partial is for jobs on one machine (--local)")]

@@ -17,6 +17,7 @@ pub use placement::Memory;
 
 use crate::cli::{Cli, PlanFormat};
 use dc_model::MpiFamily;
+use dc_model::cluster::Ticket;
 use dc_model::cluster::client::WhichJob;
 use dc_model::domain::{Meaning, SIDE_MAX, Selection};
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget, Warning};
@@ -55,6 +56,8 @@ pub struct View {
     pub verbosity: Verbosity,
     /// JSON events: none, to the default stream, or to a file.
     pub json: Option<Option<PathBuf>>,
+    /// Queue and account in a cluster.
+    pub ticket: Ticket,
     pub time_limit: Option<Duration>,
     /// The user wants no time limit: the one given at the job's start is dropped.
     pub lifts_time_limit: bool,
@@ -320,6 +323,7 @@ fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),
+        ticket: Ticket::named(cli.queue.as_deref(), cli.account.as_deref()).map_err(RequestError::Ticket)?,
         lifts_time_limit: time_limit == Some(None),
         time_limit: time_limit.flatten(),
         subtask_time_s: subtask_time(cli.subtask_time.as_deref())?,
@@ -376,6 +380,8 @@ fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
         ("--fill", cli.fill.is_some()),
         ("--partial", cli.partial),
         ("-t", cli.time.is_some()),
+        ("-p", cli.queue.is_some()),
+        ("-A", cli.account.is_some()),
         ("--subtask-time", cli.subtask_time.is_some()),
         ("-l", cli.label),
     ];

@@ -161,6 +161,8 @@ pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
         ("--fill", cli.fill.is_some()),
         ("--partial", cli.partial),
         ("-t", cli.time.is_some()),
+        ("-p", cli.queue.is_some()),
+        ("-A", cli.account.is_some()),
         ("--subtask-time", cli.subtask_time.is_some()),
         ("--signal", cli.signal.is_some()),
     ];

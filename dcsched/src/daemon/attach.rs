@@ -103,7 +103,12 @@ impl Daemon {
         }
         let Some(view) = self.core.job(id) else { return false };
         // Followers do not need these, and those of an older version cannot read them.
-        let wants = Box::new(Wants { holds: None, waits: Waits::default(), ..view.wants().clone() });
+        let wants = Box::new(Wants {
+            holds: None,
+            waits: Waits::default(),
+            ticket: Default::default(),
+            ..view.wants().clone()
+        });
         if record.len() + state.len() + wants.inputs.len() > BYTES_MAX {
             return false;
         }

@@ -17,6 +17,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             keep: false,
             inputs: vec![9],
             allocation: None,
+            ticket: Default::default(),
             state: Vec::new(),
             holds: None,
             waits: Waits::default(),

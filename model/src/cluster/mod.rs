@@ -19,6 +19,7 @@ mod record;
 pub mod relay;
 mod rows;
 mod said;
+mod ticket;
 mod waits;
 mod wants;
 
@@ -33,6 +34,7 @@ pub use record::ClusterRecord;
 pub use relay::{FromRelayed, ToRelayed};
 pub use rows::{JobRow, NodeRow, NodeState, SubtaskRow};
 pub use said::{SAID_MAX, Said};
+pub use ticket::Ticket;
 pub use waits::{After, Hold, Waits, WaitsError, When};
 pub use wants::{AllocationWants, NodeWants, Wants};
 

@@ -25,6 +25,7 @@ fn wants() -> Box<Wants> {
         keep: true,
         inputs: vec![1, 2],
         allocation: Some(9),
+        ticket: Default::default(),
         state: Vec::new(),
         holds: Some(Box::new(AllocationWants {
             nodes: NodeWants { nodes_min: 2, ..NodeWants::default() },

@@ -1,7 +1,7 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
 use super::lists::{get_option, get_texts, put_option, put_texts};
-use super::{NODE_NAME_BYTES_MAX, Waits};
+use super::{NODE_NAME_BYTES_MAX, Ticket, Waits};
 use crate::codec::{DecodeError, Reader, Writer};
 
 /// No allocation has this number.
@@ -44,6 +44,8 @@ pub struct Wants {
     pub holds: Option<Box<AllocationWants>>,
     /// What must be so before it may have cores.
     pub waits: Waits,
+    /// Its queue and account.
+    pub ticket: Ticket,
 }
 
 /// What an allocation requires.
@@ -98,7 +100,8 @@ impl Wants {
         w.u8(u8::from(self.keep));
         w.bytes(&self.inputs);
         // The encoding of the first release ends here.
-        let has_waits = !self.waits.is_empty();
+        let has_ticket = self.ticket != Ticket::default();
+        let has_waits = !self.waits.is_empty() || has_ticket;
         let has_holds = self.holds.is_some() || has_waits;
         let has_state = !self.state.is_empty() || has_holds;
         if self.allocation.is_some() || has_state {
@@ -112,6 +115,9 @@ impl Wants {
         }
         if has_waits {
             self.waits.encode(w);
+        }
+        if has_ticket {
+            self.ticket.encode(w);
         }
     }
 
@@ -137,6 +143,9 @@ impl Wants {
         }
         if !r.rest().is_empty() {
             wants.waits = Waits::decode(r)?;
+        }
+        if !r.rest().is_empty() {
+            wants.ticket = Ticket::decode(r)?;
         }
         Ok(wants)
     }

@@ -11,7 +11,7 @@ use super::{Failed, Said, SchedArgs, begin};
 use crate::sched::{ClusterError, Target, Wire, enrol_for};
 use clap::Parser;
 use dc_config::Surroundings;
-use dc_model::cluster::{FromClient, Hold, ToClient, Waits, Wants};
+use dc_model::cluster::{FromClient, Hold, Ticket, ToClient, Waits, Wants};
 use dc_spool::files::shown;
 use jiff::Zoned;
 use layout::Layout;
@@ -75,6 +75,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         said.complain(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
     }
     let options = cli.options.or(of_script);
+    let ticket = Ticket::named(options.queue.as_deref(), options.account.as_deref()).map_err(Failed::own)?;
     let waits = options.dependency.as_deref().map(|given| {
         Waits::parse(given).map_err(|error| Failed::own(format!("-d {}: {error}", shown(given))))
     });
@@ -104,6 +105,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         record::make(&script, cli.script.get(1..).unwrap_or_default(), &options, &layout, &from)?;
     let wants = Wants {
         detached: true,
+        ticket,
         inputs: inputs.encode(),
         holds: Some(Box::new(layout.wants)),
         waits,

@@ -9,6 +9,12 @@ pub struct Options {
     /// The job's name; the script's without it
     #[arg(short = 'J', long, value_name = "NAME")]
     pub job_name: Option<String>,
+    /// The queue [also: --partition]
+    #[arg(short = 'p', long, alias = "partition", value_name = "NAME")]
+    pub queue: Option<String>,
+    /// The account that is charged
+    #[arg(short = 'A', long, value_name = "NAME")]
+    pub account: Option<String>,
     /// Tasks that the script's cores are for
     #[arg(short, long, value_name = "COUNT")]
     pub ntasks: Option<String>,
@@ -57,8 +63,10 @@ pub struct Options {
 }
 
 /// Options of sbatch that mean the same here and take a value, with their letters.
-const SLURMS: [(&str, &str); 14] = [
+const SLURMS: &[(&str, &str)] = &[
     ("--job-name", "-J"),
+    ("--partition", "-p"),
+    ("--account", "-A"),
     ("--ntasks", "-n"),
     ("--nodes", "-N"),
     ("--cpus-per-task", "-c"),
@@ -86,6 +94,8 @@ impl Options {
     pub fn or(self, others: Self) -> Self {
         Self {
             job_name: self.job_name.or(others.job_name),
+            queue: self.queue.or(others.queue),
+            account: self.account.or(others.account),
             ntasks: self.ntasks.or(others.ntasks),
             nodes: self.nodes.or(others.nodes),
             cpus_per_task: self.cpus_per_task.or(others.cpus_per_task),

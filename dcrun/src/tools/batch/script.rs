@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn lines_before_the_first_command_count() {
         let text = "#!/bin/bash -l\n\n# A comment\n#SBATCH -J 'my run' -n4 # four\n#DC --mem=4G\n##SBATCH -n 9\n\
-                    #SBATCH --mail-type=END -p debug --ntasks 8\n#SBATCHX\nmodule load x\n#SBATCH -c 2\n";
+                    #SBATCH --mail-type=END -q debug --ntasks 8\n#SBATCHX\nmodule load x\n#SBATCH -c 2\n";
         let script = script(text).unwrap();
         assert_eq!(script.interpreter, (b"/bin/bash".to_vec(), Some(b"-l".to_vec())));
         let (options, ignored) = script.options().unwrap();
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(given, (Some("my run"), Some("8"), Some("4G")), "the last one counts");
         assert_eq!(
             (options.cpus_per_task, ignored),
-            (None, vec!["--mail-type=END".into(), "-p debug".into()])
+            (None, vec!["--mail-type=END".into(), "-q debug".into()])
         );
     }
 
