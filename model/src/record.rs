@@ -114,3 +114,26 @@ pub enum Record {
     /// The job's end in this epoch.
     Ended { status: u8 },
 }
+
+impl Record {
+    /// The subtask that the record is about; `None`: it is about the whole job.
+    #[must_use]
+    pub fn subtask(&self) -> Option<SubtaskId> {
+        match self {
+            Self::Granted { subtask, .. }
+            | Self::Launched { subtask, .. }
+            | Self::Started { subtask, .. }
+            | Self::Done { subtask, .. }
+            | Self::AttemptFailed { subtask, .. }
+            | Self::Measured { subtask, .. }
+            | Self::ResultLost { subtask, .. }
+            | Self::GivenUp { subtask, .. } => Some(*subtask),
+            Self::Epoch { .. }
+            | Self::Node { .. }
+            | Self::Stopping { .. }
+            | Self::Merging
+            | Self::Merged
+            | Self::Ended { .. } => None,
+        }
+    }
+}

@@ -39,6 +39,7 @@ impl DomainFile {
             ny: self.domain.ny(),
             kind: if self.domain.is_mask() { DomainKind::Mask } else { DomainKind::Weights },
             selection: self.selection.to_string(),
+            blocks: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::files::{FileError, Op, Reason};
 use dc_model::job::{ContentHash, FileIdentity};
+use dc_model::{Block, Domain};
 use nix::fcntl::OFlag;
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -42,6 +43,22 @@ pub fn identify_bytes(path: &Path, content: &[u8]) -> FileIdentity {
     FileIdentity { path: path.to_owned(), len_bytes: content.len() as u64, hash }
 }
 
+/// XXH3-64 of the places and weights of a block's effective cells, as docs/spool-format.md defines it.
+#[must_use]
+pub fn of_block(domain: &Domain, block: Block) -> u64 {
+    let mut hasher = Xxh3::new();
+    let mut add = |number: u32| hasher.update(&number.to_le_bytes());
+    for y in block.y0..block.y1 {
+        for run in domain.row_runs(y, block.x0..block.x1) {
+            [y, run.start, run.end].into_iter().for_each(&mut add);
+            if !domain.is_mask() {
+                run.for_each(|x| add(domain.weight(x, y)));
+            }
+        }
+    }
+    hasher.digest()
+}
+
 fn stream(file: File) -> std::io::Result<(u64, ContentHash)> {
     each_piece(file, |_| Ok(()))
 }
@@ -72,6 +89,13 @@ pub(crate) fn each_piece<E: From<std::io::Error>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blocks_hash_covers_its_own_weights() {
+        let domain = Domain::from_weights(4, 1, vec![0, 7, 8, 9]).unwrap();
+        let stored = [0u32, 1, 3, 7, 8].map(u32::to_le_bytes).concat();
+        assert_eq!(of_block(&domain, Block { x0: 0, y0: 0, x1: 3, y1: 1 }), short(&stored));
+    }
 
     #[test]
     fn a_file_and_its_bytes_are_the_same_thing() {

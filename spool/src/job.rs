@@ -1,6 +1,6 @@
-//! The file of a job record: all that a resume needs, written once when the job begins and never changed.
+//! The file of a job record: all that a resume needs, written when the job begins.
 
-use crate::files::{Dir, FileError, shown};
+use crate::files::{Dir, FileError, NewFile, shown};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use crate::layout;
 use dc_model::job::{JobRecord, Lists};
@@ -41,6 +41,15 @@ pub enum JobError {
 /// # Errors
 /// When there is a job already, the record is too long, or writing fails.
 pub fn create_unsynced(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
+    Ok(write(dir, job)?.commit_noreplace_unsynced(layout::JOB)?)
+}
+
+/// Replaces the job record, durably and in one step.
+pub(crate) fn replace(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
+    Ok(write(dir, job)?.commit(layout::JOB)?)
+}
+
+fn write(dir: &Dir, job: &JobRecord) -> Result<NewFile, JobError> {
     let bytes = encode(job);
     let len = bytes.len() as u64;
     if len > JOB_BYTES_MAX {
@@ -48,8 +57,7 @@ pub fn create_unsynced(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
     }
     let mut file = dir.new_file(layout::FILE_MODE)?;
     file.append(&bytes)?;
-    file.commit_noreplace_unsynced(layout::JOB)?;
-    Ok(())
+    Ok(file)
 }
 
 /// Reads the job record.

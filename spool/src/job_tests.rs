@@ -82,6 +82,10 @@ pub(crate) fn full() -> JobRecord {
             ny: 720,
             kind: DomainKind::Weights,
             selection: "depth:>0".to_owned(),
+            blocks: Some(dc_model::job::Blocks {
+                tile: Some((3, 2)),
+                versions: vec![dc_model::job::BlockVersion { hash: 7, since_seq: 9 }; subtasks.len()],
+            }),
         }),
         limits: Some(Limits { umask: 0o22, list: vec![Limit { resource: 7, soft: 1, hard: 2 }] }),
         subtasks: Subtasks::from_list(subtasks).unwrap(),

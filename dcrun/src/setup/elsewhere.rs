@@ -153,7 +153,7 @@ pub fn elsewhere(
         env: environment.vars.iter().map(|(name, value)| var(name, value)).collect(),
         options,
         limits: Some(Limits::clone(&at.limits)),
-        domain: made.domain.as_ref().map(DomainFile::identity),
+        domain: made.domain.as_ref().map(|found| super::edited::identity(found, &made.subtasks, &job, view)),
         subtasks: made.subtasks,
     };
     let input = match stdin::source(&record, false)? {

@@ -2,6 +2,7 @@
 
 mod claim;
 mod descriptors;
+mod edited;
 mod elsewhere;
 mod error;
 mod fit;

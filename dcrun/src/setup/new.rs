@@ -16,7 +16,6 @@ use dc_model::job::FileIdentity;
 use dc_model::job::{JobOptions, JobRecord, MergeTarget, StreamOptions};
 use dc_model::wire::Hello;
 use dc_model::{Domain, JobUuid, SubtaskId};
-use dc_spool::domain_file::DomainFile;
 use dc_spool::files::shown;
 use dc_spool::layout;
 use dc_spool::spool::{Spool, SpoolError};
@@ -102,7 +101,10 @@ impl Settled<'_> {
             env: environment.vars.iter().map(|(name, value)| var(name, value)).collect(),
             options: options(job, made.ranks, merges, mpi.launcher.as_ref()),
             limits: Some(at.limits.clone()),
-            domain: made.domain.as_ref().map(DomainFile::identity),
+            domain: made
+                .domain
+                .as_ref()
+                .map(|found| super::edited::identity(found, &made.subtasks, job, view)),
             subtasks: made.subtasks,
         };
         if fit::is_asked_for(&record) {

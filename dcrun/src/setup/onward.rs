@@ -44,7 +44,7 @@ pub fn go_on(
 ) -> Result<Result<Submission, String>, SetupError> {
     let Resumed { spool, job: mut record, replay } = find(directory, &[], view, at)?;
     let no_cores = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    let mut job = replayed(JobSpec::of(&record, no_cores), &replay, &spool)?;
+    let mut job = replayed(JobSpec::of(&record, no_cores), &record, &replay, &spool)?;
     let phase = job.durable().phase;
     if phase == JobPhase::Ended(exit::OK) {
         return Ok(Err(record.name));

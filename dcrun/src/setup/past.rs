@@ -24,6 +24,6 @@ pub fn read_account(directory: &Path, at: &Surroundings) -> Result<(Subtasks, Ac
     let replay = journal::read_all(&dir, record.uuid)
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
     let mut account = Account::new(&record.subtasks);
-    replay.records.iter().for_each(|(_, record)| account.on_record(record));
+    record.current(&replay.records).for_each(|record| account.on_record(&record));
     Ok((record.subtasks, account, Lock::is_held(&dir)))
 }

@@ -44,7 +44,7 @@ pub fn resume(
     let mut spec = JobSpec::of(&record, machine.topology()?);
     fit::fit(&mut spec, &record, machine.is_here())?;
     let claimed = claim::claim(&mut spec, &record, at);
-    let job = replayed(spec, &replay, &spool)?;
+    let job = replayed(spec, &record, &replay, &spool)?;
     // Results that were kept can be merged later.
     if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && merges.is_empty() {
         return Ok(Resumption::Succeeded { name: record.name });
@@ -64,7 +64,7 @@ pub fn resume(
     // If they equal the present limits, the starter has them already.
     hello.limits = record.limits.clone().filter(|limits| *limits != at.limits);
     let mut account = Account::new(&record.subtasks);
-    replay.records.iter().for_each(|(_, record)| account.on_record(record));
+    record.current(&replay.records).for_each(|record| account.on_record(&record));
     let learning = Learning::look(&record, &machine.topology()?, at);
     let left = job.durable().entries.iter().enumerate().filter(|(_, entry)| entry.is_unfinished());
     let left = left.map(|(id, _)| SubtaskId(id as u32));
@@ -104,6 +104,10 @@ pub(super) fn find(
     let directory = at.cwd.join(directory);
     check_owner(&directory)?;
     let Resumed { spool, job: mut record, replay } = Spool::resume(&directory)?;
+    if view.continues && (view.keep || record.options.keep) {
+        let note = let_end(|| super::edited::follow(&spool, &mut record, &replay))?;
+        note.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|note| crate::words::say(note));
+    }
     renew(&mut record.env, view.continues, at);
     let warns_anew = view.warning.is_some();
     view.inherit(&record.options);
@@ -135,9 +139,14 @@ pub(super) fn find(
 }
 
 /// The job in the state that its journal gives.
-pub(super) fn replayed(spec: JobSpec, replay: &Replay, spool: &Spool) -> Result<Job, SetupError> {
-    let records = replay.records.iter().map(|(_, record)| record);
-    Job::replay(spec, records).map_err(|error| SetupError::Replay { dir: spool.path().to_owned(), error })
+pub(super) fn replayed(
+    spec: JobSpec,
+    record: &JobRecord,
+    replay: &Replay,
+    spool: &Spool,
+) -> Result<Job, SetupError> {
+    Job::stored(spec, record, &replay.records)
+        .map_err(|error| SetupError::Replay { dir: spool.path().to_owned(), error })
 }
 
 /// What a job needs of the host again.
@@ -191,7 +200,7 @@ fn check_owner(directory: &Path) -> Result<(), SetupError> {
     Ok(())
 }
 
-fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), SetupError> {
+pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), SetupError> {
     let path = record.kernel.path.clone();
     kernel::find(path.as_os_str(), None, Path::new("/"))?;
     for file in std::iter::once(&record.kernel).chain(&record.programs) {
@@ -208,7 +217,7 @@ pub fn domain_again(record: &JobRecord) -> Result<Option<DomainFile>, SetupError
 }
 
 /// Reads the domain again, if results are merged onto its grid. Even by force its shape must not change.
-fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, SetupError> {
+pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, SetupError> {
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
     let changed = |remedy| SetupError::DomainChanged { path: path.clone(), remedy };

@@ -1,6 +1,7 @@
 //! The payload of a job record: one section for each topic. The tags and layouts are the on-disk format.
 
 use super::binding::{self, BIND, DISTRIBUTION};
+use super::blocks::{BLOCKS, Blocks};
 use super::failure::{
     LIMITS, RESTART_ON, SUBTASK_TIME, WARNING, get_restart_on, get_subtask_time, get_warning, put_warning,
 };
@@ -37,6 +38,7 @@ pub const SECTIONS: &[(u16, &str)] = &[
     (BIND, "bind"),
     (DISTRIBUTION, "distribution"),
     (DOMAIN_SELECTION, "domain-selection"),
+    (BLOCKS, "blocks"),
     (OUTPUTS, "outputs"),
     (MPI, "mpi"),
     (RANKS_MIN, "ranks-min"),
@@ -146,6 +148,9 @@ fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     if let Some(domain) = job.domain.as_ref().filter(|domain| !domain.selection.is_empty()) {
         section::put(w, DOMAIN_SELECTION, |w| w.raw(domain.selection.as_bytes()));
     }
+    if let Some(blocks) = job.domain.as_ref().and_then(|domain| domain.blocks.as_ref()) {
+        section::put(w, BLOCKS, |w| blocks.encode(w));
+    }
     if has_later {
         section::put(w, OUTPUTS, |w| put_merges(w, merges));
     }
@@ -193,7 +198,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     let mut parts = Parts::default();
     section::each(payload, |tag, r| {
         match tag {
-            ARGV | ENV | LIMITS if lists != Lists::All => drop(rest(r)?),
+            ARGV | ENV | LIMITS | BLOCKS if lists != Lists::All => drop(rest(r)?),
             MEMORY if lists == Lists::Costs => drop(rest(r)?),
             NAME => parts.name = Some(text(rest(r)?, "name")?),
             KERNEL => parts.kernel = Some(get_file(r)?),
@@ -229,6 +234,11 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
                 let domain =
                     parts.domain.as_mut().ok_or(DecodeError::Impossible("selection without a domain"))?;
                 domain.selection = text(rest(r)?, "selection")?;
+            }
+            BLOCKS => {
+                let domain =
+                    parts.domain.as_mut().ok_or(DecodeError::Impossible("blocks without a domain"))?;
+                domain.blocks = Some(Blocks::decode(r, parts.subtasks.as_ref().map_or(0, Subtasks::len))?);
             }
             OUTPUTS => {
                 let outputs = get_merges(r, |_| true)?;
@@ -370,6 +380,7 @@ fn get_domain(r: &mut Reader<'_>) -> Result<DomainIdentity, DecodeError> {
             _ => return Err(DecodeError::Unknown("kind of domain")),
         },
         selection: String::new(),
+        blocks: None,
     })
 }
 

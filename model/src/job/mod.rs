@@ -1,8 +1,9 @@
-//! The job record: the only description of a job, written once when it begins and never changed. The core's
+//! The job record: the only description of a job, written when it begins. The core's
 //! decisions, the starter's orders and the displayed information derive from it. dc-spool writes it to a
 //! file.
 
 mod binding;
+mod blocks;
 mod codec;
 mod failure;
 mod hello;
@@ -17,6 +18,7 @@ mod source;
 mod streams;
 mod subtasks;
 
+pub use blocks::{BlockVersion, Blocks};
 pub use codec::{Lists, SECTIONS};
 pub use hello::OPENMP;
 pub use identity::{ContentHash, FileIdentity};

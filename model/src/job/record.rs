@@ -52,6 +52,8 @@ pub struct DomainIdentity {
     /// What of the file is the domain, as the text of a [`Selection`](crate::domain::Selection); empty for a file
     /// that has nothing else.
     pub selection: String,
+    /// Present in jobs that can follow an edit of the domain.
+    pub blocks: Option<super::Blocks>,
 }
 
 /// The meaning of a domain's values.

@@ -1,6 +1,6 @@
 //! Shortened job records without long lists: for ended jobs in a scheduler, and for nodes.
 
-use super::{JobRecord, Subtasks};
+use super::{DomainIdentity, JobRecord, Subtasks};
 use crate::Subtask;
 
 impl JobRecord {
@@ -28,7 +28,7 @@ impl JobRecord {
             env: Vec::new(),
             options: self.options.clone(),
             limits: None,
-            domain: self.domain.clone(),
+            domain: self.domain.clone().map(|domain| DomainIdentity { blocks: None, ..domain }),
             subtasks: Subtasks::plain(self.subtasks.len(), 1, 1).unwrap_or_default(),
         }
     }

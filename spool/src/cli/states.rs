@@ -75,7 +75,7 @@ impl States {
             done: None,
         });
         let mut states = Self { job: JobState::New, subtasks: subtasks.collect(), strangers: 0 };
-        records.iter().for_each(|(_, record)| states.on_record(record, merges));
+        job.current(records).for_each(|record| states.on_record(&record, merges));
         states
     }
 

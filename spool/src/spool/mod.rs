@@ -12,8 +12,8 @@ use crate::job::{self, JobError};
 use crate::journal::{self, JournalError, Replay, Writer};
 use crate::layout;
 use crate::lock::{Lock, LockError};
-use dc_model::JobUuid;
 use dc_model::job::JobRecord;
+use dc_model::{JobUuid, SubtaskId};
 use nix::errno::Errno;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -125,12 +125,7 @@ impl Spool {
     /// When a step fails; the job is then as it was, but for an empty segment that counts for nothing.
     pub fn next_epoch(&self, replay: &Replay) -> Result<Writer, SpoolError> {
         let journal = |error| SpoolError::Journal { dir: self.dir.path().to_owned(), error };
-        // The last run may have been killed between a write and its sync: then the records were read from the
-        // page cache, and everything from here on builds on them.
-        let last = layout::journal(replay.epoch);
-        let file = self.dir.open_file(&last)?;
-        let synced = self.dir.disk().sync_data(file.as_fd());
-        synced.map_err(|errno| FileError::os(Op::SyncData, &self.dir.path_of(&last), errno))?;
+        self.sync_journal(replay)?;
         for name in [layout::CKPT, layout::RESULT] {
             self.dir.subdir_or_make(name, layout::DIR_MODE)?;
         }
@@ -141,6 +136,45 @@ impl Spool {
         // Makes the segment's name durable before a record in it is acknowledged.
         self.dir.sync()?;
         Ok(writer)
+    }
+
+    /// Replaces the job record after an edit of the domain, and removes the files of the `changed` subtasks,
+    /// which are in ascending order.
+    ///
+    /// # Errors
+    /// When a step fails; the job has the old record then, or the new one.
+    pub fn revise(&self, job: &JobRecord, changed: &[SubtaskId], replay: &Replay) -> Result<(), SpoolError> {
+        self.sync_journal(replay)?;
+        // Checkpoints go first: under the new record they would be restored onto other cells.
+        for subtask in changed {
+            let dir =
+                match self.dir.subdir(layout::CKPT).and_then(|all| all.subdir(layout::subtask_dir(*subtask)))
+                {
+                    Err(error) if error.is_not_found() => continue,
+                    other => other?,
+                };
+            for file in dir.list()?.iter().filter(|file| layout::parse_checkpoint(&file.name).is_some()) {
+                dir.remove(&file.name)?;
+            }
+            dir.sync()?;
+        }
+        job::replace(&self.dir, job)?;
+        let results = self.dir.subdir_or_make(layout::RESULT, layout::DIR_MODE)?;
+        for file in results.list()? {
+            if layout::parse_result(&file.name).is_some_and(|(id, _)| changed.binary_search(&id).is_ok()) {
+                results.remove(&file.name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn sync_journal(&self, replay: &Replay) -> Result<(), FileError> {
+        // The last run may have been killed between a write and its sync: then the records were read from the
+        // page cache, and everything from here on builds on them.
+        let last = layout::journal(replay.epoch);
+        let file = self.dir.open_file(&last)?;
+        let synced = self.dir.disk().sync_data(file.as_fd());
+        synced.map_err(|errno| FileError::os(Op::SyncData, &self.dir.path_of(&last), errno))
     }
 
     /// Removes all that dc made, and the directory if nothing else is in it. For a job whose results have been

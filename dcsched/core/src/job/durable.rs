@@ -2,7 +2,7 @@
 
 use super::entry::{Entry, Phase, Refused};
 use super::spec::{JobSpec, Need};
-use dc_model::{Record, StopReason, SubtaskId};
+use dc_model::{Record, StopReason};
 use std::fmt::Write as _;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,27 +45,6 @@ impl JobPhase {
             }
             (phase, _) => phase,
         })
-    }
-}
-
-/// The subtask that a record is about; `None`: it is about the whole job.
-#[must_use]
-pub fn subject(record: &Record) -> Option<SubtaskId> {
-    match record {
-        Record::Granted { subtask, .. }
-        | Record::Launched { subtask, .. }
-        | Record::Started { subtask, .. }
-        | Record::Done { subtask, .. }
-        | Record::AttemptFailed { subtask, .. }
-        | Record::Measured { subtask, .. }
-        | Record::ResultLost { subtask, .. }
-        | Record::GivenUp { subtask, .. } => Some(*subtask),
-        Record::Epoch { .. }
-        | Record::Node { .. }
-        | Record::Stopping { .. }
-        | Record::Merging
-        | Record::Merged
-        | Record::Ended { .. } => None,
     }
 }
 
@@ -114,7 +93,7 @@ impl Durable {
     /// [`Refused`] when the record contradicts the state; nothing is changed then.
     pub fn update(&mut self, record: &Record) -> Result<(), Refused> {
         let phase = self.phase.after(record)?;
-        match (subject(record), record) {
+        match (record.subtask(), record) {
             (Some(subtask), _) => {
                 self.entries.get_mut(subtask.index()).ok_or(Refused)?.update(record)?;
                 if self.phase == JobPhase::Merging && phase == JobPhase::Running {

@@ -27,7 +27,7 @@ mod take_up;
 mod unknown;
 mod want;
 
-pub use durable::{Durable, JobPhase, subject};
+pub use durable::{Durable, JobPhase};
 pub use entry::{Checkpoints, Entry, NextStart, Phase, Refused};
 pub use event::{Action, Event, Member};
 pub use gang::{gang_ranks, gang_spread, lists};
@@ -98,13 +98,33 @@ impl Job {
         spec: JobSpec,
         records: impl IntoIterator<Item = &'a Record>,
     ) -> Result<Self, ReplayError> {
-        let mut durable = Durable::of(&spec);
+        let durable = Self::apply(&spec, records)?;
+        Ok(Self::with(spec, durable))
+    }
+
+    /// Rebuilds a job from the files of its directory, which may have followed edits of the domain.
+    pub fn stored(
+        spec: JobSpec,
+        record: &dc_model::job::JobRecord,
+        journal: &[(u64, Record)],
+    ) -> Result<Self, ReplayError> {
+        let mut durable = Self::apply(&spec, record.current(journal))?;
+        durable.seq = journal.last().map_or(0, |(seq, _)| *seq);
+        Ok(Self::with(spec, durable))
+    }
+
+    fn apply(
+        spec: &JobSpec,
+        records: impl IntoIterator<Item = impl std::borrow::Borrow<Record>>,
+    ) -> Result<Durable, ReplayError> {
+        let mut durable = Durable::of(spec);
         for record in records {
+            let record = record.borrow();
             durable
                 .update(record)
                 .map_err(|_| ReplayError { seq: durable.seq + 1, record: record.clone() })?;
         }
-        Ok(Self::with(spec, durable))
+        Ok(durable)
     }
 
     /// Adds what earlier runs have learned of the kernel's cost. It does not change the order of subtasks; it
@@ -297,13 +317,13 @@ impl Job {
 
     /// Applies a record to the durable state and appends it to the journal.
     fn commit(&mut self, record: Record, out: &mut Vec<Action>) {
-        let before = subject(&record).map(|subtask| self.durable.entries[subtask.index()].phase);
+        let before = record.subtask().map(|subtask| self.durable.entries[subtask.index()].phase);
         // Of the records about the whole job only a new epoch makes subtasks wait again; before the first
         // epoch nothing ran.
         let is_anew = matches!(record, Record::Epoch { .. }) && self.durable.phase != JobPhase::New;
         let updated = self.durable.update(&record);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
-        match (before, subject(&record)) {
+        match (before, record.subtask()) {
             (Some(before), Some(subtask)) => {
                 self.recount(before, self.durable.entries[subtask.index()].phase)
             }

@@ -9,6 +9,7 @@ mod auto;
 mod index;
 mod numbers;
 mod region;
+mod rest;
 mod search;
 mod tiles;
 
@@ -19,6 +20,7 @@ mod tests;
 pub use auto::{Choice, GOOD_PER_MILLE};
 use dc_model::{Block, Domain};
 use region::Sums;
+pub use rest::cover_rest;
 pub use tiles::{tiles, tiles_total};
 
 /// A block of the domain, made to be a subtask.

@@ -1,0 +1,98 @@
+//! `--continue DIR --keep` after an edit of the domain: only the blocks whose cells differ are computed again.
+//!
+//! Blocks keep their places and subtasks their numbers. The job record is replaced in one step, and says from
+//! which record on the journal applies to each block ([`JobRecord::current`]).
+
+use super::SetupError;
+use super::resume::{check_domain, check_kernel};
+use crate::request::{NewJob, Split, View, Work};
+use crate::show::amount::{count, counted};
+use dc_model::job::{BlockVersion, Blocks, DomainIdentity, JobRecord, Subtasks};
+use dc_model::{Block, Domain, Subtask, SubtaskId};
+use dc_spool::domain_file::DomainFile;
+use dc_spool::files::shown;
+use dc_spool::hash;
+use dc_spool::journal::Replay;
+use dc_spool::spool::Spool;
+use dcsched_core::partition::{Piece, cover_rest, tiles};
+use std::collections::BTreeSet;
+
+/// The domain of a new job as its record has it: with the hashes of its blocks if the job is to be continued.
+pub(super) fn identity(found: &DomainFile, subtasks: &Subtasks, job: &NewJob, view: &View) -> DomainIdentity {
+    let tile = match job.work {
+        Work::Domain { split: Split::Tiles { width, height }, .. } => Some((width, height)),
+        _ => None,
+    };
+    let blocks = view.continues.then(|| Blocks { tile, versions: versions(&found.domain, subtasks, 0) });
+    DomainIdentity { blocks, ..found.identity() }
+}
+
+fn versions(domain: &Domain, subtasks: &Subtasks, since_seq: u64) -> Vec<BlockVersion> {
+    let hash = |subtask: &Subtask| subtask.block.map_or(0, |block| hash::of_block(domain, block));
+    subtasks.iter().map(|subtask| BlockVersion { hash: hash(subtask), since_seq }).collect()
+}
+
+/// Adapts the stored job to its domain's file, if that has changed, and returns a line for the user.
+pub(super) fn follow(
+    spool: &Spool,
+    record: &mut JobRecord,
+    replay: &Replay,
+) -> Result<Option<String>, SetupError> {
+    let Some(old) = record.domain.clone() else { return Ok(None) };
+    // A file that cannot be read is reported later, if the job still needs it.
+    if !hash::identify(&old.file.path).is_ok_and(|file| !file.same_content(&old.file)) {
+        return Ok(None);
+    }
+    let refuse = |remedy| SetupError::DomainChanged { path: old.file.path.clone(), remedy };
+    if record.options.mpi.is_some() {
+        return Err(refuse(
+            "MPI ranks depend on each other: remove the job's directory to compute all again",
+        ));
+    }
+    let (Some(blocks), Some(found)) = (&old.blocks, check_domain(record, true)?) else {
+        return Err(refuse(
+            "the job was not started by --continue: remove its directory to compute all again",
+        ));
+    };
+    check_kernel(record, false)?;
+    record.subtasks = recut(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
+        refuse("it would have too many subtasks: remove the job's directory to cut it anew")
+    })?;
+    let last_seq = replay.records.last().map_or(0, |(seq, _)| *seq);
+    let mut versions = versions(&found.domain, &record.subtasks, last_seq);
+    let mut changed = Vec::new();
+    for (id, version) in (0..).map(SubtaskId).zip(&mut versions) {
+        match blocks.versions.get(id.index()).filter(|old| old.hash == version.hash) {
+            Some(same) => *version = *same,
+            None => changed.push(id),
+        }
+    }
+    record.domain =
+        Some(DomainIdentity { blocks: Some(Blocks { tile: blocks.tile, versions }), ..found.identity() });
+    // A rank of a killed run could still write a checkpoint of its old block.
+    dcd::sweep::sweep_job(record.uuid).map_err(SetupError::system("end what the job's last run left"))?;
+    spool.revise(record, &changed, replay)?;
+    Ok(Some(format!(
+        "{} has changed in {} of {}; the work on the others is kept",
+        shown(&old.file.path),
+        count(changed.len() as u64),
+        counted(u64::from(record.subtasks.len()), "block", "blocks"),
+    )))
+}
+
+/// The same blocks with their costs in this domain, and after them new ones for cells outside of all.
+fn recut(old: &Subtasks, domain: &Domain, tile: Option<(u32, u32)>) -> Option<Subtasks> {
+    let taken: Vec<Block> = old.iter().filter_map(|subtask| subtask.block).collect();
+    let largest = old.iter().max_by_key(|subtask| subtask.cells)?;
+    let added = match tile {
+        Some((width, height)) => {
+            let taken = BTreeSet::from_iter(taken);
+            tiles(domain, width, height).into_iter().filter(|piece| !taken.contains(&piece.block)).collect()
+        }
+        None => cover_rest(domain, &taken, largest.cells),
+    };
+    let kept =
+        |it: &Subtask| Subtask { cells: it.block.map_or(0, |block| domain.cost_in(block)), ..it.clone() };
+    let new = |piece: &Piece| Subtask { cells: piece.cells, block: Some(piece.block), ..largest.clone() };
+    Subtasks::from_list(old.iter().map(kept).chain(added.iter().map(new)))
+}
