@@ -266,13 +266,13 @@ fn a_subtask_runs_once_at_a_time() {
     let mut again = shell(0, "echo twice");
     again.attempt = dc_model::Attempt(2);
     job.launch(again);
-    let notice = job.wait_for(|m| match m {
-        dc_model::wire::FromStarter::Notice { text } => Some(text.clone()),
+    let first = job.wait_for(|m| match m {
+        dc_model::wire::FromStarter::Started { .. } => Some(None),
+        dc_model::wire::FromStarter::Ended { attempt, outcome, .. } => Some(Some((attempt.0, *outcome))),
         _ => None,
     });
-    assert!(notice.contains("runs already"), "{notice}");
-    job.stop(0, 1, 15);
-    assert_eq!(job.ended_fully(0), (Outcome::Signalled(15), true));
+    assert_eq!(first, Some((1, Outcome::Signalled(9))), "the older attempt ends before the newer one starts");
+    assert_eq!(job.ended_fully(0), (Outcome::Exited(0), false));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 //!
 //! A frame is a length (u32, of what follows), a kind (u8) and a body, little-endian. The first message each
 //! way carries [`crate::VERSIONS`]. A second socket carries only [`Output`] frames, so that a slow reader of
-//! output never delays a decision.
+//! output never delays a decision. Important reports are numbered ([`FromStarter::Numbered`]) and kept until they
+//! are acknowledged.
 //!
 //! A serving starter (`dc-starter serve`) outlives its clients: each connection begins with an [`Opening`];
-//! important reports are numbered ([`FromStarter::Numbered`]) and kept until they are acknowledged; output
-//! has offsets, which count the bytes of all [`Output`] frames since the starter's beginning.
+//! output has offsets, which count the bytes of all [`Output`] frames since the starter's beginning.
 
 mod fence;
 mod frames;

@@ -1,9 +1,8 @@
-//! The control socket: receives messages from the job's leader (dcrun), and sends reports to it. A starter
-//! with one fixed socket ends when dcrun closes it. A serving starter gets sockets one after another, and
-//! keeps its reports.
+//! The control socket: receives orders from dcrun or dcd, and sends reports, which are numbered and kept until
+//! they are acknowledged.
 
 use super::haste::Haste;
-use super::serve::ledger::{Ledger, NeverTold};
+use super::ledger::{Ledger, NeverTold};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, FromStarter, Known, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId};
@@ -23,35 +22,25 @@ pub struct Control {
     waiting: Vec<u8>,
     haste: Haste,
     scratch: Box<[u8]>,
-    ledger: Option<Ledger>,
+    ledger: Ledger,
     /// A descriptor to pass along with the next bytes sent.
     owed: Option<OwnedFd>,
 }
 
-/// dcrun is gone, or broke the protocol: the starter exits. A serving starter only closes the connection.
+/// The client is gone, or broke the protocol: its connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gone;
 
 impl Control {
     #[must_use]
-    pub fn new(socket: UnixStream) -> Self {
-        Self { socket: Some(socket), ..Self::with(None) }
-    }
-
-    /// For a serving starter: has no socket until a client connects.
-    #[must_use]
-    pub fn serving() -> Self {
-        Self::with(Some(Ledger::default()))
-    }
-
-    fn with(ledger: Option<Ledger>) -> Self {
+    pub fn new(socket: Option<UnixStream>) -> Self {
         Self {
-            socket: None,
+            socket,
             frames: FrameBuffer::default(),
             waiting: Vec::new(),
             haste: Haste::default(),
             scratch: vec![0; READ_BYTES].into_boxed_slice(),
-            ledger,
+            ledger: Ledger::default(),
             owed: None,
         }
     }
@@ -83,26 +72,21 @@ impl Control {
         self.put(message, None);
     }
 
-    /// Queues the message of an attempt's end; `whose` is only called if ends are kept.
-    pub fn tell_end(&mut self, message: &FromStarter, whose: impl FnOnce() -> Known) {
-        let whose = self.ledger.is_some().then(whose);
-        self.put(message, whose);
+    /// Queues the message of an attempt's end.
+    pub fn tell_end(&mut self, message: &FromStarter, whose: Known) {
+        self.put(message, Some(whose));
     }
 
     fn put(&mut self, message: &FromStarter, ended: Option<Known>) {
-        match &mut self.ledger {
-            Some(ledger) if Ledger::keeps(message) => {
-                let frame = ledger.keep(message, ended);
-                if let (Some(frame), true) = (frame, self.socket.is_some()) {
-                    self.waiting.extend_from_slice(frame);
-                }
-            }
-            Some(_) if self.socket.is_none() => return,
-            _ => message.encode(&mut self.waiting),
+        let kept = Ledger::keeps(message).then(|| self.ledger.keep(message, ended));
+        if self.socket.is_none() {
+            return;
         }
-        if self.socket.is_some() {
-            self.haste.add(!matches!(message, FromStarter::Started { .. }));
+        match kept {
+            Some(frame) => self.waiting.extend_from_slice(frame.unwrap_or_default()),
+            None => message.encode(&mut self.waiting),
         }
+        self.haste.add(!matches!(message, FromStarter::Started { .. }));
     }
 
     /// Queues a line for the user.
@@ -160,10 +144,8 @@ impl Control {
     pub fn join(&mut self, socket: UnixStream, frames: FrameBuffer, mut state: StarterState) {
         self.socket = Some(socket);
         self.frames = frames;
-        if let Some(ledger) = &self.ledger {
-            state.attempts.extend(ledger.ended().cloned());
-            (state.acked_seq, state.next_seq) = (ledger.acked_seq(), ledger.next_seq());
-        }
+        state.attempts.extend(self.ledger.ended().cloned());
+        (state.acked_seq, state.next_seq) = (self.ledger.acked_seq(), self.ledger.next_seq());
         state.attempts.sort_by_key(|known| (known.subtask, known.attempt));
         FromStarter::State(Box::new(state)).encode(&mut self.waiting);
         self.haste.add(true);
@@ -171,8 +153,7 @@ impl Control {
 
     /// Sends all kept reports again.
     pub fn repeat(&mut self) {
-        let (Some(ledger), Some(_)) = (&self.ledger, &self.socket) else { return };
-        for frame in ledger.frames() {
+        for frame in self.ledger.frames() {
             self.waiting.extend_from_slice(frame);
         }
         self.haste.add(true);
@@ -180,8 +161,7 @@ impl Control {
 
     /// Sends the end of this attempt again, if it is kept.
     pub fn repeat_end(&mut self, subtask: SubtaskId, attempt: Attempt) {
-        let (Some(ledger), Some(_)) = (&self.ledger, &self.socket) else { return };
-        if let Some(frame) = ledger.end_of(subtask, attempt) {
+        if let Some(frame) = self.ledger.end_of(subtask, attempt) {
             self.waiting.extend_from_slice(frame);
             self.haste.add(true);
         }
@@ -203,8 +183,7 @@ impl Control {
 
     /// Reports up to this number are acknowledged.
     pub fn on_ack(&mut self, seq: u64) -> Result<(), NeverTold> {
-        let Some(ledger) = &mut self.ledger else { return Ok(()) };
-        if let Some(lost) = ledger.ack(seq)? {
+        if let Some(lost) = self.ledger.ack(seq)? {
             self.notice(format!("{lost} lines of this node were lost: dcrun did not read them for too long"));
         }
         Ok(())
@@ -213,18 +192,18 @@ impl Control {
     /// Whether launches must wait until reports are acknowledged.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.ledger.as_ref().is_some_and(Ledger::is_full)
+        self.ledger.is_full()
     }
 
     /// Whether the end of an attempt that dc did not stop is still to be acknowledged.
     #[must_use]
     pub fn keeps_own_end(&self) -> bool {
-        self.ledger.as_ref().is_some_and(Ledger::has_own_end)
+        self.ledger.has_own_end()
     }
 
-    /// Whether everything is sent and, in a serving starter, acknowledged.
+    /// Whether everything is sent and acknowledged.
     #[must_use]
     pub fn is_all_taken(&self) -> bool {
-        self.waiting.is_empty() && self.ledger.as_ref().is_none_or(Ledger::is_empty)
+        self.waiting.is_empty() && self.ledger.is_empty()
     }
 }

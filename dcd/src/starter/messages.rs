@@ -1,4 +1,4 @@
-//! Handles the messages from dcrun.
+//! Handles the messages from dcrun or dcd.
 
 use super::attempt::{Event, State};
 use super::control::Gone;
@@ -17,8 +17,8 @@ impl Starter {
             let message = match self.control.next() {
                 Ok(Some(message)) => message,
                 Ok(None) => return Ok(Taken::All),
-                // Nothing after an invalid message can be read: treated as if dcrun were gone.
-                Err(e) => return Err(self.turn_away(format!("the starter was sent a message that {e}"))),
+                // Nothing after an invalid message can be read.
+                Err(e) => return Err(self.refuse(format!("the starter was sent a message that {e}"))),
             };
             match message {
                 ToStarter::Hello(hello) => self.on_hello(&hello)?,
@@ -49,24 +49,17 @@ impl Starter {
                 ToStarter::KillAll if self.is_serving() => self.strike(),
                 ToStarter::KillAll => return Ok(Taken::Ending(Ending::KillAll)),
                 ToStarter::Bye => self.bye = true,
-                message => {
-                    if let Some(taken) = self.on_serve_message(&message)? {
-                        return Ok(taken);
-                    }
+                ToStarter::Ack { seq } => {
+                    self.control
+                        .on_ack(seq)
+                        .map_err(|_| self.refuse("a report was acknowledged that there was not"))?;
                 }
+                ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
+                ToStarter::Close => return Ok(Taken::Ending(Ending::Closed)),
+                _ => return Err(self.refuse("a control connection does not take that message")),
             }
         }
         Ok(Taken::Some)
-    }
-
-    /// Invalid input: a serving starter closes the connection, a private one exits.
-    fn turn_away(&mut self, why: String) -> Gone {
-        if self.is_serving() {
-            return self.refuse(why);
-        }
-        self.control.notice(format!("{why}, and ends"));
-        self.control.flush();
-        Gone
     }
 
     fn on_stop(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) {
@@ -78,8 +71,7 @@ impl Starter {
         let Some(key) = self.table.of_subtask(subtask, attempt) else { return };
         let was = self.table.get(key).map(|entry| (entry.state, entry.signal));
         // The same stop was received over another connection.
-        if self.is_serving() && matches!(was, Some((State::Stopping | State::Leaving, was)) if was == signal)
-        {
+        if matches!(was, Some((State::Stopping | State::Leaving, was)) if was == signal) {
             return;
         }
         self.stop_by(key, signal);
@@ -96,28 +88,28 @@ impl Starter {
         self.on_event(key, if kill { Event::Kill } else { Event::Stop });
         self.on_stop_while_drained(key);
     }
+
     fn on_hello(&mut self, hello: &Hello) -> Result<(), Gone> {
-        if self.on_serve_hello(hello)? {
+        if let Some(known) = &self.hello {
+            if known != hello {
+                return Err(self.refuse("this starter has another job, or was told of it in other words"));
+            }
+            self.control.tell(&FromStarter::Ready { pid: std::process::id() });
             return Ok(());
         }
-        if self.job.is_some() {
-            self.control.notice("the starter was told of a second job, and keeps to its first");
-            return Ok(());
-        }
+        self.make_progress(hello.ranks)
+            .map_err(|e| self.refuse(format!("the ranks' progress file cannot be made: {e}")))?;
         let mut missing = Vec::new();
         let Ok(job) = self.progress.try_clone().map(|progress| Job::new(hello, progress, &mut missing))
         else {
-            self.forget_hello();
-            return Err(self.turn_away("the starter has no descriptors left".to_owned()));
+            return Err(self.refuse("the starter has no descriptors left"));
         };
         let Ok(job) = job else {
-            self.forget_hello();
-            return Err(
-                self.turn_away("the starter was given a path or a variable with a zero byte".to_owned())
-            );
+            return Err(self.refuse("the starter was given a path or a variable with a zero byte"));
         };
         self.drains.set_vacated_max(job.results_waiting_max);
         self.job = Some(job);
+        self.hello = Some(hello.clone());
         if hello.streams.unbuffered {
             self.streams.pass_on_at_once();
         }
@@ -129,12 +121,7 @@ impl Starter {
 
     fn on_launch(&mut self, launch: Box<Launch>) -> Result<(), Gone> {
         if self.job.is_none() {
-            let why = "the starter was told to launch before it knew the job";
-            if self.is_serving() {
-                return Err(self.refuse(why));
-            }
-            self.control.notice(why);
-            return Ok(());
+            return Err(self.refuse("the starter was told to launch before it knew the job"));
         }
         if let Some(launch) = self.admit(launch)? {
             self.begin_attempt(launch);

@@ -3,6 +3,7 @@
 //! control socket closes, the starter kills everything it ever launched, and exits. A serving starter
 //! (`serve`) lives until its lease ends instead.
 
+mod admit;
 mod attempt;
 mod bindings;
 pub mod compat;
@@ -22,8 +23,10 @@ mod inherited;
 mod job;
 mod keeper;
 mod late;
+mod ledger;
 mod left;
 mod lines;
+mod link;
 mod locals;
 mod lookups;
 mod memory;
@@ -81,14 +84,17 @@ enum Ending {
     Served,
     /// dcrun asked to kill everything.
     KillAll,
-    Gone,
-    /// A serving starter is not needed any more.
+    /// The lease is over, or the client said Close.
     Closed,
 }
 
 #[derive(Debug)]
 struct Starter {
     control: Control,
+    link: link::Link,
+    admission: admit::Admission,
+    /// The description of the job, to compare repetitions with.
+    hello: Option<dc_model::wire::Hello>,
     output: OutputSocket,
     /// Kept open: ranks open it through this process's /proc entry.
     progress: OwnedFd,
@@ -146,7 +152,7 @@ pub fn main() -> ExitCode {
 impl Starter {
     fn begin() -> io::Result<Self> {
         let Inherited { control, output, progress } = Inherited::take()?;
-        Self::new(Control::new(control), OutputSocket::new(output), progress)
+        Self::new(Control::new(Some(control)), OutputSocket::new(Some(output), 0), progress)
     }
 
     fn new(control: Control, output: OutputSocket, progress: OwnedFd) -> io::Result<Self> {
@@ -160,6 +166,9 @@ impl Starter {
         nix::sys::prctl::set_child_subreaper(true)?;
         Ok(Self {
             control,
+            link: link::Link::default(),
+            admission: admit::Admission::default(),
+            hello: None,
             output,
             progress,
             signals,
@@ -200,7 +209,7 @@ impl Starter {
             match self.turn() {
                 Ok(None) => {}
                 Ok(Some(ending)) => break ending,
-                Err(Gone) => break Ending::Gone,
+                Err(Gone) => break Ending::Closed,
             }
         };
         let is_all_gone = self.kill_all();
@@ -213,7 +222,7 @@ impl Starter {
                     self.leave_group();
                 }
             }
-            Ending::Gone | Ending::Closed => {
+            Ending::Closed => {
                 self.finish_files();
                 self.leave_group();
             }
@@ -233,11 +242,10 @@ impl Starter {
             Ok(Taken::Ending(ending)) => return Ok(Some(ending)),
             Ok(Taken::All) => false,
             Ok(Taken::Some) => true,
-            Err(Gone) if self.is_serving() => {
-                self.on_link(serve::link::Event::Refused);
+            Err(Gone) => {
+                self.on_link(link::Event::Refused);
                 false
             }
-            Err(Gone) => return Err(Gone),
         };
         self.launch_late();
         // What an attempt left behind is killed before dcrun is told of the attempt's end.
@@ -257,13 +265,16 @@ impl Starter {
         if self.output.is_waiting() && (output.is_due(now) || self.bye) {
             self.output.flush();
         }
-        let all_over =
-            self.table.is_empty() && self.streams.is_empty() && self.drains.is_empty() && self.gang.is_none();
+        let all_over = self.table.is_empty()
+            && self.streams.is_empty()
+            && self.drains.is_empty()
+            && self.gang.is_none()
+            && self.admission.waiting().next().is_none();
         let is_output_done = self.output.is_empty() || self.is_given_up();
-        if self.bye && all_over && is_output_done && self.control.is_all_taken() && !self.has_late() {
+        if self.bye && all_over && is_output_done && self.control.is_all_taken() {
             return Ok(Some(Ending::Served));
         }
-        if let Some(ending) = self.serve_ending(all_over && !self.has_late()) {
+        if let Some(ending) = self.lease_ending(all_over) {
             return Ok(Some(ending));
         }
         if self.memory.is_none() && !self.table.is_empty() {
@@ -302,10 +313,7 @@ impl Starter {
         }
         // Messages already received are handled before more are read.
         if ready.control && !more && self.control.receive().is_err() {
-            if !self.is_serving() {
-                return Err(Gone);
-            }
-            self.on_link(serve::link::Event::Lost);
+            self.on_link(link::Event::Lost);
         }
         if ready.serve {
             self.on_serve_ready();
@@ -324,7 +332,7 @@ impl Starter {
         control.set(PollFlags::POLLOUT, is_stuck(self.control.is_waiting(), self.control.haste()));
         let mut output = PollFlags::empty();
         output.set(PollFlags::POLLOUT, is_stuck(self.output.is_waiting(), self.output.haste()));
-        output.set(PollFlags::POLLIN, self.output.is_serving());
+        output.set(PollFlags::POLLIN, self.output.is_resumable());
         let mut pipes = PollFlags::empty();
         pipes.set(PollFlags::POLLIN, !self.output.is_full());
         // A missing descriptor is replaced by the bell without events: cheaper than building a list.
@@ -358,7 +366,7 @@ impl Starter {
             answers: events[2].contains(readable),
             pipes: events[3].contains(readable),
             gang: events[4].contains(readable),
-            output: self.output.is_serving() && events[5].contains(readable),
+            output: self.output.is_resumable() && events[5].contains(readable),
             reader_gone: events[5].intersects(gone),
             serve: events[6].contains(readable),
         })

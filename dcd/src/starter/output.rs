@@ -16,7 +16,7 @@ const READ_BYTES: usize = 4096;
 const LEN_BYTES: usize = 4;
 
 /// Frames on their way to their reader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct OutputSocket {
     socket: Option<UnixStream>,
     waiting: Vec<u8>,
@@ -24,12 +24,8 @@ pub struct OutputSocket {
     taken: usize,
     sent: usize,
     haste: Haste,
-    reader_gone: bool,
-    serving: Option<Serving>,
-}
-
-#[derive(Debug)]
-struct Serving {
+    /// Whether another reader may connect, so that frames are kept until they are acknowledged.
+    is_resumable: bool,
     starter_inc: u64,
     /// The stream offset of the first byte in `waiting`.
     base: u64,
@@ -47,48 +43,40 @@ struct Serving {
 struct Nonsense(&'static str);
 
 impl OutputSocket {
+    /// With the socket of the only reader, or without one: then readers connect one after another.
     #[must_use]
-    pub fn new(socket: UnixStream) -> Self {
-        Self { socket: Some(socket), ..Self::with(None) }
+    pub fn new(socket: Option<UnixStream>, starter_inc: u64) -> Self {
+        Self { is_resumable: socket.is_none(), socket, starter_inc, ..Self::default() }
     }
 
-    /// For a serving starter: has no socket until a reader connects.
     #[must_use]
-    pub fn serving(starter_inc: u64) -> Self {
-        let (head, frames) = (Vec::new(), FrameBuffer::default());
-        Self::with(Some(Serving { starter_inc, base: 0, said: 0, whole_until: 0, head, frames }))
+    pub fn starter_inc(&self) -> u64 {
+        self.starter_inc
     }
 
-    fn with(serving: Option<Serving>) -> Self {
-        let haste = Haste::default();
-        Self { socket: None, waiting: Vec::new(), taken: 0, sent: 0, haste, reader_gone: false, serving }
-    }
-
-    /// Queues a frame. It is dropped if the reader is gone: ranks must not block on that.
+    /// Queues a frame. It is dropped if no reader can come any more: ranks must not block on that.
     pub fn push(&mut self, frame: &Output) {
-        if !self.reader_gone {
-            frame.encode(&mut self.waiting);
-            if let (Some(serving), false) = (&mut self.serving, frame.bytes.is_empty()) {
-                serving.said = serving.base + self.waiting.len() as u64;
-            }
-            if self.socket.is_some() {
-                // The mere end of a stream is not urgent.
-                self.haste.add(!frame.bytes.is_empty());
-            }
+        if self.socket.is_some() {
+            // The mere end of a stream is not urgent.
+            self.haste.add(!frame.bytes.is_empty());
+        } else if !self.is_resumable {
+            return;
+        }
+        frame.encode(&mut self.waiting);
+        if !frame.bytes.is_empty() {
+            self.said = self.base + self.waiting.len() as u64;
         }
     }
 
     /// An attempt has ended by itself: it is not run again, so that its output must not be lost.
     pub fn on_own_end(&mut self) {
-        if let Some(serving) = &mut self.serving {
-            serving.whole_until = serving.said;
-        }
+        self.whole_until = self.said;
     }
 
     /// Whether output of an attempt that ended by itself is not acknowledged yet.
     #[must_use]
     pub fn keeps_whole(&self) -> bool {
-        self.serving.as_ref().is_some_and(|serving| serving.base + (self.taken as u64) < serving.whole_until)
+        self.base + (self.taken as u64) < self.whole_until
     }
 
     #[must_use]
@@ -104,8 +92,7 @@ impl OutputSocket {
     /// Whether there are bytes to send, and a socket to send them to.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        let has_head = self.serving.as_ref().is_some_and(|serving| !serving.head.is_empty());
-        self.socket.is_some() && (has_head || self.sent < self.waiting.len())
+        self.socket.is_some() && (!self.head.is_empty() || self.sent < self.waiting.len())
     }
 
     /// How urgent the queued bytes are.
@@ -120,7 +107,7 @@ impl OutputSocket {
         while self.is_waiting() {
             let Some(socket) = &self.socket else { return };
             let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-            let head = self.serving.as_mut().map(|serving| &mut serving.head).filter(|head| !head.is_empty());
+            let head = Some(&mut self.head).filter(|head| !head.is_empty());
             let (result, head) = match head {
                 Some(head) => (send(socket.as_raw_fd(), head, flags), Some(head)),
                 None => (send(socket.as_raw_fd(), &self.waiting[self.sent..], flags), None),
@@ -133,7 +120,7 @@ impl OutputSocket {
                 (Err(_), _) => return self.on_reader_gone(),
             }
         }
-        if self.serving.is_none() {
+        if !self.is_resumable {
             self.taken = self.sent;
         }
         self.forget_taken();
@@ -146,43 +133,37 @@ impl OutputSocket {
         }
         self.waiting.drain(..self.taken);
         self.sent -= self.taken;
-        if let Some(serving) = &mut self.serving {
-            serving.base += self.taken as u64;
-        }
+        self.base += self.taken as u64;
         self.taken = 0;
     }
 
     /// The reader is gone: drops all frames from here on. A serving starter keeps them for the next reader.
     pub fn on_reader_gone(&mut self) {
-        if let Some(serving) = &mut self.serving {
-            self.socket = None;
-            serving.head.clear();
-            serving.frames = FrameBuffer::default();
-            self.haste.clear();
-            return;
+        self.socket = None;
+        self.head.clear();
+        self.frames = FrameBuffer::default();
+        self.haste.clear();
+        if !self.is_resumable {
+            *self = Self::default();
         }
-        self.reader_gone = true;
-        self.waiting = Vec::new();
-        (self.taken, self.sent) = (0, 0);
     }
 
     /// The socket, for polling; `None` while there is no reader.
     #[must_use]
     pub fn socket(&self) -> Option<&UnixStream> {
-        self.socket.as_ref().filter(|_| !self.reader_gone)
+        self.socket.as_ref()
     }
 
     /// Whether the reader acknowledges what it has read.
     #[must_use]
-    pub fn is_serving(&self) -> bool {
-        self.serving.is_some()
+    pub fn is_resumable(&self) -> bool {
+        self.is_resumable
     }
 
     /// Takes over a new reader's connection, in place of the previous one.
     pub fn join(&mut self, socket: UnixStream, frames: FrameBuffer, have: Option<OutputAt>) {
         self.on_reader_gone();
-        let Some(serving) = &self.serving else { return };
-        let here = have.filter(|have| have.starter_inc == serving.starter_inc);
+        let here = have.filter(|have| have.starter_inc == self.starter_inc);
         self.socket = Some(socket);
         if let Some(have) = here
             && let Err(Nonsense(why)) = self.take_up_to(have.offset, self.waiting.len())
@@ -190,21 +171,19 @@ impl OutputSocket {
             return self.refuse(why);
         }
         self.sent = self.taken;
-        let Some(serving) = &mut self.serving else { return };
-        serving.frames = frames;
-        let offset = serving.base + self.taken as u64;
-        FromStarter::OutputFrom(OutputAt { starter_inc: serving.starter_inc, offset })
-            .encode(&mut serving.head);
+        self.frames = frames;
+        let offset = self.base + self.taken as u64;
+        FromStarter::OutputFrom(OutputAt { starter_inc: self.starter_inc, offset }).encode(&mut self.head);
         self.haste.add(true);
         self.on_words();
     }
 
     /// Reads acknowledgements, or notices that the reader is gone.
     pub fn receive(&mut self) {
-        let (Some(socket), Some(serving)) = (&self.socket, &mut self.serving) else { return };
+        let Some(socket) = &self.socket else { return };
         let mut bytes = [0; READ_BYTES];
         match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
-            Ok(count) if count > 0 => serving.frames.push(&bytes[..count]),
+            Ok(count) if count > 0 => self.frames.push(&bytes[..count]),
             Err(Errno::EAGAIN | Errno::EINTR) => return,
             _ => return self.on_reader_gone(),
         }
@@ -213,8 +192,7 @@ impl OutputSocket {
 
     fn on_words(&mut self) {
         loop {
-            let Some(serving) = &mut self.serving else { return };
-            let word = match serving.frames.next_frame() {
+            let word = match self.frames.next_frame() {
                 Ok(None) => break,
                 Ok(Some((kind, body))) => ToStarter::decode(kind, body),
                 Err(e) => Err(e),
@@ -232,8 +210,7 @@ impl OutputSocket {
 
     /// Everything up to this offset is acknowledged. An offset below the last one changes nothing.
     fn take_up_to(&mut self, offset: u64, known: usize) -> Result<(), Nonsense> {
-        let Some(serving) = &self.serving else { return Ok(()) };
-        let Some(until) = offset.checked_sub(serving.base + self.taken as u64) else { return Ok(()) };
+        let Some(until) = offset.checked_sub(self.base + self.taken as u64) else { return Ok(()) };
         let until = usize::try_from(until).ok().and_then(|until| until.checked_add(self.taken));
         let until = until.filter(|until| *until <= known).ok_or(Nonsense("there is no output so far"))?;
         let mut at = self.taken;

@@ -18,7 +18,7 @@ impl Fixture {
     fn new() -> Self {
         let (ours, reader) = UnixStream::pair().unwrap();
         reader.set_nonblocking(true).unwrap();
-        let out = OutputSocket::new(ours);
+        let out = OutputSocket::new(Some(ours), 0);
         Self { streams: Streams::new().unwrap(), out, reader, frames: FrameBuffer::default() }
     }
 

@@ -352,7 +352,7 @@ impl Starter {
         self.free_follower(key);
         let Some(entry) = self.table.remove(key) else { return };
         let ended = || Known { phase: KnownPhase::Ended, ..entry.known() };
-        entry.ended().iter().for_each(|message| self.control.tell_end(message, ended));
+        entry.ended().iter().for_each(|message| self.control.tell_end(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {
             self.output.on_own_end();
         }

@@ -12,8 +12,8 @@ use std::time::Instant;
 use super::env::Origin;
 use super::files::OwnFile;
 use super::left::Left;
+use super::link::known;
 use super::locals::Locals;
-use super::serve::known;
 use std::sync::Arc;
 
 new_key_type! {

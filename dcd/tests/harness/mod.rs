@@ -130,15 +130,27 @@ impl Job {
         }
     }
 
+    /// Unpacks and acknowledges a numbered report.
+    fn acknowledge(&mut self, message: FromStarter) -> FromStarter {
+        let FromStarter::Numbered { seq, report } = message else { return message };
+        let mut bytes = Vec::new();
+        ToStarter::Ack { seq }.encode(&mut bytes);
+        let _ = self.starter.control.write_all(&bytes); // The starter may have exited.
+        *report
+    }
+
     fn fresh_message(&mut self) -> Option<FromStarter> {
         loop {
             if let Some((kind, body)) = self.control.next_frame().unwrap() {
-                return Some(FromStarter::decode(kind, body).unwrap());
+                let message = FromStarter::decode(kind, body).unwrap();
+                return Some(self.acknowledge(message));
             }
             let mut chunk = [0; 4096];
-            match self.starter.control.read(&mut chunk).expect("a message before the deadline") {
-                0 => return None,
-                n => self.control.push(&chunk[..n]),
+            match self.starter.control.read(&mut chunk) {
+                Ok(0) => return None,
+                // The starter has exited with acknowledgements unread.
+                Err(e) if e.kind() == std::io::ErrorKind::ConnectionReset => return None,
+                read => self.control.push(&chunk[..read.expect("a message before the deadline")]),
             }
         }
     }
@@ -148,7 +160,8 @@ impl Job {
         use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
         loop {
             if let Some((kind, body)) = self.control.next_frame().unwrap() {
-                return Some(Came::Message(FromStarter::decode(kind, body).unwrap()));
+                let message = FromStarter::decode(kind, body).unwrap();
+                return Some(Came::Message(self.acknowledge(message)));
             }
             if let Some((kind, body)) = self.output.next_frame().unwrap() {
                 return Some(Came::Frame(Output::decode(kind, body).unwrap()));

@@ -8,7 +8,7 @@ use crate::request::Verbosity;
 use crate::signals::{Wish, let_end};
 use crate::words;
 use dc_model::shell::quoted;
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::FromStarter;
 use dc_model::{StopReason, exit};
 use dc_spool::files::shown;
 use dc_spool::layout;
@@ -30,8 +30,7 @@ impl Run {
             self.front.say_if_not_quiet("--partial merges what there is, also with --resume");
         }
         if let Some(link) = &mut self.link {
-            link.send(&ToStarter::Bye);
-            link.flush();
+            link.say_bye();
         }
         // While the starter ends.
         self.keep_taught();

@@ -172,12 +172,12 @@ impl Run {
                 self.group = Some(dcd::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
             }
             FromStarter::Notice { .. } => self.front.on_report(0, &message),
-            // Only a starter that serves several jobs sends these.
+            FromStarter::Refused { text } => self.front.say(text),
+            // The link unpacks numbered reports; the others occur only in a cluster.
             FromStarter::State(_)
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
-            | FromStarter::Fence(_)
-            | FromStarter::Refused { .. } => {}
+            | FromStarter::Fence(_) => {}
         }
     }
 

@@ -14,6 +14,8 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 const READ_BYTES: usize = 64 << 10;
+/// Reports are acknowledged in batches of this size, so that acknowledgements rarely wake the starter.
+const ACK_BATCH: u64 = 256;
 
 /// The starter's program, held open: another one can be started after dc was upgraded or removed.
 #[derive(Debug)]
@@ -51,6 +53,10 @@ pub struct Link {
     sent: usize,
     frames: FrameBuffer,
     buffer: Box<[u8]>,
+    /// The number of the last report received.
+    seq: u64,
+    /// After Bye the starter exits as soon as all its reports are acknowledged.
+    is_leaving: bool,
 }
 
 #[derive(Debug)]
@@ -72,12 +78,35 @@ impl Link {
         let output = starter.output.try_clone().map_err(SpawnError::Sockets)?;
         starter.control.set_nonblocking(true).map_err(SpawnError::Sockets)?;
         let buffer = vec![0; READ_BYTES].into_boxed_slice();
-        Ok((Self { starter, out: Vec::new(), sent: 0, frames: FrameBuffer::default(), buffer }, output))
+        Ok((
+            Self {
+                starter,
+                out: Vec::new(),
+                sent: 0,
+                frames: FrameBuffer::default(),
+                buffer,
+                seq: 0,
+                is_leaving: false,
+            },
+            output,
+        ))
     }
 
     /// Queues the first message, which describes the job.
     pub fn greet(&mut self, hello: Hello) {
         self.send(&ToStarter::Hello(Box::new(hello)));
+    }
+
+    /// Asks the starter to exit when it has delivered everything.
+    pub fn say_bye(&mut self) {
+        self.is_leaving = true;
+        self.send(&ToStarter::Bye);
+        self.acknowledge();
+    }
+
+    fn acknowledge(&mut self) {
+        self.send(&ToStarter::Ack { seq: self.seq });
+        self.flush();
     }
 
     /// Queues a message.
@@ -126,7 +155,16 @@ impl Link {
             };
             self.frames.push(&self.buffer[..n]);
             while let Some((kind, body)) = self.frames.next_frame().map_err(Closed::Foreign)? {
-                messages.push(FromStarter::decode(kind, body).map_err(Closed::Foreign)?);
+                messages.push(match FromStarter::decode(kind, body).map_err(Closed::Foreign)? {
+                    FromStarter::Numbered { seq, report } => {
+                        self.seq = seq;
+                        if self.is_leaving || seq % ACK_BATCH == 0 {
+                            self.acknowledge();
+                        }
+                        *report
+                    }
+                    other => other,
+                });
             }
             if n < self.buffer.len() {
                 return Ok(());

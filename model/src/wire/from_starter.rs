@@ -77,7 +77,7 @@ pub enum FromStarter {
     },
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
-    /// From a serving starter: a report that it repeats until it is acknowledged.
+    /// A report that the starter keeps until it is acknowledged.
     Numbered {
         /// Its number, from 1.
         seq: u64,
@@ -87,7 +87,7 @@ pub enum FromStarter {
     /// From a serving starter: the first message on an output connection, with the offset at which the frames
     /// begin.
     OutputFrom(OutputAt),
-    /// From a serving starter: the last message on a connection, with the reason why it is closed.
+    /// The last message on a connection, with the reason why it is closed.
     Refused {
         text: String,
     },

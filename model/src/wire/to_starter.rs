@@ -142,7 +142,7 @@ pub enum ToStarter {
     Bye,
     /// To a serving starter: the first message on a connection.
     Open(Opening),
-    /// To a serving starter: reports up to this number are acknowledged and need not be kept.
+    /// Reports up to this number are acknowledged and need not be kept.
     Ack {
         seq: u64,
     },
@@ -157,7 +157,7 @@ pub enum ToStarter {
         /// The offset, at the end of a frame.
         offset: u64,
     },
-    /// To a serving starter: kill everything and exit at once; unacknowledged reports and output are lost.
+    /// Kill everything and exit at once; unacknowledged reports and output are lost.
     Close,
 }
 

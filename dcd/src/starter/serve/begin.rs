@@ -146,7 +146,7 @@ fn make(request: &Request, progress: OwnedFd) -> Result<Starter, BeginError> {
     // The working directory must not keep a file system from being unmounted.
     let _ = std::env::set_current_dir("/");
     let starter_inc = random().map_err(|e| BeginError::Os("reading /dev/urandom", e))?;
-    let (control, output) = (Control::serving(), OutputSocket::serving(starter_inc));
+    let (control, output) = (Control::new(None), OutputSocket::new(None, starter_inc));
     let mut starter =
         Starter::new(control, output, progress).map_err(|e| BeginError::Os("the beginning", e))?;
     // Behind that: its thread must be no other's to be signalled.

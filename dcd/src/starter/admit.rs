@@ -1,33 +1,51 @@
 //! Decides which launches are accepted: each attempt once; a newer attempt replaces an older one of the same
 //! subtask; none while too many reports are unacknowledged; none without a lease.
 
-use super::known;
-use crate::starter::Starter;
-use crate::starter::control::Gone;
-use crate::starter::table::{Report, ended};
+use super::Starter;
+use super::control::Gone;
+use super::link::known;
+use super::table::{Report, ended};
 use dc_model::wire::{Gang, KnownPhase, Launch};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use nix::libc::SIGKILL;
+use std::collections::{HashMap, VecDeque};
 
 /// Launches that may wait for acknowledgements. A client that sends more is disconnected.
 const LATE_MAX: usize = 32 << 10;
 
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// The highest attempt of each subtask that was ever requested here.
+    fences: HashMap<SubtaskId, Attempt>,
+    /// Launches that wait until reports are acknowledged.
+    late: VecDeque<Box<Launch>>,
+    /// Launches that wait for the end of an older attempt of the same subtask.
+    behind: HashMap<SubtaskId, Box<Launch>>,
+    /// A gang that waits for acknowledgements or for older attempts.
+    late_gang: Option<Box<Gang>>,
+}
+
+impl Admission {
+    /// Launches that are accepted and have not begun.
+    pub fn waiting(&self) -> impl Iterator<Item = &Launch> {
+        let gang = self.late_gang.iter().flat_map(|gang| gang.ranks.iter().flatten());
+        self.late.iter().chain(self.behind.values()).map(|launch| &**launch).chain(gang)
+    }
+}
+
 impl Starter {
     /// Handles a new launch; returns it if it is to be started at once.
-    pub(in crate::starter) fn admit(&mut self, launch: Box<Launch>) -> Result<Option<Box<Launch>>, Gone> {
+    pub(super) fn admit(&mut self, launch: Box<Launch>) -> Result<Option<Box<Launch>>, Gone> {
         let is_full = self.control.is_full();
-        let Some(serve) = &mut self.serve else { return Ok(Some(launch)) };
-        if is_full && serve.late.len() >= LATE_MAX {
+        if is_full && self.admission.late.len() >= LATE_MAX {
             return Err(self.refuse("more was to be launched than is acknowledged"));
         }
         if !self.pass_fence(&launch) {
             return Ok(None);
         }
-        let Some(serve) = &mut self.serve else { return Ok(None) };
-        serve.has_lapsed = false;
         // Launches keep their order.
-        if is_full || !serve.late.is_empty() {
-            serve.late.push_back(launch);
+        if is_full || !self.admission.late.is_empty() {
+            self.admission.late.push_back(launch);
             return Ok(None);
         }
         Ok(self.take_place(launch))
@@ -36,14 +54,13 @@ impl Starter {
     /// Whether this attempt is new and there is a lease.
     fn pass_fence(&mut self, launch: &Launch) -> bool {
         let Launch { subtask, attempt, .. } = *launch;
-        let Some(serve) = &mut self.serve else { return true };
-        let fence = serve.fences.entry(subtask).or_insert(Attempt(0));
+        let fence = self.admission.fences.entry(subtask).or_insert(Attempt(0));
         if attempt <= *fence {
             self.control.repeat_end(subtask, attempt);
             return false;
         }
         *fence = attempt;
-        if !serve.lease.lets_launch() {
+        if !self.use_lease() {
             self.end_unlaunched(launch, SIGKILL as u8);
             return false;
         }
@@ -53,7 +70,7 @@ impl Starter {
     /// Kills an older attempt of the same subtask first; returns the launch if there is none.
     fn take_place(&mut self, launch: Box<Launch>) -> Option<Box<Launch>> {
         let Some(older) = self.table.key_of(launch.subtask) else { return Some(launch) };
-        let replaced = self.serve.as_mut().and_then(|serve| serve.behind.insert(launch.subtask, launch));
+        let replaced = self.admission.behind.insert(launch.subtask, launch);
         if let Some(replaced) = replaced {
             self.end_unlaunched(&replaced, SIGKILL as u8);
         }
@@ -62,10 +79,7 @@ impl Starter {
     }
 
     /// Handles a new gang; returns it if it is to be started at once.
-    pub(in crate::starter) fn admit_gang(&mut self, gang: Box<Gang>) -> Result<Option<Box<Gang>>, Gone> {
-        if self.serve.is_none() {
-            return Ok(Some(gang));
-        }
+    pub(super) fn admit_gang(&mut self, gang: Box<Gang>) -> Result<Option<Box<Gang>>, Gone> {
         if self.job.is_none() {
             return Err(self.refuse("a gang was to be launched before the job was known"));
         }
@@ -82,7 +96,7 @@ impl Starter {
         if !is_late {
             return Ok(Some(gang));
         }
-        let replaced = self.serve.as_mut().and_then(|serve| serve.late_gang.replace(gang));
+        let replaced = self.admission.late_gang.replace(gang);
         for launch in replaced.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
             self.end_unlaunched(launch, SIGKILL as u8);
         }
@@ -93,18 +107,16 @@ impl Starter {
     }
 
     /// An attempt is over: the launch that waited for its subtask is next.
-    pub(in crate::starter) fn on_subtask_free(&mut self, subtask: SubtaskId) {
-        if let Some(serve) = &mut self.serve
-            && let Some(launch) = serve.behind.remove(&subtask)
-        {
-            serve.late.push_back(launch);
+    pub(super) fn on_subtask_free(&mut self, subtask: SubtaskId) {
+        if let Some(launch) = self.admission.behind.remove(&subtask) {
+            self.admission.late.push_back(launch);
         }
     }
 
     /// The next waiting launch, unless too many reports are unacknowledged.
-    pub(in crate::starter) fn next_late(&mut self) -> Option<Box<Launch>> {
+    pub(super) fn next_late(&mut self) -> Option<Box<Launch>> {
         while !self.control.is_full() {
-            let launch = self.serve.as_mut()?.late.pop_front()?;
+            let launch = self.admission.late.pop_front()?;
             if let Some(launch) = self.take_place(launch) {
                 return Some(launch);
             }
@@ -113,34 +125,34 @@ impl Starter {
     }
 
     /// The waiting gang, if it can start.
-    pub(in crate::starter) fn next_late_gang(&mut self) -> Option<Box<Gang>> {
-        let gang = self.serve.as_ref()?.late_gang.as_ref()?;
+    pub(super) fn next_late_gang(&mut self) -> Option<Box<Gang>> {
+        let gang = self.admission.late_gang.as_ref()?;
         let is_busy = gang.ranks.iter().flatten().any(|launch| self.table.key_of(launch.subtask).is_some());
         if is_busy || self.control.is_full() {
             return None;
         }
-        self.serve.as_mut()?.late_gang.take()
+        self.admission.late_gang.take()
     }
 
     /// Stops an attempt that is not launched yet; returns whether there was one.
-    pub(in crate::starter) fn stop_late(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) -> bool {
-        let Some(serve) = &mut self.serve else { return false };
+    pub(super) fn stop_late(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) -> bool {
         let is_it = |launch: &Launch| (launch.subtask, launch.attempt) == (subtask, attempt);
-        if let Some(at) = serve.late.iter().position(|launch| is_it(launch)) {
-            if let Some(launch) = serve.late.remove(at) {
+        if let Some(at) = self.admission.late.iter().position(|launch| is_it(launch)) {
+            if let Some(launch) = self.admission.late.remove(at) {
                 self.end_unlaunched(&launch, signal);
             }
             return true;
         }
-        if serve.behind.get(&subtask).is_some_and(|launch| is_it(launch)) {
-            if let Some(launch) = serve.behind.remove(&subtask) {
+        if self.admission.behind.get(&subtask).is_some_and(|launch| is_it(launch)) {
+            if let Some(launch) = self.admission.behind.remove(&subtask) {
                 self.end_unlaunched(&launch, signal);
             }
             return true;
         }
-        let in_gang = serve.late_gang.as_ref().is_some_and(|gang| gang.ranks.iter().flatten().any(is_it));
+        let in_gang =
+            self.admission.late_gang.as_ref().is_some_and(|gang| gang.ranks.iter().flatten().any(is_it));
         if in_gang {
-            let gang = serve.late_gang.take();
+            let gang = self.admission.late_gang.take();
             for launch in gang.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
                 self.end_unlaunched(launch, signal);
             }
@@ -150,11 +162,10 @@ impl Starter {
 
     /// Drops all waiting launches, and reports them as ended.
     pub(super) fn end_late(&mut self) {
-        let Some(serve) = &mut self.serve else { return };
-        let late = std::mem::take(&mut serve.late);
+        let late = std::mem::take(&mut self.admission.late);
         let behind: std::collections::BTreeMap<_, _> =
-            std::mem::take(&mut serve.behind).into_iter().collect();
-        let gang = serve.late_gang.take();
+            std::mem::take(&mut self.admission.behind).into_iter().collect();
+        let gang = self.admission.late_gang.take();
         for launch in late.iter().chain(behind.values()) {
             self.end_unlaunched(launch, SIGKILL as u8);
         }
@@ -165,6 +176,6 @@ impl Starter {
 
     fn end_unlaunched(&mut self, launch: &Launch, signal: u8) {
         let report = Report { stopped: true, ..Report::bare(Outcome::Signalled(signal)) };
-        self.control.tell_end(&ended(launch, &report), || known(launch, KnownPhase::Ended, None));
+        self.control.tell_end(&ended(launch, &report), known(launch, KnownPhase::Ended, None));
     }
 }
