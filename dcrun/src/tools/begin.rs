@@ -2,7 +2,7 @@
 
 use dc_model::timespec;
 use jiff::civil::{DateTime, Time};
-use jiff::{SignedDuration, ToSpan, Zoned};
+use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
 
 /// The time in ns since 1970.
 pub fn parse(given: &str, now: &Zoned) -> Result<u64, String> {
@@ -25,7 +25,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
     }
     let zone = now.time_zone().clone();
     let clock = match given {
-        "midnight" => Some(Time::midnight()),
+        "midnight" | "tomorrow" => Some(Time::midnight()),
         "noon" => Time::new(12, 0, 0, 0).ok(),
         _ => given.parse().ok().filter(|_| given.contains(':') && !given.contains(['-', 'T'])),
     };
@@ -38,7 +38,10 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
             now.date().checked_add(1.day()).ok()?.to_datetime(clock).to_zoned(zone).ok()
         };
     }
-    let date: DateTime = given.parse().ok().filter(|_| !given.ends_with('Z'))?;
+    if let Ok(with_offset) = given.parse::<Timestamp>() {
+        return Some(with_offset.to_zoned(zone));
+    }
+    let date: DateTime = given.parse().ok()?;
     date.to_zoned(zone).ok()
 }
 
@@ -84,6 +87,7 @@ mod tests {
             ("midnight", "2026-10-25 00:00:00"),
             ("noon", "2026-10-25 12:00:00"),
             ("2026-12-24T20:00", "2026-12-24 20:00:00"),
+            ("2026-12-24T20:00-05:00", "2026-12-25 02:00:00"),
             ("2026-12-24", "2026-12-24 00:00:00"),
         ] {
             assert_eq!(read(given).as_deref(), Ok(wanted), "{given}");

@@ -13,7 +13,7 @@ pub(super) fn hold(
     jobs: &[String],
     held: Hold,
 ) -> Result<u8, Failed> {
-    ask(sched, said, jobs, false, Change { held: Some(held), ..Change::default() })
+    ask(sched, said, jobs, Change { held: Some(held), ..Change::default() })
 }
 
 pub(super) fn requeue(
@@ -23,7 +23,7 @@ pub(super) fn requeue(
     hold: bool,
 ) -> Result<u8, Failed> {
     let held = hold.then_some(Hold::ByUser);
-    ask(sched, said, jobs, true, Change { held, ..Change::default() })
+    ask(sched, said, jobs, Change { requeue: true, held, ..Change::default() })
 }
 
 pub(super) fn update(
@@ -33,24 +33,23 @@ pub(super) fn update(
     settings: &[String],
 ) -> Result<u8, Failed> {
     let change = settings.iter().try_fold(Change::default(), read).map_err(Failed::own)?;
-    ask(sched, said, jobs, false, change)
+    ask(sched, said, jobs, change)
 }
 
-fn ask(
-    sched: &SchedArgs,
-    said: &mut Said<'_>,
-    jobs: &[String],
-    requeue: bool,
-    change: Change,
-) -> Result<u8, Failed> {
+fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) -> Result<u8, Failed> {
     let mut ids = Vec::new();
     for list in jobs {
         ids.extend(filter::jobs(list)?);
     }
+    ids.sort_unstable();
+    ids.dedup();
+    if ids.is_empty() {
+        return Err(Failed::own("say which jobs: dcqueue lists their numbers"));
+    }
     let mut asker = sched.dial()?;
     asker.check_release()?;
     let change = Box::new(change);
-    let answer = asker.order(|request| FromClient::Change { request, jobs: ids, requeue, change });
+    let answer = asker.order(|request| FromClient::Change { request, jobs: ids, change });
     tell(said, answer)
 }
 
@@ -70,7 +69,7 @@ fn read(mut change: Change, setting: &String) -> Result<Change, String> {
             let waits = if value.is_empty() { Ok(Waits::default()) } else { Waits::parse(value) };
             change.others = Some(waits.map_err(|error| wrong(error.to_string()))?);
         }
-        "name" | "jobname" if value.is_empty() => return Err(wrong("a job has a name".to_owned())),
+        "name" | "jobname" if value.is_empty() => return Err(wrong("the name is empty".to_owned())),
         "name" | "jobname" => change.name = Some(value.to_owned()),
         _ => return Err(wrong(format!("there is no such key; {KEYS}"))),
     }

@@ -16,7 +16,7 @@ impl Daemon {
         party: Party,
         request: u64,
         jobs: &[JobId],
-        (requeue, mut change): (bool, Box<Change>),
+        mut change: Box<Change>,
     ) -> Result<(), Failed> {
         let is_operator = authority::may(self.own_uid, party, Verb::Drain, None);
         if let Some(begin_ns) = &mut change.begin_ns {
@@ -33,7 +33,7 @@ impl Daemon {
                 Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
                     Err(format!("job {id} is held by an operator"))
                 }
-                _ => self.core.check_change(*id, requeue, &change),
+                _ => self.core.check_change(*id, &change),
             };
             if let Err(why) = checked {
                 let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
@@ -48,16 +48,16 @@ impl Daemon {
             if change.held == Some(Hold::ByUser) && owner != party.uid() {
                 change.held = Some(Hold::ByOperator);
             }
-            info!(job = id, uid = party.uid(), requeue, ?change, "change");
+            info!(job = id, uid = party.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
-            lines.push(match (requeue, change.held) {
+            lines.push(match (change.requeue, change.held) {
                 (true, _) => format!("job {id} is being stopped, and waits again"),
                 (false, Some(_)) if is_held => format!("job {id} is held"),
                 (false, Some(_)) => format!("job {id} is released"),
                 (false, None) => format!("job {id} is changed"),
             });
             let name = change.name.clone();
-            self.step(Event::Change { job: *id, requeue, change })?;
+            self.step(Event::Change { job: *id, change })?;
             if let Some((name, view)) = name.zip(self.core.job(*id)) {
                 self.known.on_renamed(*id, view.uuid(), name);
             }

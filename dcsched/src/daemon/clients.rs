@@ -40,8 +40,8 @@ impl Daemon {
             FromClient::Cancel { request, jobs, states } => {
                 self.on_cancel(link, party, request, (&jobs, &states))?;
             }
-            FromClient::Change { request, jobs, requeue, change } => {
-                self.on_change(link, party, request, &jobs, (requeue, change))?;
+            FromClient::Change { request, jobs, change } => {
+                self.on_change(link, party, request, &jobs, change)?;
             }
             FromClient::Signal { request, job, signal, subtask, leaders_only, wants_checkpoint } => {
                 let how = (signal, leaders_only, wants_checkpoint);

@@ -42,6 +42,7 @@ impl Daemon {
             }
             return Ok(());
         }
+        wants.waits.is_requeued = false;
         if let Some(begin_ns) = &mut wants.waits.begin_ns {
             *begin_ns = clock::of_day(*begin_ns);
         }

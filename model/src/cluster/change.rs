@@ -10,6 +10,8 @@ const NAME_BYTES_MAX: usize = 1024;
 /// What is changed; the rest stays.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Change {
+    /// The job runs: it is stopped, and waits again.
+    pub requeue: bool,
     pub held: Option<Hold>,
     /// Not before this time, in ns since 1970; 0: at any time.
     pub begin_ns: Option<u64>,
@@ -23,6 +25,7 @@ pub struct Change {
 impl Change {
     /// Applies it to what the job waits for.
     pub fn apply(&self, waits: &mut Waits) {
+        waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);
         waits.begin_ns = self.begin_ns.map_or(waits.begin_ns, |ns| Some(ns).filter(|ns| *ns > 0));
         if let Some(others) = &self.others {
@@ -31,6 +34,7 @@ impl Change {
     }
 
     pub fn encode(&self, w: &mut Writer) {
+        w.u8(u8::from(self.requeue));
         put_option(w, self.held, |w, held| w.u8(held as u8));
         put_option(w, self.begin_ns, |w, ns| w.u64(ns));
         put_option(w, self.others.as_ref(), |w, waits| waits.encode(w));
@@ -40,6 +44,7 @@ impl Change {
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
+            requeue: r.bool()?,
             held: get_option(r, |r| Hold::of_number(r.u8()?))?,
             begin_ns: get_option(r, Reader::u64)?,
             others: get_option(r, Waits::decode)?,

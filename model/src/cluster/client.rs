@@ -116,8 +116,6 @@ pub enum FromClient {
     Change {
         request: u64,
         jobs: Vec<u64>,
-        /// Whether those that run are stopped first, and wait again.
-        requeue: bool,
         change: Box<Change>,
     },
     /// Sends a signal to all ranks of a job, or to one subtask's. It does not count as a stop by dc: how the
@@ -417,10 +415,9 @@ impl FromClient {
                 w.u64(*seq);
             }
             Self::Enrol(enrol) => enrol.encode(w),
-            Self::Change { request, jobs, requeue, change } => {
+            Self::Change { request, jobs, change } => {
                 w.u64(*request);
                 put_list(w, jobs, |w, job| w.u64(*job));
-                w.u8(u8::from(*requeue));
                 change.encode(w);
             }
         }
@@ -479,7 +476,6 @@ impl FromClient {
             0x51 => Self::Change {
                 request: r.u64()?,
                 jobs: get_list(r, 8, Reader::u64)?,
-                requeue: r.bool()?,
                 change: Box::new(Change::decode(r)?),
             },
             _ => return Err(DecodeError::Unknown("message")),

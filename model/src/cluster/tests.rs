@@ -37,6 +37,7 @@ fn wants() -> Box<Wants> {
             is_singleton: true,
             begin_ns: Some(8),
             held: Hold::ByOperator,
+            is_requeued: true,
         },
     })
 }
@@ -133,8 +134,8 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Change {
             request: 1,
             jobs: vec![2],
-            requeue: true,
             change: Box::new(Change {
+                requeue: true,
                 held: Some(Hold::No),
                 begin_ns: Some(3),
                 others: Some(wants().waits),

@@ -88,6 +88,8 @@ pub struct Waits {
     /// Not before this time, in ns since 1970.
     pub begin_ns: Option<u64>,
     pub held: Hold,
+    /// It is being stopped, to wait again.
+    pub is_requeued: bool,
 }
 
 /// Why a text names no dependencies.
@@ -133,7 +135,8 @@ impl Waits {
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
-        w.u8(u8::from(self.is_singleton) | u8::from(self.begin_ns.is_some()) << 1 | (self.held as u8) << 2);
+        let bits = u8::from(self.is_singleton) | u8::from(self.begin_ns.is_some()) << 1;
+        w.u8(bits | u8::from(self.is_requeued) << 2 | (self.held as u8) << 3);
         self.begin_ns.iter().for_each(|ns| w.u64(*ns));
         put_list(w, &self.after, |w, after| after.encode(w));
     }
@@ -145,7 +148,13 @@ impl Waits {
         if after.len() > AFTER_MAX {
             return Err(DecodeError::Impossible("number of dependencies"));
         }
-        Ok(Self { after, is_singleton: bits & 1 != 0, begin_ns, held: Hold::of_number(bits >> 2)? })
+        Ok(Self {
+            after,
+            is_singleton: bits & 1 != 0,
+            begin_ns,
+            is_requeued: bits & 4 != 0,
+            held: Hold::of_number(bits >> 3)?,
+        })
     }
 }
 

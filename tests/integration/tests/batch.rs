@@ -137,3 +137,36 @@ fn a_job_begins_after_others_or_says_why_not() {
     let (_, explained, _) = small.said("dcctl", &["explain", &never]);
     assert!(explained.contains(&why), "{explained}");
 }
+
+/// A line for scripts: waits until the test creates the file `go`.
+const UNTIL_GO: &str = "while [ ! -e go ]; do sleep 0.05; done";
+
+fn has_text(small: &Small, file: &str, wanted: &str) {
+    until(wanted, || fs::read_to_string(small.path(file)).ok().filter(|text| text == wanted));
+}
+
+#[test]
+fn jobs_are_held_changed_and_requeued() {
+    let mut small = Small::start();
+    let dcctl = |small: &Small, line: &str| small.said("dcctl", &line.split(' ').collect::<Vec<_>>());
+    let reason = |small: &Small| small.rows("dcqueue", &["-j", "1"], "jobs")[0]["reason"].to_string();
+    let script = format!("echo $DC_JOB_NAME $DC_ATTEMPT >>runs; {UNTIL_GO}");
+    submit(&small, &["-H", "--begin", "now+1hour", "-n", "4", "--wrap", &script]);
+    assert!(reason(&small).contains("held: dcctl release 1"));
+    assert_eq!(dcctl(&small, "update 1 name=ocean time=1h").1, "job 1 is changed\n");
+    assert_eq!(dcctl(&small, "release 1 9").0, 1);
+    assert_eq!(dcctl(&small, "update 1 colour=red").0, 125);
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert!(reason(&small).contains("held"));
+    assert_eq!(dcctl(&small, "release 1").1, "job 1 is released\n");
+    assert!(reason(&small).contains("--begin"));
+    assert_eq!(dcctl(&small, "update 1 begin=now").0, 0);
+    has_text(&small, "runs", "ocean 1\n");
+    assert!(dcctl(&small, "hold 1").2.contains("runs already"));
+    assert_eq!(dcctl(&small, "requeue --hold 1").0, 0);
+    submit(&small, &["-W", "-n", "4", "--wrap", "echo other >>runs; touch go"]);
+    assert_eq!(dcctl(&small, "release 1").0, 0);
+    assert_eq!(ended(&small, "1")["status"], 0);
+    has_text(&small, "runs", "ocean 1\nother\nocean 2\n");
+}

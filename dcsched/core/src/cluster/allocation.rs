@@ -324,7 +324,7 @@ impl Cluster {
     pub(super) fn check_allocation(&self, id: JobId, uid: u32) -> Result<(), String> {
         match self.durable.allocations.get(&id) {
             Some(allocation) if allocation.uid != uid => Err(format!("allocation {id} is another user's")),
-            Some(allocation) if !allocation.is_freed => Ok(()),
+            Some(allocation) if !allocation.is_freed && !self.is_requeued(id) => Ok(()),
             _ => Err(format!("there is no allocation {id} any more")),
         }
     }

@@ -27,6 +27,7 @@ impl Cluster {
         }
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
+        let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch);
         job.step_all(now.saturating_sub(live.began.unwrap_or(now)), events, &mut actions);
         for action in actions.drain(..) {
@@ -34,6 +35,9 @@ impl Cluster {
         }
         self.scratch = actions;
         self.note_appetite(id);
+        if is_paused {
+            self.look_again(id);
+        }
     }
 
     /// Updates whether the job is among those that could use more cores.
@@ -138,7 +142,6 @@ impl Cluster {
         }
         if released.has_left {
             self.leave_node(id, released.node);
-            self.look_again(id);
         }
         self.note_room(released.node);
         self.is_dirty = true;
@@ -171,7 +174,6 @@ impl Cluster {
         if let Some(node) = self.nodes.get_mut(&node) {
             node.outstanding.remove(&id);
         }
-        self.look_again(id);
         self.is_dirty = true;
     }
 

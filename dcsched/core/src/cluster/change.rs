@@ -17,8 +17,8 @@ impl Cluster {
         self
     }
 
-    /// Whether a job can be changed; `requeue`: it may run. An error is one line.
-    pub fn check_change(&self, id: JobId, requeue: bool, change: &Change) -> Result<(), String> {
+    /// Whether a job can be changed. An error is one line.
+    pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), String> {
         let (Some(live), Some(kept)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
             return Err(format!("there is no job {id}"));
         };
@@ -30,78 +30,59 @@ impl Cluster {
             return Err(format!("job {id} is ending"));
         }
         let has_begun = self.durable.allocations.get(&id).is_some_and(|held| held.began.is_some());
-        let runs = has_begun || kept.began.is_some() || !live.parts.is_empty();
-        if runs && !requeue {
+        let runs = (has_begun || kept.began.is_some() || !live.parts.is_empty()) && !self.is_requeued(id);
+        if runs && !change.requeue {
             return Err(format!("job {id} runs already: dcctl requeue {id} stops it, and it waits again"));
         }
-        if !runs && requeue {
+        if !runs && change.requeue {
             return Err(format!("job {id} waits already"));
         }
         self.check_waits(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 
     /// Changes a job that passes [`Cluster::check_change`].
-    pub(super) fn on_change(
-        &mut self,
-        now: Tick,
-        id: JobId,
-        (requeue, change): (bool, Box<Change>),
-        out: &mut Vec<Action>,
-    ) {
-        if self.check_change(id, requeue, &change).is_err() {
-            return;
-        }
-        if *change != Change::default() {
+    pub(super) fn on_change(&mut self, id: JobId, change: Box<Change>, out: &mut Vec<Action>) {
+        if self.check_change(id, &change).is_ok() {
             self.forget_name(id);
             self.commit(ClusterRecord::Changed { job: id, change }, out);
             self.hold_back(id);
         }
-        if requeue {
-            self.requeue(now, id, out);
-        }
     }
 
-    /// Stops what runs of a job, and the jobs in its own allocation; when all has ended it waits again.
-    fn requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
-        const SIGTERM: u8 = 15;
-        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else { return };
-        (live.is_requeued, live.is_held_back) = (true, true);
-        let nodes: Vec<_> = live.parts.iter().map(|(_, part)| part.node).collect();
-        for running in live.job.iter().flat_map(|job| job.launched_in(|_| true)) {
-            if let Some(node) = live.parts.node_of(running.placement.part) {
-                let (subtask, attempt) = (running.subtask, running.attempt);
-                out.push(Action::Stop { node, job: kept.uuid, subtask, attempt, signal: SIGTERM });
+    /// Whether a job is being stopped, to wait again.
+    pub(super) fn is_requeued(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.waits.is_requeued)
+    }
+
+    /// Stops a requeued job's attempts and the jobs in its own allocation. Returns whether all of them have ended;
+    /// its cores are free then.
+    pub(super) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> bool {
+        self.wake(now, id, out);
+        let mut inside = self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
+        inside.remove(&id);
+        let Some(live) = self.jobs.get(&id) else { return false };
+        let Some(job) = live.job.as_ref().filter(|job| job.durable().phase == JobPhase::Running) else {
+            return false;
+        };
+        if !job.is_paused() {
+            self.step_job(now, id, JobEvent::Paused(true), out);
+            for job in inside {
+                self.stop_job(now, job, STOPPED, format!("its script {id} was requeued"), out);
             }
-        }
-        // Nothing new starts there, and its cores are released.
-        for node in nodes {
-            self.step_job(now, id, JobEvent::Withdrawn { node, is_withdrawn: true }, out);
-        }
-        let inside = self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
-        for job in inside.into_iter().filter(|job| *job != id) {
-            self.stop_job(now, job, STOPPED, format!("its script {id} waits again"), out);
-        }
-        self.note_appetite(id);
-        self.look_again(id);
-    }
-
-    /// Whether nothing of a job that is to wait again is left; it gives its cores back then.
-    pub(super) fn is_requeued(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> bool {
-        let Some(live) = self.jobs.get_mut(&id) else { return false };
-        let is_running = live.state().is_some_and(|state| state.phase() == JobPhase::Running);
-        let inside = self.allocations.get(&id).map_or(0, |held| held.jobs.len());
-        if !live.parts.is_empty() || inside > 1 || !is_running {
+            self.look_again(id);
             return false;
         }
-        live.is_requeued = false;
-        let nodes = live.opened.clone();
+        if !job.is_idle() || !live.parts.is_empty() || !inside.is_empty() {
+            return false;
+        }
         self.set_due(id, |live| live.time_due = None);
         self.give_back_held(id);
         self.commit(ClusterRecord::Requeued { job: id }, out);
-        for node in nodes {
-            self.step_job(now, id, JobEvent::Withdrawn { node, is_withdrawn: false }, out);
-        }
-        self.hold_back(id);
+        self.step_job(now, id, JobEvent::Paused(false), out);
         true
     }
 }
+
+#[cfg(test)]
+#[path = "change_tests.rs"]
+mod tests;

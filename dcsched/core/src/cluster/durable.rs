@@ -172,7 +172,8 @@ impl Durable {
             }
             ClusterRecord::Changed { job, change } => self.change(*job, change)?,
             ClusterRecord::Requeued { job } => {
-                self.job(*job)?.began = None;
+                let kept = self.job(*job)?;
+                (kept.began, kept.wants.waits.is_requeued) = (None, false);
                 if let Some(held) = self.allocations.get_mut(job) {
                     *held = Allocation::new(held.key, held.uid, held.wants.clone());
                 }

@@ -172,10 +172,9 @@ pub enum Event {
     Cancel {
         jobs: Vec<JobId>,
     },
-    /// Change a job that waits; `requeue`: stop it first. One that [`super::Cluster::check_change`] refuses stays.
+    /// Change or requeue a job. One that [`super::Cluster::check_change`] refuses stays.
     Change {
         job: JobId,
-        requeue: bool,
         change: Box<Change>,
     },
     /// The journal's times are CLOCK_BOOTTIME of this boot plus an offset.

@@ -50,8 +50,6 @@ pub(super) struct LiveJob {
     pub is_hungry: bool,
     /// It waits for more than cores, and gets none.
     pub is_held_back: bool,
-    /// It is being stopped, to wait again.
-    pub is_requeued: bool,
     pub followers: u32,
     /// A follower was asked to merge.
     pub merge_asked: bool,
@@ -84,7 +82,6 @@ impl LiveJob {
             trouble: String::new(),
             is_hungry: false,
             is_held_back: false,
-            is_requeued: false,
             followers: 0,
             merge_asked: false,
             orphan_due: None,

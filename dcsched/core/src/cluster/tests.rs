@@ -135,6 +135,18 @@ impl World {
 
     /// A subtask's attempt ends with this outcome.
     pub fn ends(&mut self, job: JobId, subtask: u32, outcome: Outcome) {
+        self.reports_end(job, subtask, outcome, false);
+    }
+
+    /// A subtask's attempt ends by the signal that the core has ordered for it.
+    pub fn obeys_stop(&mut self, job: JobId, subtask: u32) {
+        let meant = (self.cluster.job(job).unwrap().uuid(), SubtaskId(subtask));
+        let stops = |action: &Action| matches!(action, Action::Stop { job, subtask, .. } if (*job, *subtask) == meant);
+        assert!(self.seen.iter().any(stops), "{:?}", self.seen);
+        self.reports_end(job, subtask, Outcome::Signalled(15), true);
+    }
+
+    fn reports_end(&mut self, job: JobId, subtask: u32, outcome: Outcome, stopped: bool) {
         let subtask = SubtaskId(subtask);
         let (node, attempt, ..) = self.launched.remove(&(job, subtask)).unwrap();
         let report = FromStarter::Ended {
@@ -142,7 +154,7 @@ impl World {
             attempt,
             outcome,
             ran_ns: SECOND,
-            stopped: false,
+            stopped,
             checkpoint: None,
             progress_cells: 0,
             result: None,

@@ -79,7 +79,8 @@ impl Cluster {
             return false;
         };
         // One that was held back is let go by `want_waiting`.
-        live.is_held_back |= !kept.wants.waits.is_empty() && kept.began.is_none();
+        let waits = &kept.wants.waits;
+        live.is_held_back |= waits.is_requeued || !waits.is_empty() && kept.began.is_none();
         if !live.is_held_back {
             return false;
         }
@@ -140,11 +141,10 @@ impl Cluster {
             self.waiting.again.insert(id);
         }
         while let Some(id) = self.waiting.again.pop_first() {
-            let Some(live) = self.jobs.get(&id).filter(|live| live.is_held_back && live.ended.is_none())
-            else {
+            if !self.jobs.get(&id).is_some_and(|live| live.is_held_back && live.ended.is_none()) {
                 continue;
-            };
-            if live.is_requeued && !self.is_requeued(now, id, out) {
+            }
+            if self.is_requeued(id) && !self.try_requeue(now, id, out) {
                 continue;
             }
             let after = self.durable.jobs.get(&id).map(|kept| kept.wants.waits.after.clone());
@@ -195,7 +195,7 @@ impl Cluster {
     /// The first thing that a job waits for, in words.
     pub(super) fn waits_for(&self, id: JobId) -> Option<String> {
         let waits = &self.durable.jobs.get(&id)?.wants.waits;
-        if self.jobs.get(&id)?.is_requeued {
+        if waits.is_requeued {
             return Some("is being stopped, to wait again".to_owned());
         }
         match waits.held {

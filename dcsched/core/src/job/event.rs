@@ -68,6 +68,8 @@ pub enum Event {
     StarterLost,
     /// Cores on a node that the job may use from now on.
     PartJoined(Box<PartSpec>),
+    /// While a job is paused, its attempts are stopped, none is launched, and its cores are released.
+    Paused(bool),
     /// A node is closed to new work, or open again; what runs there goes on. Free cores there are released.
     Withdrawn {
         /// The cluster's number of the node.

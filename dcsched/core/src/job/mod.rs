@@ -19,6 +19,7 @@ pub mod order;
 mod outside;
 mod parts;
 mod past;
+mod pause;
 mod queue;
 mod restart;
 mod running;
@@ -82,6 +83,7 @@ pub struct Job {
     /// Subtasks that failed for good.
     failed: usize,
     finished: bool,
+    is_paused: bool,
     most: Most,
 }
 
@@ -150,6 +152,7 @@ impl Job {
             unfinished: 0,
             failed: 0,
             finished: false,
+            is_paused: false,
         };
         job.count();
         job
@@ -219,6 +222,7 @@ impl Job {
                 parts.for_each(|seats| seats.withdraw(node, is_withdrawn));
                 self.live.withdraw(node, is_withdrawn);
             }
+            Event::Paused(is_paused) => self.on_paused(is_paused, out),
             Event::TakeUp => self.on_take_up(out),
             Event::Adopted { subtask, attempt, rank, part, cores } => {
                 self.on_adopted(Adopted { subtask, attempt, rank, part, cores: &cores }, out);

@@ -9,7 +9,7 @@ use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, ResultMeta, StopReason
 pub(super) const STARTER_LOSSES_MAX: u32 = 8;
 
 const SIGINT: u8 = 2;
-const SIGTERM: u8 = 15;
+pub(super) const SIGTERM: u8 = 15;
 
 /// How an attempt ended, as the starter reports it.
 #[derive(Clone, Debug)]

@@ -130,7 +130,7 @@ impl Job {
         if !self.spec.releases {
             return;
         }
-        let is_over = self.durable.phase != JobPhase::Running;
+        let is_over = self.durable.phase != JobPhase::Running || self.is_paused;
         let released = match &mut self.gang {
             Some(gang) => gang.release(is_over || self.live.is_drained()),
             None => self.live.release(is_over),

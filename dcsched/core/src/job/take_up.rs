@@ -3,7 +3,7 @@
 
 use super::durable::JobPhase;
 use super::event::Action;
-use super::on::stop_signal;
+use super::on::{SIGTERM, stop_signal};
 use super::running::Running;
 use super::{Job, Phase};
 use dc_model::{Attempt, CpuSet, GiveUp, Rank, Record, SubtaskId};
@@ -49,6 +49,9 @@ impl Job {
             .running(subtask)
             .is_some_and(|running| (running.attempt, running.placement.part) == (attempt, part));
         if is_known || self.try_adopt(adopted, out) {
+            if self.is_paused {
+                out.push(Action::Stop { subtask, attempt, part, signal: SIGTERM });
+            }
             return;
         }
         out.push(Action::Stop { subtask, attempt, part, signal: SIGKILL });

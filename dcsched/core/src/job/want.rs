@@ -13,7 +13,7 @@ const FOLLOWED_NS_MAX: u64 = 3_000_000;
 impl Job {
     /// Makes all proposals.
     pub(super) fn want(&mut self, out: &mut Vec<Action>) {
-        if self.durable.phase == JobPhase::Running {
+        if self.durable.phase == JobPhase::Running && !self.is_paused {
             if self.gang.is_some() {
                 self.want_gang(out);
             } else {

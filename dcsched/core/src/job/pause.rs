@@ -1,0 +1,25 @@
+//! Pausing a job, so that the cluster can put it back into its queue. Stopped attempts are not failures.
+
+use super::event::Action;
+use super::on::SIGTERM;
+use super::{Job, Running};
+
+impl Job {
+    pub(super) fn on_paused(&mut self, is_paused: bool, out: &mut Vec<Action>) {
+        self.is_paused = is_paused;
+        if is_paused {
+            for Running { subtask, attempt, placement, .. } in self.live.all_running() {
+                out.push(Action::Stop { subtask, attempt, part: placement.part, signal: SIGTERM });
+            }
+        }
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Whether no attempt runs, and none may have run since before the scheduler's restart.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.live.is_idle()
+    }
+}
