@@ -125,6 +125,9 @@ const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
     ("FLUX_TASK_RANK", &["OMPI_MCA_pmix", "OMPI_MCA_schizo"]),
 ];
 
+/// These describe a task of an array. The ranks of a dcrun in the task keep them; a script that it submits does not.
+const OF_ARRAY: &[&str] = &["DC_ARRAY_*", "SLURM_ARRAY_*"];
+
 /// Exceptions from [`STRIPPED`]: settings that a user makes.
 const KEPT: &[&str] = &["PMIX_MCA_*"];
 
@@ -162,6 +165,10 @@ pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environmen
     });
     let openmp = OPENMP.into_iter().find(|name| has(name, &vars));
     Environment { vars, openmp, stripped }
+}
+
+pub(crate) fn is_of_array(name: &OsStr) -> bool {
+    is_any(name, OF_ARRAY)
 }
 
 fn is_any(name: &OsStr, table: &[&str]) -> bool {

@@ -24,9 +24,11 @@ enum Hole {
 }
 
 /// The letters, their meanings in words, and their placeholders.
-const LETTERS: [(u8, Hole); 9] = [
+const LETTERS: [(u8, Hole); 11] = [
     (b't', Hole::Rank),
     (b'T', Hole::Subtask),
+    (b'a', Hole::Subtask),
+    (b'A', Hole::Job),
     (b's', Hole::Step),
     (b'j', Hole::Job),
     (b'J', Hole::JobAndStep),
@@ -42,7 +44,7 @@ pub enum PatternError {
     /// An unknown letter.
     #[error(
         "%{} stands for nothing; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), %x (job's name), \
-         %n (node), %N (host), %u (user) or %%", letter.escape_default()
+         %n (node), %N (host), %u (user), %A (array), %a (its task) or %%", letter.escape_default()
     )]
     Unknown { letter: char },
     /// A percent sign at the end.
@@ -272,7 +274,7 @@ mod tests {
     fn what_is_wrong_is_told() {
         let error = |text: &str| Pattern::parse(text.as_bytes()).unwrap_err();
         assert_eq!(error("out.%q"), PatternError::Unknown { letter: 'q' });
-        assert!(error("%A").to_string().contains("%T (subtask)"));
+        assert!(error("%B").to_string().contains("%T (subtask)"));
         assert!(error("%4%").to_string().starts_with("%% stands for nothing"));
         assert_eq!(error("out%"), PatternError::Open);
         assert_eq!(error("out%4"), PatternError::Open);

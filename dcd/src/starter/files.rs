@@ -6,7 +6,7 @@ use super::shared::SharedFile;
 use super::turns::Turns;
 use crate::label::Cursor;
 use dc_model::SubtaskId;
-use dc_model::job::Source;
+use dc_model::job::{Array, Source};
 use dc_model::pattern::{Names, Pattern};
 use dc_model::wire::{Hello, Launch, Sink, StreamPlan};
 use nix::errno::Errno;
@@ -165,7 +165,8 @@ impl Files {
     }
 
     fn name(&self, pattern: &Pattern, launch: &Launch) -> Result<Vec<u8>, FileTrouble> {
-        let filled = pattern.fill(&self.names, launch.rank, launch.subtask);
+        let index = launch.args.last().and_then(|entry| Array::index_in(entry));
+        let filled = pattern.fill(&self.names, launch.rank, index.map_or(launch.subtask, SubtaskId));
         filled.map_err(|unfit| FileTrouble { text: unfit.to_string(), errno: Errno::EINVAL })
     }
 

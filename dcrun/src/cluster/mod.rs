@@ -149,7 +149,9 @@ fn deliver(
 ) -> Result<u8, Error> {
     let uuid = made.record.uuid;
     let taken = submission(&made, (detach, waits), &asked).and_then(|question| {
-        Ok(until_answered(Some(wire), PATIENCE, &asked, |wire| submitted(wire, &question, &asked))?)
+        Ok(until_answered(Some(wire), PATIENCE, &asked, |wire| {
+            wire.submit(&question, SUBMIT, &asked.signals)
+        })?)
     });
     let (wire, id) = match (taken, made.home.take()) {
         (Ok(taken), home) => {
@@ -237,28 +239,13 @@ fn submission(
     Ok(FromClient::Submit { request: SUBMIT, key, wants: Box::new(wants), record })
 }
 
-/// Asks until there is an answer, on this connection or a new one: a restarting scheduler is back soon.
 fn until_answered<T>(
-    mut wire: Option<Wire>,
+    wire: Option<Wire>,
     patience: Duration,
     asked: &Asked<'_>,
     ask: impl Fn(&mut Wire) -> Result<T, ClusterError>,
 ) -> Result<(Wire, T), ClusterError> {
-    let began = Instant::now();
-    let mut first = None;
-    loop {
-        let dialled = wire.take().map_or_else(|| Wire::dial(&asked.target), Ok);
-        match dialled.and_then(|mut wire| ask(&mut wire).map(|answer| (wire, answer))) {
-            Ok(all) => return Ok(all),
-            Err(error) if error.may_pass() && began.elapsed() < patience => drop(first.get_or_insert(error)),
-            // The first error says more.
-            Err(error) => return Err(first.filter(|_| error.may_pass()).unwrap_or(error)),
-        }
-        if let Some(signal) = asked.signals.next() {
-            return Err(ClusterError::Signal(signal));
-        }
-        std::thread::park_timeout(PAUSE);
-    }
+    Wire::until_answered(wire, &asked.target, patience, &asked.signals, ask)
 }
 
 /// The scheduler's current nodes, possibly none.
@@ -283,14 +270,6 @@ fn until_nodes(asked: &Asked<'_>) -> Result<(Wire, Vec<NodeRow>), ClusterError> 
         }
         std::thread::park_timeout(PAUSE);
         wire = Some(answered);
-    }
-}
-
-/// Submits the job. The submission's key makes it one job, however often it is sent.
-fn submitted(wire: &mut Wire, question: &FromClient, asked: &Asked<'_>) -> Result<u64, ClusterError> {
-    match wire.ask(question, SUBMIT, &asked.signals)? {
-        ToClient::Accepted { id, .. } => Ok(id),
-        _ => Err(ClusterError::Silent { place: wire.place().to_owned() }),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Requests that wait for their answer, used before there is a job to show.
 
-use super::{ClusterError, Wire};
+use super::{ClusterError, Target, Wire};
 use dc_model::cluster::client::ToClient;
 use dc_model::cluster::{FromClient, NodeRow};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 /// The longest wait for an answer: a scheduler that has just started waits for its disk.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+/// The time between two tries to reach the scheduler.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// The number of a request; there is one at a time.
 const REQUEST: u64 = 1;
@@ -77,6 +80,44 @@ impl Wire {
             fds.extend(signals.bell().map(|bell| PollFd::new(bell, PollFlags::POLLIN)));
             // Errors such as EINTR are ignored: the loop checks what has come.
             let _ = poll(&mut fds, PollTimeout::from(1000u16));
+        }
+    }
+
+    /// Asks until there is an answer, on this connection or a new one: a restarting scheduler is back soon.
+    pub fn until_answered<T>(
+        mut wire: Option<Self>,
+        target: &Target,
+        patience: Duration,
+        signals: &impl Interrupt,
+        ask: impl Fn(&mut Self) -> Result<T, ClusterError>,
+    ) -> Result<(Self, T), ClusterError> {
+        let began = Instant::now();
+        let mut first = None;
+        loop {
+            let dialled = wire.take().map_or_else(|| Self::dial(target), Ok);
+            match dialled.and_then(|mut wire| ask(&mut wire).map(|answer| (wire, answer))) {
+                Ok(all) => return Ok(all),
+                Err(error) if error.may_pass() && began.elapsed() < patience => first = first.or(Some(error)),
+                // The first error says more.
+                Err(error) => return Err(first.filter(|_| error.may_pass()).unwrap_or(error)),
+            }
+            if let Some(signal) = signals.interrupted() {
+                return Err(ClusterError::Signal(signal));
+            }
+            std::thread::park_timeout(PAUSE);
+        }
+    }
+
+    /// Submits a job, and returns its number. The submission's key makes it one job, however often it is sent.
+    pub fn submit(
+        &mut self,
+        question: &FromClient,
+        request: u64,
+        signals: &impl Interrupt,
+    ) -> Result<u64, ClusterError> {
+        match self.ask(question, request, signals)? {
+            ToClient::Accepted { id, .. } => Ok(id),
+            _ => Err(ClusterError::Silent { place: self.place().to_owned() }),
         }
     }
 

@@ -52,7 +52,7 @@ fn enrol(wire: &mut Wire, target: &Target) -> Result<(), ClusterError> {
     let key = key_or_make(&target.key).map_err(failed)?;
     let knows = PeersFile::open(&target.peers).map_or([0; 16], |file| file.peers().cluster().0);
     let Claim { public, signature } = Claim::sign(&key, &user);
-    let asked = Enrol { request: REQUEST, user: String::new(), knows, public, signature };
+    let asked = Enrol { request: REQUEST, user: String::new(), knows, public, signature, job: None };
     match wire.ask(&FromClient::Enrol(Box::new(asked)), REQUEST, &())? {
         // The peers file is for a host without the scheduler; another cluster's is left as it is.
         ToClient::Enrolled { cluster, .. } if knows != [0; 16] && knows != cluster => Ok(()),

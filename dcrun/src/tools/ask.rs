@@ -29,10 +29,13 @@ pub(super) fn check_release(wire: &mut Wire) -> Result<(), Failed> {
 impl SchedArgs {
     /// The chosen scheduler.
     pub(super) fn target(&self) -> Result<Target, Failed> {
+        self.target_in(&Surroundings::of_environment())
+    }
+
+    pub(super) fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
         let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        let found =
-            Target::find(named, &Surroundings::of_environment(), |name| std::env::var_os(name), &cwd)?;
+        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
         found.ok_or_else(|| {
             Failed::own(
                 "no scheduler is named: set DC_SCHED, say --sched ADDRESS, or have a dc.toml with [scheduler], \

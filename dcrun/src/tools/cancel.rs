@@ -6,7 +6,8 @@ use super::{Failed, NOT_ALL, Said, SchedArgs, filter};
 use crate::sched::ClusterError;
 use clap::Parser;
 use dc_model::SubtaskId;
-use dc_model::cluster::{Cancelled, JobRow};
+use dc_model::cluster::{Cancelled, FromClient, JobRow};
+use dc_model::job::Array;
 use dc_spool::files::shown;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
     after_help = "See dccancel(1)."
 )]
 pub struct Cli {
-    /// Jobs, by their numbers; with -s also one subtask, as 7.12
+    /// Jobs, by their numbers; tasks of an array, as 7_3 or 7_[3-9]; with -s also one subtask, as 7.12
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
     /// Jobs of these users alone
@@ -49,9 +50,19 @@ pub struct Cli {
 /// # Errors
 /// When nothing was done.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let numbers = cli.jobs.iter().flat_map(|list| list.split(',')).filter(|word| !word.is_empty());
-    let given = numbers.map(target).collect::<Result<Vec<Target>, _>>()?;
-    let numbers: Vec<u64> = given.iter().map(|(job, _)| *job).collect();
+    let (mut given, mut arrays) = (Vec::new(), Vec::new());
+    for word in cli.jobs.iter().flat_map(|list| words(list)) {
+        match word.split_once('_') {
+            None => given.push(target(word)?),
+            Some((job, tasks)) => {
+                let tasks =
+                    Array::parse(tasks).map_err(|error| Failed::own(format!("{}: {error}", shown(word))))?;
+                arrays.push((filter::job(job)?, tasks));
+            }
+        }
+    }
+    let numbers: Vec<u64> =
+        given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
     let users = filter::users(cli.user.as_deref(), cli.me)?;
     let states = cli.state.as_deref().map(|given| filter::words(given, "job", &STATES)).transpose()?;
     let signal = match cli.signal.as_deref() {
@@ -81,15 +92,23 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             && cli.name.as_ref().is_none_or(|name| *name == row.name)
             && states.as_ref().is_none_or(|states| states.contains(state(row)))
     };
-    let is_named = !given.is_empty();
+    let is_named = !numbers.is_empty();
     let mut targets = if is_named { given } else { rows.keys().map(|id| (*id, None)).collect() };
     targets.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
+    arrays.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
     let done = match signal {
         None => {
             let jobs = targets.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>().into_iter().collect();
-            cancel(&mut asker, jobs, states.into_iter().flatten().collect(), is_named)?
+            let mut done = cancel(&mut asker, jobs, states.into_iter().flatten().collect(), is_named)?;
+            cancel_tasks(&mut asker, arrays, &mut done)?;
+            done
         }
-        Some(signal) => send(&mut asker, targets, &rows, (signal, !cli.full))?,
+        Some(signal) => {
+            for (job, tasks) in arrays {
+                targets.extend(tasks.indices().map(|index| (job, Some(SubtaskId(index)))));
+            }
+            send(&mut asker, targets, &rows, (signal, !cli.full))?
+        }
     };
     done.lines.iter().try_for_each(|line| said.line(line))?;
     done.not.iter().try_for_each(|(why, jobs)| said.complain(&why.line(jobs)))?;
@@ -98,6 +117,16 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         return Ok(NOT_ALL);
     }
     Ok(if done.not.is_empty() { 0 } else { NOT_ALL })
+}
+
+/// Splits a list at the commas outside of brackets.
+fn words(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_inside = false;
+    let separates = move |c| {
+        is_inside = c == '[' || is_inside && c != ']';
+        c == ',' && !is_inside
+    };
+    list.split(separates).filter(|word| !word.is_empty())
 }
 
 /// A job, or one subtask of it.
@@ -184,6 +213,19 @@ fn cancel(
         done.not.entry(why).or_default().push(id);
     }
     Ok(done)
+}
+
+fn cancel_tasks(asker: &mut Asker, arrays: Vec<(u64, Array)>, done: &mut Done) -> Result<(), Failed> {
+    for (job, tasks) in arrays {
+        asker.check_release()?;
+        match asker.order(|request| FromClient::CancelTasks { request, job, tasks }) {
+            Err(ClusterError::Refused { text, .. }) => {
+                done.not.entry(Why::Refused(text)).or_default().push(job)
+            }
+            answer => done.lines.push(answer?),
+        }
+    }
+    Ok(())
 }
 
 /// Sends a signal to each.

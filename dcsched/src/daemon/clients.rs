@@ -40,6 +40,9 @@ impl Daemon {
             FromClient::Cancel { request, jobs, states } => {
                 self.on_cancel(link, party, request, (&jobs, &states))?;
             }
+            FromClient::CancelTasks { request, job, tasks } => {
+                self.on_cancel_tasks(link, party, request, job, &tasks)?;
+            }
             FromClient::Change { request, jobs, change } => {
                 self.on_change(link, party, request, &jobs, change)?;
             }

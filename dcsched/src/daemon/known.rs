@@ -1,8 +1,8 @@
 //! What the daemon keeps of jobs outside the core: decoded records, for launches, and names, for lists. All
 //! of it can be rebuilt.
 
-use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
+use dc_model::job::{Array, JobRecord};
 use dc_model::{JobUuid, Record, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large};
 use dcsched_core::job::{Entry, Phase};
@@ -64,6 +64,7 @@ pub struct Known {
     described: BTreeMap<JobId, Arc<Described>>,
     outlines: BTreeMap<JobId, Outline>,
     tallies: BTreeMap<JobId, Tally>,
+    pub arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
     pub reasons: BTreeMap<JobId, String>,
     /// For jobs whose starters since submission are all known: the nodes that had one.
@@ -78,6 +79,7 @@ impl Known {
         self.names.insert(described.record.uuid, described.record.name.clone());
         self.had.insert(job, BTreeSet::new());
         self.outlines.insert(job, outline);
+        self.arrays.extend(described.record.options.array.clone().map(|array| (job, array)));
         self.subtasks += u64::from(outline.subtasks);
         if is_large(outline.subtasks as usize) {
             // Kept decoded: decoding takes long, and the job starts at once.
@@ -92,6 +94,7 @@ impl Known {
             let Ok(record) = dc_spool::job::decode_needs(view.record()) else { continue };
             let outline = Outline::of(&record);
             self.outlines.insert(id, outline);
+            self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
             self.names.insert(record.uuid, record.name);
             if view.status().is_some() {
                 self.uuids.insert(id, view.uuid());
@@ -187,6 +190,7 @@ impl Known {
         self.tallies.remove(&id);
         self.reasons.remove(&id);
         self.outlines.remove(&id);
+        self.arrays.remove(&id);
         if let Some(uuid) = self.uuids.remove(&id) {
             self.names.remove(&uuid);
         }

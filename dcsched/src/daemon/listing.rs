@@ -71,15 +71,17 @@ impl Daemon {
         let view = self.core.job(id);
         let (has_begun, has_ended) =
             (view.is_some_and(|view| view.job().is_some()), view.is_some_and(|view| view.past().is_some()));
+        let from = self.known.arrays.get(&id).map_or(from, |array| array.below(from));
         let end = from.saturating_add(count_max.min(SUBTASKS_MAX)).min(all);
         let subtasks = (from..end).map(SubtaskId);
-        let subtasks = if has_ended {
+        let mut subtasks = if has_ended {
             self.past_rows(id, subtasks)
         } else if has_begun {
             subtasks.filter_map(|subtask| self.subtask_row(id, subtask)).collect()
         } else {
             subtasks.filter_map(|subtask| self.waiting_row(id, subtask)).collect()
         };
+        subtasks.iter_mut().for_each(|row| row.subtask = self.shown_subtask(id, row.subtask));
         self.send_client(link, &ToClient::Subtasks { request, subtasks, last: end >= all });
     }
 }

@@ -37,6 +37,7 @@ mod signals;
 mod stop;
 mod submission;
 mod submit;
+mod tasks;
 mod tell;
 mod turn;
 mod warnings;

@@ -104,9 +104,10 @@ impl Daemon {
             self.refuse(link, request, &format!("{signal} is no signal"));
             return;
         }
-        let message = ToStarter::Signal { signal, only: subtask, leaders_only, wants_checkpoint };
+        let only = subtask.and_then(|shown| self.meant_subtask(id, shown));
+        let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
         if let Some(subtask) = subtask {
-            let Some(node) = self.node_of_subtask(id, subtask) else {
+            let Some(node) = only.and_then(|only| self.node_of_subtask(id, only)) else {
                 self.refuse(link, request, &format!("subtask {subtask} does not run now"));
                 return;
             };

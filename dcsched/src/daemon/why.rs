@@ -48,6 +48,13 @@ impl Daemon {
             0 => String::new(),
             others => format!("; {others} more have failed"),
         };
+        if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {
+            let how = how.replace("--subtask-time", "-t");
+            return Some(match entry.node {
+                0 => format!("task {index} was cancelled{others}"),
+                node => format!("task {index} on {}: {how}{others}", self.node_name(node)),
+            });
+        }
         Some(format!("subtask {subtask} on {}: {how}{others}", self.node_name(entry.node)))
     }
 }

@@ -12,6 +12,7 @@ use super::{
     Wants,
 };
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
 
 /// What a command may send.
@@ -31,12 +32,13 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4c, "results lost", 8 << 20),
     (0x4d, "forget", 5 << 20),
     (0x4e, "cancel", 8 << 20),
+    (0x5b, "cancel tasks", 8 << 20),
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
 ];
 
-/// The only kind that submit hosts may send too.
+/// The only kind that submit hosts and nodes may send too.
 pub const ENROL: u8 = 0x50;
 
 /// The first version with [`FromClient::ListHeld`] and [`Wants::holds`].
@@ -111,6 +113,12 @@ pub enum FromClient {
         jobs: Vec<u64>,
         /// Only jobs in one of these states, named as in lists; empty: any state.
         states: Vec<String>,
+    },
+    /// Cancels tasks of an array. Since version [`ALLOCATIONS_SINCE`].
+    CancelTasks {
+        request: u64,
+        job: u64,
+        tasks: Array,
     },
     /// Changes jobs that wait: all of them, or none. Since version [`ALLOCATIONS_SINCE`].
     Change {
@@ -321,6 +329,7 @@ impl FromClient {
             Self::ResultsLost { .. } => 0x4c,
             Self::Forget { .. } => 0x4d,
             Self::Cancel { .. } => 0x4e,
+            Self::CancelTasks { .. } => 0x5b,
             Self::ListHeld { .. } => 0x4f,
             Self::Enrol(_) => ENROL,
             Self::Change { .. } => 0x51,
@@ -363,6 +372,11 @@ impl FromClient {
                 w.u64(*request);
                 put_list(w, jobs, |w, job| w.u64(*job));
                 put_texts(w, states);
+            }
+            Self::CancelTasks { request, job, tasks } => {
+                w.u64(*request);
+                w.u64(*job);
+                tasks.encode(w);
             }
             Self::Signal { request, job, signal, subtask, leaders_only, wants_checkpoint } => {
                 w.u64(*request);
@@ -471,6 +485,7 @@ impl FromClient {
                 jobs: get_list(r, 8, Reader::u64)?,
                 states: get_texts(r, 32)?,
             },
+            0x5b => Self::CancelTasks { request: r.u64()?, job: r.u64()?, tasks: Array::decode(r)? },
             0x4f => Self::ListHeld { request: r.u64()?, allocation: r.u64()? },
             ENROL => Self::Enrol(Box::new(Enrol::decode(r)?)),
             0x51 => Self::Change {

@@ -1,5 +1,5 @@
 //! Enrolment: the scheduler records a user's key without a token, because the kernel of the scheduler's host,
-//! or a submit host, vouches for the user.
+//! a submit host or a node vouches for the user.
 
 use super::lists::{get_text, put_text};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -19,6 +19,8 @@ pub struct Enrol {
     pub public: [u8; 32],
     /// A signature made with the secret key: proves that the key is this user's.
     pub signature: [u8; 64],
+    /// Where a node vouches: the job that the command runs in. The key is removed at its end.
+    pub job: Option<u64>,
 }
 
 impl Enrol {
@@ -28,6 +30,7 @@ impl Enrol {
         w.raw(&self.knows);
         w.raw(&self.public);
         w.raw(&self.signature);
+        self.job.iter().for_each(|job| w.u64(*job));
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -37,6 +40,7 @@ impl Enrol {
             knows: r.array()?,
             public: r.array()?,
             signature: r.array()?,
+            job: if r.rest().is_empty() { None } else { Some(r.u64()?) },
         })
     }
 }

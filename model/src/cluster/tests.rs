@@ -114,6 +114,7 @@ fn from_client() -> Vec<FromClient> {
         },
         FromClient::Merged { job: JOB, status: 1 },
         FromClient::ListNodes { request: 1 },
+        FromClient::CancelTasks { request: 1, job: 2, tasks: crate::job::Array::parse("3-9:2").unwrap() },
         FromClient::ListHeld { request: 1, allocation: 2 },
         FromClient::ListJobs { request: 1, ids: vec![2, 3], ended: true },
         FromClient::ListSubtasks { request: 1, job: WhichJob::Id(2), from: 3, count_max: 4 },
@@ -130,6 +131,7 @@ fn from_client() -> Vec<FromClient> {
             knows: [2; 16],
             public: [3; 32],
             signature: [4; 64],
+            job: None,
         })),
         FromClient::Change {
             request: 1,

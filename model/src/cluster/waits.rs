@@ -99,6 +99,8 @@ pub enum WaitsError {
     Form,
     #[error("{0} is no job's number")]
     Number(String),
+    #[error("a job waits for a whole array, not for single tasks: use afterok:ID")]
+    Task,
     #[error("a job waits for {AFTER_MAX} others at most")]
     TooMany,
 }
@@ -118,6 +120,9 @@ impl Waits {
                 continue;
             }
             let (word, jobs) = item.split_once(':').ok_or(WaitsError::Form)?;
+            if word == "aftercorr" || jobs.contains('_') {
+                return Err(WaitsError::Task);
+            }
             let when = When::ALL.into_iter().find(|when| when.word() == word).ok_or(WaitsError::Form)?;
             for job in jobs.split(':') {
                 let number = job.parse().ok().filter(|_| job.bytes().all(|byte| byte.is_ascii_digit()));
@@ -177,7 +182,8 @@ mod tests {
             ("afterok", "afterok:ID"),
             ("afterok:7?afterok:8", "7?afterok"),
             ("afterok:7,", "afterok:ID"),
-            ("aftercorr:7", "afterok:ID"),
+            ("aftercorr:7", "whole array"),
+            ("afterok:7_1", "whole array"),
             ("afterok:", " is no job"),
             ("after:7+5", "7+5 is no job"),
             ("afterok:+7", "+7"),

@@ -1,5 +1,6 @@
 //! The payload of a job record: one section for each topic. The tags and layouts are the on-disk format.
 
+use super::Array;
 use super::binding::{self, BIND, DISTRIBUTION};
 use super::blocks::{BLOCKS, Blocks};
 use super::failure::{
@@ -42,6 +43,7 @@ pub const SECTIONS: &[(u16, &str)] = &[
     (OUTPUTS, "outputs"),
     (MPI, "mpi"),
     (RANKS_MIN, "ranks-min"),
+    (ARRAY, "array"),
     (PROGRAMS, "programs"),
     (PARAMETERS, "parameters"),
 ];
@@ -61,6 +63,7 @@ const RANKS_MIN: u16 = 0x78;
 const MEMORY: u16 = 0x30;
 const DOMAIN_SELECTION: u16 = 0x58;
 const OUTPUTS: u16 = 0x60;
+const ARRAY: u16 = 0x80;
 const PROGRAMS: u16 = section::OPTIONAL | 1;
 const PARAMETERS: u16 = section::OPTIONAL | 2;
 
@@ -160,6 +163,9 @@ fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     if let Some(ranks_min) = job.options.ranks_min {
         section::put(w, RANKS_MIN, |w| w.u32(ranks_min));
     }
+    if let Some(array) = &job.options.array {
+        section::put(w, ARRAY, |w| array.encode(w));
+    }
     if !job.programs.is_empty() {
         section::put(w, PROGRAMS, |w| job.programs.iter().for_each(|program| put_file(w, program)));
     }
@@ -181,6 +187,7 @@ struct Parts {
     merges: Option<Vec<MergeTarget>>,
     domain: Option<DomainIdentity>,
     subtasks: Option<Subtasks>,
+    array: Option<Array>,
     streams: StreamOptions,
     restart_on: RestartOn,
     warning: Option<Warning>,
@@ -216,6 +223,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
             MPI => parts.mpi = Some(MpiFamily::from_number(r.u8()?).ok_or(DecodeError::Unknown("MPI"))?),
             RANKS_MIN => parts.ranks_min = Some(r.u32()?),
             SUBTASKS => parts.subtasks = Some(get_subtasks(r, lists)?),
+            ARRAY => parts.array = Some(Array::decode(r)?),
             STREAMS => parts.streams = StreamOptions::decode(r)?,
             RESTART_ON => parts.restart_on = get_restart_on(r)?,
             WARNING => parts.warning = Some(get_warning(r)?),
@@ -267,6 +275,14 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     if parts.ranks_min.is_some_and(|min| min == 0 || min > options.ranks) {
         return Err(DecodeError::Impossible("fewest ranks"));
     }
+    if parts
+        .array
+        .as_ref()
+        .zip(parts.subtasks.as_ref())
+        .is_some_and(|(array, all)| array.count() != all.len())
+    {
+        return Err(DecodeError::Impossible("number of an array's tasks"));
+    }
     Ok(JobRecord {
         uuid,
         name: parts.name.ok_or(missing)?,
@@ -278,6 +294,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
         limits: parts.limits,
         options: JobOptions {
             merges: parts.merges.ok_or(missing)?,
+            array: parts.array,
             streams: parts.streams,
             failure: FailurePolicy {
                 restart_on: parts.restart_on,

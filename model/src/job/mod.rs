@@ -2,6 +2,7 @@
 //! decisions, the starter's orders and the displayed information derive from it. dc-spool writes it to a
 //! file.
 
+mod array;
 mod binding;
 mod blocks;
 mod codec;
@@ -18,6 +19,7 @@ mod source;
 mod streams;
 mod subtasks;
 
+pub use array::{Array, ArrayError};
 pub use blocks::{BlockVersion, Blocks};
 pub use codec::{Lists, SECTIONS};
 pub use hello::OPENMP;

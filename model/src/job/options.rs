@@ -1,5 +1,6 @@
 //! Command-line options that still apply when the job is resumed.
 
+use super::Array;
 use super::streams::StreamOptions;
 use crate::{Bind, Distribution, MpiFamily, RestartOn};
 use std::path::PathBuf;
@@ -10,6 +11,8 @@ pub struct JobOptions {
     pub ranks: u32,
     /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
     pub ranks_min: Option<u32>,
+    /// The indices of the subtasks, if they are the tasks of an array.
+    pub array: Option<Array>,
     /// Cores of a subtask, unless its line in the list sets another number.
     pub cores: u32,
     /// What ranks are bound to, if the user set it.
@@ -42,6 +45,7 @@ impl Default for JobOptions {
         Self {
             ranks: 1,
             ranks_min: None,
+            array: None,
             cores: 1,
             bind: None,
             bind_verbose: false,

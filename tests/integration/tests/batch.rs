@@ -6,6 +6,9 @@ use dc_integration::small::Small;
 use dc_integration::{built, until};
 use serde_json::Value;
 use std::fs;
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
 
 /// Waits until a job has ended; returns its row.
 fn ended(small: &Small, id: &str) -> Value {
@@ -98,6 +101,9 @@ fn what_cannot_run_is_refused_at_once() {
         (&["-o", "%q", "--wrap", "true"], "%q", 125),
         (&["-w", "n9", "--wrap", "true"], "n9", 125),
         (&["-d", "afterok:9", "--wrap", "true"], "there is no job 9", 125),
+        (&["-a", "5-1", "--wrap", "true"], "-a 5-1: wanted", 125),
+        (&["-a", "0-4000000000", "--wrap", "true"], "at most", 125),
+        (&["-a", "@none", "--wrap", "true"], "-a @none: ", 125),
         (&["-d", "afterok", "--wrap", "true"], "afterok:ID", 125),
     ] {
         let (is, out, err) = small.said("dcbatch", args);
@@ -169,4 +175,102 @@ fn jobs_are_held_changed_and_requeued() {
     assert_eq!(dcctl(&small, "release 1").0, 0);
     assert_eq!(ended(&small, "1")["status"], 0);
     has_text(&small, "runs", "ocean 1\nother\nocean 2\n");
+}
+
+#[test]
+fn an_array_runs_each_task_with_its_index_and_its_file() {
+    let small = Small::start();
+    let script = "#!/bin/bash\n#SBATCH --array=20261224,2-6:2\ncd $SLURM_SUBMIT_DIR\n\
+        echo $SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_ID $DC_ARRAY_TASK_COUNT $DC_ARRAY_TASK_MIN $DC_ARRAY_TASK_MAX\n\
+        dcrun -q -n 1 printenv DC_ARRAY_TASK_ID\n[ $DC_ARRAY_TASK_ID != 4 ] || exit 3\n";
+    fs::write(small.path("job.sh"), script).unwrap();
+    let (status, _, err) = small.said("dcbatch", &["-W", "job.sh"]);
+    assert!(status == 3 && err.starts_with("dcbatch: job 1 has failed: task 4 on n"), "{status} {err}");
+    for task in [2, 4, 6, 20_261_224] {
+        has_text(&small, &format!("dc-1_{task}.out"), &format!("1 {task} 4 2 20261224\n{task}\n"));
+    }
+    fs::write(small.path("lines"), "a  b\r\n\r\n$(exit) '\r\n").unwrap();
+    submit(&small, &["-W", "-a", "@lines", "-o", "%A.%3a", "--wrap", "echo \"$DC_ARRAY_LINE\""]);
+    has_text(&small, "2.001", "a  b\n");
+    has_text(&small, "2.003", "$(exit) '\n");
+    // Tasks on several nodes.
+    let nodes = "dcrun -q -n 4 printenv DC_NODEID | sort -u";
+    submit(&small, &["-W", "-a", "1-2%2", "-n", "4", "-o", "all", "--wrap", nodes]);
+    has_text(&small, "all", "0\n1\n0\n1\n");
+    // The second task begins after the time limit of the first.
+    let late = format!("[ $DC_ARRAY_TASK_ID = 2 ] || {UNTIL_GO}; echo done");
+    assert_eq!(
+        small.said("dcbatch", &["-W", "-a", "1-2%1", "-t", "1s", "-o", "late%a", "--wrap", &late]).0,
+        124
+    );
+    has_text(&small, "late2", "done\n");
+    for jobs in ["node-n1/jobs", "node-n2/jobs"] {
+        until("the removal of the script", || {
+            (fs::read_dir(small.path(jobs)).unwrap().count() == 0).then_some(())
+        });
+    }
+}
+
+#[test]
+fn tasks_keep_their_limit_and_are_cancelled_singly() {
+    let mut small = Small::start();
+    submit(&small, &["-a", "10-40000%2", "--wrap", &format!("{UNTIL_GO}; echo $DC_ARRAY_TASK_ID >>done")]);
+    let after = submit(&small, &["-d", "afternotok:1", "--wrap", "sort -n done"]);
+    let running =
+        |small: &Small| small.two_compute("1").iter().map(|row| row["subtask"].clone()).collect::<Vec<_>>();
+    assert_eq!(running(&small), [10, 11]);
+    let waits = small.command("dcbatch", &["-W", "-d", "afterok:1", "--wrap", "true"]).spawn();
+    assert_eq!(small.said("dccancel", &["1_[10,12-39998]"]).1, "39988 tasks of job 1 are cancelled\n");
+    assert_eq!(running(&small), [11, 39_999]);
+    small.kill_dcsched();
+    small.start_dcsched();
+    for (task, why) in [("1_10", "no such task"), ("1_9", "no such task"), ("2_0", "not an array")] {
+        let (status, _, err) = small.said("dccancel", &[task]);
+        assert!(status == 1 && err.contains(why), "{task}: {err}");
+    }
+    fs::write(small.path("go"), "").unwrap();
+    has_text(&small, &format!("dc-{after}.out"), "11\n39999\n40000\n");
+    assert_eq!(waits.unwrap().wait().unwrap().code(), Some(125));
+}
+
+/// Passes a connection on to the scheduler. If `loses`, cuts it in the place of the answer to a submission.
+fn forward(socket: &std::path::Path, mut client: &UnixStream, loses: bool) {
+    const ACCEPTED: u8 = 0x60;
+    let mut scheduler = &UnixStream::connect(socket).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || io::copy(&mut client, &mut scheduler));
+        loop {
+            let mut length = [0; 4];
+            scheduler.read_exact(&mut length).unwrap();
+            let mut frame = vec![0; u32::from_le_bytes(length) as usize];
+            scheduler.read_exact(&mut frame).unwrap();
+            if frame[0] != ACCEPTED || !loses {
+                client.write_all(&[&length[..], &frame].concat()).unwrap();
+            }
+            if frame[0] == ACCEPTED {
+                break;
+            }
+        }
+        if loses {
+            client.shutdown(Shutdown::Both).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_repeated_submission_is_one_job() {
+    let small = Small::without_nodes();
+    let (path, socket) = (small.path("lossy"), small.path("socket"));
+    let listener = UnixListener::bind(&path).unwrap();
+    let proxy = std::thread::spawn(move || {
+        for loses in [true, true, false] {
+            let (client, _) = listener.accept().unwrap();
+            forward(&socket, &client, loses);
+        }
+    });
+    assert_eq!(submit(&small, &["--sched", path.to_str().unwrap(), "--wrap", "true"]), "1");
+    proxy.join().unwrap();
+    let once = ["monday", "tuesday", "monday"].map(|key| submit(&small, &["--once", key, "--wrap", "true"]));
+    assert_eq!(once, ["2", "3", "2"]);
+    assert_eq!(small.rows("dcqueue", &["-a"], "jobs").len(), 3);
 }

@@ -267,12 +267,13 @@ fn variables_in_the_code() {
     assert!(inherited.is_empty(), "a dcrun in a rank would pass on {inherited:?}");
 }
 
-/// Variables that the user sets and dc reads; dcrun does not set them.
+/// Variables that the user or dcbatch sets; dcrun does not set them.
 fn of_user(page: &str) -> Words {
     let by_library = variables_in_items(&section(page, "Ss", "Read, where the user sets it"));
     let by_dcrun = variables_in_items(&section(page, "Ss", "Read by dcrun, where the user sets it"));
     assert!(!by_library.is_empty() && !by_dcrun.is_empty());
-    by_library.union(&by_dcrun).cloned().collect()
+    let by_dcbatch = variables_in_items(&section(page, "Ss", "Set in a task of an array"));
+    by_library.union(&by_dcrun).chain(&by_dcbatch).cloned().collect()
 }
 
 /// A kernel that writes two checkpoints, is killed, and then prints all possible variables.

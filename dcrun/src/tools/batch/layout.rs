@@ -1,8 +1,9 @@
 //! How many nodes a batch script gets, and how many cores of each: an allocation has equally many on all of
 //! its nodes.
 
+use super::array::Tasks;
 use super::options::Options;
-use dc_model::cluster::{AllocationWants, NODE_NAME_BYTES_MAX, NodeRow, NodeWants};
+use dc_model::cluster::{AllocationWants, NODE_NAME_BYTES_MAX, NodeRow, NodeWants, Wants};
 use dc_model::{hostlist, size, timespec};
 
 /// The most tasks, cores or nodes of a script.
@@ -15,6 +16,8 @@ const HOSTS_MAX: usize = 1 << 16;
 pub struct Layout {
     pub wants: AllocationWants,
     pub tasks: u32,
+    /// The number of nodes that are large enough.
+    nodes_fit: u32,
 }
 
 fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
@@ -45,6 +48,38 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
 }
 
 impl Layout {
+    /// Whether the job holds an allocation. The tasks of an array need none if each fits on one node: they get
+    /// their cores one by one.
+    pub fn holds(&self, array: Option<&Tasks>) -> bool {
+        array.is_none() || self.wants.nodes.nodes_min > 1
+    }
+
+    /// The most tasks of an array that run at a time.
+    pub fn at_once(&self, array: &Tasks) -> u32 {
+        let most = match self.wants.nodes.nodes_min {
+            1 => array.limit.unwrap_or(COUNT_MAX).min(COUNT_MAX),
+            nodes => array.limit.unwrap_or(1).min(self.nodes_fit / nodes),
+        };
+        most.clamp(1, array.indices.count())
+    }
+
+    /// The job's request for nodes and cores.
+    pub fn request(&self, array: Option<&Tasks>) -> Wants {
+        let mut holds = self.wants.clone();
+        if !self.holds(array) {
+            let exclusive = holds.cores == 0;
+            let nodes =
+                NodeWants { nodes_min: 0, exclusive, ranks_per_node: exclusive.into(), ..holds.nodes };
+            return Wants { nodes, ..Wants::default() };
+        }
+        if let Some(array) = array {
+            holds.nodes.nodes_min *= self.at_once(array);
+            // The limit is for each task.
+            holds.time_limit_ns = None;
+        }
+        Wants { holds: Some(Box::new(holds)), ..Wants::default() }
+    }
+
     /// For people.
     pub fn shown(&self) -> String {
         let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
@@ -110,7 +145,8 @@ impl Layout {
             // Without any node the largest is unknown.
             let fits = sizes.is_empty() || sizes.get(count as usize - 1).is_some_and(|size| *size >= needs);
             if fits && per_node.is_none_or(|most| each <= most) {
-                return Ok(Self { wants: wants(count, needs), tasks: all });
+                let nodes_fit = sizes.iter().filter(|size| **size >= needs).count() as u32;
+                return Ok(Self { wants: wants(count, needs), tasks: all, nodes_fit });
             }
         }
         let all = tasks.unwrap_or_else(|| min.saturating_mul(per_node.unwrap_or(1)));

@@ -1,5 +1,6 @@
 //! `dcbatch`: submits a script, which runs in an allocation of its own.
 
+mod array;
 mod layout;
 mod options;
 mod record;
@@ -8,21 +9,24 @@ mod wait;
 
 use super::ask::check_release;
 use super::{Failed, Said, SchedArgs, begin};
-use crate::sched::{ClusterError, Target, Wire, enrol_for};
+use crate::sched::{ClusterError, Wire, enrol_for};
+use array::Tasks;
 use clap::Parser;
 use dc_config::Surroundings;
-use dc_model::cluster::{FromClient, Hold, Ticket, ToClient, Waits, Wants};
+use dc_model::cluster::{FromClient, Hold, Ticket, Waits, Wants};
 use dc_spool::files::shown;
 use jiff::Zoned;
 use layout::Layout;
 use options::Options;
 use script::Script;
 use std::ffi::OsString;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SUBMIT: u64 = 2;
 /// How long a submission is repeated whose answer was lost.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the scheduler may be away before that: a restarting one is back by then.
+const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Raw arguments.
@@ -49,6 +53,9 @@ pub struct Cli {
     /// Print the job's number alone
     #[arg(long)]
     parsable: bool,
+    /// Submit nothing if this user has a job with this key, and print that job's number
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    once: Option<String>,
     #[command(flatten)]
     sched: SchedArgs,
     /// The script, and its arguments; standard input without it
@@ -66,7 +73,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         return Err(Failed::own(format!("{}: no such option; dcbatch --help lists them", shown(odd))));
     }
     let script = match &cli.wrap {
-        Some(command) => Script::wrap(command)?,
+        Some(command) => Script::wrap(command),
         None => Script::read(cli.script.first().map(OsString::as_os_str))?,
     };
     let (of_script, ignored) = script.options()?;
@@ -83,13 +90,21 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let begin = options.begin.as_deref().map(|given| begin::parse(given, &Zoned::now()));
     waits.begin_ns = begin.transpose().map_err(Failed::own)?;
     waits.held = if options.hold { Hold::ByUser } else { Hold::No };
-    let target = cli.sched.target()?;
-    let mut wire = Wire::dial(&target)?;
+    let array = options.array.as_deref().map(Tasks::read).transpose().map_err(Failed::own)?;
+    let array = array.as_ref();
+    let vars = record::login_environment();
+    let surroundings =
+        Surroundings::of(|name| vars.iter().find(|var| var.0 == name).map(|var| var.1.clone()));
+    let target = cli.sched.target_in(&surroundings)?;
+    let (mut wire, nodes) =
+        Wire::until_answered(None, &target, PATIENCE_BEFORE, &(), |wire| wire.all_nodes(&()))?;
     check_release(&mut wire)?;
-    let nodes = wire.all_nodes(&())?;
     let layout = Layout::of(&options, &nodes).map_err(Failed::own)?;
     if cli.test_only {
-        said.line(&layout.shown())?;
+        let times = array.map(|array| {
+            format!(", {} times, at most {} at once", array.indices.count(), layout.at_once(array))
+        });
+        said.line(&(layout.shown() + &times.unwrap_or_default()))?;
         return Ok(0);
     }
     if let Err(error) = enrol_for(&nodes, &mut wire, &target) {
@@ -97,45 +112,30 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     }
     let from = record::From {
         cwd: std::env::current_dir()?,
-        vars: std::env::vars_os().collect(),
+        vars,
         scheduler: target.is_named.then(|| target.shown()),
-        config: dc_config::find(&Surroundings::of_environment()).map_err(ClusterError::from)?,
+        config: dc_config::find(&surroundings).map_err(ClusterError::from)?,
     };
     let (record, inputs) =
-        record::make(&script, cli.script.get(1..).unwrap_or_default(), &options, &layout, &from)?;
-    let wants = Wants {
-        detached: true,
-        ticket,
-        inputs: inputs.encode(),
-        holds: Some(Box::new(layout.wants)),
-        waits,
-        ..Wants::default()
-    };
-    let mut key = [0; 16];
-    getrandom::fill(&mut key).map_err(|error| Failed::own(format!("cannot draw a key: {error}")))?;
+        record::make(&script, cli.script.get(1..).unwrap_or_default(), &options, &layout, array, &from)?;
+    let wants = Wants { detached: true, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
+    // The key makes it one job, however often it is sent.
+    let hashed =
+        |key: String| dc_spool::hash::identify_bytes("".as_ref(), key.as_bytes()).hash.0.to_le_bytes();
+    let key = cli.once.map_or(record.uuid.0, hashed);
     let record = dc_spool::job::encode(&record);
     let question = FromClient::Submit { request: SUBMIT, key, wants: Box::new(wants), record };
-    let id = submit(wire, &target, &question)?;
+    let (wire, id) =
+        Wire::until_answered(Some(wire), &target, PATIENCE, &(), |wire| wire.submit(&question, SUBMIT, &()))?;
+    wire.close();
     said.text(&if cli.parsable { format!("{id}\n") } else { format!("Submitted batch job {id}\n") })?;
-    if cli.wait { Ok(wait::until_ended(&target, id)?) } else { Ok(0) }
-}
-
-/// Submits until there is an answer. The key makes it one job, however often it is sent.
-fn submit(wire: Wire, target: &Target, question: &FromClient) -> Result<u64, ClusterError> {
-    let began = Instant::now();
-    let mut wire = Some(wire);
-    loop {
-        let dialled = wire.take().map_or_else(|| Wire::dial(target), Ok);
-        let answer = dialled.and_then(|mut wire| match wire.ask(question, SUBMIT, &())? {
-            ToClient::Accepted { id, .. } => {
-                wire.close();
-                Ok(id)
-            }
-            _ => Err(ClusterError::Silent { place: wire.place().to_owned() }),
-        });
-        match answer {
-            Err(error) if error.may_pass() && began.elapsed() < PATIENCE => std::thread::park_timeout(PAUSE),
-            answer => return answer,
-        }
+    if !cli.wait {
+        return Ok(0);
     }
+    let (status, reason) = wait::until_ended(&target, id)?;
+    // A single script's own status needs no explanation.
+    if !reason.is_empty() && (array.is_some() || status == dc_model::exit::DC_ERROR) {
+        said.complain(&format!("job {id} has failed: {reason}"))?;
+    }
+    Ok(status)
 }

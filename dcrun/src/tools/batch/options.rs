@@ -51,6 +51,9 @@ pub struct Options {
     /// Memory on each node, for the script and its jobs together
     #[arg(long, value_name = "SIZE")]
     pub mem: Option<String>,
+    /// Run the script once for each index or line: 1-100, 0-30:5, 1,4,7-9, @FILE; then %N for N at a time
+    #[arg(short, long, value_name = "TASKS")]
+    pub array: Option<String>,
     /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, after:ID, singleton
     #[arg(short, long, value_name = "JOBS")]
     pub dependency: Option<String>,
@@ -78,6 +81,7 @@ const SLURMS: &[(&str, &str)] = &[
     ("--nodelist", "-w"),
     ("--exclude", "-x"),
     ("--mem", ""),
+    ("--array", "-a"),
     ("--dependency", "-d"),
     ("--begin", "-b"),
 ];
@@ -108,6 +112,7 @@ impl Options {
             exclude: self.exclude.or(others.exclude),
             exclusive: self.exclusive || others.exclusive,
             mem: self.mem.or(others.mem),
+            array: self.array.or(others.array),
             dependency: self.dependency.or(others.dependency),
             begin: self.begin.or(others.begin),
             hold: self.hold || others.hold,

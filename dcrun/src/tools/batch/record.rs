@@ -1,19 +1,21 @@
-//! The job record of a batch script: a job of one rank, a shell that writes the script's text into the job's
+//! The job record of a batch script: its kernel is a shell that writes the script's text into the job's
 //! directory on the node and becomes its interpreter.
 
+use super::array::Tasks;
 use super::layout::Layout;
 use super::options::Options;
 use super::script::Script;
-use crate::environment::strip;
+use crate::environment::{is_of_array, strip};
 use crate::tools::Failed;
 use dc_config::{CONFIG_VARIABLE, SCHEDULER_VARIABLE};
 use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, OPENMP, OutputTo, RunInputs, StreamOptions, Subtasks,
 };
 use dc_model::pattern::Pattern;
-use dc_model::{Bind, JobUuid, RestartOn};
-use dc_spool::files::shown;
+use dc_model::{Bind, JobUuid, RestartOn, Subtask};
+use dc_spool::files::{TMP_PREFIX, shown};
 use nix::unistd::{User, getuid};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -21,12 +23,12 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const SHELL: &str = "/bin/sh";
-/// The script's name in the job's directory, which is removed with the job.
-const FILE: &str = "dc-script";
 /// The longest argument of a process, in bytes: Linux's, with its final zero.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 /// The file of the output, where no other is named.
 const OUTPUT: &str = "dc-%j.out";
+/// The PATH of a script that is submitted without one.
+const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// How far a node's clock may be behind this host's, in ns.
 const CLOCKS_APART_NS: u64 = 1_000_000_000;
 
@@ -41,16 +43,19 @@ pub struct From {
 }
 
 /// The shell's text: it stores the script, and goes on as its interpreter.
-fn begin(script: &Script, tasks: u32, sets_openmp: bool) -> Vec<u8> {
+fn begin(script: &Script, exports: &str) -> Vec<u8> {
+    if script.is_wrapped {
+        return [exports.as_bytes(), &script.text].concat();
+    }
     let (program, argument) = &script.interpreter;
-    let file = format!("\"$DC_SPOOL/{FILE}\"");
-    // DC_* describe the shell's own rank; those of OpenMP are for a kernel, not for what a script starts.
-    let unset = if sets_openmp { String::new() } else { format!("unset {}\n", OPENMP.join(" ")) };
-    let exports =
-        format!(" >{file} || exit 125\n{unset}export DC_ALLOCATION=\"$DC_JOB_ID\" DC_NTASKS={tasks}\nexec ");
-    let mut text = b"printf %s ".to_vec();
+    // The tasks of an array share the file, so it must appear whole. Its prefix has it removed with the job.
+    let (file, new) = (
+        format!("\"$DC_SPOOL/{TMP_PREFIX}script\""),
+        format!("\"$DC_SPOOL/{TMP_PREFIX}script.$DC_SUBTASK\""),
+    );
+    let mut text = format!("{exports}[ -s {file} ] || {{ printf %s ").into_bytes();
     text.extend(quoted(&script.text));
-    text.extend(exports.as_bytes());
+    text.extend(format!(" >{new} && command -p mv -f {new} {file}; }} || exit 125\nexec ").as_bytes());
     text.extend(quoted(program));
     if let Some(argument) = argument {
         text.push(b' ');
@@ -66,18 +71,43 @@ fn quoted(text: &[u8]) -> Vec<u8> {
     [b"'", &pieces.join(&b"'\\''"[..])[..], b"'"].concat()
 }
 
-fn output(option: &str, given: &str) -> Result<OutputTo, Failed> {
+fn output(option: &str, given: &str, is_array: bool) -> Result<OutputTo, Failed> {
     let wrong = |error| Failed::own(format!("{option} {}: {error}", shown(given)));
-    Pattern::parse(given.as_bytes()).map_err(wrong)?;
+    let pattern = Pattern::parse(given.as_bytes()).map_err(wrong)?;
+    // In Slurm each task has a job number of its own, so scripts expect a file for each from %j.
+    let job = if is_array && !pattern.has_subtask() { "%A_%a" } else { "%j" };
+    let given = given.split("%%").map(|piece| piece.replace("%j", job)).collect::<Vec<_>>().join("%%");
     Ok(if given == "/dev/null" { OutputTo::Nowhere } else { OutputTo::File(given.into()) })
 }
 
-fn environment(from: &From) -> Vec<Vec<u8>> {
-    let mut vars = strip(from.vars.iter().cloned()).vars;
+/// This process's environment, completed as by a login: cron sets little of it.
+pub fn login_environment() -> Vec<(OsString, OsString)> {
+    let mut vars: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
+    if let Ok(Some(user)) = User::from_uid(getuid()) {
+        let name = OsString::from(user.name);
+        for (variable, value) in [("HOME", user.dir.into()), ("USER", name.clone()), ("LOGNAME", name)] {
+            vars.entry(variable.into()).or_insert(value);
+        }
+    }
+    let path = vars.entry("PATH".into()).or_insert_with(|| PATH.into());
+    if !std::env::split_paths(path).any(|dir| dir.join("dcrun").exists())
+        && let Some(own) = std::env::current_exe().ok().as_deref().and_then(Path::parent)
+    {
+        path.extend([":".as_ref(), own.as_os_str()]);
+    }
+    vars.into_iter().collect()
+}
+
+fn environment(from: &From, options: &Options, layout: &Layout) -> Vec<Vec<u8>> {
+    let mut vars = strip(from.vars.iter().filter(|(name, _)| !is_of_array(name)).cloned()).vars;
     let mut set = |name: &str, value: OsString| {
         vars.retain(|(known, _)| known != name);
         vars.push((name.into(), value));
     };
+    // For scripts that were written for Slurm. Not SLURM_JOB_ID: dcrun and MPIs would then call srun.
+    set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
+    set("SLURM_NTASKS", layout.tasks.to_string().into());
+    options.cpus_per_task.iter().for_each(|cores| set("SLURM_CPUS_PER_TASK", cores.into()));
     // The script may change its directory, so that relative names would be lost.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
@@ -92,11 +122,21 @@ pub fn make(
     args: &[OsString],
     options: &Options,
     layout: &Layout,
+    array: Option<&Tasks>,
     from: &From,
 ) -> Result<(JobRecord, RunInputs), Failed> {
-    let env = environment(from);
+    let env = environment(from, options, layout);
     let sets = |name: &&str| env.iter().any(|var| var.starts_with(&[name.as_bytes(), b"="].concat()));
-    let text = begin(script, layout.tasks, OPENMP.iter().any(sets));
+    let mut exports = format!("export DC_NTASKS={};", layout.tasks);
+    if layout.holds(array) {
+        exports += "export DC_ALLOCATION=$DC_JOB_ID;";
+    }
+    if !OPENMP.iter().any(sets) {
+        // dc's settings of OpenMP are for a kernel, not for the programs that a script starts.
+        exports += &format!("unset {};", OPENMP.join(" "));
+    }
+    exports.extend(array.map(Tasks::exports));
+    let text = begin(script, &exports);
     if text.len() >= ARGUMENT_BYTES_MAX {
         return Err(Failed::own(format!(
             "{}: the script takes {} bytes, and a job has room for {ARGUMENT_BYTES_MAX}: have it read long data from a file",
@@ -104,8 +144,8 @@ pub fn make(
             text.len()
         )));
     }
-    let stdout = output("-o", options.output.as_deref().unwrap_or(OUTPUT))?;
-    let stderr = options.error.as_deref().map(|given| output("-e", given)).transpose()?;
+    let stdout = output("-o", options.output.as_deref().unwrap_or(OUTPUT), array.is_some())?;
+    let stderr = options.error.as_deref().map(|given| output("-e", given, array.is_some())).transpose()?;
     // A whole node has as many cores as it has: the script is not bound there.
     let whole = layout.wants.cores == 0;
     let mut uuid = [0; 16];
@@ -114,6 +154,8 @@ pub fn make(
     let shell = Path::new(SHELL);
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     let argv = [b"sh".to_vec(), b"-c".to_vec(), text, script.name.clone().into_bytes()];
+    let each = Subtask::plain(1, layout.wants.cores.max(1));
+    let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
     let record = JobRecord {
         uuid: JobUuid(uuid),
         name: options.job_name.clone().unwrap_or_else(|| script.name.clone()),
@@ -124,6 +166,8 @@ pub fn make(
         env,
         limits: Some(dcd::limits::own()),
         options: JobOptions {
+            ranks: array.map_or(1, |array| layout.at_once(array)),
+            array: array.map(|array| array.indices.clone()),
             bind: whole.then_some(Bind::None),
             cores: layout.wants.cores.max(1),
             streams: StreamOptions {
@@ -131,11 +175,21 @@ pub fn make(
                 stdout: Some(stdout),
                 ..StreamOptions::default()
             },
-            failure: FailurePolicy { restarts: 0, restart_on: RestartOn::NONE, ..FailurePolicy::default() },
+            failure: FailurePolicy {
+                restarts: 0,
+                restart_on: RestartOn::NONE,
+                keep_going: array.is_some(),
+                subtask_time_s: task_ns
+                    .map(|ns| u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX)),
+                ..FailurePolicy::default()
+            },
             ..JobOptions::default()
         },
         domain: None,
-        subtasks: Subtasks::plain(1, 1, layout.wants.cores.max(1)).unwrap_or_default(),
+        subtasks: match array {
+            Some(array) => array.subtasks(&each),
+            None => Subtasks::from_list([each]).unwrap_or_default(),
+        },
     };
     let mut inputs = RunInputs { since_ns: now_ns().saturating_sub(CLOCKS_APART_NS), ..RunInputs::default() };
     if record.names_user(&inputs.stdin) {
@@ -158,20 +212,24 @@ mod tests {
 
     #[test]
     fn any_script_reaches_its_interpreter() {
-        let dir = tempfile::tempdir().unwrap();
         let run = |text: &[u8], interpreter: (&str, Option<&str>)| {
+            let dir = tempfile::tempdir().unwrap();
             let script = Script {
+                is_wrapped: false,
                 name: "job".to_owned(),
                 text: text.to_vec(),
                 interpreter: (interpreter.0.into(), interpreter.1.map(Into::into)),
             };
             let mut command = Command::new(SHELL);
-            command.arg("-c").arg(OsStr::from_bytes(&begin(&script, 4, false))).args(["job", "a b", "c"]);
+            command
+                .arg("-c")
+                .arg(OsStr::from_bytes(&begin(&script, "export N=4;")))
+                .args(["job", "a b", "c"]);
             let done = command.env("DC_SPOOL", dir.path()).env("DC_JOB_ID", "7").output().unwrap();
             assert!(done.stderr.is_empty(), "{done:?}");
             done.stdout
         };
-        let text = b"#!/bin/bash\nprintf '%s|' \"$@\" $DC_ALLOCATION $DC_NTASKS 'it'\\''s' \\\\ %s\n# \xff\n";
+        let text = b"#!/bin/bash\nprintf '%s|' \"$@\" $DC_JOB_ID $N 'it'\\''s' \\\\ %s\n# \xff\n";
         assert_eq!(run(text, ("/bin/bash", None)), b"a b|c|7|4|it's|\\|%s|");
         let text = b"#!/bin/sh -e\nfalse\necho not here\n";
         assert_eq!(run(text, ("/bin/sh", Some("-e"))), b"");

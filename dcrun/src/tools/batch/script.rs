@@ -19,6 +19,8 @@ pub struct Script {
     pub text: Vec<u8>,
     /// The program of its first line, and the argument there, if any.
     pub interpreter: (Vec<u8>, Option<Vec<u8>>),
+    /// It is the command of `--wrap`, and needs no file.
+    pub is_wrapped: bool,
 }
 
 impl Script {
@@ -52,9 +54,14 @@ impl Script {
     }
 
     /// The script of `--wrap`.
-    pub fn wrap(command: &OsStr) -> Result<Self, Failed> {
+    pub fn wrap(command: &OsStr) -> Self {
         use std::os::unix::ffi::OsStrExt;
-        Self::of("wrap".to_owned(), [b"#!/bin/sh\n", command.as_bytes(), b"\n"].concat())
+        Self {
+            name: "wrap".to_owned(),
+            text: command.as_bytes().to_vec(),
+            interpreter: (Vec::new(), None),
+            is_wrapped: true,
+        }
     }
 
     fn of(name: String, text: Vec<u8>) -> Result<Self, Failed> {
@@ -81,7 +88,7 @@ impl Script {
         }
         let rest = rest.trim_ascii();
         let interpreter = (program.to_vec(), (!rest.is_empty()).then(|| rest.to_vec()));
-        Ok(Self { name, text, interpreter })
+        Ok(Self { name, text, interpreter, is_wrapped: false })
     }
 
     /// The options on its lines before the first command, and those of `#SBATCH` that dc does not have.

@@ -7,10 +7,11 @@ use dc_model::cluster::{FromClient, ToClient};
 use std::time::{Duration, Instant};
 
 const ATTACH: u64 = 3;
+const LIST: u64 = 4;
 const TURN: Duration = Duration::from_secs(1);
 
-/// The status of the job.
-pub fn until_ended(target: &Target, id: u64) -> Result<u8, ClusterError> {
+/// The status of the job, and the reason of a failure.
+pub fn until_ended(target: &Target, id: u64) -> Result<(u8, String), ClusterError> {
     let mut lost = None;
     loop {
         match follow(target, id, &mut lost) {
@@ -23,7 +24,7 @@ pub fn until_ended(target: &Target, id: u64) -> Result<u8, ClusterError> {
 }
 
 /// Follows the job on one connection; `lost`: since when there is none.
-fn follow(target: &Target, id: u64, lost: &mut Option<Instant>) -> Result<u8, ClusterError> {
+fn follow(target: &Target, id: u64, lost: &mut Option<Instant>) -> Result<(u8, String), ClusterError> {
     let mut wire = Wire::dial(target)?;
     wire.ask(&FromClient::Attach { request: ATTACH, job: WhichJob::Id(id), after: 0 }, ATTACH, &())?;
     *lost = None;
@@ -31,9 +32,21 @@ fn follow(target: &Target, id: u64, lost: &mut Option<Instant>) -> Result<u8, Cl
     loop {
         let turned = wire.turn(&mut messages);
         for message in messages.drain(..) {
-            if let ToClient::Ended { status, .. } = message {
-                wire.close();
-                return Ok(status);
+            match message {
+                // The end is sent after all decisions, and those only as far as they are acknowledged.
+                ToClient::Records { job, durable_seq: seq, .. } => {
+                    wire.send(&FromClient::Window { job, seq })?
+                }
+                ToClient::Ended { status, .. } => {
+                    let question = FromClient::ListJobs { request: LIST, ids: vec![id], ended: true };
+                    let reason = match wire.ask(&question, LIST, &()) {
+                        Ok(ToClient::Jobs { mut jobs, .. }) => jobs.pop().map(|row| row.reason),
+                        _ => None,
+                    };
+                    wire.close();
+                    return Ok((status, reason.unwrap_or_default()));
+                }
+                _ => {}
             }
         }
         turned?;

@@ -2,8 +2,8 @@
 
 use super::super::tests::{SECOND, World, table};
 use crate::cluster::{Event, JobId};
-use dc_model::Outcome;
 use dc_model::cluster::{AllocationWants, Change, Hold, NodeWants, Waits, Wants};
+use dc_model::{Outcome, SubtaskId};
 
 fn plain() -> Wants {
     Wants { detached: true, ..Wants::default() }
@@ -114,5 +114,43 @@ fn a_requeue_survives_a_restart() {
         assert_eq!(state(&world, job), "held");
         change(&mut world, job, "release");
         assert_eq!(state(&world, job), "running");
+    }
+}
+
+#[test]
+fn cancelled_tasks_never_run_again() {
+    for then in ["stops", "node is lost", "restart", "restart before"] {
+        let mut world = World::new();
+        let node = world.node("a", 1);
+        let job = world.submit_with(1, &[1; 200], plain());
+        if then == "restart before" {
+            world = World::after(world.records, SECOND);
+        }
+        // The first runs, the next are granted, the last wait.
+        world.step(Event::CancelTasks {
+            job,
+            subtasks: (0..200).filter(|n| *n != 7).map(SubtaskId).collect(),
+        });
+        world.sync();
+        assert!(!world.launched.contains_key(&(job, SubtaskId(7))), "the core is still in use");
+        match then {
+            "stops" => world.obeys_stop(job, 0),
+            "node is lost" => {
+                world.step(Event::Gone { node });
+                world.wait(100 * SECOND);
+                world.launched.clear();
+            }
+            _ => world = World::after(world.records, SECOND),
+        }
+        world.node("b", 1);
+        if then.starts_with("restart") {
+            world.node("a", 1);
+        }
+        world.ends(job, 7, Outcome::Exited(0));
+        assert_eq!(
+            (world.nodes_of(job), world.cluster.job(job).unwrap().status()),
+            (vec![], Some(143)),
+            "{then}"
+        );
     }
 }

@@ -172,6 +172,11 @@ pub enum Event {
     Cancel {
         jobs: Vec<JobId>,
     },
+    /// Cancel single tasks of an array.
+    CancelTasks {
+        job: JobId,
+        subtasks: Vec<SubtaskId>,
+    },
     /// Change or requeue a job. One that [`super::Cluster::check_change`] refuses stays.
     Change {
         job: JobId,

@@ -250,6 +250,9 @@ impl Cluster {
             Event::Followers { job, count } => self.on_followers(now, job, count),
             Event::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
             Event::Cancel { jobs } => self.on_cancel(now, jobs, out),
+            Event::CancelTasks { job, subtasks } => {
+                self.step_job(now, job, crate::job::Event::Cancel { subtasks }, out);
+            }
             Event::Change { job, change } => self.on_change(job, change, out),
             Event::Axis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {

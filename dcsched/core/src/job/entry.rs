@@ -1,5 +1,6 @@
 //! One subtask's durable state, and the only place where a record changes it (docs/job-states.md).
 
+use super::cancel::CANCELLED;
 use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -148,6 +149,13 @@ impl Entry {
                 self.failures = self.failures.saturating_add(1);
                 self.note_failed_restart(*checkpoint);
                 if *retry { Phase::Waiting } else { Phase::Failed }
+            }
+            (
+                Phase::Waiting | Phase::Granted,
+                Record::AttemptFailed { attempt, outcome: CANCELLED, retry: false, .. },
+            ) if is_current(attempt) => {
+                self.last = Some(CANCELLED);
+                Phase::Failed
             }
             // It is unknown whether it was launched.
             (Phase::Granted, Record::GivenUp { attempt, why: GiveUp::RunLost | GiveUp::NodeLost, .. })

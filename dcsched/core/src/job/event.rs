@@ -68,6 +68,10 @@ pub enum Event {
     StarterLost,
     /// Cores on a node that the job may use from now on.
     PartJoined(Box<PartSpec>),
+    /// These subtasks fail as by SIGTERM, whether they run or wait. The others go on.
+    Cancel {
+        subtasks: Vec<SubtaskId>,
+    },
     /// While a job is paused, its attempts are stopped, none is launched, and its cores are released.
     Paused(bool),
     /// A node is closed to new work, or open again; what runs there goes on. Free cores there are released.

@@ -5,6 +5,7 @@
 //! core.
 
 mod balance;
+mod cancel;
 mod durable;
 mod durable_bytes;
 mod entry;
@@ -223,6 +224,7 @@ impl Job {
                 self.live.withdraw(node, is_withdrawn);
             }
             Event::Paused(is_paused) => self.on_paused(is_paused, out),
+            Event::Cancel { subtasks } => self.on_cancel(&subtasks, out),
             Event::TakeUp => self.on_take_up(out),
             Event::Adopted { subtask, attempt, rank, part, cores } => {
                 self.on_adopted(Adopted { subtask, attempt, rank, part, cores: &cores }, out);

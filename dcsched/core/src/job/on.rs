@@ -74,6 +74,9 @@ impl Job {
         end: &End,
         out: &mut Vec<Action>,
     ) {
+        if self.is_cancelled(subtask) && self.is_running(subtask, attempt) {
+            return self.live.on_ended(subtask);
+        }
         if !self.is_heard(subtask, attempt, out) {
             return;
         }
@@ -195,7 +198,8 @@ impl Job {
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
     pub(super) fn is_heard(&mut self, subtask: SubtaskId, attempt: Attempt, out: &mut Vec<Action>) -> bool {
-        self.is_running(subtask, attempt) || self.is_heard_of(subtask, attempt, out)
+        self.is_running(subtask, attempt) && !self.is_cancelled(subtask)
+            || self.is_heard_of(subtask, attempt, out)
     }
 }
 

@@ -18,6 +18,8 @@ pub fn launch(
     after: Option<(SubtaskId, Attempt)>,
 ) -> Option<Launch> {
     let what = record.subtasks.get(subtask)?;
+    let mut args = what.args.to_vec();
+    args.extend(record.options.array.as_ref().and_then(|array| array.entry(subtask)));
     Some(Launch {
         subtask,
         attempt,
@@ -27,7 +29,7 @@ pub fn launch(
         numa: placement.numa,
         cells: what.cells,
         block: what.block,
-        args: what.args.to_vec(),
+        args,
         before,
         after,
     })

@@ -139,6 +139,19 @@ impl Queue {
         self.cores -= cores_of(spec, subtask);
     }
 
+    /// Takes a queued subtask out, granted or not.
+    pub fn remove(&mut self, spec: &JobSpec, subtask: SubtaskId) {
+        let place = self.place_in_order[subtask.index()];
+        let class = self.class(place);
+        if !self.waiting.remove(place, class) {
+            if !self.ready.remove(place, class) {
+                self.pending.retain(|(_, pending)| *pending != place);
+            }
+            self.granted[class as usize] -= 1;
+        }
+        self.cores -= cores_of(spec, subtask);
+    }
+
     /// Number of subtasks in the queue, granted or not.
     #[must_use]
     pub fn len(&self) -> usize {

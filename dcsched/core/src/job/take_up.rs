@@ -150,6 +150,9 @@ impl Job {
         why: GiveUp,
         out: &mut Vec<Action>,
     ) {
+        if self.is_cancelled(subtask) {
+            return self.live.on_ended(subtask);
+        }
         self.live.on_ended(subtask);
         self.commit(Record::GivenUp { subtask, attempt, why }, out);
         self.live.wait(&self.spec, subtask);

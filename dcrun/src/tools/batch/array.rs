@@ -1,0 +1,103 @@
+//! `-a`: the tasks of an array, which are the subtasks of one job.
+
+use dc_model::args::VARIABLE_MARK;
+use dc_model::cluster::SUBMIT_BYTES_MAX;
+use dc_model::job::{Array, Subtasks};
+use dc_model::{Args, Subtask, SubtaskId};
+use std::fs::File;
+use std::io::Read;
+
+/// A line becomes a variable, and Linux limits those to 128 KiB.
+const LINE_BYTES_MAX: usize = 127 << 10;
+
+#[derive(Debug)]
+pub struct Tasks {
+    pub indices: Array,
+    /// The most tasks at a time.
+    pub limit: Option<u32>,
+    /// The variable with each task's line; empty without a file.
+    lines: Vec<Args>,
+}
+
+impl Tasks {
+    /// Reads the option's value; an error is one line.
+    pub fn read(given: &str) -> Result<Self, String> {
+        let wrong = |why: String| format!("-a {}: {why}", given.escape_debug());
+        let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
+        let (tasks, limit) = limited.unwrap_or((given, 0));
+        let (indices, lines) = match tasks.strip_prefix('@') {
+            Some(path) => content(path).and_then(|bytes| lines(&bytes)).map_err(wrong)?,
+            None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
+        };
+        Ok(Self { indices, limit: (limit > 0).then_some(limit), lines })
+    }
+
+    pub fn subtasks(&self, each: &Subtask) -> Subtasks {
+        let line = |task| self.lines.get(task as usize).cloned().unwrap_or_default();
+        let tasks = (0..self.indices.count()).map(|task| Subtask { args: line(task), ..each.clone() });
+        // An array has no more tasks than a job may have subtasks.
+        Subtasks::from_list(tasks).unwrap_or_default()
+    }
+
+    /// The shell command that sets a task's variables, under dc's names and Slurm's.
+    pub fn exports(&self) -> String {
+        let count = self.indices.count();
+        let index = |task| self.indices.index(SubtaskId(task)).unwrap_or_default().to_string();
+        let variables = [
+            ("DC_ARRAY_JOB_ID", "$DC_JOB_ID".to_owned()),
+            ("DC_ARRAY_TASK_ID", "$DC_ARRAY_TASK_ID".to_owned()),
+            ("DC_ARRAY_TASK_COUNT", count.to_string()),
+            ("DC_ARRAY_TASK_MIN", index(0)),
+            ("DC_ARRAY_TASK_MAX", index(count - 1)),
+            ("DC_ARRAY_TASK_STEP", self.indices.step().to_string()),
+        ];
+        let both =
+            variables.map(|(name, value)| format!("{name}={value} {}={value}", name.replace("DC", "SLURM")));
+        format!("export {};", both.join(" "))
+    }
+}
+
+fn content(path: &str) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(SUBMIT_BYTES_MAX as u64).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? >= SUBMIT_BYTES_MAX {
+        return Err(format!("a job has room for {SUBMIT_BYTES_MAX} bytes: submit the file in parts"));
+    }
+    Ok(bytes)
+}
+
+/// A task for each line that is not blank; its index is the line's number.
+fn lines(bytes: &[u8]) -> Result<(Array, Vec<Args>), String> {
+    let (mut indices, mut lines) = (Vec::new(), Vec::new());
+    for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        if line.contains(&0) || line.len() > LINE_BYTES_MAX {
+            return Err(format!(
+                "line {number} has a zero byte or more than {LINE_BYTES_MAX} bytes: wanted a text file"
+            ));
+        }
+        if !line.trim_ascii().is_empty() {
+            indices.push(number);
+            lines.push(Args::from_iter([[&[VARIABLE_MARK][..], b"DC_ARRAY_LINE=", line].concat()]));
+        }
+    }
+    if lines.is_empty() {
+        return Err("the file is empty: wanted a line for each task".to_owned());
+    }
+    Ok((Array::of(indices).map_err(|error| error.to_string())?, lines))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_keep_their_numbers_and_their_text() {
+        let (indices, texts) = lines(b"\xef\xbb\xbfa b\r\n \r\n'$x'").unwrap();
+        assert_eq!(indices.indices().collect::<Vec<_>>(), [1, 3]);
+        let texts: Vec<_> = texts.iter().flat_map(Args::iter).collect();
+        assert_eq!(texts, [&b"\0DC_ARRAY_LINE=a b"[..], b"\0DC_ARRAY_LINE='$x'"]);
+        assert!(lines(b"\n\n").unwrap_err().contains("empty"));
+        assert!(lines(b"one\nt\0o\n").unwrap_err().starts_with("line 2 "));
+    }
+}

@@ -1,0 +1,184 @@
+//! The task indices of a job array. Subtask n is the task with the n-th smallest index.
+
+use super::SUBTASKS_MAX;
+use crate::SubtaskId;
+use crate::args::{Entry, VARIABLE_MARK};
+use crate::codec::{DecodeError, Reader, Writer};
+
+/// One below the largest u32, so that lists can continue after every index.
+const INDEX_MAX: u32 = u32::MAX - 1;
+const VARIABLE: &str = "DC_ARRAY_TASK_ID=";
+
+/// A set of indices; never empty.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Array {
+    /// In rising order, without overlap.
+    ranges: Vec<Range>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Range {
+    /// The number of indices in earlier ranges.
+    before: u32,
+    first: u32,
+    last: u32,
+    step: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ArrayError {
+    #[error("wanted indices from 0 to {INDEX_MAX}, such as 1-100, 0-30:5 or 1,4,7-9")]
+    Form,
+    #[error("a job has at most {SUBTASKS_MAX} tasks: submit several arrays")]
+    TooMany,
+}
+
+impl Range {
+    fn new(before: u32, first: u32, last: u32, step: u32) -> Result<Self, ArrayError> {
+        if first > last || last > INDEX_MAX || step == 0 {
+            return Err(ArrayError::Form);
+        }
+        let range = Self { before, first, last, step };
+        if range.end() > SUBTASKS_MAX { Err(ArrayError::TooMany) } else { Ok(range) }
+    }
+
+    /// The number of indices in this range and earlier ones.
+    fn end(&self) -> u32 {
+        self.before.saturating_add((self.last - self.first) / self.step + 1)
+    }
+
+    fn indices(self) -> impl Iterator<Item = u32> {
+        (self.first..=self.last).step_by(self.step as usize)
+    }
+}
+
+impl Array {
+    /// Reads `N`, `FIRST-LAST` and `FIRST-LAST:STEP`, with commas between, in any order, also in brackets.
+    pub fn parse(text: &str) -> Result<Self, ArrayError> {
+        let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
+        let number = |word: &str| word.trim().parse().map_err(|_| ArrayError::Form);
+        let mut indices = Vec::new();
+        for item in text.split(',') {
+            let (first, rest) = item.split_once('-').unwrap_or((item, item));
+            let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
+            let range = Range::new(indices.len() as u32, number(first)?, number(last)?, number(step)?)?;
+            indices.extend(range.indices());
+        }
+        Self::of(indices)
+    }
+
+    pub fn of(mut indices: Vec<u32>) -> Result<Self, ArrayError> {
+        indices.sort_unstable();
+        indices.dedup();
+        let mut ranges: Vec<Range> = Vec::new();
+        for (before, index) in (0..).zip(indices) {
+            let single = Range::new(before, index, index, 1)?;
+            match ranges
+                .last_mut()
+                .filter(|range| range.first == range.last || index - range.last == range.step)
+            {
+                Some(range) => (range.step, range.last) = (index - range.last, index),
+                None => ranges.push(single),
+            }
+        }
+        if ranges.is_empty() { Err(ArrayError::Form) } else { Ok(Self { ranges }) }
+    }
+
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.ranges.last().map_or(0, Range::end)
+    }
+
+    /// The distance between indices, if it is the same throughout; else 1.
+    #[must_use]
+    pub fn step(&self) -> u32 {
+        if let [only] = self.ranges[..] { only.step } else { 1 }
+    }
+
+    pub fn indices(&self) -> impl Iterator<Item = u32> {
+        self.ranges.iter().flat_map(|range| range.indices())
+    }
+
+    #[must_use]
+    pub fn index(&self, subtask: SubtaskId) -> Option<u32> {
+        let range = self.ranges.get(self.ranges.partition_point(|range| range.end() <= subtask.0))?;
+        Some(range.first + (subtask.0 - range.before) * range.step)
+    }
+
+    /// The number of smaller indices.
+    #[must_use]
+    pub fn below(&self, index: u32) -> u32 {
+        let range = self.ranges.get(self.ranges.partition_point(|range| range.last < index));
+        range.map_or(self.count(), |range| {
+            range.before + index.saturating_sub(range.first).div_ceil(range.step)
+        })
+    }
+
+    #[must_use]
+    pub fn subtask(&self, index: u32) -> Option<SubtaskId> {
+        Some(SubtaskId(self.below(index))).filter(|subtask| self.index(*subtask) == Some(index))
+    }
+
+    /// The entry of a launch's arguments that gives a task its index.
+    #[must_use]
+    pub fn entry(&self, subtask: SubtaskId) -> Option<Vec<u8>> {
+        Some([&[VARIABLE_MARK], format!("{VARIABLE}{}", self.index(subtask)?).as_bytes()].concat())
+    }
+
+    /// Reads an [`Array::entry`].
+    #[must_use]
+    pub fn index_in(entry: &[u8]) -> Option<u32> {
+        let Entry::Variable(variable) = entry.into() else { return None };
+        std::str::from_utf8(variable).ok()?.strip_prefix(VARIABLE)?.parse().ok()
+    }
+
+    pub(crate) fn encode(&self, w: &mut Writer) {
+        w.u32(self.ranges.len() as u32);
+        self.ranges.iter().flat_map(|range| [range.first, range.last, range.step]).for_each(|v| w.u32(v));
+    }
+
+    pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let wrong = DecodeError::Impossible("range of an array");
+        let mut array = Self { ranges: Vec::new() };
+        for _ in 0..r.count(12)? {
+            let range = Range::new(array.count(), r.u32()?, r.u32()?, r.u32()?).map_err(|_| wrong)?;
+            if array.ranges.last().is_some_and(|before| before.last >= range.first) {
+                return Err(wrong);
+            }
+            array.ranges.push(range);
+        }
+        if array.ranges.is_empty() { Err(wrong) } else { Ok(array) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indices_are_read() {
+        let read = |text| Array::parse(text).map(|array| array.indices().collect::<Vec<_>>());
+        assert_eq!(read("20,0-15:4,3-4"), Ok(vec![0, 3, 4, 8, 12, 20]));
+        assert_eq!(read("[4294967293-4294967294]"), Ok(vec![INDEX_MAX - 1, INDEX_MAX]));
+        for bad in ["", "1,", "5-1", "1-5:0", "1:2", "-1", "1-", "x", "1..5", "4294967295"] {
+            assert_eq!(read(bad), Err(ArrayError::Form), "{bad}");
+        }
+        assert_eq!(read("7,0-4294967294"), Err(ArrayError::TooMany));
+        assert_eq!(Array::parse("1-100000:3").unwrap().ranges.len(), 1);
+    }
+
+    #[test]
+    fn indices_and_subtasks_map_to_each_other() {
+        proptest::proptest!(|(set in proptest::collection::btree_set(0..40u32, 1..30))| {
+            let mut w = Writer::new();
+            Array::of(set.iter().copied().collect()).unwrap().encode(&mut w);
+            let array = Array::decode(&mut Reader::new(&w.bytes)).unwrap();
+            for n in 0..42 {
+                let index = array.entry(SubtaskId(n)).and_then(|entry| Array::index_in(&entry));
+                assert_eq!(index, set.iter().nth(n as usize).copied());
+                assert_eq!(array.below(n) as usize, set.range(..n).count());
+                assert_eq!(array.subtask(n).is_some(), set.contains(&n));
+            }
+        });
+    }
+}
