@@ -59,6 +59,7 @@ const STRIPPED: &[&str] = &[
     // An outer dcrun.
     "DC_COMPAT_ENV",
     "DC_ALLOCATION",
+    "DC_VOUCH",
     "DC_JOB_ID",
     "DC_JOB_NAME",
     "DC_JOB_UUID",

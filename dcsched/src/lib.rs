@@ -1,6 +1,5 @@
 //! The parts around the pure core: a cluster's daemon, and the simulators that test the core.
 
-mod asking;
 pub mod daemon;
 pub mod relay;
 pub mod sim;

@@ -39,6 +39,7 @@ impl Daemon {
         if hello.job != uuid {
             return self.lose("it sent a starter's first message of another job".to_owned(), now);
         }
+        hello.env.extend(self.vouch.clone().map(String::into_bytes));
         let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if named.is_none() {
             let dir = self.state.job(uuid);

@@ -23,6 +23,7 @@ mod streams;
 mod talk;
 mod turn;
 mod uplink;
+mod vouch;
 mod works;
 
 pub use error::DaemonError;
@@ -32,6 +33,7 @@ pub use state_dir::{StateDir, StateError};
 pub(crate) use streams::PeerAsk;
 pub use streams::PeerAsks;
 pub use turn::Ending;
+pub use vouch::VOUCH_VARIABLE;
 
 use crate::peer::copies::Copies;
 use crate::privileged::Privileged;
@@ -137,6 +139,8 @@ pub struct Daemon {
     waiting: copies::Waiting,
     /// Address of the peer port.
     address: String,
+    /// The variable that leads jobs to the service of `vouch.rs`.
+    vouch: Option<String>,
     signals: SignalFd,
     /// Number of starters started by this run of dcd.
     starters: u64,
@@ -186,6 +190,7 @@ impl Daemon {
         let works = Works::new().map_err(os("make a bell"))?;
         let sites = Sites::new(state.jobs(), exec.as_ref());
         let copies = copies::begin(&settings, &state, sites, identities.as_ref());
+        let vouch = vouch::start(&settings, state.path());
         let mut daemon = Self {
             settings,
             state,
@@ -205,6 +210,7 @@ impl Daemon {
             copies,
             waiting: copies::Waiting::default(),
             address: String::new(),
+            vouch,
             signals,
             starters: 0,
             done: 0,

@@ -18,7 +18,12 @@ pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterE
     // user's own files name the scheduler of a lasting cluster.
     let own = |socket: &str| {
         let client = Path::new(socket).with_file_name("client");
-        let files = |target| Target { key: client.join("key"), peers: client.join("peers"), ..target };
+        let files = |target| Target {
+            key: client.join("key"),
+            peers: client.join("peers"),
+            key_of_job: None,
+            ..target
+        };
         Ok(look(Named::Option(socket))?.map(files))
     };
     match sched {

@@ -1,6 +1,6 @@
 //! This user's key, by which nodes and schedulers on other hosts know the user. A scheduler of this host
 //! records it, because the kernel tells whose process asks; on a login host the submit host's service has it
-//! recorded. So the user need not do anything.
+//! recorded, and in a job the node's. So the user need not do anything.
 
 use super::{ClusterError, Target, Wire};
 use dc_config::Place;
@@ -30,6 +30,10 @@ pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterErro
     let read = || Ok::<_, ClusterError>((KeyPair::read(&target.key)?, PeersFile::open(&target.peers)?));
     let missing = match read() {
         Err(error) if error.is_without_files() => error,
+        // Another command of the job has created the peers file, and is about to add the scheduler.
+        Ok((_, file)) if target.key_of_job.is_some() && file.peers().iter().next().is_none() => {
+            ClusterError::Silent { place: target.shown() }
+        }
         other => return other,
     };
     match Wire::dial_one(target, &Place::Unix(target.vouches.clone())) {
@@ -38,6 +42,8 @@ pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterErro
             wire.close();
             read()
         }
+        // The node's dcd may be restarting.
+        Err(error) if target.key_of_job.is_some() => Err(error),
         Err(ClusterError::Local(LocalError::Nobody(_) | LocalError::Guard(_))) => Err(missing),
         Err(error) => Err(error),
     }
@@ -52,7 +58,8 @@ fn enrol(wire: &mut Wire, target: &Target) -> Result<(), ClusterError> {
     let key = key_or_make(&target.key).map_err(failed)?;
     let knows = PeersFile::open(&target.peers).map_or([0; 16], |file| file.peers().cluster().0);
     let Claim { public, signature } = Claim::sign(&key, &user);
-    let asked = Enrol { request: REQUEST, user: String::new(), knows, public, signature, job: None };
+    let asked =
+        Enrol { request: REQUEST, user: String::new(), knows, public, signature, job: target.key_of_job };
     match wire.ask(&FromClient::Enrol(Box::new(asked)), REQUEST, &())? {
         // The peers file is for a host without the scheduler; another cluster's is left as it is.
         ToClient::Enrolled { cluster, .. } if knows != [0; 16] && knows != cluster => Ok(()),

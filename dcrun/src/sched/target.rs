@@ -2,6 +2,8 @@
 
 use super::ClusterError;
 use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings};
+use dc_spool::files::TMP_PREFIX;
+use dcd::daemon::VOUCH_VARIABLE;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,6 +38,43 @@ pub struct Target {
     pub is_named: bool,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
+    /// The job that `key` is for, if the user has no key on this node.
+    pub key_of_job: Option<u64>,
+}
+
+/// The job that this process runs in, on a node that vouches for its user.
+struct InJob {
+    id: u64,
+    directory: PathBuf,
+    scheduler: Place,
+    socket: PathBuf,
+}
+
+impl InJob {
+    fn find(var: impl Fn(&str) -> Option<OsString>) -> Option<Self> {
+        let vouch = var(VOUCH_VARIABLE)?;
+        let (scheduler, socket) = vouch.to_str()?.split_once(' ')?;
+        Some(Self {
+            id: var("DC_JOB_ID")?.to_str()?.parse().ok()?,
+            directory: var("DC_SPOOL")?.into(),
+            scheduler: Place::parse(scheduler, Path::new("/")).ok()?,
+            socket: socket.into(),
+        })
+    }
+
+    fn apply(self, target: &mut Target) {
+        // A socket that dcbatch has used is not on this host.
+        let is_absent = |place: &Place| matches!(place, Place::Unix(path) if !path.exists());
+        if target.allocation.is_some() && target.places.iter().all(is_absent) {
+            target.places.push(self.scheduler);
+        }
+        if !target.key.exists() || !target.peers.exists() {
+            // With this prefix the files are removed with the job.
+            let file = |name| self.directory.join(format!("{TMP_PREFIX}{name}-{}", self.id));
+            (target.key, target.peers) = (file("key"), file("peers"));
+            (target.vouches, target.key_of_job) = (self.socket, Some(self.id));
+        }
+    }
 }
 
 impl Target {
@@ -56,24 +95,35 @@ impl Target {
             let config = dc_config::load(surroundings)?;
             Ok(Some(Self::of(config, Some(place))))
         };
+        let job = InJob::find(&var);
         let found: Result<Option<Self>, ClusterError> = match named {
             Named::Option(given) => at("--sched", given),
             Named::Elsewhere => match var(SCHEDULER_VARIABLE).filter(|value| !value.is_empty()) {
                 Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
                 None => {
-                    let Some(file) = dc_config::find(surroundings)? else { return Ok(None) };
-                    let config = dc_config::read(&file, surroundings)?;
-                    Ok(config.has_scheduler.then(|| Self::of(config, None)))
+                    let config =
+                        dc_config::find(surroundings)?.map(|file| dc_config::read(&file, surroundings));
+                    let of_node = |job: &InJob| {
+                        Self::of(Config::default_for(surroundings), Some(job.scheduler.clone()))
+                    };
+                    Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
+                        Some(config) => Some(Self::of(config, None)),
+                        None => job.as_ref().map(of_node),
+                    })
                 }
             },
         };
-        let Some(target) = found? else { return Ok(None) };
+        let Some(mut target) = found? else { return Ok(None) };
         let given = var(ALLOCATION_VARIABLE).filter(|value| !value.is_empty());
         let number = |given: OsString| {
             let number = given.to_str().and_then(|given| given.parse().ok());
             number.ok_or_else(|| ClusterError::Allocation { given: given.to_string_lossy().into_owned() })
         };
-        Ok(Some(Self { allocation: given.map(number).transpose()?, ..target }))
+        target.allocation = given.map(number).transpose()?;
+        if let Some(job) = job {
+            job.apply(&mut target);
+        }
+        Ok(Some(target))
     }
 
     fn of(config: Config, place: Option<Place>) -> Self {
@@ -92,6 +142,7 @@ impl Target {
             relay,
             is_named,
             allocation: None,
+            key_of_job: None,
         }
     }
 

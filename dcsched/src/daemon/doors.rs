@@ -33,7 +33,7 @@ pub fn rules() -> Result<Rules, String> {
     let nodes = of(FROM_NODE, Parties::of(&[Party::Node, Party::Local]));
     let mut clients = of(FROM_CLIENT, Parties::of(&[Party::Client, Party::Local]));
     for rule in clients.iter_mut().filter(|rule| rule.kind == ENROL) {
-        rule.from = Parties::of(&[Party::Submit, Party::Local]);
+        rule.from = Parties::of(&[Party::Submit, Party::Node, Party::Local]);
     }
     Rules::new(&[nodes, clients].concat()).map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Enrolment: keys of users named by the kernel or a submit host enter the peers file without a token.
+//! Enrolment: keys of users named by the kernel, a submit host or a node enter the peers file without a token.
 
 use super::Daemon;
 use super::authority::{self, Party, Verb};
@@ -7,12 +7,12 @@ use dc_link::{Claim, Name, UnixSeconds};
 use dc_model::cluster::{Enrol, ToClient};
 use dc_spool::files::shown;
 use nix::unistd::{Uid, User};
-use tracing::info;
+use tracing::{info, warn};
 
 impl Daemon {
     /// Records a user's key.
     pub(super) fn on_enrol(&mut self, link: LinkId, party: Party, asked: &Enrol) {
-        match self.enrolled(party, asked) {
+        match self.enrolled(link, party, asked) {
             Ok(answer) => self.send_client(link, &answer),
             Err(why) => {
                 let from = self.links.get(link).map_or_else(String::new, |it| it.from.clone());
@@ -22,9 +22,47 @@ impl Daemon {
         }
     }
 
-    fn enrolled(&mut self, party: Party, asked: &Enrol) -> Result<ToClient, String> {
+    /// Checks that a job of this user runs on the node that vouches; returns the node's number, 0 for this host.
+    fn node_of_job(&self, link: LinkId, party: Party, job: u64, uid: u32) -> Result<u32, String> {
+        let is_users = self.core.job(job).is_some_and(|view| view.status().is_none() && view.uid() == uid);
+        let has_job = |node: &u32| self.opened.get(&job).is_some_and(|nodes| nodes.contains(node));
+        let node = match party {
+            Party::Node => self
+                .links
+                .get(link)
+                .and_then(|it| self.core.node_by_name(it.key_name.as_ref()?))
+                .filter(has_job),
+            Party::Local(_) => Some(0),
+            Party::Remote(_) | Party::Submit => None,
+        };
+        node.filter(|_| is_users).ok_or_else(|| format!("user {uid} has no running job {job} on this node"))
+    }
+
+    /// Removes the keys of jobs that have ended. Each removal waits for the disk, so a call makes only a few.
+    pub(super) fn remove_job_keys(&mut self) {
+        const AT_ONCE_MAX: usize = 32;
+        let Some(tls) = &mut self.doors.tls else { return };
+        let has_ended = |job| self.core.job(job).is_none_or(|view| view.status().is_some());
+        for peer in
+            tls.peers.peers().iter().filter(|peer| peer.job().is_some_and(has_ended)).take(AT_ONCE_MAX)
+        {
+            if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
+                return warn!("the key of an ended job is not removed: {error}");
+            }
+        }
+    }
+
+    fn enrolled(&mut self, link: LinkId, party: Party, asked: &Enrol) -> Result<ToClient, String> {
         let user = user_of(party, &asked.user)?;
-        if !authority::may(self.own_uid, party, Verb::Enrol, Some(user.uid.as_raw())) {
+        let uid = user.uid.as_raw();
+        let node = asked.job.map(|job| self.node_of_job(link, party, job, uid)).transpose()?;
+        let party = match (party, node) {
+            // For the user of one of its jobs, a node has the rights of a submit host.
+            (Party::Node, Some(_)) if !self.settings.one_user => Party::Submit,
+            (Party::Node, Some(_)) => Party::Local(self.own_uid),
+            _ => party,
+        };
+        if !authority::may(self.own_uid, party, Verb::Enrol, Some(uid)) {
             let name = shown(&user.name);
             return Err(format!(
                 "user {name} can only be added by a token: dcsched token --role client --owner {name}, then dcd join --client"
@@ -36,7 +74,10 @@ impl Daemon {
         let tls = self.doors.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
         let cluster = tls.peers.peers().cluster().0;
         let claim = Claim { public: asked.public, signature: asked.signature };
-        let is_new = claim.record(&name, asked.knows == cluster, &mut tls.peers, UnixSeconds::now());
+        let is_new = match asked.job.zip(node) {
+            Some((job, node)) => claim.record_for_job(&name, job, node, &mut tls.peers),
+            None => claim.record(&name, asked.knows == cluster, &mut tls.peers, UnixSeconds::now()),
+        };
         let scheduler = tls.fingerprint().0;
         if is_new.map_err(|error| error.to_string())? {
             info!(user = user.name, "a key of this user is recorded");
@@ -47,10 +88,10 @@ impl Daemon {
     }
 }
 
-/// The user whose key is recorded: named by the kernel, or by a submit host.
+/// The user whose key is recorded: named by the kernel, a submit host or a node.
 fn user_of(party: Party, named: &str) -> Result<User, String> {
     let (found, who) = match party {
-        Party::Submit => (User::from_name(named), format!("user {}", shown(named))),
+        Party::Submit | Party::Node => (User::from_name(named), format!("user {}", shown(named))),
         _ if !named.is_empty() => return Err("only a submit host speaks for other users".to_owned()),
         _ => {
             let uid = party.uid().ok_or("a node has no user")?;

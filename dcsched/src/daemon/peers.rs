@@ -83,6 +83,7 @@ impl Daemon {
         if self.keys_due().is_some_and(|due| due <= now) {
             self.keys.look_ns = now.saturating_add(LOOK_NS);
             self.look_at_peers_file();
+            self.remove_job_keys();
         }
         self.on_keys_changed();
     }

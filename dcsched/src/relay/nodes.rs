@@ -1,9 +1,9 @@
 //! The addresses of this cluster's nodes, exactly as the scheduler tells them. It is asked when a node is
 //! wanted and the list is old or lacks it; while it does not answer, the last list holds.
 
-use crate::asking::Asking;
 use dc_config::{Config, HostPort};
 use dc_model::cluster::{FromClient, ToClient};
+use dc_vouch::Asking;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use tracing::warn;

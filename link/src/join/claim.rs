@@ -9,6 +9,8 @@ use crate::names::{NAME_BYTES_MAX, Name, Role};
 use crate::peers::{Peer, Peers, PeersError, PeersFile};
 use thiserror::Error;
 
+/// The beginning of the name of a job's key.
+const OF_JOB: &str = "_job.";
 const SIGNED_HEAD: &[u8] = b"dc enrol 1\0";
 
 /// The most client keys that enrolment records for one user: one for each home directory.
@@ -51,6 +53,43 @@ impl Claim {
         Self { public: key.public(), signature: key.sign(&signed(user)) }
     }
 
+    fn proved(&self, user: &Name) -> Result<Fingerprint, ClaimError> {
+        if !verifies(&self.public, &signed(user), &self.signature) {
+            return Err(ClaimError::NotProved(user.clone()));
+        }
+        Ok(Fingerprint::of_spki(&spki(&self.public)))
+    }
+
+    /// Records the key for the commands of a job on a node, in the place of an earlier one. Returns whether the file
+    /// was changed. The caller removes the key when the job has ended: see [`Peer::job`].
+    pub fn record_for_job(
+        &self,
+        user: &Name,
+        job: u64,
+        node: u32,
+        file: &mut PeersFile,
+    ) -> Result<bool, ClaimError> {
+        let fingerprint = self.proved(user)?;
+        let name =
+            Name::parse(&format!("{OF_JOB}{job}.{node}")).map_err(|_| ClaimError::NotProved(user.clone()))?;
+        file.maybe_reload()?;
+        let peers = file.peers();
+        if peers.get(fingerprint).is_some_and(|peer| peer.job() == Some(job)) {
+            return Ok(false);
+        }
+        if let Some(earlier) = peers.named(Role::Client, &name) {
+            file.try_remove(earlier.fingerprint)?;
+        }
+        file.try_add(Peer {
+            fingerprint,
+            role: Role::Client,
+            name,
+            not_after: None,
+            owner: Some(user.clone()),
+        })?;
+        Ok(true)
+    }
+
     /// Records the key as this user's client key, unless it is recorded already. Returns whether the file was
     /// changed. `knows`: the user's peers file names this cluster, so the key was recorded once, and a
     /// missing line means that it was removed.
@@ -61,10 +100,7 @@ impl Claim {
         file: &mut PeersFile,
         today: UnixSeconds,
     ) -> Result<bool, ClaimError> {
-        if !verifies(&self.public, &signed(user), &self.signature) {
-            return Err(ClaimError::NotProved(user.clone()));
-        }
-        let fingerprint = Fingerprint::of_spki(&spki(&self.public));
+        let fingerprint = self.proved(user)?;
         // Another process may have changed the file.
         file.maybe_reload()?;
         let peers = file.peers();
@@ -86,10 +122,21 @@ impl Claim {
     }
 }
 
+impl Peer {
+    /// The job that this key was recorded for.
+    #[must_use]
+    pub fn job(&self) -> Option<u64> {
+        let rest = self.name.as_str().strip_prefix(OF_JOB).filter(|_| self.role == Role::Client)?;
+        rest.split_once('.')?.0.parse().ok()
+    }
+}
+
 /// The first free name of `USER`, `USER-2` …; `None` if the user has too many keys.
 fn free_name(peers: &Peers, user: &Name) -> Option<Name> {
-    let of_user =
-        peers.iter().filter(|peer| peer.role == Role::Client && peer.owner.as_ref() == Some(user)).count();
+    let of_user = peers
+        .iter()
+        .filter(|peer| peer.role == Role::Client && peer.owner.as_ref() == Some(user) && peer.job().is_none())
+        .count();
     if of_user >= KEYS_OF_USER_MAX {
         return None;
     }

@@ -311,7 +311,8 @@ fn variables_of_a_rank() {
     let of_files = variables_in_items(&section(&page, "Ss", "Set with --bcast"));
     let others: Words =
         of_user(&page).union(&of_merge).chain(&of_mpi).chain(&of_files).chain(&of_tables).cloned().collect();
-    let set = listed.difference(&others).cloned().collect();
+    let of_clusters = variables_in_items(&section(&page, "Ss", "Set in some jobs of a cluster"));
+    let set = listed.difference(&(&others | &of_clusters)).cloned().collect();
     assert_same("variables", ("a rank's environment", &found), ("dc-kernel(7)", &set));
 }
 

@@ -9,7 +9,7 @@ mod wait;
 
 use super::ask::check_release;
 use super::{Failed, Said, SchedArgs, begin};
-use crate::sched::{ClusterError, Wire, enrol_for};
+use crate::sched::{ClusterError, Wire};
 use array::Tasks;
 use clap::Parser;
 use dc_config::Surroundings;
@@ -106,9 +106,6 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         });
         said.line(&(layout.shown() + &times.unwrap_or_default()))?;
         return Ok(0);
-    }
-    if let Err(error) = enrol_for(&nodes, &mut wire, &target) {
-        said.complain(&format!("a dcrun in the script may not reach the scheduler: {error}"))?;
     }
     let from = record::From {
         cwd: std::env::current_dir()?,

@@ -20,7 +20,7 @@ built=$1 own=$2 contrib=$3 test=$4
 mkdir -p "$own/local/bin" "$own/local/libexec/dc" "$own/lib" "$own/home"
 cp -a /etc "$own/etc"
 mount --bind "$own/etc" /etc
-for name in dcrun dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do
+for name in dcrun dcbatch dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do
     touch "$own/local/bin/$name"
     mount --bind "$built/$name" "$own/local/bin/$name"
 done
@@ -117,6 +117,24 @@ impl Site {
         Self::start_with(what, &CONFIG.replace("[node]", &listen), &["node"])
     }
 
+    /// A scheduler's host and three nodes, by the dc.toml and the steps of the README. Homes are not shared.
+    pub fn start_four_hosts(what: &str) -> Option<Self> {
+        let mut site = Self { net: Net::of_hosts(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
+        let page = fs::read_to_string(root().join("contrib/systemd/README.md")).unwrap();
+        let config = page.split("\n\n").find(|block| block.starts_with("    [scheduler]")).unwrap();
+        let config = config.replace("head", site.host().name());
+        (0..4).for_each(|index| site.install(index, &config));
+        site.dcsched = Some(site.service(0, "dcsched", ""));
+        let _ = site.dcsched.as_ref().unwrap().says("listens at");
+        for (index, label) in [(1, "first"), (2, "second"), (3, "third")] {
+            let token = site.as_user("root", "dcsched").words("token").run().ends_with(0).out;
+            let _ = site.as_user_on(index, "root", "dcd").words("join").arg(token.trim()).run().ends_with(0);
+            site.dcds.insert(label, site.service(index, "dcd", ""));
+        }
+        site.is_up(3);
+        Some(site)
+    }
+
     fn join(&self) {
         for (user, token, join) in [
             ("dc", "token", "join"),
@@ -131,8 +149,8 @@ impl Site {
     fn start_with(what: &str, config: &str, nodes: &[&'static str]) -> Option<Self> {
         let net = Net::of_hosts(what, 1)?;
         let mut site = Self { net, dcsched: None, dcds: BTreeMap::new() };
-        site.install(config);
-        site.dcsched = Some(site.service("dcsched", ""));
+        site.install(0, config);
+        site.dcsched = Some(site.service(0, "dcsched", ""));
         let _ = site.dcsched.as_ref().unwrap().says("listens at");
         if config.contains(BY_KEY) {
             site.join();
@@ -147,15 +165,17 @@ impl Site {
         Some(site)
     }
 
-    fn install(&self, config: &str) {
-        let host = self.host();
+    fn install(&self, index: usize, config: &str) {
+        let host = self.net.host(index);
         let built = built("dc-exec");
         let contrib = root().join("contrib/systemd");
         let order = host.sh(INSTALL).arg("install").arg(built.parent().unwrap()).arg(host.own());
         let said = order.arg(contrib).arg(std::env::current_exe().unwrap()).run().ends_with(0);
         assert!(said.out.contains("dc-exec: well: for user 4100"), "{}", said.out);
         fs::write(host.outside("/etc/dc/dc.toml"), config).unwrap();
-        let _ = self.as_user("dc", "dcsched").words("init /var/lib/dc/scheduler").run().ends_with(0);
+        if index == 0 {
+            let _ = self.as_user("dc", "dcsched").words("init /var/lib/dc/scheduler").run().ends_with(0);
+        }
     }
 
     pub fn host(&self) -> &Host {
@@ -164,6 +184,10 @@ impl Site {
 
     /// A command in a fresh login of a user, in the user's home.
     pub fn as_user(&self, user: &str, program: &str) -> Order<'_> {
+        self.as_user_on(0, user, program)
+    }
+
+    pub fn as_user_on(&self, index: usize, user: &str, program: &str) -> Order<'_> {
         let home = match user {
             "dc" => "/var/lib/dc".to_owned(),
             user => format!("/home/{user}"),
@@ -172,11 +196,11 @@ impl Site {
             "-i PATH=/usr/local/bin:/usr/bin:/bin HOME={home} USER={user} LANG=C.UTF-8 setpriv --reuid {user} --regid {user} \
              --init-groups --"
         );
-        self.host().ask("env").dir(home).words(&line).arg(program)
+        self.net.host(index).ask("env").dir(home).words(&line).arg(program)
     }
 
     /// Starts a daemon as its unit does, with additional arguments.
-    fn service(&self, name: &str, words: &str) -> Inside {
+    fn service(&self, index: usize, name: &str, words: &str) -> Inside {
         let unit = fs::read_to_string(root().join(format!("contrib/systemd/{name}.service"))).unwrap();
         let value = |key: &str| {
             let found = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
@@ -190,7 +214,7 @@ impl Site {
         let own = words.strip_prefix("--name ").map_or_else(String::new, |node| {
             format!("mount --bind /etc/dc/exec-{node}.conf /etc/dc/exec.conf; ")
         });
-        let order = self.as_user("root", "unshare").words("--mount --propagation private -- sh -c");
+        let order = self.as_user_on(index, "root", "unshare").words("--mount --propagation private -- sh -c");
         order
             .arg(format!("{own}export HOME=/var/lib/dc USER=dc; exec {become_dc}"))
             .arg(name)
@@ -201,7 +225,7 @@ impl Site {
     /// Starts a node's dcd; "node" is the name of a single node.
     pub fn start_dcd(&mut self, node: &'static str) {
         let words = if node == "node" { String::new() } else { format!("--name {node}") };
-        self.dcds.insert(node, self.service("dcd", &words));
+        self.dcds.insert(node, self.service(0, "dcd", &words));
     }
 
     /// Kills only the dcd with SIGKILL.

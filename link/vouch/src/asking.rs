@@ -19,7 +19,7 @@ const ASK_NS: u64 = 3_000_000_000;
 const DAEMON_USER: &str = "dc";
 
 /// The scheduler's addresses, and this side's files for TLS.
-pub(crate) struct Asking {
+pub struct Asking {
     /// Possible addresses, tried in this order.
     pub places: Vec<Place>,
     pub key: PathBuf,
@@ -47,7 +47,7 @@ impl Asking {
     }
 
     fn ask_one(&self, place: &Place, question: &FromClient) -> Result<ToClient, String> {
-        let end_ns = crate::daemon::now().saturating_add(ASK_NS);
+        let end_ns = crate::now().saturating_add(ASK_NS);
         let mut conn = self.dial(place)?;
         loop {
             match conn.next_event().map_err(text)? {
@@ -55,13 +55,13 @@ impl Asking {
                 Some(Event::Frame { kind, body }) => {
                     let answer = ToClient::decode(kind, body).map_err(text)?;
                     conn.session().close("");
-                    let _ = conn.on_writable(crate::daemon::now());
+                    let _ = conn.on_writable(crate::now());
                     return Ok(answer);
                 }
                 Some(Event::Ended { text }) => return Err(text),
                 Some(_) => {}
                 None => {
-                    let now = crate::daemon::now();
+                    let now = crate::now();
                     if now >= end_ns {
                         return Err("it does not answer".to_owned());
                     }
@@ -72,7 +72,7 @@ impl Asking {
                     let timeout = PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX);
                     // An interrupted wait is no error: whatever has come is read.
                     let _ = poll(&mut [PollFd::new(conn.as_fd(), flags)], timeout);
-                    let now = crate::daemon::now();
+                    let now = crate::now();
                     let turned = conn.on_writable(now).and_then(|()| conn.on_readable(now));
                     turned.and_then(|()| conn.on_tick(now)).map_err(text)?;
                 }
@@ -88,7 +88,7 @@ impl Asking {
             .collect();
         let settings =
             Settings::new(dc_model::VERSIONS, std::sync::Arc::new(Rules::new(&rules).map_err(text)?));
-        let now = crate::daemon::now();
+        let now = crate::now();
         match place {
             Place::Unix(path) => {
                 let policy = match User::from_name(DAEMON_USER) {

@@ -1,0 +1,39 @@
+//! The node vouches for the users of its jobs: a command in a batch script gets a key that lasts as long as the job.
+
+use super::{SchedulerAt, Settings};
+use dc_config::{HostPort, Place};
+use dc_link::LocalPolicy;
+use dc_vouch::{Asking, Service};
+use std::path::Path;
+use std::time::Duration;
+use tracing::warn;
+
+/// Tells a job's commands the scheduler's address and, after a blank, the path of the service's socket.
+pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
+const SOCKET: &str = "vouch.sock";
+/// The delay after a failed accept, as when descriptors have run out.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Starts the service, and returns the variable for jobs. The scheduler's own host needs none.
+pub(super) fn start(settings: &Settings, state: &Path) -> Option<String> {
+    let SchedulerAt::Tcp { host, port } = settings.scheduler.clone() else { return None };
+    let place = Place::Tcp(HostPort { host, port });
+    let asking =
+        Asking { places: vec![place.clone()], key: settings.key.clone(), peers: settings.peers.clone() };
+    let policy = if settings.exec.is_some() { LocalPolicy::Everyone } else { LocalPolicy::Own };
+    let started = Service::open(&state.join(SOCKET), policy, asking).and_then(|service| {
+        let variable = format!("{VOUCH_VARIABLE}={place} {}", service.path().display());
+        let thread = std::thread::Builder::new().name("vouch".to_owned());
+        thread.spawn(move || serve(&service)).map(|_| variable).map_err(|error| error.to_string())
+    });
+    started.inspect_err(|why| warn!("batch scripts need their users' own keys on this node: {why}")).ok()
+}
+
+fn serve(service: &Service) {
+    loop {
+        if let Err(error) = service.turn(None) {
+            warn!("{error}");
+            std::thread::sleep(PAUSE);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The service by which a login host or a node has its users' keys recorded by the scheduler, without tokens. A
+//! command connects to a Unix socket, so that the kernel names its user, and shows its key; the service passes both
+//! on over TLS, with the host's own key. After that the command talks to the scheduler directly. Each connection has
+//! a thread.
+
+mod asking;
+
+pub use asking::Asking;
+
+use dc_link::{
+    Conn, Credentials, Event, LinkError, LocalError, LocalListener, LocalPolicy, Parties, Party, Rule, Rules,
+    Session, Settings, Socket,
+};
+use dc_model::cluster::client::ENROL;
+use dc_model::cluster::{FromClient, ToClient};
+use dc_model::exit;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::unistd::{Uid, User};
+use std::collections::BTreeMap;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::time::Instant;
+use tracing::{debug, warn};
+
+/// The most connections at once: each has a thread, for some seconds.
+const ALL_MAX: usize = 64;
+const OF_USER_MAX: usize = 4;
+/// Time for a command to ask and take its answer, without the scheduler's share, in ns.
+const ANSWER_NS: u64 = 5_000_000_000;
+/// A request is 200 bytes long.
+const BODY_BYTES_MAX: usize = 256;
+const STACK_BYTES: usize = 512 << 10;
+
+/// A monotonic clock, in ns.
+fn now() -> u64 {
+    static ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
+    u64::try_from(ZERO.elapsed().as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub struct Service {
+    listener: LocalListener,
+    settings: Settings,
+    scheduler: Arc<Asking>,
+    busy: Arc<Mutex<BTreeMap<u32, usize>>>,
+}
+
+impl Service {
+    /// Listens at a socket; an error is one line.
+    pub fn open(socket: &Path, policy: LocalPolicy, scheduler: Asking) -> Result<Self, String> {
+        let rules =
+            [Rule { kind: ENROL, from: Parties::of(&[Party::Local]), body_bytes_max: BODY_BYTES_MAX }];
+        let rules = Rules::new(&rules).map_err(|error| error.to_string())?;
+        let settings = Settings::new(dc_model::VERSIONS, Arc::new(rules));
+        let listener = LocalListener::bind(socket, policy).map_err(|error| error.to_string())?;
+        Ok(Self { listener, settings, scheduler: Arc::new(scheduler), busy: Arc::default() })
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        self.listener.path()
+    }
+
+    /// Waits for a command and starts its thread. Also returns when `bell` is readable.
+    pub fn turn(&self, bell: Option<BorrowedFd<'_>>) -> Result<(), LocalError> {
+        let fds = bell.into_iter().chain([self.listener.as_fd()]);
+        // An interrupted wait is no error: whatever is ready is handled.
+        let _ = poll(
+            &mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect::<Vec<_>>(),
+            PollTimeout::NONE,
+        );
+        match self.listener.accept() {
+            Ok(Some((stream, who))) => {
+                let session = Session::local(who, self.settings.clone(), now());
+                self.begin(Conn::new(Socket::Unix(stream), session), who);
+            }
+            Ok(None) => {}
+            Err(error @ LocalError::User { .. }) => warn!("{error}"),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn begin(&self, conn: Conn, who: Credentials) {
+        let Some(place) = Seat::take(&self.busy, who.uid) else {
+            debug!(uid = who.uid, "turned away: too many ask at once");
+            return;
+        };
+        let scheduler = Arc::clone(&self.scheduler);
+        let thread = std::thread::Builder::new().name("vouch".to_owned()).stack_size(STACK_BYTES);
+        let spawned = thread.spawn(move || {
+            let _place = place;
+            if let Err(why) = serve(conn, who, &scheduler) {
+                debug!(uid = who.uid, "a command is not answered: {why}");
+            }
+        });
+        if let Err(error) = spawned {
+            warn!("a command is not answered: no thread for it: {error}");
+        }
+    }
+}
+
+/// A thread's slot, released when it ends, however it ends.
+struct Seat(Arc<Mutex<BTreeMap<u32, usize>>>, u32);
+
+impl Seat {
+    fn take(busy: &Arc<Mutex<BTreeMap<u32, usize>>>, uid: u32) -> Option<Self> {
+        let mut counts = busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let (all, of_user): (usize, _) = (counts.values().sum(), counts.get(&uid).copied().unwrap_or(0));
+        if all >= ALL_MAX || of_user >= OF_USER_MAX {
+            return None;
+        }
+        counts.insert(uid, of_user + 1);
+        Some(Self(Arc::clone(busy), uid))
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match counts.get_mut(&self.1) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.remove(&self.1)),
+        }
+    }
+}
+
+/// One command: its question, and the scheduler's answer.
+fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), String> {
+    let text = |error: LinkError| error.to_string();
+    let mut end_ns = now().saturating_add(ANSWER_NS);
+    loop {
+        let asked = match conn.next_event().map_err(text)? {
+            Some(Event::Frame { kind, body }) => {
+                Some(FromClient::decode(kind, body).map_err(|error| error.to_string())?)
+            }
+            Some(Event::Ended { .. }) => return Ok(()),
+            Some(_) => continue,
+            None => None,
+        };
+        if let Some(FromClient::Enrol(mut asked)) = asked {
+            let request = asked.request;
+            // The kernel names the user, whatever the command claims.
+            let answer = name_of(who.uid).and_then(|name| {
+                asked.user = name;
+                scheduler.ask(&FromClient::Enrol(asked))
+            });
+            let answer = answer.unwrap_or_else(|why| {
+                warn!(uid = who.uid, "the scheduler could not be asked: {why}");
+                let text = format!("this host could not vouch for its user: {why}");
+                ToClient::Refused { request, status: exit::DC_ERROR, text }
+            });
+            conn.send(answer.kind(), &answer.body()).map_err(|error| error.to_string())?;
+            conn.session().close("");
+            end_ns = now().saturating_add(ANSWER_NS);
+        }
+        let now = self::now();
+        if conn.is_finished() {
+            return Ok(());
+        }
+        if now >= end_ns {
+            return Err("it does not ask, or does not take its answer".to_owned());
+        }
+        let mut flags = PollFlags::empty();
+        flags.set(PollFlags::POLLIN, conn.want_read());
+        flags.set(PollFlags::POLLOUT, conn.want_write());
+        let ms = end_ns.saturating_sub(now).div_ceil(1_000_000);
+        // An interrupted wait is no error: whatever has come is read.
+        let _ = poll(
+            &mut [PollFd::new(conn.as_fd(), flags)],
+            PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX),
+        );
+        let now = self::now();
+        conn.on_writable(now).and_then(|()| conn.on_readable(now)).map_err(text)?;
+    }
+}
+
+fn name_of(uid: u32) -> Result<String, String> {
+    match User::from_uid(Uid::from_raw(uid)) {
+        Ok(Some(user)) => Ok(user.name),
+        Ok(None) => Err(format!("user {uid} has no name here")),
+        Err(errno) => Err(format!("user {uid} cannot be looked up: {}", errno.desc())),
+    }
+}

@@ -1,0 +1,67 @@
+//! Batch scripts of two users on four hosts. No user has a key on a node.
+
+use super::site::Site;
+use dc_integration::{mpi_fixture, until};
+use std::fs;
+
+const SCRIPT: &str = r#"#!/bin/bash -e
+#SBATCH -N 3 -o out
+dcrun -q -n 3 sh -c 'echo $(id -un) $(uname -n)' | sort
+[ ! -e ring ] || dcrun -q -n 3 ./ring | grep -o 'of 3$' | uniq
+dcbatch --parsable -d afterok:$DC_JOB_ID -a 1-2 -o task%a --wrap 'dcrun -q -n 1 id -un' >/dev/null
+echo $DC_VOUCH >vouch
+echo waits
+while [ ! -e go ]; do sleep 0.05; done
+"#;
+
+#[test]
+fn nodes_vouch_for_the_users_of_scripts() {
+    let Some(site) = Site::start_four_hosts("batch scripts of two users on four hosts") else { return };
+    let file =
+        |index: usize, user: &str, name: &str| site.net.host(index).outside(format!("/home/{user}/{name}"));
+    // Waits for a file on any node; returns that node and the text.
+    let written = |user: &str, name: &str, end: &str| {
+        let read = |index| Some((index, fs::read_to_string(file(index, user, name)).ok()?));
+        until(name, || (1..4).filter_map(read).find(|(_, text)| text.ends_with(end) || text.contains(": ")))
+    };
+    let keys = || site.as_user("root", "dcsched").words("peers").run().ends_with(0).out;
+    for (user, other, mpicc) in [("ann", "bob", "mpicc.mpich"), ("bob", "ann", "mpicc.openmpi")] {
+        let mut wanted: String =
+            (1..4).map(|index| format!("{user} {}\n", site.net.host(index).name())).collect();
+        if let Some(ring) = mpi_fixture("mpi_ring", mpicc) {
+            (1..4).for_each(|index| assert!(fs::copy(&ring, file(index, user, "ring")).is_ok()));
+            wanted += "of 3\n";
+        } else {
+            println!("skipped: an MPI step, without {mpicc}");
+        }
+        fs::write(file(0, user, "job.sh"), SCRIPT).unwrap();
+        // Without a terminal and with an empty environment, which is less than cron gives.
+        let submitted = site.as_user(user, "env").words("-i /usr/local/bin/dcbatch --parsable job.sh").run();
+        let id = submitted.ends_with(0).out.trim().to_owned();
+        let (node, out) = written(user, "out", "waits\n");
+        assert_eq!(out, wanted + "waits\n", "{}", site.said());
+        assert!(keys().contains(&format!("_job.{id}.")), "{}", keys());
+
+        // The job's variables give no key to another user, nor on a node that does not run the script.
+        let vouch = format!("DC_VOUCH={}", written(user, "vouch", "\n").1.trim());
+        for (index, user) in [(node, other), (node % 3 + 1, user)] {
+            let words = format!("DC_JOB_ID={id} DC_SPOOL=/home/{user} dcqueue");
+            let refused = site.as_user_on(index, user, "env").arg(&vouch).words(&words).run().ends_with(125);
+            assert!(refused.err.contains("has no running job"), "{refused:?}");
+        }
+        for (program, words) in [("dcctl", format!("requeue {id}")), ("dccancel", format!("{id}_1"))] {
+            let refused = site.as_user(other, program).words(&words).run().ends_with(1);
+            assert!(refused.err.contains("may not"), "{refused:?}");
+        }
+
+        fs::write(file(node, user, "go"), "").unwrap();
+        for task in ["task1", "task2"] {
+            assert_eq!(written(user, task, "\n").1, format!("{user}\n"));
+        }
+    }
+    until("the removal of the jobs' keys", || (!keys().contains("_job.")).then_some(()));
+    for index in 1..4 {
+        let jobs = site.net.host(index).outside(Site::jobs_dir("node"));
+        until("the removal of the jobs' files", || (fs::read_dir(&jobs).unwrap().count() == 0).then_some(()));
+    }
+}
