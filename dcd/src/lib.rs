@@ -15,6 +15,7 @@ pub mod peer;
 mod pmix;
 pub mod privileged;
 pub mod process;
+pub mod pty;
 pub mod shim;
 pub mod spawn;
 pub mod starter;

@@ -209,6 +209,13 @@ pub struct Cli {
     #[arg(short = 'u', long, help_heading = "Output")]
     pub unbuffered: bool,
 
+    /// Run one rank on a terminal, such as a shell on a node
+    #[arg(long, conflicts_with_all = [
+            "input", "output", "error", "label", "result", "detach", "attach", "resume", "continue",
+            "domain", "subtasks", "commands", "weights", "restarts", "mpi",
+        ], help_heading = "Output")]
+    pub pty: bool,
+
     /// Take a subtask's standard output as its result
     #[arg(long, value_name = "stdout", hide_possible_values = true, help_heading = "Output")]
     pub result: Option<ResultWord>,

@@ -15,6 +15,7 @@ mod mailbox;
 mod merge;
 mod own_stream;
 mod parent;
+mod pty;
 mod report;
 mod request;
 mod requeue;
@@ -47,7 +48,9 @@ fn main() -> ExitCode {
     }
     abort::tell();
     let began = Instant::now();
-    let status = match try_main(began) {
+    let ended = try_main(began);
+    pty::restore();
+    let status = match ended {
         Ok(status) => status,
         Err(Error::Usage(error)) => tell_usage(&error),
         Err(error) => {
@@ -68,6 +71,7 @@ fn try_main(began: Instant) -> Result<u8, Error> {
     let mut machine = Machine::ask(source, setup::cache_directory(|name| std::env::var_os(name)))?;
 
     let cli = Cli::read(launchers::translate(std::env::args_os().collect())?)?;
+    let cli = pty::expand(cli)?;
     trace::maybe_start();
     let at = at?;
     let Request { mut view, sched, mut task } =

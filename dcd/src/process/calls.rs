@@ -29,6 +29,26 @@ pub enum Whose {
     Pid(Pid),
 }
 
+/// Sets the size of a terminal; its foreground processes get SIGWINCH.
+pub fn set_window(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> nix::Result<()> {
+    let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    // SAFETY: the kernel reads one winsize there.
+    Errno::result(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) }).map(drop)
+}
+
+/// Makes a command the leader of a new session, with its standard input as the controlling terminal.
+pub fn lead_session(command: &mut std::process::Command) {
+    use std::os::unix::process::CommandExt;
+    let lead = || {
+        nix::unistd::setsid()?;
+        // SAFETY: the call takes plain numbers.
+        Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })?;
+        Ok(())
+    };
+    // SAFETY: between fork and exec the closure makes two system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(lead) };
+}
+
 fn wait(whose: Whose, flags: libc::c_int) -> nix::Result<Option<(Pid, End)>> {
     let (kind, id) = match whose {
         Whose::Any => (libc::P_ALL, 0),

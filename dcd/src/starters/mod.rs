@@ -62,6 +62,7 @@ pub fn main() -> ExitCode {
     match words.next() {
         Some(word) if word == crate::shim::words::SHIM_WORD => crate::shim::main(),
         Some(word) if word == crate::pmix::words::PMIX_WORD => crate::pmix::main(),
+        Some(word) if word == crate::pty::WORD => crate::pty::main(words),
         Some(word) if word == SERVE_WORD => crate::starter::serve(words),
         Some(word) if word == SWEEP_WORD => errand::main(words),
         _ => crate::starter::main(),

@@ -45,6 +45,7 @@ impl Front {
                 self.unsaid.clear();
             }
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry } => {
+                crate::pty::restore();
                 let memory_short = self.on_ended(ended, *outcome, false);
                 self.unsaid.drain(..).for_each(|text| self.console.say(text));
                 let (subtask, attempt) = (*subtask, *attempt);

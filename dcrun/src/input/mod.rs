@@ -124,6 +124,7 @@ impl Input {
 
     /// A rank has ended, or all have.
     pub fn on_ended(&mut self, subtask: Option<SubtaskId>) {
+        crate::pty::restore();
         match subtask {
             Some(subtask) => drop(self.takers.remove(&subtask)),
             None => self.takers.clear(),
@@ -233,8 +234,15 @@ impl Input {
 fn read_all(asks: &Receiver<usize>, is_left: bool, told: &dyn Fn(io::Result<Vec<u8>>)) {
     // Otherwise reading a terminal in the background would stop all of dcrun.
     let _ = SigSet::from_iter([Signal::SIGTTIN]).thread_block();
+    let is_pty = crate::pty::is_on();
     for room in asks {
-        let read = if is_left { copy_once(room) } else { read_once(room) };
+        let read = if is_pty {
+            crate::pty::frames(|| read_once(room))
+        } else if is_left {
+            copy_once(room)
+        } else {
+            read_once(room)
+        };
         let is_end = read.as_ref().map_or(true, Vec::is_empty);
         told(read);
         if is_end {

@@ -9,6 +9,8 @@ use thiserror::Error;
 pub enum RequestError {
     #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
     NoKernel,
+    #[error("--pty {0}")]
+    Pty(&'static str),
     #[error(
         "`:` begins another program of the MPI job, and none follows: as in dcrun -n 2 ./a : -n 1 ./b; after -- before the \
          kernel, `:` is its argument"

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::small::Small;
-use dc_integration::{built, until};
+use dc_integration::{Ask, Terminal, built, until};
 use serde_json::Value;
 use std::fs;
 use std::io::{self, Read, Write};
@@ -273,4 +273,31 @@ fn a_repeated_submission_is_one_job() {
     let once = ["monday", "tuesday", "monday"].map(|key| submit(&small, &["--once", key, "--wrap", "true"]));
     assert_eq!(once, ["2", "3", "2"]);
     assert_eq!(small.rows("dcqueue", &["-a"], "jobs").len(), 3);
+}
+
+#[test]
+fn a_shell_on_a_node_has_a_terminal() {
+    let small = Small::start();
+    for place in ["-w n2", "--local"] {
+        let line = format!(
+            "tty >tty; mode=$(stty -g); \"$0\" --pty {place} bash --norc; echo \"status $?\"; [ $(stty -g) = $mode ]"
+        );
+        let mut ask = Ask::new("sh");
+        ask.command.args(["-c", &line]).arg(built("dcrun")).current_dir(small.path(""));
+        ask.command.env("DC_CONFIG", small.path("dc.toml")).env("HOME", small.path(""));
+        let mut terminal = Terminal::start(&ask);
+        terminal.types("echo rank $DC_RANK $(stty size); stty -F $(cat tty) rows 33; echo $((1+1))nd\r");
+        terminal.shows("rank 0 40 200\r\n2nd");
+        terminal.types("sh -c 'stty size; exec sleep 1000'\r");
+        terminal.shows("33 200");
+        terminal.types("\x1a");
+        terminal.shows("Stopped");
+        terminal.types("kill -9 %1; exec sh -c 'echo $((1+2))rd; exec sleep 1000'\r");
+        terminal.shows("3rd");
+        terminal.types("\x03");
+        terminal.shows("status 130");
+        assert_eq!(terminal.status(), 0, "the mode is restored");
+    }
+    let (status, _, err) = small.said("dcrun", &["--pty", "bash"]);
+    assert_eq!((status, err.as_str()), (125, "dcrun: --pty needs a terminal as standard input\n"));
 }
