@@ -302,8 +302,8 @@ pub struct Cli {
     #[arg(long, value_name = "HOW", help_heading = "Files")]
     pub gather: Option<String>,
 
-    /// Resume the job in this directory, or the latest that was started here
-    #[arg(long, value_name = "DIR", num_args = 0..=1, help_heading = "Files")]
+    /// Resume the job in this directory, a cluster's job by its number, or the latest that was started here
+    #[arg(long, value_name = "DIR|JOB", num_args = 0..=1, help_heading = "Files")]
     pub resume: Option<Option<PathBuf>>,
 
     /// Resume although the kernel or the domain has changed

@@ -60,6 +60,7 @@ const STRIPPED: &[&str] = &[
     "DC_COMPAT_ENV",
     "DC_ALLOCATION",
     "DC_VOUCH",
+    "DC_RESUMED_JOB",
     "DC_JOB_ID",
     "DC_JOB_NAME",
     "DC_JOB_UUID",

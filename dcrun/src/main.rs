@@ -116,6 +116,9 @@ fn try_main(began: Instant) -> Result<u8, Error> {
             let asked = cluster::Asked { target, view, events, at: &at, signals, began };
             let done = match task {
                 Task::Run { job, spool } => cluster::submit(asked, &job, spool.as_deref()),
+                Task::ResumeJob { id, force, merges, detach } => {
+                    cluster::resume(asked, id, (force, &merges), detach)
+                }
                 Task::Attach(which) => cluster::attach_to(asked, which, None),
                 Task::Resume { spool: Some(spool), nodes, .. } => cluster::go_on(asked, &spool, &nodes.wants),
                 _ => Ok(exit::OK),
@@ -139,7 +142,12 @@ fn try_main(began: Instant) -> Result<u8, Error> {
                 Err(error) => return runs_already(error.into(), continues),
             }
         }
-        Task::Plan { .. } | Task::Report { .. } | Task::List | Task::MpiList { .. } | Task::Attach(_) => {
+        Task::Plan { .. }
+        | Task::Report { .. }
+        | Task::List
+        | Task::MpiList { .. }
+        | Task::Attach(_)
+        | Task::ResumeJob { .. } => {
             return Ok(exit::OK);
         }
     };
@@ -172,7 +180,7 @@ fn elsewhere(
     at: &Surroundings,
 ) -> Result<Elsewhere, Error> {
     let is_here = match task {
-        Task::Run { .. } | Task::Attach(_) => false,
+        Task::Run { .. } | Task::Attach(_) | Task::ResumeJob { .. } => false,
         Task::Resume { .. } => !continues,
         _ => true,
     };
@@ -181,6 +189,9 @@ fn elsewhere(
     }
     match (cluster::find(sched, at)?, &mut task) {
         (Some(target), _) => return Ok(Elsewhere::Yes(task, target)),
+        (None, Task::ResumeJob { .. }) => {
+            return Err(RequestError::NeedsScheduler { option: "--resume JOB" }.into());
+        }
         (None, Task::Attach(_)) => return Err(RequestError::NeedsScheduler { option: "--attach" }.into()),
         (None, Task::Run { job, .. }) => request::on_one_machine(job, &history::host())?,
         (None, _) => {}

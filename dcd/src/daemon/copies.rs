@@ -11,15 +11,20 @@ use crate::starters::Sites;
 use dc_config::{Keep, Partner};
 use dc_model::wire::{Launch, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Marks a job that goes on from an earlier one, whose number it holds.
+pub const RESUMED_VARIABLE: &str = "DC_RESUMED_JOB=";
 
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     by_job: BTreeMap<JobUuid, Queue>,
     numbers: u64,
+    /// Resumed jobs: their checkpoints are fetched from other nodes even if no copies are made.
+    pub resumed: BTreeSet<JobUuid>,
 }
 
 #[derive(Debug)]
@@ -42,6 +47,7 @@ impl Waiting {
 
     /// Drops the waiting orders of one job.
     pub fn drop_job(&mut self, job: JobUuid) {
+        self.resumed.remove(&job);
         if let Some(queue) = self.by_job.remove(&job) {
             queue.hurry.store(true, Ordering::Relaxed);
         }
@@ -93,7 +99,8 @@ impl Daemon {
             return queue.orders.extend(orders);
         }
         let launches: Vec<_> = orders.iter().flat_map(again).collect();
-        let bring = if launches.is_empty() { None } else { self.copies.bring() };
+        let bring =
+            if launches.is_empty() { None } else { self.copies.bring(self.waiting.resumed.contains(&job)) };
         let Some(bring) = bring else { return self.on_orders(job, orders, now) };
         self.waiting.numbers += 1;
         let number = self.waiting.numbers;

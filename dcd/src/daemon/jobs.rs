@@ -40,6 +40,9 @@ impl Daemon {
             return self.lose("it sent a starter's first message of another job".to_owned(), now);
         }
         hello.env.extend(self.vouch.clone().map(String::into_bytes));
+        if hello.env.iter().any(|var| var.starts_with(super::RESUMED_VARIABLE.as_bytes())) {
+            self.waiting.resumed.insert(uuid);
+        }
         let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if named.is_none() {
             let dir = self.state.job(uuid);

@@ -93,8 +93,18 @@ fn answer(
 /// All places on this node that may hold checkpoints of a job.
 fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Own<'a>> {
     let site = Site::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
+    site.iter().filter(|site| site.is_others()).for_each(await_starter);
     let own = site.ok().and_then(|site| Own::of(&site, conn).ok());
     own.into_iter().chain(serving.copies.of(job).map(Own::Here)).collect()
+}
+
+/// Waits a moment for a job's starter: those of a resumed job are started on all its nodes at the same time.
+fn await_starter(site: &Site) {
+    const LOOKS_MAX: u32 = 30;
+    const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+    for _ in (0..LOOKS_MAX).take_while(|_| site.connect().is_err()) {
+        std::thread::sleep(LOOK);
+    }
 }
 
 /// The owner of a file that is sent or requested.

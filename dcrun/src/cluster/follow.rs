@@ -106,6 +106,7 @@ pub struct Follower {
     /// What the job waits for, as last reported.
     pub(super) waits: Option<String>,
     pub(super) has_launched: bool,
+    pub(super) has_checkpoints: bool,
     pub(super) axis: Axis,
     /// When ranks are warned of the time limit.
     pub(super) warning_ns: Option<u64>,
@@ -197,6 +198,7 @@ impl Follower {
             asked_at_ns: 0,
             waits: None,
             has_launched: false,
+            has_checkpoints: false,
             axis: Axis::default(),
             warning_ns: None,
             reach,

@@ -5,6 +5,7 @@ use crate::events::Event;
 use crate::signals::Wish;
 use dc_model::cluster::client::FromClient;
 use dc_model::exit;
+use dcsched_core::job::Phase;
 
 /// How often the scheduler is asked which nodes live, after the job's end.
 const ASK_NS: u64 = 1_000_000_000;
@@ -24,6 +25,7 @@ impl Follower {
             }
         };
         self.front.tell_status(status, self.replica_merges());
+        let is_resumable = status != exit::OK && self.has_left_work();
         self.streams.job_ended();
         let (status, is_stuck) = match self.drain() {
             Some(signal) => (exit::SIGNAL_BASE.saturating_add(signal), true),
@@ -33,6 +35,9 @@ impl Follower {
         let status = self.front.last_status(status);
         self.leave_home(status);
         self.front.tell_report();
+        if is_resumable {
+            self.front.say_if_not_quiet(format!("go on with: dcrun --resume {}", self.id));
+        }
         self.front.event(|| Event::End {
             status,
             done: self.front.tally.done,
@@ -45,6 +50,14 @@ impl Follower {
             self.front.console.finish();
         }
         status
+    }
+
+    /// Whether the scheduler keeps something of the job to go on from.
+    fn has_left_work(&self) -> bool {
+        let mut entries = self.front.job.durable().entries.iter();
+        let has_work = self.has_checkpoints
+            || entries.any(|entry| matches!(entry.phase, Phase::Computed | Phase::Merging));
+        has_work && self.home.is_none() && !self.target.is_private && !self.front.record.is_short()
     }
 
     fn replica_merges(&self) -> bool {

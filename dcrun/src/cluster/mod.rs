@@ -19,6 +19,7 @@ mod owed;
 mod peer;
 mod reach;
 mod reader;
+mod resume;
 mod streams;
 mod target;
 mod way;
@@ -28,6 +29,7 @@ pub use dc_client::sched::{ClusterError, Target, Wire, enrol_for};
 use dc_model::wire::Hello;
 use dcsched_core::job::JobSpec;
 pub use hosts::Hosts;
+pub use resume::resume;
 pub use target::find;
 
 use crate::console::Events;

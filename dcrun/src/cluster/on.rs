@@ -260,6 +260,7 @@ impl Follower {
                  binds itself; --bind none leaves it alone"
             ));
         }
+        self.has_checkpoints |= matches!(report, FromStarter::Ended { checkpoint: Some(_), .. });
         self.front.on_report(node, report);
     }
 

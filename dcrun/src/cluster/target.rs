@@ -22,6 +22,7 @@ pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterE
             key: client.join("key"),
             peers: client.join("peers"),
             key_of_job: None,
+            is_private: true,
             ..target
         };
         Ok(look(Named::Option(socket))?.map(files))

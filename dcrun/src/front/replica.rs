@@ -101,7 +101,9 @@ impl Replica {
     /// The node that holds a committed result, where known.
     #[must_use]
     pub fn result_on(&self, subtask: SubtaskId) -> Option<u32> {
-        self.results_on.get(&subtask).copied()
+        let recorded =
+            || self.durable.entries.get(subtask.index()).map(|entry| entry.node).filter(|node| *node != 0);
+        self.results_on.get(&subtask).copied().or_else(recorded)
     }
 
     /// Cells that a rank reports as done; ignored if the attempt does not run any more.

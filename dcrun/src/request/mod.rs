@@ -119,6 +119,8 @@ pub enum Task {
     },
     /// Follow a job that a scheduler has.
     Attach(WhichJob),
+    /// Go on with a job that has ended in a cluster.
+    ResumeJob { id: u64, force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Go on with a job.
     Resume {
         /// Its directory; none: that of the latest job that was started here.
@@ -270,6 +272,14 @@ impl Request {
                 return Ok(Self { view, sched, task });
             }
             cli.spool = Some(dir);
+        }
+        let absent =
+            cli.resume.iter().flatten().find(|given| !has_job(given) && cli.report.is_none() && !cli.list);
+        if let Some(id) = absent.and_then(|given| digits(given.to_str()?)).filter(|_| cli.attach.is_none()) {
+            let detach = std::mem::take(&mut cli.detach);
+            check_resume(&cli)?;
+            let task = Task::ResumeJob { id, force: cli.force, merges: merges(&cli)?, detach };
+            return Ok(Self { view, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {

@@ -36,6 +36,8 @@ pub struct Target {
     pub relay: Option<HostPort>,
     /// Whether an option or a variable names it, and not dc.toml.
     pub is_named: bool,
+    /// Whether dcrun has started it, so that it does not last.
+    pub is_private: bool,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
     /// The job that `key` is for, if the user has no key on this node.
@@ -141,6 +143,7 @@ impl Target {
             timeout: client.connect_timeout,
             relay,
             is_named,
+            is_private: false,
             allocation: None,
             key_of_job: None,
         }

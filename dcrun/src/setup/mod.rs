@@ -31,7 +31,7 @@ pub use error::SetupError;
 pub use machine::{Crew, Machine};
 pub use mpi::find_parts;
 pub use new::{Planned, new, plan_only};
-pub use onward::{Home, go_on, settle};
+pub use onward::{Home, from_record, go_on, settle};
 pub use outputs::begin_outputs;
 pub use past::read_account;
 pub use place_of_files::{cache_directory, default_directory, state_directory};

@@ -2,11 +2,11 @@
 //! and dcrun its journal, so that it can go on without this scheduler and these nodes.
 
 use super::elsewhere::Submission;
-use super::resume::{Again, again, find, replayed};
+use super::resume::{Again, again, find, replayed, revise};
 use super::{SetupError, Surroundings, inputs, stdin};
 use crate::request::View;
 use dc_model::cluster::NodeWants;
-use dc_model::job::Source;
+use dc_model::job::{JobRecord, MergeTarget, Source};
 use dc_model::{Record, Topology, exit};
 use dc_spool::journal::Writer;
 use dc_spool::spool::{Resumed, Spool, SpoolError, used_attempts};
@@ -42,24 +42,19 @@ pub fn go_on(
     view: &mut View,
     at: &Surroundings,
 ) -> Result<Result<Submission, String>, SetupError> {
-    let Resumed { spool, job: mut record, replay } = find(directory, &[], view, at)?;
+    let Resumed { spool, job: record, replay } = find(directory, &[], view, at)?;
     let no_cores = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
     let mut job = replayed(JobSpec::of(&record, no_cores), &record, &replay, &spool)?;
     let phase = job.durable().phase;
     if phase == JobPhase::Ended(exit::OK) {
         return Ok(Err(record.name));
     }
-    let Again { launcher, domain, input } = again(&mut record, false, view, at)?;
-    let input = match input {
-        // The file is on this host.
-        Source::At { only, .. } => Source::Relay { only },
-        source => source,
-    };
+    let mut made = submission(record, wants, false, view, at)?;
     // After the end of a run the journal has all attempts.
     let is_whole = matches!(phase, JobPhase::Ended(_));
     let used = if is_whole { Vec::new() } else { used_attempts(spool.dir()).map_err(SpoolError::File)? };
     let (mut writer, mut actions) = (spool.next_epoch(&replay)?, Vec::new());
-    let state = job.hand_over(&used, &mut actions);
+    made.state = job.hand_over(&used, &mut actions);
     let records: Vec<(u64, Record)> = actions
         .into_iter()
         .filter_map(
@@ -68,17 +63,45 @@ pub fn go_on(
         .collect();
     let written = writer.append(&records).and_then(|()| writer.sync());
     written.map_err(|error| SpoolError::Journal { dir: spool.path().to_owned(), error })?;
-    let mut inputs = inputs(&record, view, launcher.as_ref(), input);
-    inputs.directory = spool.path().as_os_str().as_bytes().to_vec();
-    Ok(Ok(Submission {
+    made.inputs.directory = spool.path().as_os_str().as_bytes().to_vec();
+    made.home = Some(Home { spool, writer });
+    Ok(Ok(made))
+}
+
+/// The next run of a job whose record a scheduler has kept; without its state.
+pub fn from_record(
+    mut record: JobRecord,
+    wants: &NodeWants,
+    (force, merges): (bool, &[MergeTarget]),
+    view: &mut View,
+    at: &Surroundings,
+) -> Result<Submission, SetupError> {
+    revise(&mut record, merges, view, at)?;
+    submission(record, wants, force, view, at)
+}
+
+fn submission(
+    mut record: JobRecord,
+    wants: &NodeWants,
+    force: bool,
+    view: &View,
+    at: &Surroundings,
+) -> Result<Submission, SetupError> {
+    let Again { launcher, domain, input } = again(&mut record, force, view, at)?;
+    let input = match input {
+        // The file is on this host.
+        Source::At { only, .. } => Source::Relay { only },
+        source => source,
+    };
+    Ok(Submission {
         has_costs: record.domain.is_some() || record.subtasks.iter().any(|subtask| subtask.cells != 1),
+        inputs: inputs(&record, view, launcher.as_ref(), input),
         record,
-        inputs,
         wants: wants.clone(),
-        state,
-        home: Some(Home { spool, writer }),
+        state: Vec::new(),
+        home: None,
         domain,
         mpi_warning: None,
         stdin_kept_bytes: stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?,
-    }))
+    })
 }

@@ -108,6 +108,17 @@ pub(super) fn find(
         let note = let_end(|| super::edited::follow(&spool, &mut record, &replay))?;
         note.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|note| crate::words::say(note));
     }
+    revise(&mut record, merges, view, at)?;
+    Ok(Resumed { spool, job: record, replay })
+}
+
+/// Applies this run's environment and options to a job's record.
+pub(super) fn revise(
+    record: &mut JobRecord,
+    merges: &[MergeTarget],
+    view: &mut View,
+    at: &Surroundings,
+) -> Result<(), SetupError> {
     renew(&mut record.env, view.continues, at);
     let warns_anew = view.warning.is_some();
     view.inherit(&record.options);
@@ -122,7 +133,7 @@ pub(super) fn find(
     }
     view.apply(&mut record.options);
     if !merges.is_empty() {
-        record.options.merges = other_targets(&record, merges, view, at)?;
+        record.options.merges = other_targets(record, merges, view, at)?;
     }
     if view.partial {
         record.options.failure.keep_going = true;
@@ -135,7 +146,7 @@ pub(super) fn find(
         grids.peek().ok_or(SetupError::NoGrid)?;
         grids.for_each(|merge| merge.fill = Some(fill.clone()));
     }
-    Ok(Resumed { spool, job: record, replay })
+    Ok(())
 }
 
 /// The job in the state that its journal gives.

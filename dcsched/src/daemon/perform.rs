@@ -149,6 +149,7 @@ impl Daemon {
             | ClusterRecord::WaitOver { .. }
             | ClusterRecord::Changed { .. }
             | ClusterRecord::Requeued { .. }
+            | ClusterRecord::FilesKept { .. }
             | ClusterRecord::Axis { .. }
             | ClusterRecord::LeaseTold { .. }
             | ClusterRecord::NodeHome { .. }

@@ -47,6 +47,8 @@ pub const WAIT_OVER: u16 = 40;
 pub const CHANGED: u16 = 41;
 /// A job was stopped, and waits again.
 pub const REQUEUED: u16 = 42;
+/// Nodes keep a job's files for a resume.
+pub const FILES_KEPT: u16 = 43;
 
 /// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
 const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
@@ -152,6 +154,10 @@ fn put(record: &ClusterRecord, w: &mut Writer) -> u16 {
             change.encode(w);
             CHANGED
         }
+        ClusterRecord::FilesKept { job } => {
+            w.u64(*job);
+            FILES_KEPT
+        }
         ClusterRecord::Requeued { job } => {
             w.u64(*job);
             REQUEUED
@@ -229,6 +235,7 @@ pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
         ALLOCATION_ENDED => ClusterRecord::AllocationEnded { allocation: r.u64()? },
         WAIT_OVER => ClusterRecord::WaitOver { job: r.u64()?, after: After::decode(r)? },
         CHANGED => ClusterRecord::Changed { job: r.u64()?, change: Box::new(Change::decode(r)?) },
+        FILES_KEPT => ClusterRecord::FilesKept { job: r.u64()? },
         REQUEUED => ClusterRecord::Requeued { job: r.u64()? },
         NODE_SEEN => ClusterRecord::NodeSeen { node: r.u32()?, name: text(r, NODE_NAME_BYTES_MAX)? },
         NODE_UP => ClusterRecord::NodeUp { node: r.u32()? },
@@ -371,6 +378,7 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         Ok(ClusterRecord::Changed { job, change }) => {
             named("changed", vec![("job", json!(job)), ("change", json!(format!("{change:?}")))])
         }
+        Ok(ClusterRecord::FilesKept { job }) => named("files-kept", vec![("job", json!(job))]),
         Ok(ClusterRecord::Requeued { job }) => named("requeued", vec![("job", json!(job))]),
         Ok(ClusterRecord::NodeSeen { node, name }) => {
             named("node-seen", vec![("node", json!(node)), ("name", json!(name))])

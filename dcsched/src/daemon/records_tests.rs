@@ -66,6 +66,7 @@ fn all() -> Vec<ClusterRecord> {
             }),
         },
         ClusterRecord::Requeued { job: 7 },
+        ClusterRecord::FilesKept { job: 7 },
     ]
 }
 
@@ -174,6 +175,7 @@ fn a_dump_says_what_records_mean() {
         "wait-over",
         "changed",
         "requeued",
+        "files-kept",
     ];
     assert_eq!(names, wanted);
     let fields = said(&all()[1]).fields;

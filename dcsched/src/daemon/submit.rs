@@ -42,7 +42,7 @@ impl Daemon {
             }
             return Ok(());
         }
-        wants.waits.is_requeued = false;
+        (wants.waits.is_requeued, wants.waits.awaits_resume) = (false, false);
         if let Some(begin_ns) = &mut wants.waits.begin_ns {
             *begin_ns = clock::of_day(*begin_ns);
         }
@@ -101,10 +101,14 @@ impl Daemon {
         self.requests.insert(own, Asked { link, request });
         let (uuid, uid) = (submission.uuid, submission.uid);
         let was_known = self.core.job_by_uuid(uuid);
+        if was_known.is_some() {
+            // A resumed job needs checkpoints from nodes that may have just registered.
+            self.peers_due = self.peers_due.map(|_| 0);
+            self.maybe_tell_peers();
+        }
         self.step(Event::Submit { request: own, job: Box::new(submission) })?;
-        if was_known.is_none()
-            && let Some(job) = self.core.job_by_uuid(uuid)
-        {
+        // A job that is resumed has its UUID under a new number.
+        if let Some(job) = self.core.job_by_uuid(uuid).filter(|job| Some(*job) != was_known) {
             debug!(job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
             self.known.on_taken(job, described);
         }

@@ -44,6 +44,8 @@ pub enum ClusterRecord {
     Changed { job: u64, change: Box<Change> },
     /// A job has been stopped, and waits again; its allocation holds nothing any more.
     Requeued { job: u64 },
+    /// Nodes keep the files of a job that ends early, until it is resumed or forgotten.
+    FilesKept { job: u64 },
     /// Points in time are CLOCK_BOOTTIME plus this offset, in nanoseconds: one axis over all restarts.
     Axis {
         /// The boot of the scheduler's host for which the offset holds.

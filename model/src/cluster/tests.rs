@@ -38,6 +38,7 @@ fn wants() -> Box<Wants> {
             begin_ns: Some(8),
             held: Hold::ByOperator,
             is_requeued: true,
+            awaits_resume: false,
         },
     })
 }

@@ -90,6 +90,8 @@ pub struct Waits {
     pub held: Hold,
     /// It is being stopped, to wait again.
     pub is_requeued: bool,
+    /// It has ended early, and nodes keep its checkpoints and results for a resume.
+    pub awaits_resume: bool,
 }
 
 /// Why a text names no dependencies.
@@ -141,7 +143,10 @@ impl Waits {
 
     pub(super) fn encode(&self, w: &mut Writer) {
         let bits = u8::from(self.is_singleton) | u8::from(self.begin_ns.is_some()) << 1;
-        w.u8(bits | u8::from(self.is_requeued) << 2 | (self.held as u8) << 3);
+        w.u8(bits
+            | u8::from(self.is_requeued) << 2
+            | (self.held as u8) << 3
+            | u8::from(self.awaits_resume) << 7);
         self.begin_ns.iter().for_each(|ns| w.u64(*ns));
         put_list(w, &self.after, |w, after| after.encode(w));
     }
@@ -158,7 +163,8 @@ impl Waits {
             is_singleton: bits & 1 != 0,
             begin_ns,
             is_requeued: bits & 4 != 0,
-            held: Hold::of_number(bits >> 3)?,
+            held: Hold::of_number(bits >> 3 & 15)?,
+            awaits_resume: bits & 128 != 0,
         })
     }
 }

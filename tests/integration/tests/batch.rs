@@ -301,3 +301,52 @@ fn a_shell_on_a_node_has_a_terminal() {
     let (status, _, err) = small.said("dcrun", &["--pty", "bash"]);
     assert_eq!((status, err.as_str()), (125, "dcrun: --pty needs a terminal as standard input\n"));
 }
+
+#[test]
+fn a_job_that_ended_early_is_resumed_by_its_number() {
+    let mut small = Small::start();
+    let files = |small: &Small| {
+        ["n1", "n2"].map(|node| fs::read_dir(small.path(&format!("node-{node}/jobs"))).unwrap().count())
+    };
+    // Subtask 0 is done at once. Subtask 1 saves a checkpoint and waits, unless it finds one.
+    let kernel = format!(
+        "[ $DC_SUBTASK = 0 ] || $0 restore || {{ echo saved | $0 save --step 1; echo >saved; {UNTIL_GO}; }}\necho $DC_SUBTASK $DC_ATTEMPT | $0 result"
+    );
+    let dcspool = built("dcspool").display().to_string();
+    let interrupt = |small: &Small, id: &str| {
+        let args = ["-n", "2", "--merge", "concat:merged", "sh", "-c", &kernel, &dcspool];
+        let dcrun = small.command("dcrun", &args).stderr(std::process::Stdio::piped()).spawn().unwrap();
+        until("the checkpoint", || fs::remove_file(small.path("saved")).ok());
+        until("a result", || small.rows("dcqueue", &["-s", id, "-t", "computed"], "subtasks").pop());
+        assert_eq!(small.said("dcrun", &["--resume", id]).0, 75);
+        assert_eq!(small.said("dccancel", &[id]).0, 0);
+        let err = String::from_utf8(dcrun.wait_with_output().unwrap().stderr).unwrap();
+        assert!(err.contains(&format!("go on with: dcrun --resume {id}\n")), "{err}");
+    };
+    assert_eq!(small.said("dcctl", &["drain", "n2"]).0, 0);
+    interrupt(&small, "1");
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert_eq!(small.said("dcctl", &["resume", "n2"]).0, 0);
+    until("both nodes", || (small.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
+    assert_eq!(small.said("dcctl", &["drain", "n1"]).0, 0);
+    let (status, out, err) = small.said("dcrun", &["--resume", "1", "-t", "1m"]);
+    assert_eq!((status, out.as_str()), (0, "saved\n"), "{err}");
+    has_text(&small, "merged", "0 1\n1 2\n");
+    assert_eq!(ended(&small, "2")["subtasks_done"], 2);
+    until("the removal of the files", || (files(&small) == [0, 0]).then_some(()));
+
+    let fails_once = "echo $DC_ARRAY_TASK_ID >>tasks; [ $DC_ARRAY_TASK_ID.$DC_ATTEMPT != 6.1 ]";
+    assert_eq!(small.said("dcbatch", &["-W", "-a", "5-7%1", "--wrap", fails_once]).0, 1);
+    assert_eq!(small.said("dcrun", &["-q", "--resume", "3", "--detach"]), (0, "4\n".into(), String::new()));
+    assert_eq!(ended(&small, "4")["status"], 0);
+    has_text(&small, "tasks", "5\n6\n7\n6\n");
+    assert_eq!(small.said("dcrun", &["false"]).0, 1);
+    assert!(small.said("dcrun", &["--resume", "5"]).2.contains("has left nothing"));
+
+    interrupt(&small, "6");
+    assert_ne!(files(&small), [0, 0]);
+    small.configure("lease = \"6s\"\nended_jobs_keep = \"0s\"");
+    assert_eq!(small.said("dcctl", &["reload"]).0, 0);
+    until("the removal of a forgotten job's files", || (files(&small) == [0, 0]).then_some(()));
+}

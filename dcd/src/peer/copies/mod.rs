@@ -113,9 +113,9 @@ impl Copies {
         self.tell(ToWatch::Gone(job, remove));
     }
 
-    /// What fetches checkpoints from other nodes before a launch; `None` if copies are disabled.
-    pub fn bring(&self) -> Option<bring::Bring> {
-        let nodes = self.watch.as_ref().map(|_| self.reach.ring())?;
+    /// What fetches checkpoints from other nodes before a launch; `None` if copies are disabled, unless `always`.
+    pub fn bring(&self, always: bool) -> Option<bring::Bring> {
+        let nodes = (always || self.watch.is_some()).then(|| self.reach.ring())?;
         let (reach, store, sites) = (self.reach.clone(), self.store.clone(), self.sites.clone());
         Some(bring::Bring { reach, nodes, store, sites })
     }

@@ -109,6 +109,7 @@ impl Cluster {
         if self.durable.jobs.get(&id).is_some_and(|kept| kept.began.is_none()) {
             self.commit(ClusterRecord::JobBegan { job: id, at: now }, out);
             self.note_other_begun(id);
+            self.open_earlier_nodes(id, out);
             self.limit_time(now, id);
         }
     }
@@ -198,12 +199,15 @@ impl Cluster {
         self.hungry.remove(&id);
         self.uncertain.remove(&id);
         let Some(kept) = self.durable.jobs.get(&id) else { return };
-        let (uuid, remove) = (kept.uuid, !kept.wants.keep);
+        let (uuid, remove, was_resumed) = (kept.uuid, !kept.keeps_files(), !kept.wants.state.is_empty());
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let past = live.job.as_ref().and_then(|job| Past::of(job.durable()));
-        let opened = std::mem::take(&mut live.opened);
+        let mut opened = std::mem::take(&mut live.opened);
         self.put_away(now, id, past);
         out.push(Action::Ended { job: id, status });
+        if was_resumed && remove {
+            opened.extend(self.nodes_with_files(id));
+        }
         for node in opened {
             self.nodes.entry(node).and_modify(|node| {
                 node.opened.remove(&id);
@@ -247,7 +251,7 @@ impl Cluster {
         let id = self.durable.by_uuid.get(&uuid).copied();
         let goes_on = |id: &JobId| self.jobs.get(id).is_some_and(|live| live.ended.is_none());
         let kept = id.and_then(|id| self.durable.jobs.get(&id));
-        id.filter(goes_on).ok_or(kept.is_none_or(|kept| !kept.wants.keep))
+        id.filter(goes_on).ok_or(kept.is_none_or(|kept| !kept.keeps_files()))
     }
 
     /// A node cannot run a job: it is not asked again until its dcd restarts.

@@ -171,6 +171,7 @@ impl Durable {
                 self.job(*job)?.wants.waits.after.retain(|other| other != after);
             }
             ClusterRecord::Changed { job, change } => self.change(*job, change)?,
+            ClusterRecord::FilesKept { job } => self.job(*job)?.wants.waits.awaits_resume = true,
             ClusterRecord::Requeued { job } => {
                 let kept = self.job(*job)?;
                 (kept.began, kept.wants.waits.is_requeued) = (None, false);

@@ -37,6 +37,9 @@ impl Cluster {
         const CHARS_MAX: usize = 500;
         let reason = if status == exit::OK { String::new() } else { self.trouble_of(id, status) };
         let reason = reason.chars().take(CHARS_MAX).collect();
+        if status != exit::OK {
+            self.keep_files(id, out);
+        }
         self.commit(ClusterRecord::JobOver { job: id, at: now, reason }, out);
     }
 
@@ -59,7 +62,8 @@ impl Cluster {
     pub(super) fn put_away(&mut self, now: Tick, id: JobId, past: Option<Past>) {
         let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
         let at = kept.over.as_ref().map_or(now, |over| over.at.min(now));
-        if let Some(short) = self.short_of.and_then(|of| of(&kept.record)) {
+        let is_resumable = past.as_ref().is_some_and(|past| kept.is_resumable(past));
+        if let Some(short) = self.short_of.filter(|_| !is_resumable).and_then(|of| of(&kept.record)) {
             kept.record = short.into();
         }
         if let Some(live) = self.jobs.get_mut(&id) {
@@ -88,6 +92,7 @@ impl Cluster {
             if !is_old && !are_many && !are_large {
                 return;
             }
+            self.remove_kept_files(id, out);
             self.forget(since, id, out);
         }
     }

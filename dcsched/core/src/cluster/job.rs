@@ -50,6 +50,8 @@ pub(super) struct LiveJob {
     pub is_hungry: bool,
     /// It waits for more than cores, and gets none.
     pub is_held_back: bool,
+    /// The end of an attempt was reported with a checkpoint.
+    pub has_checkpoints: bool,
     pub followers: u32,
     /// A follower was asked to merge.
     pub merge_asked: bool,
@@ -82,6 +84,7 @@ impl LiveJob {
             trouble: String::new(),
             is_hungry: false,
             is_held_back: false,
+            has_checkpoints: false,
             followers: 0,
             merge_asked: false,
             orphan_due: None,

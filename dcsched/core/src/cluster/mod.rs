@@ -24,6 +24,7 @@ mod node;
 mod parts;
 mod reconcile;
 mod report;
+mod resume;
 mod room;
 mod state;
 mod submit;

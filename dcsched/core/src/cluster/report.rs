@@ -68,6 +68,9 @@ impl Cluster {
                 } else if !stopped {
                     self.note_trouble(node, id, outcome);
                 }
+                if checkpoint.is_some() {
+                    self.jobs.entry(id).and_modify(|live| live.has_checkpoints = true);
+                }
                 let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
                 let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns: 0 };
                 let ended = JobEvent::Ended {

@@ -1,7 +1,7 @@
 //! Hands a job that was begun by one dcrun over to a cluster, whose scheduler goes on with it.
 
 use super::event::Action;
-use super::{Job, JobPhase, Phase};
+use super::{Durable, Job, JobPhase, Phase};
 use dc_model::codec::Writer;
 use dc_model::{Attempt, GiveUp, Record, SubtaskId};
 
@@ -24,14 +24,24 @@ impl Job {
         }
         self.level_gang(out);
         let mut state = self.durable.clone();
-        (state.phase, state.seq) = (JobPhase::New, 0);
         // Nodes have other numbers in the cluster.
         state.nodes.clear();
         state.entries.iter_mut().chain(&mut state.gang).for_each(|entry| entry.node = 0);
-        let w = &mut Writer::new();
-        state.encode(w);
-        std::mem::take(&mut w.bytes)
+        as_new(state)
     }
+
+    /// The same for a job that has ended in the cluster where it goes on: nodes keep their numbers.
+    #[must_use]
+    pub fn hand_back(mut self) -> Vec<u8> {
+        self.on_begin(&mut Vec::new());
+        as_new(self.durable)
+    }
+}
+
+fn as_new(state: Durable) -> Vec<u8> {
+    let mut w = Writer::new();
+    Durable { phase: JobPhase::New, seq: 0, ..state }.encode(&mut w);
+    w.bytes
 }
 
 #[cfg(test)]

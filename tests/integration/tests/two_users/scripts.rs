@@ -59,9 +59,22 @@ fn nodes_vouch_for_the_users_of_scripts() {
             assert_eq!(written(user, task, "\n").1, format!("{user}\n"));
         }
     }
+    resumes_on_another_node(&site);
     until("the removal of the jobs' keys", || (!keys().contains("_job.")).then_some(()));
     for index in 1..4 {
         let jobs = site.net.host(index).outside(Site::jobs_dir("node"));
         until("the removal of the jobs' files", || (fs::read_dir(&jobs).unwrap().count() == 0).then_some(()));
     }
+}
+
+/// The checkpoint is in a directory that only its user can read.
+fn resumes_on_another_node(site: &Site) {
+    let kernel =
+        "dcspool restore || { echo saved | dcspool save --step 1; echo $DC_JOB_ID $(uname -n); exit 3; }";
+    let first = site.as_user("ann", "dcrun").words("--restarts 0 sh -c").arg(kernel).run().ends_with(3).out;
+    let (id, node) = first.trim().split_once(' ').unwrap_or_default();
+    let _ = site.as_user("root", "dcctl").words("drain").arg(node).run().ends_with(0);
+    let resume = |user| site.as_user(user, "dcrun").words("--resume").arg(id).run();
+    assert!(resume("bob").ends_with(125).err.contains("may not"));
+    assert_eq!(resume("ann").ends_with(0).out, "saved\n");
 }

@@ -1,0 +1,77 @@
+//! `--resume JOB`: takes the record and the last state of an ended job from the scheduler, and submits them again.
+
+use super::{ATTACH, Asked, ClusterError, deliver, enrol_for, until_nodes};
+use crate::error::Error;
+use crate::setup;
+use dc_model::cluster::client::{FromClient, ToClient, WhichJob};
+use dc_model::cluster::{Ticket, Waits};
+use dc_model::codec::{DecodeError, Reader};
+use dc_model::job::MergeTarget;
+use dc_model::{Topology, exit};
+use dcd::daemon::RESUMED_VARIABLE;
+use dcsched_core::job::{Durable, Job, JobSpec};
+
+const LIST: u64 = 4;
+
+/// `anew`: the values of `--force` and `--merge`.
+pub fn resume(
+    mut asked: Asked<'_>,
+    id: u64,
+    anew: (bool, &[MergeTarget]),
+    detach: bool,
+) -> Result<u8, Error> {
+    let refused =
+        |status, why: &str| Err(ClusterError::Refused { status, text: format!("job {id} {why}") }.into());
+    let (mut wire, _) = until_nodes(&asked)?;
+    let place = wire.place().to_owned();
+    let foreign = |source| ClusterError::Foreign { place: place.clone(), source };
+    let list = FromClient::ListJobs { request: LIST, ids: vec![id], ended: true };
+    if let ToClient::Jobs { jobs, .. } = wire.ask(&list, LIST, &asked.signals)?
+        && let Some(row) = jobs.first()
+    {
+        match row.status {
+            None => {
+                return refused(
+                    exit::RUNS_ALREADY,
+                    &format!("has not ended: dcrun --attach {id} follows it"),
+                );
+            }
+            Some(exit::OK) => return Ok(crate::tell_succeeded(&format!("job {id}"), &asked.view)),
+            Some(_) => {}
+        }
+    }
+    let attach = FromClient::Attach { request: ATTACH, job: WhichJob::Id(id), after: 0 };
+    let ToClient::Attached { wants, record, state, .. } = wire.ask(&attach, ATTACH, &asked.signals)? else {
+        return Err(ClusterError::Silent { place }.into());
+    };
+    let mut record =
+        dc_spool::job::decode(&record).map_err(|_| foreign(DecodeError::Impossible("job record")))?;
+    if record.is_short() {
+        return refused(exit::DC_ERROR, "has left nothing here to go on from: submit it again");
+    }
+    let spec = JobSpec::of(&record, Topology::uniform(1, 1, 1));
+    let state = Durable::decode(&mut Reader::new(&state)).map_err(foreign)?;
+    if state.entries.len() != spec.needs.len() {
+        return Err(foreign(DecodeError::Impossible("state")).into());
+    }
+    // The end of the old run is on its way on this connection.
+    wire.close();
+    let (mut wire, nodes) = until_nodes(&asked)?;
+    enrol_for(&nodes, &mut wire, &asked.target)?;
+    if detach && !wants.detached {
+        return refused(exit::DC_ERROR, "gives its output to dcrun: resume it without --detach");
+    }
+    record.env.retain(|var| !var.starts_with(RESUMED_VARIABLE.as_bytes()));
+    record.env.push(format!("{RESUMED_VARIABLE}{id}").into_bytes());
+    if asked.view.ticket == Ticket::default() {
+        asked.view.ticket = wants.ticket.clone();
+    }
+    let of_array = record.options.array.as_ref().map(|_| record.env.clone());
+    let mut made = setup::from_record(record, &wants.nodes, anew, &mut asked.view, asked.at)?;
+    if let Some(env) = of_array {
+        // Its variables of Slurm come from dcbatch, not from an outer job.
+        made.record.env = env;
+    }
+    made.state = Job::resumed(spec, state).hand_back();
+    deliver(asked, made, (detach, &Waits::default()), None, wire, nodes)
+}
