@@ -59,7 +59,7 @@ pub static CLUSTER_NAME: Key<NameOf> = Key {
 pub static LISTEN: Key<Listen> = Key {
     table: "scheduler",
     name: "listen",
-    kind: Listen { is_any_port: false },
+    kind: Listen,
     initial: None,
     follows: Some("none, and only processes of the same host can connect"),
     is_live: false,
@@ -111,7 +111,7 @@ pub static NODE_SCHEDULER: Key<SchedulerPlace> = Key {
 pub static NODE_LISTEN: Key<Listen> = Key {
     table: "node",
     name: "listen",
-    kind: Listen { is_any_port: true },
+    kind: Listen,
     initial: None,
     follows: Some("\"*:0\""),
     is_live: false,

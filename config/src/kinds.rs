@@ -347,28 +347,18 @@ impl Kind for NameOf {
 
 /// An address to listen at; must not be empty.
 #[derive(Clone, Copy, Debug)]
-pub struct Listen {
-    /// Whether port 0, which means any free port, is accepted.
-    pub is_any_port: bool,
-}
+pub struct Listen;
 
 impl Kind for Listen {
     type Value = Option<HostPort>;
 
     fn says(&self) -> String {
-        let port = if self.is_any_port { " (0: any that is free)" } else { "" };
-        format!("\"HOST:PORT\", where HOST may be * for all addresses{port}")
+"\"HOST:PORT\", where HOST may be * for all addresses (0: any that is free)".to_owned()
     }
 
     fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
         let found = text(self, value)?;
         let place = HostPort::parse(found).map_err(|_| not(self, found))?;
-        if place.port == 0 && !self.is_any_port {
-            return Err(format!(
-                "{} has port 0: give a fixed one, so that others can connect",
-                quoted(found)
-            ));
-        }
         Ok(Some(place))
     }
 

@@ -18,11 +18,11 @@ mod parent;
 mod pty;
 mod report;
 mod request;
-mod requeue;
 mod run;
 mod setup;
 mod show;
 mod signals;
+mod slurm;
 mod trace;
 mod words;
 
@@ -152,7 +152,8 @@ fn try_main(began: Instant) -> Result<u8, Error> {
         }
     };
     let log = history::Log::begin(&ready.record, ready.spool.path(), &at);
-    let late = late(ready.predicted_ns, &view, &at);
+    let late =
+        ready.predicted_ns.and_then(|ns| show::late::line(ns, view.time_limit, slurm::left_by_environment()));
     run(ready, view, events, signals, began, log.as_ref(), late)
 }
 
@@ -260,13 +261,13 @@ fn plan(
         return give_out_by(view, at, |out| show::plan::events(&record, &plan, &found, out));
     }
     let canvas = show::canvas::Canvas::of(|name| at.var(name));
-    let late = late(plan.forecast.as_ref().map(|forecast| forecast.makespan_ns), view, at);
+    let late = plan.forecast.as_ref().and_then(|forecast| {
+        // The plan is for this host: the nodes of an allocation share its work at best.
+        let predicted_ns = forecast.makespan_ns / slurm::nodes().unwrap_or(1);
+        show::late::line(predicted_ns, view.time_limit, slurm::ask_left())
+    });
     late.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|text| words::say(text));
     give_out_by(view, at, |out| show::plan::page(&record, &plan, &found, canvas, out))
-}
-
-fn late(predicted_ns: Option<u64>, view: &View, at: &Surroundings) -> Option<String> {
-    show::late::line(predicted_ns, view.time_limit, at.var("SLURM_JOB_END_TIME"))
 }
 
 fn report(spool: Option<&Path>, view: &View, at: &Surroundings) -> Result<u8, Error> {
@@ -387,7 +388,7 @@ fn run(
     let requeues = run.is_requeue_due();
     let status = run.leave(status);
     if requeues && status != exit::OK {
-        requeue::requeue();
+        slurm::requeue();
     }
     Ok(status)
 }

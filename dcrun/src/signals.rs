@@ -22,9 +22,9 @@ impl Signals {
     /// Blocks the signals, to be read here. Must run before any thread is started, or that thread would still
     /// receive them. Ignored signals stay ignored, as under nohup(1): if blocked, they would be read here.
     pub fn take_over() -> nix::Result<Self> {
-        let ignored = ignored();
+        let ignored = dcd::process::ignored_signals();
         let wanted = ENDING.into_iter().chain(PASSED).chain([Signal::SIGINT, Signal::SIGTSTP]);
-        let set: SigSet = wanted.filter(|signal| ignored >> (*signal as i32 - 1) & 1 == 0).collect();
+        let set: SigSet = wanted.filter(|signal| !ignored.contains(*signal)).collect();
         set.thread_block()?;
         // With SIGXFSZ blocked, a write beyond `ulimit -f` fails with an error that can be reported.
         SigSet::from(Signal::SIGXFSZ).thread_block()?;
@@ -69,13 +69,6 @@ pub fn stop_self() {
     let _ = set.thread_block();
 }
 
-/// The signals that this process ignores, signal 1 in the lowest bit; none where /proc does not say.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
-}
-
 impl AsFd for Signals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
@@ -100,6 +93,8 @@ pub enum Wish {
     Interrupt,
     /// Stop the job because of this signal.
     End(u8),
+    /// Request a checkpoint of all ranks, then stop the job as SIGTERM does.
+    SaveAndEnd,
     /// Kill everything at once.
     KillNow,
     /// Pass this signal on.

@@ -90,6 +90,14 @@ impl fmt::Display for TimeSpec {
     }
 }
 
+/// A remaining time as squeue prints it, `[[days-]hours:]minutes:seconds`; `None` for words such as `UNLIMITED`.
+#[must_use]
+pub fn left_of_squeue(text: &str) -> Option<std::time::Duration> {
+    let parts = text.trim().rsplit([':', '-']).zip([1, 60, 3600, 86_400]);
+    let seconds = parts.map(|(part, unit)| Some(u64::from(part.parse::<u32>().ok()?) * unit));
+    seconds.sum::<Option<u64>>().map(std::time::Duration::from_secs)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,6 @@
 //! dcd's command line: commands, exit statuses and error messages.
 
+mod adopt;
 mod check_config;
 mod doctor;
 mod join;
@@ -58,6 +59,8 @@ enum Command {
     Join(join::Args),
     /// Say what this host can and cannot do, and what helps
     Doctor(doctor::Args),
+    /// Run a command that becomes the parent of the orphans among its descendants
+    Adopt(adopt::Args),
 }
 
 /// Parses the arguments, or returns the exit status.
@@ -76,6 +79,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Keygen(args)) => keygen::run(&args, &mut out),
         Some(Command::Join(args)) => join::run(&args, &mut out),
         Some(Command::Doctor(args)) => doctor::run(&args, &mut out),
+        Some(Command::Adopt(args)) => adopt::run(&args),
         None if cli.print_topology => topology::run(&cli.node, cli.topology.as_deref(), cli.json, &mut out),
         None => match cli.check_config {
             Some(named) => check_config::run(&cli.node, named, &mut out),

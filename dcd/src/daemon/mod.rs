@@ -177,7 +177,11 @@ impl Daemon {
             false => Some(Identities::read(&settings.key, &settings.peers)?),
         };
         let facts = Facts::look(found, &state)?;
-        let mask: SigSet = SIGNALS.into_iter().collect();
+        let mut mask: SigSet = SIGNALS.into_iter().collect();
+        // In a Slurm job that is cancelled, dcd stays while the ranks save.
+        if crate::process::ignored_signals().contains(Signal::SIGTERM) {
+            mask.remove(Signal::SIGTERM);
+        }
         mask.thread_block().map_err(|errno| os("block signals")(errno.into()))?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
             .map_err(|errno| os("take signals")(errno.into()))?;

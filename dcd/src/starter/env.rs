@@ -68,8 +68,10 @@ impl Environment {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
             OWN.iter().any(|own| own.as_bytes() == name) || compat && compat::is_any(name)
         };
-        let mut shared: Vec<CString> = hello
-            .env
+        let of_node = hello.place.as_ref().map(|_| super::slurm::localised(&hello.env));
+        let mut shared: Vec<CString> = of_node
+            .as_ref()
+            .unwrap_or(&hello.env)
             .iter()
             .filter(|var| !is_own(var))
             .map(|var| CString::new(&var[..]))

@@ -22,6 +22,7 @@ impl Starter {
         match std::env::var_os(VARIABLE).as_deref().and_then(|value| value.to_str()) {
             Some("0") => {}
             Some("1") => self.enter_group(),
+            _ if super::slurm::has_group() => {}
             _ => self.timers.set(Instant::now() + LASTING, Timer::Group),
         }
     }

@@ -38,6 +38,7 @@ mod python;
 mod room;
 mod serve;
 mod shared;
+mod slurm;
 mod streams;
 mod supervise;
 mod table;
@@ -294,8 +295,6 @@ impl Starter {
             self.output.on_reader_gone();
         }
         if ready.signals {
-            // One read a turn is enough: on_children() reaps all children, however many signals are pending.
-            let _ = self.signals.read_signal();
             self.on_children();
         }
         if ready.answers {

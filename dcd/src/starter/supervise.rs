@@ -361,6 +361,7 @@ impl Starter {
 
     /// Handles all children that have ended: ranks, and orphans reparented to the starter.
     pub(super) fn on_children(&mut self) {
+        self.read_signals();
         while let Ok(Some((pid, end))) = peek(Whose::Any) {
             match self.table.of_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end),

@@ -2,7 +2,7 @@
 //! there, and that all dcruns of the allocation share.
 
 use crate::setup::Surroundings;
-use crate::words;
+use crate::{slurm, words};
 use nix::sys::signal::SigSet;
 use std::fs::File;
 use std::io;
@@ -37,14 +37,8 @@ pub(super) fn unblocked<T>(start: impl FnOnce() -> io::Result<T>) -> io::Result<
 /// The socket of the allocation's scheduler; `None` outside of an allocation, or where this process has one
 /// node to itself. An error says why only this host can be used.
 pub fn find(at: &Surroundings) -> Result<Option<String>, String> {
-    let number = |name: &str| at.var(name).and_then(|value| value.to_str()?.parse::<u32>().ok());
     let is_inside = at.var("SLURMD_NODENAME").is_some();
-    let nodes = number("SLURM_JOB_NUM_NODES").unwrap_or(0);
-    // Each task of a step keeps to its own cores.
-    let is_one_of_many = number("SLURM_STEP_NUM_TASKS").is_some_and(|tasks| tasks > 1);
-    if nodes == 0 || is_one_of_many || nodes == 1 && is_inside {
-        return Ok(None);
-    }
+    let Some(nodes) = slurm::nodes().filter(|nodes| *nodes > 1 || !is_inside) else { return Ok(None) };
     let of_nodes = format!("this allocation has {nodes} nodes, and only this host is used");
     let program = program(PROGRAM, "DC_SLURM", at).map_err(|why| format!("{of_nodes}: {why}"))?;
     let output = unblocked(|| Command::new(&program).stdin(Stdio::null()).stderr(Stdio::piped()).output());
@@ -54,12 +48,13 @@ pub fn find(at: &Surroundings) -> Result<Option<String>, String> {
     let (Some(socket), Some(users), true) = (lines.next(), lines.next(), output.status.success()) else {
         return Err(format!("{of_nodes}: {}", String::from_utf8_lossy(&output.stderr).trim_end()));
     };
+    lines.for_each(|missing| words::say(&missing.escape_debug().to_string()));
     // Held until this process ends: the daemons stay as long as one has it.
     match File::open(&users).and_then(|file| file.lock_shared().map(|()| file)) {
         Ok(file) => std::mem::forget(file),
         Err(error) => words::say(&format!("{users}: {error}")),
     }
-    if number("SLURM_TASK_PID") == Some(std::process::id()) {
+    if slurm::is_task() {
         let _ = ENDS_DAEMONS.set(program);
     }
     Ok(Some(socket))

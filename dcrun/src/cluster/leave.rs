@@ -94,7 +94,7 @@ impl Follower {
             while let Some(signal) = self.signals.next() {
                 match self.front.on_signal(signal) {
                     Wish::Tell if self.has_told_waits => return Some(signal),
-                    Wish::Tell | Wish::Pass(_) => {}
+                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd => {}
                     Wish::Hold => crate::signals::stop_self(),
                     Wish::Interrupt | Wish::End(_) | Wish::KillNow => return Some(signal),
                 }

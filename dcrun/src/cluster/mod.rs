@@ -388,7 +388,7 @@ fn follow(asked: Asked<'_>, wire: Wire, job: Followed, nodes: Vec<NodeRow>) -> R
     let is_requeue_due = follower.front.is_requeue_due;
     let status = follower.leave(finish);
     if is_requeue_due && status != exit::OK {
-        crate::requeue::requeue();
+        crate::slurm::requeue();
     }
     Ok(status)
 }

@@ -64,7 +64,7 @@ impl Follower {
             }
             ToClient::Subtasks { subtasks, .. } => subtasks.iter().for_each(|row| self.on_subtask_row(row)),
             ToClient::Progress { said, .. } => {
-                said.iter().for_each(|said| self.front.job.on_said(said.subtask, said.attempt, said.cells));
+                said.into_iter().for_each(|said| self.front.on_said(said));
             }
             ToClient::Refused { request, text, .. } => self.on_refused(request, text),
             ToClient::Accepted { .. }
@@ -127,6 +127,18 @@ impl Follower {
         let place = self.target.shown();
         let error = super::ClusterError::Contradiction { place, seq };
         self.finish.get_or_insert(Finish::Left(error.to_string(), exit::DC_ERROR));
+    }
+
+    fn send_to_ranks(&mut self, signal: u8, wants_checkpoint: bool) {
+        let (request, job) = (self.request(), self.which());
+        self.tell(FromClient::Signal {
+            request,
+            job,
+            signal,
+            subtask: None,
+            leaders_only: false,
+            wants_checkpoint,
+        });
     }
 
     fn runs_something(&self) -> bool {
@@ -308,6 +320,7 @@ impl Follower {
             self.tell_warning();
         }
         self.ask_how_it_stands(now_ns);
+        crate::front::mind_limit(self);
         self.front.on_time(|_| {});
     }
 
@@ -361,15 +374,15 @@ impl Driver for Follower {
     }
 
     fn signal_ranks(&mut self, signal: u8) {
-        let (request, job) = (self.request(), self.which());
-        self.tell(FromClient::Signal {
-            request,
-            job,
-            signal,
-            subtask: None,
-            leaders_only: false,
-            wants_checkpoint: false,
-        });
+        self.send_to_ranks(signal, false);
+    }
+
+    fn request_checkpoints(&mut self) {
+        self.send_to_ranks(Signal::SIGCONT as u8, true);
+    }
+
+    fn set_horizon(&mut self, left_ns: u64) {
+        self.tell(FromClient::Horizon { job: self.job, left_ns });
     }
 
     fn flush(&mut self) {

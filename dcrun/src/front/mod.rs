@@ -1,6 +1,7 @@
 //! The user's side of a job, whether it runs on this machine or in a cluster: messages, events, progress and
 //! counts. It makes no decisions and handles no processes.
 
+mod limit;
 mod pulse;
 mod repeats;
 mod replica;
@@ -8,6 +9,7 @@ mod tally;
 mod tell;
 mod watch;
 
+pub use limit::mind_limit;
 pub use pulse::Pulse;
 pub use replica::{Ended, Lane, Replica};
 pub use tally::Tally;
@@ -45,6 +47,7 @@ pub struct Front {
     pub presses: Presses,
     /// The batch job is to be queued again when this job has stopped.
     pub is_requeue_due: bool,
+    limit: limit::Limit,
     /// Whether the report is shown without being asked for.
     pub has_costs: bool,
     /// The exit status of a failed rank, if dcrun uses the same one, and that rank.
@@ -120,6 +123,7 @@ impl Front {
             account,
             presses: Presses::default(),
             is_requeue_due: false,
+            limit: limit::Limit::new(),
             has_costs,
             own_status: None,
             ranks: (Attempt(0), ranks),
@@ -176,9 +180,14 @@ impl Front {
         let now_ns = self.now_ns();
         if self.view.requeues && signal == Signal::SIGUSR1 as u8 {
             self.is_requeue_due = true;
-            return Wish::End(Signal::SIGTERM as u8);
+            return Wish::SaveAndEnd;
         }
-        self.presses.on_signal(signal, now_ns, has_terminal())
+        let wish = self.presses.on_signal(signal, now_ns, has_terminal());
+        if matches!(wish, Wish::End(_) | Wish::Interrupt) {
+            // Slurm would also requeue a job that was cancelled.
+            (self.is_requeue_due, self.view.requeues) = (false, false);
+        }
+        wish
     }
 
     /// Standard output cannot be written: gives the reason with which the job is to be stopped.

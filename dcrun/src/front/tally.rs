@@ -109,6 +109,7 @@ impl Tally {
             cells_done,
             cells_total: self.cells_total,
             left_ns: self.left_ns(job, &reached, cells_done, now_ns),
+            limit_ns: None,
             restarts: self.restarts,
             elapsed_ns: now_ns,
         }

@@ -216,6 +216,9 @@ impl Front {
     pub fn tell_record(&self, record: &Record) {
         let Record::Stopping { reason } = record else { return };
         let text = match reason {
+            StopReason::TimeLimit if self.is_closing() => {
+                Some("no more work fits before the end of the Slurm job; the job is stopped".to_owned())
+            }
             StopReason::TimeLimit => Some("the time limit is reached; the job is stopped".to_owned()),
             StopReason::Interrupted => Some("stopping the job; Ctrl-C once more kills it at once".to_owned()),
             StopReason::Signal(signal) => {
@@ -274,7 +277,8 @@ impl Front {
 
     /// How far the job is.
     pub fn tell_progress(&self, due: Due) {
-        let progress = self.tally.progress(&self.job, self.now_ns());
+        let mut progress = self.tally.progress(&self.job, self.now_ns());
+        progress.limit_ns = self.limit_left_ns();
         if due.display {
             self.console.show(progress);
         }

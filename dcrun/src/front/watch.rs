@@ -38,6 +38,7 @@ impl Front {
         let ended = self.job.apply(record)?;
         self.tally.on_record(record, self.job.spec());
         self.tell_record(record);
+        self.note_for_limit(record, ended);
         match record {
             Record::Launched { subtask, .. } => self.tally.on_started(*subtask, self.now_ns()),
             Record::Done { .. } => {
@@ -191,7 +192,7 @@ impl Front {
     /// When the display is due, or the merge command is to be killed.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
-        [self.pulse.due_ns(), self.command_dies_ns].into_iter().flatten().min()
+        [self.pulse.due_ns(), self.command_dies_ns, self.limit.due_ns].into_iter().flatten().min()
     }
 
     /// Does what is due. `look` is called before progress is shown.
@@ -222,6 +223,12 @@ pub trait Driver {
     /// Sends all ranks a signal; they go on.
     fn signal_ranks(&mut self, signal: u8);
 
+    /// Requests a checkpoint of all ranks, with SIGCONT, which does no harm.
+    fn request_checkpoints(&mut self);
+
+    /// Starts no subtask that is predicted to take longer than this.
+    fn set_horizon(&mut self, left_ns: u64);
+
     /// Waits until queued messages are sent.
     fn flush(&mut self);
 
@@ -243,6 +250,7 @@ pub trait Driver {
                 }
             }
             Wish::End(signal) => self.stop(StopReason::Signal(signal)),
+            Wish::SaveAndEnd => super::limit::save_and_stop(self, StopReason::Signal(Signal::SIGTERM as u8)),
             Wish::KillNow => self.kill_now(),
             Wish::Pass(signal) => {
                 self.front()

@@ -134,7 +134,7 @@ impl Run {
             self.on_rest();
             while let Some(signal) = self.signals.next() {
                 match self.front.on_signal(signal) {
-                    Wish::Tell | Wish::Pass(_) => {}
+                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd => {}
                     Wish::Hold => self.hold(),
                     Wish::Interrupt | Wish::End(_) | Wish::KillNow => return Some(signal),
                 }

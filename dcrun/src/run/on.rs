@@ -235,6 +235,7 @@ impl Run {
                 link.kill();
             }
         }
+        crate::front::mind_limit(self);
         let Self { front, slots, .. } = self;
         front.on_time(|front| look(front, slots));
     }
@@ -244,7 +245,14 @@ impl Run {
 fn look(front: &mut Front, slots: &Slots) {
     for lane in front.job.all_running() {
         let said = slots.read(lane.rank).filter(|said| said.subtask == lane.subtask);
-        said.into_iter().for_each(|said| front.job.on_said(said.subtask, said.attempt, said.cells));
+        if let Some(dc_spool::progress::Progress { subtask, attempt, cells, checkpoints, .. }) = said {
+            front.on_said(dc_model::cluster::Said {
+                subtask,
+                attempt,
+                cells,
+                checkpoints: checkpoints as u32,
+            });
+        }
     }
 }
 
@@ -267,6 +275,14 @@ impl Driver for Run {
 
     fn signal_ranks(&mut self, signal: u8) {
         self.send_to_ranks(signal, false, false);
+    }
+
+    fn request_checkpoints(&mut self) {
+        self.send_to_ranks(nix::libc::SIGCONT as u8, true, true);
+    }
+
+    fn set_horizon(&mut self, left_ns: u64) {
+        self.events.push_back(Event::Horizon { left_ns });
     }
 
     fn flush(&mut self) {

@@ -59,7 +59,8 @@ fn needs_memory(record: &JobRecord) -> bool {
 /// dcrun's own memory limit, for all ranks; `None` for another machine, or if no subtask gives its memory.
 #[must_use]
 pub fn memory_max_bytes(record: &JobRecord, is_here: bool) -> Option<u64> {
-    (is_here && needs_memory(record)).then(dcd::memory_limit::own_bytes).flatten()
+    let least = || dcd::memory_limit::own_bytes().into_iter().chain(crate::slurm::memory_bytes()).min();
+    (is_here && needs_memory(record)).then(least).flatten()
 }
 
 /// Sets the core's memory limit, and checks all needs against the idle machine.

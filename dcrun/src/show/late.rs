@@ -1,20 +1,13 @@
 //! A warning when a job is predicted to end after its time limit.
 
 use super::amount::duration;
-use std::ffi::OsStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// The job's own time limit, or the end of the Slurm job, whichever is earlier, against the predicted time.
 #[must_use]
-pub fn line(
-    predicted_ns: Option<u64>,
-    time_limit: Option<Duration>,
-    slurm_end: Option<&OsStr>,
-) -> Option<String> {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-    let left_s =
-        slurm_end.and_then(|end| end.to_str()?.parse::<u64>().ok()).map(|end| end.saturating_sub(now_s));
-    past(predicted_ns?, time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)), left_s)
+pub fn line(predicted_ns: u64, time_limit: Option<Duration>, slurm_left: Option<Duration>) -> Option<String> {
+    let limit_ns = time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX));
+    past(predicted_ns, limit_ns, slurm_left.map(|left| left.as_secs()))
 }
 
 fn past(predicted_ns: u64, limit_ns: Option<u64>, slurm_left_s: Option<u64>) -> Option<String> {

@@ -17,6 +17,8 @@ pub struct Progress {
     pub cells_total: u64,
     /// Predicted time to the end, in ns, if there is a prediction.
     pub left_ns: Option<u64>,
+    /// Time to the nearest time limit, in ns.
+    pub limit_ns: Option<u64>,
     /// Failed attempts that were started again.
     pub restarts: u64,
     /// Time since the start of this run, in ns.
@@ -41,6 +43,9 @@ impl Progress {
     fn tail(&self, out: &mut String) {
         if let Some(left) = self.left_ns.filter(|_| self.done < self.total) {
             out.push_str(&format!(", about {} left", duration(left)));
+            if let Some(limit) = self.limit_ns.filter(|limit| *limit < left) {
+                out.push_str(&format!(", but the time limit is in {}", duration(limit)));
+            }
         }
         if self.restarts > 0 {
             out.push_str(&format!(", {} {}", self.restarts, plural(self.restarts, "restart", "restarts")));
@@ -108,6 +113,10 @@ mod tests {
         };
         assert_eq!(p.line(), "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart");
         assert_eq!(p.beside_bar(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
+        let limited = |s: u64| Progress { limit_ns: Some(s * 1_000_000_000), ..p }.beside_bar();
+        assert!(
+            limited(64).contains("1:05 left, but the time limit is in 1:04") && limited(65) == p.beside_bar()
+        );
         p = Progress { one_each: false, failed: 2, restarts: 0, done: 4, ..p };
         assert_eq!(p.line(), "4 of 4 subtasks done, 1,500 of 3,000 cells (50 %), 2 failed");
     }

@@ -218,6 +218,7 @@ impl Stage {
                         .map(|len| ResultMeta { len: len.parse().unwrap(), crc: 0 }),
                 }
             }
+            "horizon" => Event::Horizon { left_ns: words[1].parse().unwrap() },
             "starter-lost" => Event::StarterLost,
             "stop" => Event::Stop {
                 reason: match words[1] {

@@ -56,6 +56,7 @@ impl Daemon {
             FromClient::ResultsLost { job, subtasks } => {
                 self.on_merge_over(link, party, job, |job| Event::ResultsLost { job, subtasks })?;
             }
+            FromClient::Horizon { job, left_ns } => self.on_horizon(party, job, left_ns)?,
             FromClient::Window { job, seq } => {
                 if let Some(id) = self.core.job_by_uuid(job) {
                     self.followers.on_window(link, id, seq);

@@ -157,8 +157,12 @@ impl TlsDoor {
         settings::check_cluster(&peers, settings, cluster)?;
         let tokens = TokensFile::open(&settings.tokens, &peers).map_err(|error| error.to_string())?;
         let gate = Gate::new(settings.caps);
-        let mut acceptors = Vec::new();
-        for (i, address) in settings.listen.iter().take(PORTS_MAX).enumerate() {
+        let mut acceptors: Vec<Acceptor> = Vec::new();
+        for (i, mut address) in settings.listen.iter().copied().take(PORTS_MAX).enumerate() {
+            // Port 0 becomes the same port at all addresses.
+            if let Some(first) = acceptors.first().and_then(|first| first.local_addr().ok()) {
+                address.set_port(first.port());
+            }
             let bound = TcpListener::bind(address).and_then(|listener| Acceptor::new(listener, gate.clone()));
             match bound {
                 Ok(acceptor) => acceptors.push(acceptor),

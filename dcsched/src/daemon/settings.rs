@@ -71,6 +71,7 @@ impl Settings {
             tokens: it.tokens.clone(),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
+                is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
                 client_lost_ns: ns(it.client_lost),
                 ended_max: count(it.ended_jobs_max),
                 ended_bytes_max: it.ended_jobs_bytes_max,

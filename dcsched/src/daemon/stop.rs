@@ -6,7 +6,7 @@ use super::{Daemon, Failed, rows};
 use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{Cancelled, ToClient};
 use dc_model::wire::ToStarter;
-use dc_model::{StopReason, SubtaskId};
+use dc_model::{JobUuid, StopReason, SubtaskId};
 use dcsched_core::cluster::{Event, JobId, NodeId};
 use tracing::info;
 
@@ -53,6 +53,15 @@ impl Daemon {
         let text = format!("job {id} is being stopped");
         self.answer_durably(link, &ToClient::Text { request, text });
         Ok(())
+    }
+
+    /// A horizon may stop the job, so it needs the same right.
+    pub(super) fn on_horizon(&mut self, party: Party, job: JobUuid, left_ns: u64) -> Result<(), Failed> {
+        match self.core.job_by_uuid(job).filter(|id| self.may_cancel(party, *id, &[]) == Cancelled::Stopping)
+        {
+            Some(job) => self.step(Event::Horizon { job, left_ns }),
+            None => Ok(()),
+        }
     }
 
     /// Cancels all matching jobs together: one decision, and one sync for all.

@@ -29,6 +29,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x49, "explain", 8 << 10),
     (0x4a, "reload", 16),
     (0x4b, "window", 64),
+    (0x5d, "horizon", 64),
     (0x4c, "results lost", 8 << 20),
     (0x4d, "forget", 5 << 20),
     (0x4e, "cancel", 8 << 20),
@@ -200,6 +201,11 @@ pub enum FromClient {
         job: JobUuid,
         seq: u64,
     },
+    /// Start no subtask that is predicted to take longer than this.
+    Horizon {
+        job: JobUuid,
+        left_ns: u64,
+    },
     /// Record a user's key, so that nodes know it.
     Enrol(Box<Enrol>),
 }
@@ -326,6 +332,7 @@ impl FromClient {
             Self::Explain { .. } => 0x49,
             Self::Reload { .. } => 0x4a,
             Self::Window { .. } => 0x4b,
+            Self::Horizon { .. } => 0x5d,
             Self::ResultsLost { .. } => 0x4c,
             Self::Forget { .. } => 0x4d,
             Self::Cancel { .. } => 0x4e,
@@ -424,6 +431,10 @@ impl FromClient {
                 w.raw(&job.0);
                 put_list(w, subtasks, |w, subtask| w.u32(subtask.0));
             }
+            Self::Horizon { job, left_ns } => {
+                w.raw(&job.0);
+                w.u64(*left_ns);
+            }
             Self::Window { job, seq } => {
                 w.raw(&job.0);
                 w.u64(*seq);
@@ -475,6 +486,7 @@ impl FromClient {
             0x49 => Self::Explain { request: r.u64()?, what: get_text(r, 1024)? },
             0x4a => Self::Reload { request: r.u64()? },
             0x4b => Self::Window { job: JobUuid(r.array()?), seq: r.u64()? },
+            0x5d => Self::Horizon { job: JobUuid(r.array()?), left_ns: r.u64()? },
             0x4c => Self::ResultsLost {
                 job: JobUuid(r.array()?),
                 subtasks: get_list(r, 4, |r| Ok(SubtaskId(r.u32()?)))?,

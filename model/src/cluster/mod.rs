@@ -51,3 +51,6 @@ pub const NODE_NAME_BYTES_MAX: usize = 64;
 mod data_tests;
 #[cfg(test)]
 mod tests;
+
+/// Set for daemons that another batch system may suspend, all nodes together: leases outlast that.
+pub const SUSPENDABLE_VARIABLE: &str = "DC_SUSPENDABLE";

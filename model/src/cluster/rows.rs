@@ -20,9 +20,19 @@ pub enum NodeState {
     /// Its lease has ended: no process of dc runs there.
     #[default]
     Lost = 5,
+    /// A provider was asked for it, and it has not registered.
+    Requested = 6,
+    /// A provider can be asked for it.
+    OnDemand = 7,
 }
 
 impl NodeState {
+    /// Whether the row stands for a node that a provider may supply: it has no number and no address.
+    #[must_use]
+    pub fn is_future(self) -> bool {
+        matches!(self, Self::Requested | Self::OnDemand)
+    }
+
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -31,11 +41,13 @@ impl NodeState {
             Self::Drained => "drained",
             Self::Suspect => "suspect",
             Self::Lost => "lost",
+            Self::Requested => "requested",
+            Self::OnDemand => "on-demand",
         }
     }
 
     fn from_number(number: u8) -> Result<Self, DecodeError> {
-        [Self::Up, Self::Draining, Self::Drained, Self::Suspect, Self::Lost]
+        [Self::Up, Self::Draining, Self::Drained, Self::Suspect, Self::Lost, Self::Requested, Self::OnDemand]
             .into_iter()
             .find(|state| *state as u8 == number)
             .ok_or(DecodeError::Unknown("node state"))

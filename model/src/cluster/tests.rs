@@ -44,7 +44,7 @@ fn wants() -> Box<Wants> {
 }
 
 fn said() -> Vec<Said> {
-    vec![Said { subtask: SubtaskId(5), attempt: Attempt(2), cells: 1 << 33 }]
+    vec![Said { subtask: SubtaskId(5), attempt: Attempt(2), cells: 1 << 33, checkpoints: 3 }]
 }
 
 fn from_node() -> Vec<FromNode> {
@@ -123,6 +123,7 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
         FromClient::Window { job: JOB, seq: 2 },
+        FromClient::Horizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
         FromClient::Forget { request: 1, nodes: vec!["n1".into()] },
         FromClient::Cancel { request: 1, jobs: vec![2, 3], states: vec!["waiting".into()] },

@@ -14,8 +14,8 @@ use std::os::fd::OwnedFd;
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     file: Option<Afar>,
-    /// For each running attempt: its slot in the progress file, and the progress last sent.
-    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, u64)>,
+    /// For each running attempt: its slot in the progress file, and the cells and checkpoints last sent.
+    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, (u64, u32))>,
 }
 
 impl Seen {
@@ -26,7 +26,7 @@ impl Seen {
 
     /// An attempt was ordered, or found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
-        self.lanes.insert((subtask, attempt), (rank, 0));
+        self.lanes.insert((subtask, attempt), (rank, (0, 0)));
     }
 
     pub fn add_ordered(&mut self, order: &ToStarter) {
@@ -51,8 +51,9 @@ impl Seen {
         let Some(file) = &self.file else { return Vec::new() };
         let news = self.lanes.iter_mut().filter_map(|((subtask, attempt), (rank, told))| {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
-            let is_news = std::mem::replace(told, progress.cells) != progress.cells;
-            is_news.then_some(Said { subtask: *subtask, attempt: *attempt, cells: progress.cells })
+            let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
+            let is_news = std::mem::replace(told, (cells, checkpoints)) != (cells, checkpoints);
+            is_news.then_some(Said { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
         news.take(SAID_MAX).collect()
     }

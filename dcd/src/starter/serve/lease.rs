@@ -2,6 +2,7 @@
 //! which also runs while the machine sleeps and which nobody can set. The table is in docs/starter-states.md,
 //! and a test compares the two.
 
+use super::suspension::Suspension;
 use super::watch::Watch;
 use crate::starter::words::words;
 use nix::sys::time::{TimeSpec, TimeValLike};
@@ -78,6 +79,7 @@ pub struct Lease {
     ends_ns: u64,
     length: Duration,
     watch: Watch,
+    suspension: Suspension,
 }
 
 impl Lease {
@@ -89,8 +91,9 @@ impl Lease {
         let timer =
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
         let ends_ns = boottime_ns().saturating_add(nanoseconds(first));
-        let (state, watch) = (State::Awaited, Watch::start()?);
-        let lease = Self { state, timer, said_ns: 0, ends_ns, length: first, watch };
+        let suspension = Suspension::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
+        let (state, watch) = (State::Awaited, Watch::start(suspension.clone())?);
+        let lease = Self { state, timer, said_ns: 0, ends_ns, length: first, watch, suspension };
         lease.set_to_end();
         Ok(lease)
     }
@@ -110,13 +113,22 @@ impl Lease {
     /// Whether something may be launched. Looks at the clock too: the timer may have fired unnoticed.
     #[must_use]
     pub fn lets_launch(&self) -> bool {
-        !self.is_over() && boottime_ns() < self.ends_ns
+        !self.is_over() && (boottime_ns() < self.ends_ns || self.suspension.reprieve_ns().is_some())
     }
 
-    /// Whether the timer has fired since it was set; resets that.
+    /// Whether the timer has fired since it was set; resets that. After a suspension it is set again instead.
     pub fn has_run_out(&mut self) -> bool {
         let mut count = [0; 8];
-        nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len())
+        let has_fired = nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len());
+        if has_fired
+            && !self.is_over()
+            && let Some(until_ns) = self.suspension.reprieve_ns()
+        {
+            self.ends_ns = until_ns;
+            self.set_to_end();
+            return false;
+        }
+        has_fired
     }
 
     /// Takes a new end of the lease. Returns whether it counts: it must be later than the one before, and in
@@ -128,6 +140,7 @@ impl Lease {
         if is_news {
             (self.said_ns, self.ends_ns) = (until_ns, until_ns);
             self.length = Duration::from_nanos(until_ns.saturating_sub(now_ns));
+            self.suspension.set_lease(nanoseconds(self.length));
         }
         is_news
     }

@@ -4,6 +4,7 @@
 mod begin;
 mod door;
 pub(super) mod lease;
+mod suspension;
 mod watch;
 
 pub use begin::main as serve;

@@ -2,6 +2,7 @@
 //! in a system call (a file system that does not answer) this thread kills the ranks.
 
 use super::lease::{boottime_ns, set_timer};
+use super::suspension::Suspension;
 use crate::sweep::strike_from_beside;
 use nix::errno::Errno;
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
@@ -21,6 +22,7 @@ struct Shared {
     timer: TimerFd,
     /// When this thread kills the ranks; 0: never.
     at_ns: AtomicU64,
+    suspension: Suspension,
 }
 
 /// The loop's handle of the thread.
@@ -34,9 +36,9 @@ impl Watch {
     ///
     /// # Errors
     /// When no thread or timer is available.
-    pub fn start() -> nix::Result<Self> {
+    pub fn start(suspension: Suspension) -> nix::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
-        let shared = Arc::new(Shared { timer, at_ns: AtomicU64::new(0) });
+        let shared = Arc::new(Shared { timer, at_ns: AtomicU64::new(0), suspension });
         let thread = std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK_BYTES);
         let its = Arc::clone(&shared);
         thread.spawn(move || its.run()).map_err(|_| Errno::EAGAIN)?;
@@ -67,7 +69,9 @@ impl Shared {
             // The lease may have been renewed, or its end handled, in this moment.
             let is_due = || (1..=boottime_ns()).contains(&self.at_ns.load(Ordering::Acquire));
             while is_due() {
-                strike_from_beside();
+                if self.suspension.reprieve_ns().is_none() {
+                    strike_from_beside();
+                }
                 std::thread::sleep(LOOK_AGAIN);
             }
         }

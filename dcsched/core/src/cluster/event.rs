@@ -188,6 +188,11 @@ pub enum Event {
         /// The offset, in ns.
         offset_ns: u64,
     },
+    /// A job's run ends after this time: subtasks that are predicted to take longer do not start.
+    Horizon {
+        job: JobId,
+        left_ns: u64,
+    },
     /// Results that a job's merge needs are on nodes that are lost.
     ResultsLost {
         job: JobId,

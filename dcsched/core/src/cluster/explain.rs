@@ -126,7 +126,7 @@ impl Cluster {
         let (all, used) = node.cores();
         let mut text = format!("{} is {}: {used} of {all} cores are given\n", node.name(), node.state.word());
         match node.state {
-            NodeState::Up => {}
+            NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
             NodeState::Draining | NodeState::Drained => {
                 text += &format!("nothing new starts there: {}\n", node.drained().unwrap_or_default());
             }

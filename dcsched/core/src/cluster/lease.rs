@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Leases {
     order: BTreeSet<(Tick, NodeId)>,
     of: BTreeMap<NodeId, Tick>,
+    /// When any lease was granted last.
+    granted: Tick,
 }
 
 impl Leases {
@@ -35,9 +37,20 @@ impl Leases {
         let drift = u128::from(lease_ns) * u128::from(config.drift_permille) / 1000;
         let wait = lease_ns.saturating_add(drift as u64).saturating_add(config.margin_ns);
         let due = now.saturating_add(wait).max(self.of(node).unwrap_or(0));
+        self.granted = now;
         self.end(node);
         self.order.insert((due, node));
         self.of.insert(node, due);
+    }
+
+    /// Renews all leases if no node was heard for a third of one, where that means a suspension.
+    pub fn outlast_suspension(&mut self, now: Tick, config: &Config) {
+        if config.is_suspendable && now.saturating_sub(self.granted) > config.lease_ns / 3 {
+            for node in self.of.keys().copied().collect::<Vec<_>>() {
+                // Starters that wake up take a whole lease, up to that third later.
+                self.grant(now, node, config.lease_ns + config.lease_ns / 3, config);
+            }
+        }
     }
 
     pub fn end(&mut self, node: NodeId) {
@@ -98,6 +111,19 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_suspendable_node_is_lost_only_while_others_are_heard() {
+        let config = Config { is_suspendable: true, lease_ns: 15, margin_ns: 2, ..Config::default() };
+        let mut leases = Leases::default();
+        [1, 2].into_iter().for_each(|node| leases.grant(0, node, 15, &config));
+        let lost = (1000..2000).find_map(|now| {
+            leases.outlast_suspension(now, &config);
+            leases.grant(now, 1, 15, &config);
+            Some((now, leases.take_due(now)?))
+        });
+        assert_eq!(lost, Some((1022, 2)));
+    }
 
     #[test]
     fn a_shorter_lease_ends_no_longer_one_that_was_granted() {

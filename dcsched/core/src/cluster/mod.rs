@@ -72,6 +72,8 @@ pub struct Config {
     pub drift_permille: u32,
     /// Time on top of that before a lost node's work is given to others, in ns.
     pub margin_ns: u64,
+    /// All nodes may be suspended together: while all are silent, none is lost.
+    pub is_suspendable: bool,
     /// How long a job that is not detached waits for its command to come back, in ns.
     pub client_lost_ns: u64,
     /// Ended jobs that are remembered, at most.
@@ -93,6 +95,7 @@ impl Default for Config {
             lease_ns: 60 * SECOND,
             drift_permille: 1,
             margin_ns: 2 * SECOND,
+            is_suspendable: false,
             client_lost_ns: 60 * SECOND,
             ended_max: 10_000,
             ended_bytes_max: 64 << 20,
@@ -228,6 +231,7 @@ impl Cluster {
 
     /// Takes one event in and appends what is to be done, in order. `now` only grows.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
+        self.leases.outlast_suspension(now, &self.config);
         match event {
             Event::Begin => self.on_begin(now, out),
             Event::Due => {}
@@ -259,6 +263,9 @@ impl Cluster {
                 if self.durable.axis != Some((boot, offset_ns)) {
                     self.commit(ClusterRecord::Axis { boot, offset_ns }, out);
                 }
+            }
+            Event::Horizon { job, left_ns } => {
+                self.step_job(now, job, crate::job::Event::Horizon { left_ns }, out);
             }
             Event::ResultsLost { job, subtasks } => {
                 self.step_job(now, job, crate::job::Event::ResultsLost { subtasks }, out);

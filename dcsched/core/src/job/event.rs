@@ -64,6 +64,10 @@ pub enum Event {
         /// How much of that its newest checkpoint preserves, in ns.
         kept_ns: u64,
     },
+    /// The run ends after this time: subtasks that are predicted to take longer do not start.
+    Horizon {
+        left_ns: u64,
+    },
     /// The starter died, and with it all it ran.
     StarterLost,
     /// Cores on a node that the job may use from now on.

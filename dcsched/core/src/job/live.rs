@@ -165,6 +165,20 @@ impl Live {
         self.uncommitted.contains(&subtask)
     }
 
+    /// Sets which subtasks are too long to start.
+    pub fn set_horizon(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
+        self.queue.set_horizon(spec, is_too_long);
+        self.none_fits = false;
+    }
+
+    /// Takes those subtasks out of the queue.
+    pub fn postpone(&mut self, spec: &JobSpec) {
+        while let Some(subtask) = self.queue.postpone_next(spec) {
+            self.seats.on_taken_over(subtask);
+            self.none_fits = false;
+        }
+    }
+
     /// How many grants to keep ahead.
     pub fn set_window(&mut self, grants: u32) {
         self.queue.set_window(grants);

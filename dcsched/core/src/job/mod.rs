@@ -14,6 +14,7 @@ mod event;
 mod gang;
 mod gang_parts;
 mod hand_over;
+mod horizon;
 mod live;
 mod on;
 pub mod order;
@@ -211,6 +212,7 @@ impl Job {
                     self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
                 }
             }
+            Event::Horizon { left_ns } => self.on_horizon(left_ns),
             Event::StarterLost => self.on_starter_lost(out),
             Event::Stop { reason } => self.on_stop(reason, out),
             Event::MergeEnded { status } => self.on_merge_ended(status, out),

@@ -5,7 +5,7 @@ use crate::cost::order;
 use crate::seats::{Ready, Seats, Work};
 use crate::window::GRANTS_MIN;
 use dc_model::SubtaskId;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Each class of the queue gets at least this share of the window as grants, even beyond the window, so that
 /// a subtask that could start beside one that waits for memory, or on another lane, is not blocked by those
@@ -31,6 +31,10 @@ pub(super) struct Queue {
     /// Cores that all subtasks in the queue need together.
     cores: u64,
     window: u32,
+    /// Positions below this one are too long to start.
+    horizon: u32,
+    /// Such positions that have left the queue, and whether each has its grant.
+    postponed: BTreeMap<u32, bool>,
 }
 
 impl Queue {
@@ -51,6 +55,8 @@ impl Queue {
             cores: 0,
             ready,
             window: GRANTS_MIN,
+            horizon: 0,
+            postponed: BTreeMap::new(),
             place_in_order,
             order,
         }
@@ -59,6 +65,39 @@ impl Queue {
     /// How many grants to keep ahead.
     pub fn set_window(&mut self, grants: u32) {
         self.window = grants;
+    }
+
+    /// Sets which subtasks are too long to start; postponed ones that are not come back.
+    pub fn set_horizon(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
+        self.horizon = self.order.partition_point(is_too_long) as u32;
+        for (place, is_granted) in self.postponed.split_off(&self.horizon) {
+            let class = self.class(place);
+            let to = if is_granted { &mut self.ready } else { &mut self.waiting };
+            to.insert(place, class);
+            self.granted[class as usize] += u32::from(is_granted);
+            self.cores += cores_of(spec, self.order[place as usize]);
+        }
+    }
+
+    /// Takes out a subtask that is too long to start, if there is one.
+    pub fn postpone_next(&mut self, spec: &JobSpec) -> Option<SubtaskId> {
+        if self.horizon == 0 {
+            return None;
+        }
+        let place =
+            self.ready.first().into_iter().chain(self.waiting.first()).find(|place| *place < self.horizon)?;
+        let (class, subtask) = (self.class(place), self.order[place as usize]);
+        let is_granted = self.ready.remove(place, class);
+        self.waiting.remove(place, class);
+        self.granted[class as usize] -= u32::from(is_granted);
+        self.cores -= cores_of(spec, subtask);
+        self.postponed.insert(place, is_granted);
+        Some(subtask)
+    }
+
+    #[must_use]
+    pub fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
     }
 
     fn class(&self, place: u32) -> u32 {

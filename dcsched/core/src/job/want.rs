@@ -17,9 +17,11 @@ impl Job {
             if self.gang.is_some() {
                 self.want_gang(out);
             } else {
+                self.live.postpone(&self.spec);
                 self.want_grants(out);
                 self.want_launches(out);
                 self.want_followers(out);
+                self.want_stop_at_horizon(out);
             }
             self.want_merge(out);
         }

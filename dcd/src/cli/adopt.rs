@@ -1,0 +1,25 @@
+//! `dcd adopt`: runs a command as a subreaper. Starters leave their dcd; a batch system that follows processes by
+//! their parents finds them below that command.
+
+use super::Failed;
+use dc_spool::files::shown;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+
+/// Raw arguments.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+pub(super) fn run(args: &Args) -> Result<u8, Failed> {
+    let mut words = args.command.iter();
+    let program = words.next().cloned().unwrap_or_default();
+    let error = match dcd::sweep::become_subreaper() {
+        Ok(()) => std::process::Command::new(&program).args(words).exec(),
+        Err(error) => error,
+    };
+    Err(Failed::own(format!("cannot run {}: {error}", shown(&program))))
+}

@@ -1,0 +1,55 @@
+//! Notices that this process was suspended, as Slurm suspends all processes of a job: it then gets the time of
+//! one lease to have its lease renewed. Only where the scheduler waits for suspended nodes.
+
+use super::lease::boottime_ns;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_secs(1);
+/// A longer time between two ticks was a suspension.
+const GAP_NS: u64 = 6_000_000_000;
+
+#[derive(Debug, Default)]
+struct Times {
+    ticked_ns: u64,
+    woke_ns: Option<u64>,
+    lease_ns: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Suspension(Option<Arc<Mutex<Times>>>);
+
+impl Suspension {
+    /// Starts to watch, if this node may be suspended.
+    pub fn watch() -> std::io::Result<Self> {
+        if std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_none() {
+            return Ok(Self(None));
+        }
+        let suspension =
+            Self(Some(Arc::new(Mutex::new(Times { ticked_ns: boottime_ns(), ..Times::default() }))));
+        let ticking = suspension.clone();
+        std::thread::Builder::new().name("suspension".to_owned()).spawn(move || {
+            loop {
+                std::thread::sleep(TICK);
+                ticking.reprieve_ns();
+            }
+        })?;
+        Ok(suspension)
+    }
+
+    pub fn set_lease(&self, lease_ns: u64) {
+        if let Some(times) = &self.0 {
+            times.lock().unwrap_or_else(PoisonError::into_inner).lease_ns = lease_ns;
+        }
+    }
+
+    /// Until when ranks may run because a suspension has just ended, by CLOCK_BOOTTIME.
+    pub fn reprieve_ns(&self) -> Option<u64> {
+        let mut times = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_ns = boottime_ns();
+        if now_ns.saturating_sub(std::mem::replace(&mut times.ticked_ns, now_ns)) > GAP_NS {
+            times.woke_ns = Some(now_ns);
+        }
+        Some(times.woke_ns?.saturating_add(times.lease_ns)).filter(|until_ns| *until_ns > now_ns)
+    }
+}

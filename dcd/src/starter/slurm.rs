@@ -1,0 +1,73 @@
+//! A starter inside a job of Slurm: Slurm's signals, its control groups, and its variables of this node.
+
+use super::Starter;
+use super::attempt::State;
+use nix::libc::{SIGCONT, SIGTERM};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+/// Slurm ends a job with SIGCONT to all its processes, and SIGTERM within this time.
+const TERM_FOLLOWS: Duration = Duration::from_millis(200);
+const LOOK_AGAIN: Duration = Duration::from_millis(2);
+
+const OF_NODE: [&str; 3] = ["SLURMD_NODENAME", "SLURM_CPUS_ON_NODE", "SLURM_TOPOLOGY_ADDR"];
+const OF_GPUS: [&str; 5] = [
+    "SLURM_GPUS_ON_NODE",
+    "CUDA_VISIBLE_DEVICES",
+    "ROCR_VISIBLE_DEVICES",
+    "ZE_AFFINITY_MASK",
+    "GPU_DEVICE_ORDINAL",
+];
+
+static IS_INSIDE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some());
+
+/// A job's environment, with this node's values of the variables by which Slurm describes a node.
+pub fn localised(env: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut env = env.to_vec();
+    let has_gpus = std::env::var_os("SLURM_STEP_GPUS").is_some();
+    for name in OF_NODE.iter().chain(OF_GPUS.iter().filter(|_| has_gpus)) {
+        let Some(value) = std::env::var_os(name) else { continue };
+        let prefix = format!("{name}=").into_bytes();
+        env.retain(|var| !var.starts_with(&prefix));
+        env.push([&prefix, value.as_bytes()].concat());
+    }
+    env
+}
+
+/// Whether Slurm follows this process by a control group. It cannot remove that while it holds another one.
+pub fn has_group() -> bool {
+    *IS_INSIDE && std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| groups.contains("/step_"))
+}
+
+impl Starter {
+    /// Reads pending signals. Where Slurm signals all processes of a job, ranks get SIGTERM before dcrun has
+    /// stopped them: their ends are neither failures nor successes.
+    pub(super) fn read_signals(&mut self) {
+        if !*IS_INSIDE {
+            // One is enough: all children are reaped, however many signals are pending.
+            let _ = self.signals.read_signal();
+            return;
+        }
+        let mut until = None;
+        loop {
+            match self.signals.read_signal().ok().flatten().map(|info| info.ssi_signo as i32) {
+                Some(SIGTERM) => return self.on_terminated(),
+                Some(SIGCONT) => until = until.or(Some(Instant::now() + TERM_FOLLOWS)),
+                Some(_) => {}
+                None if until.is_some_and(|until| Instant::now() < until) => std::thread::sleep(LOOK_AGAIN),
+                None => return,
+            }
+        }
+    }
+
+    fn on_terminated(&mut self) {
+        for key in self.table.keys() {
+            if self.table.get(key).is_some_and(|entry| matches!(entry.state, State::Running | State::Held)) {
+                // The rank has its SIGTERM already.
+                self.stop_by(key, SIGCONT as u8);
+                self.table.get_mut(key).into_iter().for_each(|entry| entry.signal = SIGTERM as u8);
+            }
+        }
+    }
+}
