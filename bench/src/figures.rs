@@ -9,6 +9,7 @@ pub mod many;
 pub mod mask;
 pub mod mpi;
 pub mod restart;
+pub mod slurm;
 pub mod split;
 pub mod start;
 pub mod submit;

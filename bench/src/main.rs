@@ -129,6 +129,8 @@ pub enum Figure {
     Submit,
     /// A cluster of four nodes on this machine: its rate beside dcrun alone, restarts, a lost node, a flood of output
     Cluster,
+    /// On a real Slurm of four nodes: subtasks, arrays, the start and an MPI model beside Slurm's own ways
+    Slurm,
     /// A million queued subtasks on a thousand nodes: time and memory of the scheduler's decisions
     Decide,
 }
@@ -203,6 +205,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
             Figure::Submit => ("submit", figures::submit::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
+            Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
             Figure::Decide => ("decide", figures::decide::measure(&setting)?),
         };
         all.insert(name.to_owned(), value);

@@ -129,6 +129,7 @@ pub struct Config {
     pub has_scheduler: bool,
     pub cluster: Cluster,
     pub scheduler: Scheduler,
+    pub providers: Vec<crate::Provider>,
     pub checkpoints: Checkpoints,
     pub streams: Streams,
     pub client: Client,
@@ -178,6 +179,7 @@ impl Config {
         let scheduler = scheduler(&mut reader, &base, is_system);
         let node = node(&mut reader);
         let nodes = nodes(&mut reader);
+        let providers = crate::provider::read(&mut reader, &scheduler);
         let checkpoints = checkpoints(&mut reader);
         let streams = streams(&mut reader);
         let home = surroundings.state_home.clone().map_or(base.clone(), |home| home.join("dc"));
@@ -194,6 +196,7 @@ impl Config {
             has_scheduler: has_scheduler || names_scheduler,
             cluster,
             scheduler,
+            providers,
             checkpoints,
             streams,
             client,
@@ -282,8 +285,8 @@ fn node(reader: &mut Reader<'_>) -> Part {
 fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
     let mut nodes = BTreeMap::new();
     let mut left = NODES_MAX;
-    for (at, table) in reader.nodes() {
-        let mut section = reader.node_section(at, table);
+    for (at, table) in reader.list("nodes") {
+        let mut section = reader.list_section("nodes", at, table);
         let listed = section.text(keys::NODES_NAME);
         let name_at = section.last();
         let part = Arc::new(Part::read(&mut section));

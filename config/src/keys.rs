@@ -6,6 +6,7 @@ use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, NameOf, NodeFile, OneOf, PartnerOf, RelayOf,
     SchedulerPlace, Size, Time, Told, TopologyOf,
 };
+use crate::provider::{Arguments, ProviderKind};
 use std::marker::PhantomData;
 
 const S: u64 = 1000;
@@ -159,6 +160,29 @@ pub static CLIENT_PEERS: Key<File> = live_path("client", "peers", "$XDG_STATE_HO
 pub static CLIENT_CONNECT_TIMEOUT: Key<Time> =
     live("client", "connect_timeout", Time { min_ms: 100, max_ms: H }, 10 * S);
 
+pub static PROVIDER_KIND: Key<OneOf<ProviderKind>> = fixed("provider", "kind", words(), ProviderKind::Slurm);
+pub static PROVIDER_NAME: Key<NameOf> = Key {
+    table: "provider",
+    name: "name",
+    kind: NameOf,
+    initial: String::new(),
+    follows: Some("\"slurm\""),
+    is_live: false,
+};
+pub static PROVIDER_CORES: Key<Count> = fixed("provider", "cores", Count { min: 1, max: 4096 }, 1);
+pub static PROVIDER_MEMORY: Key<Size> =
+    fixed("provider", "memory", Size { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }, GIB);
+pub static PROVIDER_TIME: Key<Time> = fixed("provider", "time", Time { min_ms: M, max_ms: 365 * D }, H);
+pub static PROVIDER_OPTIONS: Key<Arguments> = fixed("provider", "options", Arguments, Vec::new());
+pub static PROVIDER_NODES_PER_JOB: Key<Count> =
+    fixed("provider", "nodes_per_job", Count { min: 1, max: 1024 }, 1);
+pub static PROVIDER_NODES_MAX: Key<Count> = fixed("provider", "nodes_max", Count { min: 1, max: 1024 }, 4);
+pub static PROVIDER_PENDING_MAX: Key<Count> =
+    fixed("provider", "pending_max", Count { min: 1, max: 1024 }, 1);
+pub static PROVIDER_WAIT: Key<Time> = fixed("provider", "wait", Time { min_ms: 0, max_ms: D }, 10 * S);
+pub static PROVIDER_IDLE: Key<Time> = fixed("provider", "idle", Time { min_ms: S, max_ms: D }, 5 * M);
+pub static PROVIDER_POLL: Key<Time> = fixed("provider", "poll", Time { min_ms: S, max_ms: H }, 30 * S);
+
 /// The name in `[[nodes]]`: one name, or several as a host list. Not in [`ALL`], because it has no default.
 pub const NODES_NAME: &str = "name";
 
@@ -198,6 +222,18 @@ pub static ALL: &[&dyn AnyKey] = &[
     &NODE_EXEC,
     &NODE_PARTNER,
     &NODE_RETRY_MAX,
+    &PROVIDER_KIND,
+    &PROVIDER_NAME,
+    &PROVIDER_CORES,
+    &PROVIDER_MEMORY,
+    &PROVIDER_TIME,
+    &PROVIDER_OPTIONS,
+    &PROVIDER_NODES_PER_JOB,
+    &PROVIDER_NODES_MAX,
+    &PROVIDER_PENDING_MAX,
+    &PROVIDER_WAIT,
+    &PROVIDER_IDLE,
+    &PROVIDER_POLL,
     &CHECKPOINTS_KEEP,
     &SHARED_DIR,
     &STREAM_BUFFER,
@@ -209,7 +245,8 @@ pub static ALL: &[&dyn AnyKey] = &[
 ];
 
 /// The tables; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 7] = ["cluster", "scheduler", "node", "nodes", "checkpoints", "streams", "client"];
+pub const TABLES: [&str; 8] =
+    ["cluster", "scheduler", "node", "nodes", "provider", "checkpoints", "streams", "client"];
 
 /// The keys of a table.
 pub(crate) fn of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {

@@ -32,7 +32,7 @@ pub trait Kind {
 
 /// Formats a TOML string. Control characters, which only escapes can have put into the text, are escaped
 /// again.
-fn written(text: &str) -> String {
+pub(crate) fn written(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {
@@ -44,7 +44,7 @@ fn written(text: &str) -> String {
     out + "\""
 }
 
-fn other_type(kind: &impl Kind, value: &DeValue<'_>) -> String {
+pub(crate) fn other_type(kind: &impl Kind, value: &DeValue<'_>) -> String {
     let found = match value {
         DeValue::String(_) => "a text",
         DeValue::Integer(_) => "a whole number",
@@ -58,7 +58,7 @@ fn other_type(kind: &impl Kind, value: &DeValue<'_>) -> String {
 }
 
 /// The text of a value; an error if it has another type.
-fn text<'a>(kind: &impl Kind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
+pub(crate) fn text<'a>(kind: &impl Kind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     let text = value.as_str().ok_or_else(|| match value {
         DeValue::Integer(number) => {
             format!(
@@ -353,7 +353,7 @@ impl Kind for Listen {
     type Value = Option<HostPort>;
 
     fn says(&self) -> String {
-"\"HOST:PORT\", where HOST may be * for all addresses (0: any that is free)".to_owned()
+        "\"HOST:PORT\", where HOST may be * for all addresses (0: any that is free)".to_owned()
     }
 
     fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {

@@ -21,6 +21,7 @@ mod near;
 mod node;
 mod pattern;
 mod place;
+mod provider;
 mod reader;
 mod show;
 mod surroundings;
@@ -33,6 +34,7 @@ pub use find::{CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_FILE, find, load, read};
 pub use key::{AnyKey, Key};
 pub use node::{NODES_MAX, Node};
 pub use place::{BadPlace, HostPort, Place, SCHEDULER_VARIABLE};
+pub use provider::Provider;
 pub use surroundings::Surroundings;
 
 #[cfg(test)]

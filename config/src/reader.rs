@@ -133,10 +133,10 @@ impl<'a> Reader<'a> {
         Section { reader: self, title: format!("[{table}]"), table, values, at, last: None }
     }
 
-    /// The tables of `[[nodes]]`, each with its position.
-    pub(crate) fn nodes(&mut self) -> Vec<(usize, DeTable<'a>)> {
-        let Some((key, value)) = self.tables.remove("nodes") else { return Vec::new() };
-        let wrong = "nodes is a list of tables: write [[nodes]], once for each".to_owned();
+    /// The tables of a list such as `[[nodes]]`, each with its position.
+    pub(crate) fn list(&mut self, name: &str) -> Vec<(usize, DeTable<'a>)> {
+        let Some((key, value)) = self.tables.remove(name) else { return Vec::new() };
+        let wrong = format!("{name} is a list of tables: write [[{name}]], once for each");
         let DeValue::Array(list) = value.into_inner() else {
             self.mistake(key.start, wrong);
             return Vec::new();
@@ -152,12 +152,17 @@ impl<'a> Reader<'a> {
         tables
     }
 
-    /// One of the tables of `[[nodes]]`.
-    pub(crate) fn node_section(&mut self, at: usize, table: DeTable<'a>) -> Section<'_, 'a> {
+    /// One of the tables of such a list.
+    pub(crate) fn list_section(
+        &mut self,
+        name: &'static str,
+        at: usize,
+        table: DeTable<'a>,
+    ) -> Section<'_, 'a> {
         Section {
             reader: self,
-            title: "[[nodes]]".to_owned(),
-            table: "nodes",
+            title: format!("[[{name}]]"),
+            table: name,
             values: values(table),
             at,
             last: None,

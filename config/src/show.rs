@@ -35,6 +35,12 @@ impl Config {
                 (None, _) => writeln!(out, "{} = {} # default", entry.key.name(), entry.value),
             };
         }
+        for provider in self.providers.iter().filter(|_| node.is_none()) {
+            out += "\n[[provider]]\n";
+            out.extend(
+                provider.entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)),
+            );
+        }
         let count = self.nodes.len();
         if count > 0 && node.is_none() {
             let names: Vec<_> = self.node_names().take(NODES_SHOWN_MAX).map(|name| name.as_str()).collect();

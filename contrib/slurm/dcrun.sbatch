@@ -6,4 +6,4 @@
 #SBATCH --signal=B:TERM@90
 
 # dcrun on all nodes of this allocation.
-exec dcrun -n 192 --domain sea-mask.pbm --merge grid:sst.npy ./kernel
+exec dcrun -n "$SLURM_NTASKS" --domain sea-mask.pbm --merge grid:sst.npy ./kernel

@@ -80,12 +80,18 @@ impl KeyPair {
     /// # Errors
     /// When there is a file of that name, or a step fails.
     pub fn write_new(&self, path: &Path) -> Result<(), KeyError> {
+        Ok(Guarded::at(path)?.create(0o600, self.secret_line().as_bytes())?)
+    }
+
+    /// The content of its key file.
+    #[must_use]
+    pub fn secret_line(&self) -> Zeroizing<String> {
         // Allocated in full, so that growing leaves no copy of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
         text.push_str(HEAD);
         base32::put(&*self.seed, &mut text);
         text.push('\n');
-        Ok(Guarded::at(path)?.create(0o600, text.as_bytes())?)
+        text
     }
 
     /// Reads the key file, or creates it if it is missing. Processes that do this at the same time get the

@@ -84,7 +84,8 @@ impl Replica {
     }
 
     pub fn on_nodes(&mut self, nodes: Vec<NodeRow>) {
-        self.nodes.extend(nodes.into_iter().map(|node| (node.number, node)));
+        self.nodes
+            .extend(nodes.into_iter().filter(|node| !node.state.is_future()).map(|node| (node.number, node)));
     }
 
     /// A node, if it is known.

@@ -21,7 +21,8 @@ const REQUEST: u64 = 1;
 /// # Errors
 /// One line, when there is no key and none can be made or recorded.
 pub fn enrol_for(nodes: &[NodeRow], wire: &mut Wire, target: &Target) -> Result<(), ClusterError> {
-    let wants_key = |node: &NodeRow| !node.address.is_empty() && !node.address.starts_with('/');
+    let wants_key =
+        |node: &NodeRow| node.state.is_future() || !node.address.is_empty() && !node.address.starts_with('/');
     if wire.is_local() && nodes.iter().any(wants_key) { enrol(wire, target) } else { Ok(()) }
 }
 

@@ -82,7 +82,9 @@ impl Offer {
             return Err(SetupError::TooFewNodes { min: wants.nodes_min, nodes: allowed.len() });
         }
         // Present nodes tell more about what the job will get than those that may come back.
-        let is_there = |node: &&&NodeRow| matches!(node.state, NodeState::Up | NodeState::Suspect);
+        let is_there = |node: &&&NodeRow| {
+            matches!(node.state, NodeState::Up | NodeState::Suspect) || node.state.is_future()
+        };
         let there: Vec<&NodeRow> = allowed.iter().filter(is_there).copied().collect();
         let of = if there.is_empty() { &allowed } else { &there };
         let mut cores: Vec<u32> = of.iter().map(|node| node.cores.max(1)).collect();

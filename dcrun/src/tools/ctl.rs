@@ -44,7 +44,7 @@ enum Command {
     Forget(Forget),
     /// Say why a job waits, or a node is as it is
     Explain {
-        /// A job's number or uuid, or a node's name
+        /// A job's number or uuid, or the name of a node or a provider
         #[arg(required = true, value_name = "JOB|NODE")]
         what: Vec<String>,
     },

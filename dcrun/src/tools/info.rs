@@ -9,8 +9,15 @@ use dc_spool::files::shown;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-const STATES: [NodeState; 5] =
-    [NodeState::Up, NodeState::Draining, NodeState::Drained, NodeState::Suspect, NodeState::Lost];
+const STATES: [NodeState; 7] = [
+    NodeState::Up,
+    NodeState::Draining,
+    NodeState::Drained,
+    NodeState::Suspect,
+    NodeState::Lost,
+    NodeState::Requested,
+    NodeState::OnDemand,
+];
 
 /// Raw arguments.
 #[derive(Parser, Debug)]
@@ -25,7 +32,7 @@ pub struct Cli {
     /// These nodes alone, such as n[1-4],n9
     #[arg(short, long, value_name = "NODES")]
     nodes: Option<String>,
-    /// Nodes in these states alone: up, draining, drained, suspect, lost
+    /// Nodes in these states alone: up, draining, drained, suspect, lost, requested, on-demand
     #[arg(short = 't', long, value_name = "STATES")]
     states: Option<String>,
     /// A line for each node; as it always is
@@ -155,9 +162,10 @@ fn json(nodes: &[NodeRow]) -> Result<String, Failed> {
 fn sum(nodes: &[NodeRow]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
     let states = STATES.map(|state| (count(state), state.word()));
-    let (cores, used): (u64, u64) = nodes.iter().fold((0, 0), |(cores, used), node| {
-        (cores + u64::from(node.cores), used + u64::from(node.cores_used))
-    });
+    let (cores, used): (u64, u64) =
+        nodes.iter().filter(|node| !node.state.is_future()).fold((0, 0), |(cores, used), node| {
+            (cores + u64::from(node.cores), used + u64::from(node.cores_used))
+        });
     let ranks: u64 = nodes.iter().map(|node| u64::from(node.ranks)).sum();
     format!("{}; {used} of {cores} cores used, {ranks} ranks run\n", super::sum("node", nodes.len(), &states))
 }

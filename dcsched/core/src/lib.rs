@@ -8,5 +8,6 @@ pub mod job;
 pub mod learn;
 pub mod partition;
 pub mod place;
+pub mod provider;
 pub mod seats;
 pub mod window;

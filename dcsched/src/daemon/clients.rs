@@ -164,9 +164,13 @@ impl Daemon {
             (_, Some(uuid)) => self.core.job_by_uuid(uuid),
             _ => None,
         };
+        let provider = self.providers.explain(what).unwrap_or_default();
         let text = match (job, self.core.node_by_name(what)) {
-            (Some(job), _) => self.core.explain_job(job) + &line(self.reason_of_end(job)),
-            (None, Some(node)) => self.core.explain_node(node),
+            (Some(job), _) => {
+                self.core.explain_job(job) + &line(self.reason_of_end(job)) + &self.explain_demand(job)
+            }
+            (None, Some(node)) => self.core.explain_node(node) + &provider,
+            (None, None) if !provider.is_empty() => provider,
             (None, None) => {
                 self.refuse(link, request, &format!("{} is neither a job nor a node here", shown(what)));
                 return;

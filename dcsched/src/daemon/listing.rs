@@ -16,7 +16,7 @@ const REASONS_MAX: usize = 1000;
 impl Daemon {
     pub(super) fn list_nodes(&mut self, link: LinkId, party: Party, request: u64) {
         if self.may(link, party, request, Verb::Look, None) {
-            let nodes = self.node_rows();
+            let nodes = [self.node_rows(), self.future_node_rows()].concat();
             self.send_client(link, &ToClient::Nodes { request, nodes });
         }
     }

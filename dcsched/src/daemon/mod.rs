@@ -29,6 +29,7 @@ mod perform;
 mod places;
 mod poller;
 mod progress;
+mod providers;
 pub mod records;
 mod reload;
 mod rows;
@@ -161,6 +162,7 @@ pub struct Daemon {
     /// What each starter was told of its job's nodes.
     places: Places,
     fences: fences::Fences,
+    providers: providers::Providers,
     /// Progress of running attempts, as their ranks report it.
     progress: Progress,
     /// Jobs whose ranks are to be warned before their time limit.

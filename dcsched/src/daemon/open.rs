@@ -122,6 +122,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
     drop(recovered);
     let journal = Journal::new(store, last_record, snapshot_bytes);
     let doors = Doors::open(&settings, settings::cluster_id(cluster)).map_err(Failed::Begin)?;
+    let providers = super::providers::Providers::new(&config.providers, &cluster.to_string(), &mut core);
     let poller = Poller::new().map_err(system)?;
     let mut daemon = Daemon {
         options,
@@ -149,6 +150,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         orders: BTreeMap::new(),
         opened: BTreeMap::new(),
         places: super::places::Places::default(),
+        providers,
         fences: super::fences::Fences::default(),
         progress: super::progress::Progress::default(),
         warnings: super::warnings::Warnings::default(),

@@ -49,6 +49,9 @@ impl Daemon {
         if !diff.restart.is_empty() {
             lines.push(format!("changes when dcsched is started again: {}", diff.restart.join(" ")));
         }
+        if config.providers != self.config.providers {
+            lines.push("changes when dcsched is started again: [[provider]]".to_owned());
+        }
         let lease_ms = self.settings.lease_ms();
         self.settings.reload(&new);
         self.core.set_config(self.settings.core);

@@ -13,7 +13,7 @@ fn ms(ns: u64) -> u64 {
     ns / 1_000_000
 }
 
-fn cut(text: &str) -> String {
+pub(super) fn cut(text: &str) -> String {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -56,7 +56,7 @@ impl Daemon {
             number: view.id,
             name: view.name().to_owned(),
             state: view.state,
-            reason: cut(view.drained().unwrap_or_default()),
+            reason: cut(view.drained().or(self.providers.origin(view.name()).as_deref()).unwrap_or_default()),
             fingerprint: self.key_of_node(view.name(), &facts),
             address: facts.address,
             cores,

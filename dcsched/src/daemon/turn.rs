@@ -58,6 +58,7 @@ impl Daemon {
             self.core.due(),
             self.warnings.due(),
             self.links.due(),
+            self.providers.due(),
             self.doors.due(),
             life,
             self.keys_due(),
@@ -101,6 +102,7 @@ impl Daemon {
         }
         self.warn_jobs();
         self.take_parked()?;
+        self.serve_providers()?;
         self.close_turn()?;
         Ok(flow)
     }

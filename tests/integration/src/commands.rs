@@ -24,10 +24,16 @@ pub fn built(name: &str) -> PathBuf {
     path
 }
 
+static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Takes the commands of this directory as they are, without a build.
+pub fn use_built(directory: &Path) {
+    DIRECTORY.get_or_init(|| directory.to_owned());
+}
+
 /// The directory of the built commands; the first call of a test run builds them.
 #[must_use]
 pub fn directory() -> &'static Path {
-    static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
         let directory = beside_this_test();
         let _lock = lock(&directory);

@@ -17,6 +17,7 @@ pub mod random;
 pub mod run;
 pub mod scratch;
 pub mod shown;
+pub mod slurm;
 pub mod small;
 pub mod strace;
 pub mod stream;

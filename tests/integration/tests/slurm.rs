@@ -1,212 +1,321 @@
-//! dcrun in an allocation of a real Slurm, on hosts of one machine: one line of the script uses all nodes.
+//! dc and a real Slurm, on hosts of one machine. Tests that wait for leases and time limits are run by tools/trust.
 
-use dc_integration::hosts::{Inside, Net};
-use dc_integration::wait::until;
-use dc_integration::{mpi_fixture, root};
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use dc_integration::slurm::{By, Slurm};
+use dc_integration::{Scratch, linked_fixture, mpi_fixture};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-const HOSTS: usize = 3;
+/// The script of a job that goes on, with a rank on each of three nodes.
+const CHAIN: &str = "-N3 --ntasks-per-node=1 $SOURCE/contrib/slurm/chain.sbatch";
+/// The same without checkpoints that dc has not requested.
+const SELDOM: &str = "--export=ALL,DC_CHECKPOINT_INTERVAL=3600";
 
-/// A Slurm cluster of this many nodes; its daemons are stopped when this is dropped.
-struct Slurm {
-    _daemons: Vec<Inside>,
-    conf: PathBuf,
-    net: Net,
+fn start(what: &str, by: By, nodes: usize) -> Option<Slurm> {
+    let slurm = Slurm::start(what, by, nodes, "")?;
+    slurm.run(&format!("cp {} kernel; touch notes", linked_fixture("saver").display()));
+    Some(slurm)
 }
 
-/// How Slurm follows a job's processes, and keeps them on its cores.
-#[derive(Clone, Copy, PartialEq)]
-enum By {
-    /// By their parents; nothing confines them.
-    Parents,
-    /// By control groups: whatever a script leaves is killed at once.
-    Groups,
+fn in_both_setups(what: &str, nodes: usize, test: impl Fn(&Slurm, By)) {
+    for by in [By::Parents, By::Groups] {
+        let Some(slurm) = start(what, by, nodes) else { return };
+        println!("{by:?}");
+        test(&slurm, by);
+        slurm.is_clean();
+    }
+    println!("trust: {what}: 2 set-ups of Slurm");
 }
 
-impl Slurm {
-    fn start(what: &str, by: By) -> Option<Self> {
-        let is_there = |program: &str| {
-            ["/usr/sbin", "/usr/bin"].iter().any(|dir| PathBuf::from(dir).join(program).exists())
-        };
-        if let Some(missing) =
-            ["slurmctld", "slurmd", "munged", "sbatch"].into_iter().find(|program| !is_there(program))
-        {
-            println!("skipped: {what}: {missing} is not installed (slurm-wlm, munge)");
-            return None;
-        }
-        let net = Net::of_hosts(what, HOSTS)?;
-        let dir = net.shared().join("slurm");
-        for name in ["state", "spool"] {
-            fs::create_dir_all(dir.join(name)).unwrap();
-        }
-        fs::write(dir.join("munge.key"), [7; 64]).unwrap();
-        fs::set_permissions(dir.join("munge.key"), fs::Permissions::from_mode(0o400)).unwrap();
-        let at = dir.display();
-        let first = net.host(0).name();
-        let (track, task) = match by {
-            By::Parents => ("linuxproc", "task/none"),
-            By::Groups => ("cgroup", "task/affinity,task/cgroup"),
-        };
-        let groups = "CgroupPlugin=cgroup/v1\nConstrainCores=yes\nConstrainRAMSpace=yes\n";
-        fs::write(dir.join("cgroup.conf"), groups).unwrap();
-        let mut conf = format!(
-            "ClusterName=dc\nSlurmctldHost={first}\nSlurmUser=root\nSlurmdUser=root\nAuthType=auth/munge\n\
-             AuthInfo=socket={at}/munge.sock\nCredType=cred/munge\nMpiDefault=none\nMailProg=/bin/true\n\
-             StateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool/%n\nSlurmctldLogFile={at}/ctld.log\n\
-             SlurmdLogFile={at}/%n.log\nSlurmctldPidFile={at}/ctld.pid\nSlurmdPidFile={at}/%n.pid\n\
-             ProctrackType=proctrack/{track}\nTaskPlugin={task}\nJobAcctGatherType=jobacct_gather/none\n\
-             SelectType=select/cons_tres\nSelectTypeParameters=CR_Core\nSlurmdParameters=config_overrides\n\
-             ReturnToService=2\nKillWait=5\nSwitchType=switch/none\nPartitionName=all Nodes=ALL Default=YES State=UP\n"
-        );
-        for host in net.hosts() {
-            conf += &format!("NodeName={} CPUs=2 RealMemory=1000 State=UNKNOWN\n", host.name());
-        }
-        let file = dir.join("slurm.conf");
-        fs::write(&file, conf).unwrap();
-        let munged = format!(
-            "--foreground --force --key-file={at}/munge.key --socket={at}/munge.sock --pid-file={at}/munge.pid \
-             --log-file={at}/munge.log --seed-file={at}/munge.seed"
-        );
-        let mut daemons = vec![net.host(0).ask("/usr/sbin/munged").words(&munged).start()];
-        until("munged", || dir.join("munge.sock").exists().then_some(()));
-        daemons.push(net.host(0).ask("/usr/sbin/slurmctld").words("-D").env("SLURM_CONF", &file).start());
-        for host in net.hosts() {
-            let words = format!("-D -N {}", host.name());
-            daemons.push(host.ask("/usr/sbin/slurmd").words(&words).env("SLURM_CONF", &file).start());
-        }
-        let slurm = Self { _daemons: daemons, conf: file, net };
-        until("all nodes of Slurm", || {
-            let idle = slurm
-                .net
-                .host(0)
-                .ask("/usr/bin/sinfo")
-                .words("-h -N -t idle -o %n")
-                .env("SLURM_CONF", &slurm.conf)
-                .run();
-            (idle.out.lines().count() == HOSTS).then_some(())
-        });
-        Some(slurm)
-    }
+/// The sorted rests of the lines that begin with a word.
+fn after(word: &str, said: &str) -> String {
+    let mut rests: Vec<&str> =
+        said.lines().filter_map(|line| Some(line.strip_prefix(word)?.trim())).collect();
+    rests.sort_unstable();
+    rests.join(",")
+}
 
-    /// Runs a batch script to its end, and `meanwhile` at the same time; returns the script's output.
-    fn batch(&self, options: &str, script: &str, meanwhile: impl FnOnce()) -> String {
-        let shared = self.net.shared();
-        let (file, out) = (shared.join("job.sh"), shared.join("job.out"));
-        let path = format!(
-            "{}:{}",
-            dc_integration::commands::directory().display(),
-            "/usr/bin:/bin:/usr/sbin:/sbin"
-        );
-        let text = format!(
-            "#!/bin/bash\n#SBATCH {options}\nexport PATH={path} HOME={} DC_SLURM={}\ncd $HOME\n{script}\n",
-            shared.display(),
-            root().join("contrib/slurm/dc-slurm").display()
-        );
-        fs::write(&file, text).unwrap();
-        let ask = self.net.host(0).ask("/usr/bin/sbatch").words("-W -o").arg(&out).arg(&file);
-        let running = ask.env("SLURM_CONF", &self.conf).start();
-        meanwhile();
-        running.finish();
-        fs::read_to_string(out).unwrap_or_default()
-    }
+fn until_noted(slurm: &Slurm, word: &str, subtasks: usize) {
+    slurm.until(&format!("test $(grep ^{word} notes | cut -d' ' -f2 | sort -u | wc -l) = {subtasks}"));
+}
 
-    /// No process and no file of dc is left on any node.
-    fn is_clean(&self) {
-        for host in self.net.hosts() {
-            let is_dcs = |name: &str| !host.called(name).is_empty();
-            until("the daemons' end", || {
-                (!["dcd", "dcsched", "dc-starter"].into_iter().any(is_dcs)).then_some(())
-            });
-            let files = "ls -d /tmp/dc-[0-9]* $TMPDIR/dc-[0-9]* $XDG_STATE_HOME/dc/slurm-* 2>/dev/null";
-            until("the removal of files", || host.sh(files).run().out.is_empty().then_some(()));
-        }
-    }
+fn noted(slurm: &Slurm, word: &str) -> usize {
+    slurm.run("cat notes").lines().filter(|line| line.starts_with(word)).count()
+}
+
+/// Lets a job that is queued again run to its end at once; Slurm would wait for two minutes.
+fn finish_requeued(slurm: &Slurm, job: &str) -> String {
+    slurm.until(&format!("squeue -h -j {job} -t PD | grep -q ."));
+    // Slurm refuses a launch in the second in which it has revoked the last one.
+    slurm.run(&format!("touch go; scontrol update JobId={job} StartTime=now+2"));
+    slurm.until(&format!(
+        "scontrol update PartitionName=all State=UP; ! squeue -h -j {job} -t PD | grep -q ."
+    ));
+    slurm.output_of(job)
 }
 
 #[test]
-fn one_dcrun_in_a_batch_script_uses_all_nodes() {
-    let Some(slurm) = Slurm::start("dcrun in Slurm", By::Parents) else { return };
-    let said = slurm.batch(
-        "--nodes=3 --ntasks-per-node=2 --no-kill",
-        "dcrun -n 12 -- sh -c 'echo on $(hostname)'; echo status $?\n\
-         dcrun -n 4 --local -- sh -c 'echo here $(hostname)'\n\
-         srun -n 2 -N 2 dcrun -n 1 -- sh -c 'echo step $(hostname)'",
-        || {},
-    );
-    let on = |word: &str| {
-        let hosts = said.lines().filter_map(|line| line.strip_prefix(word)).map(str::to_owned);
-        hosts.collect::<std::collections::BTreeSet<_>>().len()
-    };
-    assert_eq!((on("on "), on("here "), on("step ")), (3, 1, 2), "{said}");
-    assert!(said.contains("status 0"), "{said}");
-    if let Some(kernel) = mpi_fixture("mpi_ring", "mpicc.mpich") {
-        let said =
-            slurm.batch("--nodes=3 --ntasks-per-node=1", &format!("dcrun -n 3 {}", kernel.display()), || {});
-        assert!(said.contains(" of 3"), "{said}");
-    }
-    // Slurm queues a batch job again, which then goes on.
-    let kernel = "test $SLURM_RESTART_COUNT && exec echo restarted; \
-                  test $DC_SUBTASK != 0 || scancel --batch -s USR1 $SLURM_JOB_ID";
-    let restarted = slurm.net.shared().join("restarted");
-    let said = slurm.batch(
-        "--nodes=3 --ntasks-per-node=1 --requeue --open-mode=append",
-        &format!(
-            "exec dcrun --continue job --requeue -n 3 -- sh -c '{kernel}; exec sleep 600' > {}",
-            restarted.display()
-        ),
-        || {
-            // By default Slurm starts a requeued job after two minutes.
-            until("the batch job's second run", || {
-                let job =
-                    "for job in $(squeue -h -t PD -o %i); do scontrol update JobId=$job StartTime=now; done";
-                slurm.net.host(0).ask("/bin/sh").words("-c").arg(job).env("SLURM_CONF", &slurm.conf).run();
-                fs::read_to_string(&restarted).is_ok_and(|text| text.contains("restarted")).then_some(())
-            });
-        },
-    );
-    assert_eq!(fs::read_to_string(&restarted).unwrap().lines().count(), 3, "{said}");
-    assert!(!slurm.net.shared().join("job").exists(), "{said}");
-    slurm.is_clean();
+fn dcrun_uses_exactly_its_allocation() {
+    in_both_setups("dcrun in an allocation", 3, |slurm, _| {
+        slurm.script("where", "echo $1 $(hostname)=$SLURMD_NODENAME");
+        slurm.script("job", "dcrun -N 3 ./where on & dcrun -N 3 ./where too; wait\n\
+             dcinfo --sched $XDG_STATE_HOME/dc/slurm-*/state/socket -h -o name,cores,memory | xargs -L1 echo has\n\
+             squeue -hs -o 'step %j'\n\
+             dcrun -n 1 --local ./where here\n\
+             srun --overlap -n 2 -N 2 dcrun -n 1 ./where task");
+        let said = slurm.output_of(&slurm.submit("-N3 -n5 --mem-per-cpu=300 job"));
+        let all = "n2=n2,n3=n3,n4=n4";
+        let expected = [all, all, "n2 0/2 600M,n3 0/2 600M,n4 0/1 300M", "batch,dc", "n2=n2"];
+        assert_eq!(["on", "too", "has", "step", "here"].map(|word| after(word, &said)), expected, "{said}");
+        assert_eq!(after("task", &said).split(',').count(), 2, "{said}");
+        assert_eq!(said.lines().count(), 14, "{said}");
+
+        assert_eq!(after("on", &slurm.run("salloc -Q -N3 dcrun -N 3 ./where on")), all);
+        slurm.script("shell", "test ! -t 0 || dcrun -q -N 3 ./where on; exit $?");
+        assert_eq!(after("on", &slurm.run("script -qec 'srun -Q -N3 --pty ./shell' /dev/null")), all);
+    });
 }
 
 /// The scripts of contrib/slurm as they are, but for fewer and smaller nodes.
-#[test]
-fn the_scripts_to_copy_run() {
-    let Some(slurm) = Slurm::start("the scripts of contrib/slurm", By::Groups) else { return };
-    let dir = slurm.net.shared().join("site");
-    fs::create_dir(&dir).unwrap();
-    fs::write(dir.join("kernel"), "#!/bin/sh\necho \"$(hostname) $*\"\n").unwrap();
-    fs::set_permissions(dir.join("kernel"), fs::Permissions::from_mode(0o755)).unwrap();
-    let has_mpi = mpi_fixture("mpi_ring", "mpicc.mpich")
-        .map(|kernel| fs::copy(kernel, dir.join("mpi-kernel")).unwrap())
-        .is_some();
-    let path = format!("{}:/usr/bin:/bin", dc_integration::commands::directory().display());
-    let runs = |options: &str, script: &str| {
-        let script = root().join("contrib/slurm").join(script);
-        let out = dir.join("out");
-        let _ = fs::remove_file(&out);
-        let line = format!("-W --nodes=3 --ntasks-per-node=2 {options} -o");
-        let ask = slurm.net.host(0).ask("/usr/bin/sbatch").words(&line).arg(&out).arg(script).dir(&dir);
-        let ask = ask.env("SLURM_CONF", &slurm.conf).env("PATH", &path).env("HOME", &dir);
-        let _ = ask.env("DC_SLURM", root().join("contrib/slurm/dc-slurm")).run().ends_with(0);
-        fs::read_to_string(out).unwrap_or_default()
+fn run_the_scripts_to_copy(by: By) {
+    let Some(slurm) = start("the scripts of contrib/slurm", by, 3) else { return };
+    let submit = |options: &str, script: &str| {
+        slurm.submit(&format!("-N3 --ntasks-per-node=2 {options} $SOURCE/contrib/slurm/{script}.sbatch"))
     };
-    let lines = |said: &str, end: &str| said.lines().filter(|line| line.ends_with(end)).count();
-    assert_eq!(lines(&runs("", "chain.sbatch"), " "), 6);
-    assert_eq!(lines(&runs("", "steps.sbatch"), " "), 6);
-    // What is done is not done again.
-    let again = runs("", "steps.sbatch");
+    let runs = |options: &str, script: &str| slurm.output_of(&submit(options, script));
+    slurm.script("kernel", "echo ran x$*");
+    assert_eq!(runs("", "steps"), "ran x\n".repeat(6));
+    let again = runs("", "steps");
     assert!(again.contains("succeeded already") && again.lines().count() == 1, "{again}");
-    assert_eq!(lines(&runs("--array=7", "array.sbatch"), " 7"), 6);
-    if has_mpi {
-        let said = runs("", "mpi.sbatch");
+    assert_eq!(runs("--array=7", "array"), "ran x7\n".repeat(6));
+    if let Some(kernel) = mpi_fixture("mpi_ring", "mpicc.mpich") {
+        slurm.run(&format!("cp {} mpi-kernel", kernel.display()));
+        let said = runs("", "mpi");
         assert!(said.contains(" of 6"), "{said}");
     }
-    assert_eq!(lines(&runs("", "daily.sbatch"), " "), 6);
-    let queue =
-        slurm.net.host(0).ask("/usr/bin/squeue").words("-h -o %j/%r").env("SLURM_CONF", &slurm.conf).run();
-    assert_eq!(queue.out.trim(), "forecast/BeginTime");
+    assert_eq!(runs("", "daily"), "ran x\n".repeat(6));
+    assert_eq!(slurm.run("squeue -h -o %j"), "forecast\n");
+
+    let index = linked_fixture("index");
+    slurm.run(&format!(
+        "cp {} kernel; cp $SOURCE/examples/ocean/sea-mask-1deg.pbm sea-mask.pbm",
+        index.display()
+    ));
+    runs("", "dcrun");
+    slurm.run("dcrun -n 1 --domain sea-mask.pbm --merge grid:one.npy ./kernel && cmp one.npy sst.npy");
     slurm.is_clean();
+}
+
+#[test]
+fn the_scripts_to_copy_run() {
+    run_the_scripts_to_copy(By::Groups);
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn the_scripts_to_copy_run_unconfined() {
+    run_the_scripts_to_copy(By::Parents);
+}
+
+#[test]
+fn ranks_save_at_scancel_and_the_next_job_goes_on() {
+    in_both_setups("scancel", 3, |slurm, _| {
+        for (nodes, chain) in [(3, CHAIN.to_owned()), (1, CHAIN.replace("-N3", "-N1"))] {
+            let job = slurm.submit(&format!("{SELDOM},CATCH=1 {chain}"));
+            until_noted(slurm, "began", nodes);
+            slurm.run(&format!("scancel {job}"));
+            let (state, said) = slurm.end_of(&job);
+            assert_eq!(state, "CANCELLED 143", "{said}");
+            assert!(noted(slurm, "terminated") >= nodes && !said.contains("attempt"), "{said}");
+            slurm.run("touch go; : >notes");
+            let next = slurm.submit(&chain);
+            slurm.output_of(&next);
+            assert_eq!(slurm.run("cut -d' ' -f1,5 notes"), format!("resumed {next}\n").repeat(nodes));
+            slurm.run("test ! -e ocean.job && rm go && : >notes");
+        }
+    });
+}
+
+fn requeue_by(slurm: &Slurm, command: &str) {
+    let job = slurm.submit(&format!("{SELDOM},CATCH=1 {CHAIN}"));
+    until_noted(slurm, "began", 3);
+    slurm.run(&format!("{command} {job}"));
+    let said = finish_requeued(slurm, &job);
+    assert!(noted(slurm, "began") == 3 && noted(slurm, "resumed") >= 3, "{said}");
+    slurm.run("test ! -e ocean.job && rm go && : >notes");
+}
+
+#[test]
+fn a_warned_job_is_requeued() {
+    let Some(slurm) = start("requeue", By::Parents, 3) else { return };
+    requeue_by(&slurm, "scancel --batch -s USR1");
+    slurm.is_clean();
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn a_requeued_job_goes_on() {
+    in_both_setups("requeue", 3, |slurm, _| {
+        requeue_by(slurm, "scancel --batch -s USR1");
+        requeue_by(slurm, "scontrol requeue");
+    });
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn a_suspension_outlasts_the_lease() {
+    in_both_setups("suspend", 3, |slurm, _| {
+        let job = slurm.submit(CHAIN);
+        until_noted(slurm, "saved", 3);
+        // Slurm stops processes 2 s after its warning; the lease is 15 s.
+        slurm.run(&format!(
+            "scontrol suspend {job}; sleep 5; : >notes; sleep 20; test ! -s notes && scontrol resume {job}"
+        ));
+        slurm.until("test $(grep -c ^saved notes) -gt 75");
+        slurm.run("touch go");
+        let said = slurm.output_of(&job);
+        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (0, 0), "{said}");
+    });
+}
+
+/// Switches a node off, and spares the test the minutes in which Slurm notices that.
+fn lose(slurm: &Slurm, node: usize) {
+    slurm.net.host(node - 1).power_off();
+    slurm.run(&format!("scontrol update NodeName=n{node} State=DOWN Reason=off"));
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn the_work_of_a_lost_node_goes_to_the_others() {
+    in_both_setups("a lost node", 3, |slurm, _| {
+        // The second dcrun has to start daemons on fewer nodes than its variables name.
+        slurm.script(
+            "job",
+            "set -e; dcrun --continue ocean.job -n 3 ./kernel; $DC_SLURM end; exec dcrun -N 2 hostname",
+        );
+        let job = slurm.submit("-N3 --no-kill job");
+        until_noted(slurm, "saved", 3);
+        lose(slurm, 4);
+        slurm.run("touch go");
+        let said = slurm.output_of(&job);
+        assert!(said.contains("n4, which is lost") && after("n", &said) == "2,3", "{said}");
+        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (3, 1), "{said}");
+    });
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn a_job_survives_its_batch_host() {
+    in_both_setups("a lost batch host", 4, |slurm, _| {
+        let job = slurm.submit(CHAIN);
+        until_noted(slurm, "saved", 3);
+        lose(slurm, 2);
+        let said = finish_requeued(slurm, &job);
+        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (3, 3), "{said}");
+    });
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn jobs_stop_before_the_time_limit() {
+    let Some(slurm) = start("the time limit", By::Groups, 4) else { return };
+    // Ranks may compute for 45 s of the minute.
+    slurm.script(
+        "seldom",
+        "DC_CHECKPOINT_INTERVAL=3600 exec dcrun --continue seldom.job --requeue -n 2 ./kernel",
+    );
+    slurm.script(
+        "often",
+        "NOTES=often.notes DC_CHECKPOINT_INTERVAL=25 dcrun --continue often.job -n 2 ./kernel",
+    );
+    slurm.script("never", "exec dcrun --continue never.job -n 2 --commands list");
+    slurm.run("yes 'echo began; sleep 25' | head -n 8 >list");
+    let [seldom, often, never] =
+        ["seldom", "often", "never"].map(|it| slurm.submit(&format!("-N2 -t 1 {it}")));
+    let (state, said) = slurm.end_of(&never);
+    assert_eq!((state.as_str(), said.matches("began\n").count()), ("FAILED 124", 2), "{said}");
+    assert_eq!(slurm.end_of(&often).0, "FAILED 124");
+    assert_eq!(slurm.run("grep -c ^saved often.notes"), "2\n");
+    let said = finish_requeued(&slurm, &seldom);
+    assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (2, 2), "{said}");
+    println!("trust: the time limit: 3 jobs");
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn idle_daemons_end_and_start_again() {
+    let Some(slurm) = start("idle daemons", By::Groups, 2) else { return };
+    slurm.script("job", "dcrun -N 2 hostname; while squeue -hs -o %j | grep -qx dc; do sleep 1; done; exec dcrun -N 2 hostname");
+    assert_eq!(after("n", &slurm.output_of(&slurm.submit("-N2 job"))), "2,2,3,3");
+    slurm.is_clean();
+}
+
+#[test]
+fn ranks_save_when_the_time_is_up() {
+    let place = Scratch::new();
+    let end_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 4;
+    let dcrun = || place.dcrun("--continue job -n 1").arg(linked_fixture("saver")).env("NOTES", "notes");
+    let stopped =
+        dcrun().env("SLURM_JOB_END_TIME", end_s.to_string()).env("DC_CHECKPOINT_INTERVAL", "3600").run();
+    stopped.ends_with(124).says(&["no more work fits"]);
+    std::fs::write(place.path("go"), "").unwrap();
+    dcrun().run().ends_with(0);
+    assert!(std::fs::read_to_string(place.path("notes")).unwrap().contains("resumed"));
+}
+
+const PROVIDERS: &str = r#"
+[scheduler]
+listen = "n1:7700"
+lease = "3s"
+[[provider]]
+name = "wrong"
+options = ["--partition=none"]
+nodes_max = 1
+[[provider]]
+kind = "slurm"
+cores = 2
+memory = "600M"
+nodes_max = 2
+wait = "0s"
+idle = "2s"
+poll = "1s"
+options = ["--output=%j.out"]
+"#;
+
+fn borrow_nodes(by: By) {
+    let Some(slurm) = start("nodes on demand", by, 2) else { return };
+    slurm.run(&format!("mkdir -p .config/dc; echo '{PROVIDERS}' >.config/dc/dc.toml; dcsched init"));
+    let scheduler = || {
+        let started = slurm.sh("exec dcsched run 2>>dcsched.out").start();
+        slurm.until("dcctl ping");
+        started
+    };
+    let first = scheduler();
+    assert_eq!(slurm.run("dcinfo -h -t on-demand -o name | xargs"), "slurm+1 slurm+2 wrong+1\n");
+    slurm.until("dcctl explain wrong | grep -i 'pauses.*invalid partition'");
+    let long = slurm.run("dcrun --detach -t 2h -n 1 true");
+    assert!(slurm.run(&format!("dcctl explain {long}")).contains("slurm is not asked: its nodes end before"));
+
+    slurm.run("scontrol update PartitionName=all State=DOWN");
+    let dcrun = slurm.sh("dcrun -N 2 -c 2 --result stdout --merge concat:hosts hostname").start();
+    slurm.until("dcinfo -t requested -o reason | grep 'Slurm job'");
+    first.kill();
+    let second = scheduler();
+    slurm.run("scontrol update PartitionName=all State=UP");
+    let _ = dcrun.finish().ends_with(0);
+    assert_eq!(slurm.run("sort hosts"), "n2\nn3\n");
+    slurm.until("! { dcinfo; dcsched peers; } | grep slurm-j");
+    slurm.until("test \"$(squeue -h -t all -O State,Requeue | xargs)\" = 'CANCELLED 0'");
+    assert_eq!(slurm.run("dcqueue -h -o state | xargs"), "waiting\n");
+    second.kill();
+    slurm.is_clean();
+}
+
+#[test]
+fn nodes_are_borrowed_and_given_back() {
+    borrow_nodes(By::Groups);
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn unconfined_nodes_are_borrowed_and_given_back() {
+    borrow_nodes(By::Parents);
 }

@@ -75,6 +75,7 @@ impl Cluster {
         (wants.only.is_empty() || wants.only.contains(&seen.name))
             && !wants.except.contains(&seen.name)
             && !self.cannot_run(node, id)
+            && self.outlasts(node, id)
     }
 
     pub(super) fn may_use(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {

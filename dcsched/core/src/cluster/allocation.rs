@@ -101,7 +101,8 @@ impl Cluster {
 
     /// Refuses an allocation with more cores on a node than the largest node has.
     pub(super) fn check_allocation_fits(&self, wants: &AllocationWants) -> Result<(), String> {
-        let most = self.nodes.values().map(|node| node.cores.all()).max().unwrap_or(0);
+        let on_demand = self.on_demand.sizes.iter().map(|(cores, _)| *cores);
+        let most = self.nodes.values().map(|node| node.cores.all()).chain(on_demand).max().unwrap_or(0);
         if wants.cores > most && most > 0 {
             return Err(format!("it wants {} cores on a node, and the largest has {most}", wants.cores));
         }

@@ -21,6 +21,7 @@ mod job;
 mod keep;
 mod lease;
 mod node;
+mod on_demand;
 mod parts;
 mod reconcile;
 mod report;
@@ -133,6 +134,7 @@ pub struct Cluster {
     /// Nodes with a free core that may be given.
     rooms: BTreeSet<Room>,
     leases: Leases,
+    on_demand: on_demand::OnDemand,
     acks: Acks,
     /// Jobs that could use more cores.
     hungry: BTreeSet<JobId>,
@@ -186,6 +188,7 @@ impl Cluster {
             keeps: None,
             rooms: BTreeSet::new(),
             leases: Leases::default(),
+            on_demand: on_demand::OnDemand::default(),
             acks: Acks::default(),
             hungry: BTreeSet::new(),
             asleep: BTreeSet::new(),

@@ -186,7 +186,11 @@ impl Cluster {
     /// Cores and memory in bytes of each known node.
     fn sizes(&self) -> Vec<(u32, u64)> {
         let known = self.durable.nodes.keys().filter_map(|id| self.nodes.get(id)).map(|node| &node.cores);
-        known.filter(|cores| cores.all() > 0).map(|cores| (cores.all(), cores.memory_bytes())).collect()
+        known
+            .filter(|cores| cores.all() > 0)
+            .map(|cores| (cores.all(), cores.memory_bytes()))
+            .chain(self.on_demand.sizes.iter().copied())
+            .collect()
     }
 
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
@@ -244,7 +248,7 @@ impl Cluster {
         }
         let nodes_min = job.wants.holds.as_ref().map_or(wants.nodes_min, |holds| holds.nodes.nodes_min);
         let held = allocation.and_then(|id| self.durable.allocations.get(&id)).map(|held| held.holds.len());
-        let nodes = held.unwrap_or(self.durable.nodes.len());
+        let nodes = held.unwrap_or(self.durable.nodes.len() + self.on_demand.sizes.len());
         if nodes_min as usize > nodes {
             return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));
         }

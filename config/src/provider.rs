@@ -1,0 +1,112 @@
+//! `[[provider]]`: where the scheduler gets nodes on demand.
+
+use crate::choices::Choice;
+use crate::error::quoted;
+use crate::kinds::{Kind, other_type, text, written};
+use crate::reader::Reader;
+use crate::{Entry, Place, Scheduler, Users, keys};
+use std::path::Path;
+use std::time::Duration;
+use toml::de::DeValue;
+
+/// The rest of a node's name is for the numbers of job and node.
+const NAME_BYTES_MAX: usize = 32;
+/// The nodes of all of them fit into one list.
+const PROVIDERS_MAX: usize = 8;
+
+/// The keys of dc.toml(5).
+#[derive(Clone, PartialEq, Debug)]
+pub struct Provider {
+    pub name: String,
+    pub cores: u32,
+    pub memory_bytes: u64,
+    pub time: Duration,
+    pub options: Vec<String>,
+    pub nodes_per_job: u32,
+    pub nodes_max: u32,
+    pub pending_max: u32,
+    pub wait: Duration,
+    pub idle: Duration,
+    pub poll: Duration,
+    pub(crate) entries: Vec<Entry>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProviderKind {
+    Slurm,
+}
+
+impl Choice for ProviderKind {
+    const ALL: &'static [(&'static str, Self)] = &[("slurm", Self::Slurm)];
+}
+
+/// Options of a command, each one argument. Any other word would be taken for the batch script.
+#[derive(Clone, Copy, Debug)]
+pub struct Arguments;
+
+impl Kind for Arguments {
+    type Value = Vec<String>;
+
+    fn says(&self) -> String {
+        "a list of options such as \"--partition=short\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Vec<String>, String> {
+        let DeValue::Array(list) = value else { return Err(other_type(self, value)) };
+        let options = list.iter().map(|item| match text(self, item.get_ref())? {
+            option if option.len() > 2 && option.starts_with("--") => Ok(option.to_owned()),
+            other => Err(format!("{} is not a long option: write \"--name=value\"", quoted(other))),
+        });
+        options.collect()
+    }
+
+    fn show(&self, value: &Vec<String>) -> String {
+        format!("[{}]", value.iter().map(|option| written(option)).collect::<Vec<_>>().join(", "))
+    }
+}
+
+pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Vec<Provider> {
+    let mut providers: Vec<Provider> = Vec::new();
+    for (at, table) in reader.list("provider").into_iter().take(PROVIDERS_MAX + 1) {
+        let first_entry = reader.entries.len();
+        let mut section = reader.list_section("provider", at, table);
+        let ProviderKind::Slurm = section.value(&keys::PROVIDER_KIND);
+        let provider = Provider {
+            name: section.value_or(&keys::PROVIDER_NAME, "slurm".to_owned()),
+            cores: section.value(&keys::PROVIDER_CORES) as u32,
+            memory_bytes: section.value(&keys::PROVIDER_MEMORY),
+            time: Duration::from_millis(section.value(&keys::PROVIDER_TIME)),
+            options: section.value(&keys::PROVIDER_OPTIONS),
+            nodes_per_job: section.value(&keys::PROVIDER_NODES_PER_JOB) as u32,
+            nodes_max: section.value(&keys::PROVIDER_NODES_MAX) as u32,
+            pending_max: section.value(&keys::PROVIDER_PENDING_MAX) as u32,
+            wait: Duration::from_millis(section.value(&keys::PROVIDER_WAIT)),
+            idle: Duration::from_millis(section.value(&keys::PROVIDER_IDLE)),
+            poll: Duration::from_millis(section.value(&keys::PROVIDER_POLL)),
+            entries: Vec::new(),
+        };
+        section.finish();
+        if let Err(what) = check(&provider.name, &providers, scheduler) {
+            reader.mistake(at, what);
+        }
+        providers.push(Provider { entries: reader.entries.split_off(first_entry), ..provider });
+    }
+    providers
+}
+
+fn check(name: &str, before: &[Provider], scheduler: &Scheduler) -> Result<(), String> {
+    Err(if before.len() == PROVIDERS_MAX {
+        format!("there are more than {PROVIDERS_MAX} providers")
+    } else if name.len() > NAME_BYTES_MAX {
+        format!("provider.name has more than {NAME_BYTES_MAX} letters")
+    } else if before.iter().any(|other| other.name == name) {
+        format!("there is a provider {name} already: give this one another `name`")
+    } else if scheduler.users != Users::Own {
+        "a provider's nodes run all jobs as the scheduler's user: it needs users = \"own\" in [scheduler]"
+            .to_owned()
+    } else if scheduler.listen.is_none() || !matches!(&scheduler.address, Place::Tcp(at) if at.port > 0) {
+        "a provider's nodes must reach the scheduler: say `listen = \"HOST:PORT\"` in [scheduler]".to_owned()
+    } else {
+        return Ok(());
+    })
+}

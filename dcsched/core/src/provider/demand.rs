@@ -1,0 +1,66 @@
+//! What waiting jobs lack, and how many of a provider's nodes that is.
+
+use super::Rules;
+
+/// A node's start and its report of the remaining time take a part of its time limit, in ns.
+const START_NS: u64 = 60_000_000_000;
+
+/// The cores that a job could use beyond those it has, as equal pieces that each need one node.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Demand {
+    pub pieces: u64,
+    /// Cores of a piece.
+    pub cores: u32,
+    /// Memory of a piece.
+    pub mem_bytes: u64,
+    /// The most pieces on a node; 0: any number.
+    pub per_node: u32,
+    /// Pieces that must start together.
+    pub pieces_min: u64,
+    /// Nodes that it needs at once.
+    pub nodes_min: u32,
+    /// The most nodes that it may still take.
+    pub nodes_max: Option<u32>,
+    pub is_exclusive: bool,
+    /// The rest of its time limit; 0 without one.
+    pub time_ns: u64,
+}
+
+/// A demand in nodes of a provider.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fit {
+    /// Nodes that it could fill, in thousandths.
+    pub millinodes: u64,
+    /// Nodes that it needs at once.
+    pub together: u32,
+    pub time_ns: u64,
+}
+
+impl Rules {
+    /// # Errors
+    /// Why these nodes cannot run the job.
+    pub fn fit(&self, demand: &Demand) -> Result<Fit, &'static str> {
+        let by_cores = u64::from(self.cores / demand.cores.max(1));
+        let by_memory = self.memory_bytes.checked_div(demand.mem_bytes).unwrap_or(u64::MAX);
+        if by_cores == 0 {
+            return Err("its nodes have too few cores");
+        }
+        if by_memory == 0 {
+            return Err("its nodes have too little memory");
+        }
+        if demand.time_ns > self.time_ns.saturating_sub(START_NS) {
+            return Err("its nodes end before the job's time limit");
+        }
+        let room = by_cores.min(by_memory);
+        let each = if demand.per_node > 0 { room.min(u64::from(demand.per_node)) } else { room };
+        let most = u64::from(demand.nodes_max.unwrap_or(u32::MAX).min(self.nodes_max));
+        let together = demand.pieces_min.div_ceil(each).max(u64::from(demand.nodes_min)).max(1);
+        if together > most {
+            return Err("the job needs more nodes at once than it may have");
+        }
+        let nodes = demand.pieces.div_ceil(each).clamp(together, most);
+        let shares = nodes == 1 && !demand.is_exclusive;
+        let millinodes = if shares { (demand.pieces.min(each) * 1000 / room).max(1) } else { nodes * 1000 };
+        Ok(Fit { millinodes, together: together as u32, time_ns: demand.time_ns })
+    }
+}

@@ -1,0 +1,153 @@
+//! A real Slurm on hosts of one machine.
+
+use crate::hosts::{Inside, Net, Order};
+use crate::{commands, root, until};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A Slurm cluster on the hosts of a net, the first of which is the login host; its daemons are stopped when this is dropped.
+pub struct Slurm {
+    _daemons: Vec<Inside>,
+    conf: PathBuf,
+    pub net: Net,
+}
+
+/// How Slurm follows a job's processes, and keeps them on its cores.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum By {
+    /// By their parents; nothing confines them.
+    Parents,
+    /// By control groups: whatever a script leaves is killed at once.
+    Groups,
+}
+
+impl Slurm {
+    /// Nodes n2, n3 … of two cores; `more`: lines of slurm.conf. Prints why, if there can be none.
+    #[must_use]
+    pub fn start(what: &str, by: By, nodes: usize, more: &str) -> Option<Self> {
+        let is_there = |program: &str| {
+            ["/usr/sbin", "/usr/bin"].iter().any(|dir| PathBuf::from(dir).join(program).exists())
+        };
+        if let Some(missing) =
+            ["slurmctld", "slurmd", "munged", "sbatch"].into_iter().find(|program| !is_there(program))
+        {
+            println!("skipped: {what}: {missing} is not installed (slurm-wlm, munge)");
+            return None;
+        }
+        let net = Net::of_hosts(what, nodes + 1)?;
+        let dir = net.shared().join("slurm");
+        for name in ["state", "spool"] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+        }
+        fs::write(dir.join("munge.key"), [7; 64]).unwrap();
+        fs::set_permissions(dir.join("munge.key"), fs::Permissions::from_mode(0o400)).unwrap();
+        let at = dir.display();
+        let first = net.host(0).name();
+        let (track, task) = match by {
+            By::Parents => ("linuxproc", "task/none"),
+            By::Groups => ("cgroup", "task/affinity,task/cgroup"),
+        };
+        let groups = "CgroupPlugin=cgroup/v1\nConstrainCores=yes\nConstrainRAMSpace=yes\n";
+        fs::write(dir.join("cgroup.conf"), groups).unwrap();
+        let mut conf = format!(
+            "ClusterName=dc\nSlurmctldHost={first}\nSlurmUser=root\nSlurmdUser=root\nAuthType=auth/munge\n\
+             AuthInfo=socket={at}/munge.sock\nCredType=cred/munge\nMpiDefault=none\nMailProg=/bin/true\n\
+             StateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool/%n\nSlurmctldLogFile={at}/ctld.log\n\
+             SlurmdLogFile={at}/%n.log\nSlurmctldPidFile={at}/ctld.pid\nSlurmdPidFile={at}/%n.pid\n\
+             ProctrackType=proctrack/{track}\nTaskPlugin={task}\nJobAcctGatherType=jobacct_gather/none\n\
+             SelectType=select/cons_tres\nSelectTypeParameters=CR_Core_Memory\nSlurmdParameters=config_overrides\n\
+             ReturnToService=2\nKillWait=10\nSwitchType=switch/none\nPartitionName=all Nodes=ALL Default=YES State=UP\n\
+             SchedulerParameters=batch_sched_delay=0,sched_min_interval=0\nDefMemPerCPU=500\n{more}\n"
+        );
+        for host in &net.hosts()[1..] {
+            conf += &format!("NodeName={} CPUs=2 RealMemory=1000 State=UNKNOWN\n", host.name());
+        }
+        let file = dir.join("slurm.conf");
+        fs::write(&file, conf).unwrap();
+        let munged = format!(
+            "--foreground --force --key-file={at}/munge.key --socket={at}/munge.sock --pid-file={at}/munge.pid \
+             --log-file={at}/munge.log --seed-file={at}/munge.seed"
+        );
+        let mut daemons = vec![net.host(0).ask("/usr/sbin/munged").words(&munged).start()];
+        until("munged", || dir.join("munge.sock").exists().then_some(()));
+        daemons.push(net.host(0).ask("/usr/sbin/slurmctld").words("-D").env("SLURM_CONF", &file).start());
+        for host in &net.hosts()[1..] {
+            let words = format!("-D -N {}", host.name());
+            daemons.push(host.ask("/usr/sbin/slurmd").words(&words).env("SLURM_CONF", &file).start());
+        }
+        let slurm = Self { _daemons: daemons, conf: file, net };
+        slurm.until(&format!("test $(sinfo -h -N -t idle | wc -l) = {nodes}"));
+        Some(slurm)
+    }
+
+    /// A script on the login host, in the shared directory, which is the home directory too.
+    pub fn sh(&self, script: &str) -> Order<'_> {
+        let (shared, path) =
+            (self.net.shared(), format!("{}:/usr/bin:/bin", commands::directory().display()));
+        let order = self.net.host(0).ask("/bin/bash").arg("-c").arg(script).dir(&shared).env("PATH", path);
+        let order = order.env("HOME", &shared).env("XDG_STATE_HOME", shared.join("state"));
+        order
+            .env("SLURM_CONF", &self.conf)
+            .env("DC_SLURM", root().join("contrib/slurm/dc-slurm"))
+            .env("SOURCE", root())
+    }
+
+    /// The output of a script that must succeed.
+    #[track_caller]
+    pub fn run(&self, script: &str) -> String {
+        self.sh(script).run().ends_with(0).out
+    }
+
+    /// Repeats a script until it succeeds.
+    #[track_caller]
+    pub fn until(&self, script: &str) {
+        let tries = self.sh(&format!("until {script}; do sleep 0.1; done")).start();
+        if tries.ends_within(Duration::from_secs(90)) != Some(0) {
+            let logs = self.sh("squeue -t all; tail -n 30 *.out notes state/dc/slurm-*/*log").run().out;
+            panic!("waited in vain for: {script}\n{logs}");
+        }
+    }
+
+    /// Writes an executable script into the shared directory.
+    pub fn script(&self, name: &str, text: &str) {
+        let file = self.net.shared().join(name);
+        fs::write(&file, format!("#!/bin/bash\n{text}\n")).unwrap();
+        fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// Submits a job with sbatch's arguments, and returns its number.
+    #[track_caller]
+    pub fn submit(&self, arguments: &str) -> String {
+        self.run(&format!("sbatch --parsable -o %j.out {arguments}")).trim().to_owned()
+    }
+
+    /// Waits for a job's end; returns its state with its exit status, and its output.
+    #[track_caller]
+    pub fn end_of(&self, job: &str) -> (String, String) {
+        self.until(&format!("test -z \"$(squeue -h -j {job})\""));
+        let state =
+            self.run(&format!("scontrol show job {job} | grep -oP '(JobState|ExitCode)=\\K\\w+' | xargs"));
+        (state.trim().to_owned(), self.run(&format!("cat {job}.out")))
+    }
+
+    /// The output of a job that must succeed.
+    #[track_caller]
+    pub fn output_of(&self, job: &str) -> String {
+        let (state, out) = self.end_of(job);
+        assert_eq!(state, "COMPLETED 0", "{out}");
+        out
+    }
+
+    /// No process, file or control group of dc is left on any host.
+    #[track_caller]
+    pub fn is_clean(&self) {
+        for host in self.net.hosts().iter().filter(|host| host.is_on()) {
+            host.nothing_runs(&["munged", "slurmctld", "slurmscriptd", "slurmd"]);
+            let left = host.sh("ls -d $TMPDIR/dc-[0-9]* /sys/fs/cgroup/freezer/slurm*/uid_*/job_*").run().out;
+            assert_eq!(left, "", "{}", host.name());
+        }
+        assert_eq!(self.sh("ls -d state/dc/slurm-*").run().out, "");
+    }
+}
