@@ -55,8 +55,8 @@ fn try_take_over(wanted: Limit) -> Result<(), String> {
     }
     let reachable = wanted.soft.min(hard);
     let set = setrlimit(*resource, reachable, hard.min(wanted.hard));
-    if set.is_ok() && reachable == wanted.soft {
-        // Only the hard limit is lower than it was.
+    if set.is_ok() && reachable == wanted.soft || *resource == Resource::RLIMIT_RSS {
+        // Only the hard limit is lower than it was, or one that Linux ignores and Slurm sets on each node.
         return Ok(());
     }
     let now = if set.is_ok() { reachable } else { soft };

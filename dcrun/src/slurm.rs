@@ -58,7 +58,13 @@ pub fn ask_left() -> Option<Duration> {
 /// Has Slurm queue the batch job again, whose script then goes on with the job (`--continue`).
 /// Slurm ends this process soon after that. Outside of a Slurm job nothing is done.
 pub fn requeue() {
-    let Some(job) = env::var_os("SLURM_JOB_ID") else { return };
+    // One member of an array has the array's number, which stands for all members.
+    let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
+    let member = member.map(|(array, index)| format!("{array}_{index}").into());
+    let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID")) else { return };
+    crate::cluster::leave_allocation();
+    // A job that was cancelled meanwhile ends here.
+    crate::signals::let_end(|| ());
     let error = match Command::new("scontrol").arg("requeue").arg(&job).output() {
         Ok(done) if done.status.success() => return,
         Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),

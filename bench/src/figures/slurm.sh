@@ -44,8 +44,8 @@ shallow() {
     make -sC "$SOURCE/examples/shallow" MPICC=mpicc.openmpi DC_LIB="${PATH%%:*}" OUT="$PWD" "$PWD/shallow"
     dcrun -q -n 4 --domain "$mask" sh -c 'export -p | grep -E " DC_(SUBTASK|CELLS|BLOCK|GRID|DOMAIN.*)=" >block.$DC_SUBTASK'
     for ((turn = 0; turn < repeats; turn += 2)); do
-        measure shallow 1 dcrun -q -N 4 -n 4 --ntasks-per-node 1 --bind none --domain "$mask" ./shallow 24
-        measure pmix 1 srun --overlap --mpi=pmix -N4 -n4 sh -c '. ./block.$SLURM_PROCID; DC_SPOOL=$(mktemp -d) exec ./shallow 24'
+        measure shallow 1 dcrun -q -N 4 -n 4 --ntasks-per-node 1 --bind none --domain "$mask" ./shallow 6
+        measure pmix 1 srun --overlap --mpi=pmix -N4 -n4 sh -c '. ./block.$SLURM_PROCID; DC_SPOOL=$(mktemp -d) exec ./shallow 6'
     done
 }
 

@@ -83,9 +83,7 @@ impl Front {
             (Record::Stopping { reason: StopReason::TimeLimit }, _) => {
                 self.is_requeue_due |= self.view.requeues && self.is_closing();
             }
-            (_, Some(ended)) => {
-                self.limit.closing.on_ended(ended.lane.rank, matches!(record, Record::Done { .. }))
-            }
+            (_, Some(ended)) => self.limit.closing.on_ended(ended.lane.rank),
             _ => {}
         }
     }

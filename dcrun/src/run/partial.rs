@@ -56,7 +56,7 @@ impl Run {
                 match self.front.on_signal(signal) {
                     Wish::Interrupt | Wish::End(_) => drop(self.front.leash.stop(signal)),
                     Wish::KillNow => drop(self.front.leash.stop(nix::libc::SIGKILL as u8)),
-                    Wish::Tell | Wish::Pass(_) | Wish::Hold => {}
+                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd | Wish::Hold => {}
                 }
             }
             self.wait();

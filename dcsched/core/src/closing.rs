@@ -48,8 +48,6 @@ pub struct Closing {
     lanes: BTreeMap<Rank, Lane>,
     /// The interval of checkpoints that was seen last on any lane.
     interval: Option<u64>,
-    /// A subtask has succeeded in this run.
-    has_succeeded: bool,
 }
 
 impl Closing {
@@ -58,9 +56,8 @@ impl Closing {
         self.lanes.insert(rank, Lane { began: now, ends, ..Lane::default() });
     }
 
-    pub fn on_ended(&mut self, rank: Rank, has_succeeded: bool) {
+    pub fn on_ended(&mut self, rank: Rank) {
         self.lanes.remove(&rank);
-        self.has_succeeded |= has_succeeded;
     }
 
     /// A rank reports the checkpoints of its attempt, and that `done` of its `cells` are done.
@@ -101,8 +98,7 @@ impl Closing {
             Advice::Stop
         } else if left == 0 {
             Advice::SaveAndStop
-        } else if self.has_succeeded && self.interval.is_none_or(|interval| interval > left) {
-            // Only after a success: a wrong prediction must not keep every run from starting anything.
+        } else if self.interval.is_none_or(|interval| interval > left) {
             Advice::Horizon(left)
         } else {
             Advice::GoOn
@@ -129,9 +125,9 @@ mod tests {
         let reports = [(30, A, 1), (32, B, 1), (60, A, 2), (64, B, 2), (90, A, 3), (96, B, 3)];
         let stops = reports.into_iter().find(|(now, rank, count)| {
             closing.on_report(*now, *rank, *count, (0, 1));
-            closing.advise(*now, 115) != Advice::GoOn
+            closing.advise(*now, 115) == Advice::Stop
         });
-        assert_eq!((stops, closing.advise(96, 115)), (Some((96, B, 3)), Advice::Stop));
+        assert_eq!(stops, Some((96, B, 3)));
     }
 
     #[test]
@@ -140,14 +136,15 @@ mod tests {
         closing.on_launched(0, A, Some(1000));
         closing.on_report(40, A, 1, (940, 1000));
         closing.on_report(80, A, 2, (980, 1000));
-        assert_eq!([100, 99].map(|deadline| closing.advise(80, deadline)), [Advice::GoOn, Advice::Stop]);
+        assert_eq!(
+            [100, 99].map(|deadline| closing.advise(80, deadline)),
+            [Advice::Horizon(20), Advice::Stop]
+        );
     }
 
     #[test]
     fn subtasks_start_as_long_as_they_can_save() {
         let mut closing = two_ranks();
-        assert_eq!(closing.advise(10, 100), Advice::GoOn);
-        closing.on_ended(B, true);
         assert_eq!(closing.advise(10, 100), Advice::Horizon(90));
         closing.on_report(20, A, 1, (0, 1));
         let advice = [80, 81, 100].map(|now| closing.advise(now, 100));

@@ -171,6 +171,8 @@ pub struct Daemon {
     started: BTreeMap<(JobId, SubtaskId), Tick>,
     /// Jobs suspended by a signal: ranks that start later are suspended too.
     held: BTreeSet<JobId>,
+    /// Jobs that were continued after that: a node that registers anew may have missed it.
+    continued: BTreeSet<JobId>,
     /// Connections with input left over from their turn.
     again: BTreeSet<LinkId>,
     /// Connections to be closed at the end of the turn, and why.

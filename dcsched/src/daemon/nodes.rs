@@ -53,6 +53,7 @@ impl Daemon {
             }
             FromNode::Settled => {
                 self.step(Event::Settled { node })?;
+                self.repeat_holds(node);
             }
             FromNode::Heartbeat { number, load_centi, ranks, .. } => {
                 let facts = self.facts.entry(node).or_default();
@@ -224,7 +225,7 @@ impl Daemon {
         let node = self.links.get(link).and_then(super::links::Link::node);
         let Some(node) = node else { return Ok(Err("the node was not taken".to_owned())) };
         self.facts.insert(node, facts);
-        self.note_provided_nodes();
+        self.note_provided_nodes(clock::now());
         self.on_nodes_changed();
         self.followers.nodes.insert(node);
         Ok(Ok(()))

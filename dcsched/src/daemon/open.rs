@@ -155,6 +155,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         progress: super::progress::Progress::default(),
         warnings: super::warnings::Warnings::default(),
         started: BTreeMap::new(),
+        continued: Default::default(),
         held: BTreeSet::new(),
         again: BTreeSet::new(),
         doomed: Vec::new(),

@@ -129,12 +129,29 @@ impl Daemon {
         }
         match signal {
             SIGSTOP => drop(self.held.insert(id)),
-            SIGCONT => drop(self.held.remove(&id)),
+            SIGCONT if self.held.remove(&id) => {
+                self.continued.retain(|id| self.opened.contains_key(id));
+                self.continued.insert(id);
+            }
             _ => {}
         }
         let nodes = self.signal_job(id, &message);
         let text = format!("signal {signal} is sent to job {id} on {nodes} nodes");
         self.send_client(link, &ToClient::Text { request, text });
+    }
+
+    /// Repeats the last SIGSTOP or SIGCONT of each job for a node that has registered.
+    pub(super) fn repeat_holds(&mut self, node: NodeId) {
+        let is_there = |id: &&JobId| self.opened.get(id).is_some_and(|nodes| nodes.contains(&node));
+        for id in self.held.union(&self.continued).filter(is_there).copied().collect::<Vec<_>>() {
+            let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { continue };
+            let signal = if self.held.contains(&id) { SIGSTOP } else { SIGCONT };
+            self.order(
+                node,
+                uuid,
+                &ToStarter::Signal { signal, only: None, leaders_only: false, wants_checkpoint: false },
+            );
+        }
     }
 
     /// Sends a signal to all starters of a job; gives the number of nodes.

@@ -29,7 +29,6 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x49, "explain", 8 << 10),
     (0x4a, "reload", 16),
     (0x4b, "window", 64),
-    (0x5d, "horizon", 64),
     (0x4c, "results lost", 8 << 20),
     (0x4d, "forget", 5 << 20),
     (0x4e, "cancel", 8 << 20),
@@ -37,6 +36,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
+    (0x5d, "horizon", 64),
 ];
 
 /// The only kind that submit hosts and nodes may send too.

@@ -58,7 +58,8 @@ impl Slurm {
              SlurmdLogFile={at}/%n.log\nSlurmctldPidFile={at}/ctld.pid\nSlurmdPidFile={at}/%n.pid\n\
              ProctrackType=proctrack/{track}\nTaskPlugin={task}\nJobAcctGatherType=jobacct_gather/none\n\
              SelectType=select/cons_tres\nSelectTypeParameters=CR_Core_Memory\nSlurmdParameters=config_overrides\n\
-             ReturnToService=2\nKillWait=10\nSwitchType=switch/none\nPartitionName=all Nodes=ALL Default=YES State=UP\n\
+             ReturnToService=2\nKillWait=10\nSwitchType=switch/none\nTmpFS={at}/spool/%n\n\
+             PartitionName=all Nodes=ALL Default=YES State=UP\n\
              SchedulerParameters=batch_sched_delay=0,sched_min_interval=0\nDefMemPerCPU=500\n{more}\n"
         );
         for host in &net.hosts()[1..] {

@@ -1,7 +1,8 @@
 //! dc and a real Slurm, on hosts of one machine. Tests that wait for leases and time limits are run by tools/trust.
 
 use dc_integration::slurm::{By, Slurm};
-use dc_integration::{Scratch, linked_fixture, mpi_fixture};
+use dc_integration::{Scratch, linked_fixture, mpi_fixture, until};
+use nix::sys::signal::Signal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The script of a job that goes on, with a rank on each of three nodes.
@@ -63,14 +64,17 @@ fn dcrun_uses_exactly_its_allocation() {
              srun --overlap -n 2 -N 2 dcrun -n 1 ./where task");
         let said = slurm.output_of(&slurm.submit("-N3 -n5 --mem-per-cpu=300 job"));
         let all = "n2=n2,n3=n3,n4=n4";
-        let expected = [all, all, "n2 0/2 600M,n3 0/2 600M,n4 0/1 300M", "batch,dc", "n2=n2"];
+        let expected = [all, all, "n2 0/2 600.0M,n3 0/2 600.0M,n4 0/1 300.0M", "batch,dc", "n2=n2"];
         assert_eq!(["on", "too", "has", "step", "here"].map(|word| after(word, &said)), expected, "{said}");
         assert_eq!(after("task", &said).split(',').count(), 2, "{said}");
-        assert_eq!(said.lines().count(), 14, "{said}");
+        assert_eq!(said.lines().filter(|line| !line.starts_with("dcrun: job ")).count(), 14, "{said}");
 
         assert_eq!(after("on", &slurm.run("salloc -Q -N3 dcrun -N 3 ./where on")), all);
-        slurm.script("shell", "test ! -t 0 || dcrun -q -N 3 ./where on; exit $?");
-        assert_eq!(after("on", &slurm.run("script -qec 'srun -Q -N3 --pty ./shell' /dev/null")), all);
+        slurm.script("shell", "test ! -t 0 || dcrun -N 3 ./where on >pty.out; exit $?");
+        assert_eq!(
+            after("on", &slurm.run("script -qec 'srun -Q -N3 --pty ./shell' /dev/null >&2; cat pty.out")),
+            all
+        );
     });
 }
 
@@ -249,9 +253,10 @@ fn idle_daemons_end_and_start_again() {
 }
 
 #[test]
+#[ignore = "tools/trust"]
 fn ranks_save_when_the_time_is_up() {
     let place = Scratch::new();
-    let end_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 4;
+    let end_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 16;
     let dcrun = || place.dcrun("--continue job -n 1").arg(linked_fixture("saver")).env("NOTES", "notes");
     let stopped =
         dcrun().env("SLURM_JOB_END_TIME", end_s.to_string()).env("DC_CHECKPOINT_INTERVAL", "3600").run();
@@ -259,6 +264,21 @@ fn ranks_save_when_the_time_is_up() {
     std::fs::write(place.path("go"), "").unwrap();
     dcrun().run().ends_with(0);
     assert!(std::fs::read_to_string(place.path("notes")).unwrap().contains("resumed"));
+}
+
+#[test]
+fn a_warning_has_ranks_save_that_catch_no_signal() {
+    let place = Scratch::new();
+    let has_noted =
+        |word| std::fs::read_to_string(place.path("notes")).is_ok_and(|notes| notes.contains(word));
+    let dcrun = place.dcrun("--continue job --requeue -n 1").arg(linked_fixture("saver"));
+    let running = dcrun.env("NOTES", "notes").env("DC_CHECKPOINT_INTERVAL", "3600").start();
+    until("the kernel", || has_noted("began").then_some(()));
+    running.signal(Signal::SIGUSR1);
+    running.finish().ends_with(143);
+    std::fs::write(place.path("go"), "").unwrap();
+    place.dcrun("--resume job").run().ends_with(0);
+    assert!(has_noted("resumed"));
 }
 
 const PROVIDERS: &str = r#"

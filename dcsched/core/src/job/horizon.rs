@@ -5,10 +5,11 @@ use super::{Action, Job};
 use dc_model::{StopReason, SubtaskId};
 
 impl Job {
-    /// Replaces the horizon. The ranks of a gang start together, and are not predicted.
-    pub(super) fn on_horizon(&mut self, left_ns: u64) {
-        let Self { spec, cost, live, gang: None, .. } = self else { return };
-        live.set_horizon(spec, |subtask: &SubtaskId| {
+    /// Only after a success in this run: a wrong prediction must not keep every run from starting anything.
+    pub(super) fn want_postponed(&mut self) {
+        let Self { spec, cost, live, .. } = self;
+        let Some(left_ns) = live.horizon_ns.filter(|_| live.last_done_seq > 0) else { return };
+        live.postpone(spec, |subtask: &SubtaskId| {
             let need = spec.needs[subtask.index()];
             cost.predict_ns(need.cells / u64::from(need.cores.max(1))).is_some_and(|ns| ns > left_ns)
         });

@@ -47,6 +47,8 @@ pub struct Live {
     pub merge_failed: Option<u8>,
     /// Starters lost since a subtask last succeeded.
     pub starter_losses: u32,
+    /// The time that a subtask may take, where the run is about to end.
+    pub horizon_ns: Option<u64>,
 }
 
 impl Live {
@@ -71,6 +73,7 @@ impl Live {
             merging: false,
             merge_failed: None,
             starter_losses: 0,
+            horizon_ns: None,
         };
         let entries = (0..).map(SubtaskId).zip(&durable.entries);
         let waiting = entries.filter(|(_, entry)| entry.phase == Phase::Waiting);
@@ -165,14 +168,11 @@ impl Live {
         self.uncommitted.contains(&subtask)
     }
 
-    /// Sets which subtasks are too long to start.
-    pub fn set_horizon(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
+    /// Takes the subtasks that are too long out of the queue, and puts back those that are not.
+    pub fn postpone(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
+        let queued = self.queue.len();
         self.queue.set_horizon(spec, is_too_long);
-        self.none_fits = false;
-    }
-
-    /// Takes those subtasks out of the queue.
-    pub fn postpone(&mut self, spec: &JobSpec) {
+        self.none_fits &= self.queue.len() == queued;
         while let Some(subtask) = self.queue.postpone_next(spec) {
             self.seats.on_taken_over(subtask);
             self.none_fits = false;

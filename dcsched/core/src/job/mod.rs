@@ -212,7 +212,7 @@ impl Job {
                     self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
                 }
             }
-            Event::Horizon { left_ns } => self.on_horizon(left_ns),
+            Event::Horizon { left_ns } => self.live.horizon_ns = Some(left_ns),
             Event::StarterLost => self.on_starter_lost(out),
             Event::Stop { reason } => self.on_stop(reason, out),
             Event::MergeEnded { status } => self.on_merge_ended(status, out),

@@ -81,9 +81,6 @@ impl Queue {
 
     /// Takes out a subtask that is too long to start, if there is one.
     pub fn postpone_next(&mut self, spec: &JobSpec) -> Option<SubtaskId> {
-        if self.horizon == 0 {
-            return None;
-        }
         let place =
             self.ready.first().into_iter().chain(self.waiting.first()).find(|place| *place < self.horizon)?;
         let (class, subtask) = (self.class(place), self.order[place as usize]);

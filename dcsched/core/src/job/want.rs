@@ -17,7 +17,7 @@ impl Job {
             if self.gang.is_some() {
                 self.want_gang(out);
             } else {
-                self.live.postpone(&self.spec);
+                self.want_postponed();
                 self.want_grants(out);
                 self.want_launches(out);
                 self.want_followers(out);

@@ -199,7 +199,10 @@ impl Provider {
         let is_due = |loan: &Loan| match loan.listed.phase {
             _ if loan.is_given_back => !loan.is_cancelled,
             Phase::Pending => self.wanted_since.is_none(),
-            _ => now - loan.active >= if loan.has_connected { self.rules.idle_ns } else { REGISTER_NS },
+            _ => {
+                now.saturating_sub(loan.active)
+                    >= if loan.has_connected { self.rules.idle_ns } else { REGISTER_NS }
+            }
         };
         let id = *self.loans.iter().find(|(_, loan)| is_due(loan))?.0;
         let loan = self.loans.get_mut(&id)?;

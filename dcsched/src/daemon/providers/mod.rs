@@ -103,7 +103,7 @@ impl Daemon {
         {
             self.on_slurm_answer(now, answer);
         }
-        self.note_provided_nodes();
+        self.note_provided_nodes(now);
         if self.providers.call.is_none() && self.providers.unknown.is_none() {
             self.decide_for_providers(now);
             self.retire_nodes()?;
@@ -122,11 +122,11 @@ impl Daemon {
     }
 
     /// Tells providers what their nodes do, and the core when these end.
-    pub(super) fn note_provided_nodes(&mut self) {
+    pub(super) fn note_provided_nodes(&mut self, now: Tick) {
         if self.providers.sources.is_empty() {
             return;
         }
-        let (now, mut usages) = (clock::now(), BTreeMap::<u64, Usage>::new());
+        let mut usages = BTreeMap::<u64, Usage>::new();
         for node in self.core.nodes() {
             let Some((_, id, _)) = self.providers.of_node(node.name()) else { continue };
             let usage = usages.entry(id).or_default();
