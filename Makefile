@@ -60,7 +60,7 @@ deb:
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
-	install -m 755 $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
+	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	for mpi in mpich openmpi; do \
@@ -72,7 +72,7 @@ install:
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 spool/capi/python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
-	for name in dcbatch dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
+	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
 	for page in man/*.[1-9]; do \
 		install -D -m 644 $$page $(MANDIR)/man$${page##*.}/$${page##*/} || exit; \
 	done

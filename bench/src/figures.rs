@@ -1,5 +1,6 @@
 //! The figures, one file each: measure, print a table and the targets, return the values for the JSON object.
 
+pub mod books;
 pub mod cluster;
 pub mod decide;
 pub mod flood;

@@ -127,6 +127,8 @@ pub enum Figure {
     Flood,
     /// Submissions to a scheduler, beside a write and a sync; and its start with 100,000 of them
     Submit,
+    /// Queries of dcacct out of a million jobs, beside awk
+    Books,
     /// A cluster of four nodes on this machine: its rate beside dcrun alone, restarts, a lost node, a flood of output
     Cluster,
     /// On a real Slurm of four nodes: subtasks, arrays, the start and an MPI model beside Slurm's own ways
@@ -204,6 +206,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Restart => ("restart", figures::restart::measure(&setting)?),
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
             Figure::Submit => ("submit", figures::submit::measure(&setting)?),
+            Figure::Books => ("books", figures::books::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
             Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
             Figure::Decide => ("decide", figures::decide::measure(&setting)?),

@@ -64,6 +64,10 @@ pub struct Scheduler {
     pub peers: PathBuf,
     /// Its file of join tokens.
     pub tokens: PathBuf,
+    /// The accounting database.
+    pub books: PathBuf,
+    /// Where it serves metrics and its health over HTTP.
+    pub metrics: Option<Place>,
     /// How long a node may run ranks without contact to the scheduler.
     pub lease: Duration,
     /// How long the scheduler waits for a client that lost its connection.
@@ -249,6 +253,8 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         key: section.path(&keys::KEY, state.join("key")),
         peers: section.path(&keys::PEERS, state.join("peers")),
         tokens: section.path(&keys::TOKENS, state.join("tokens")),
+        books: section.path(&keys::BOOKS, state.join("books.sqlite")),
+        metrics: section.value(&keys::METRICS),
         lease: ms(section.value(&keys::LEASE)),
         client_lost: ms(section.value(&keys::CLIENT_LOST)),
         jobs_max: section.value(&keys::JOBS_MAX),

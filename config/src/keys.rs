@@ -3,8 +3,8 @@
 use crate::choices::{Keep, Kill, Partner, Relay, Topology, Users};
 use crate::key::{AnyKey, Key};
 use crate::kinds::{
-    AllOrSize, Count, Cpus, Factor, File, Kind, Listen, NameOf, NodeFile, OneOf, PartnerOf, RelayOf,
-    SchedulerPlace, Size, Time, Told, TopologyOf,
+    AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
+    RelayOf, SchedulerPlace, Size, Time, Told, TopologyOf,
 };
 use crate::provider::{Arguments, ProviderKind};
 use std::marker::PhantomData;
@@ -79,6 +79,15 @@ pub static STATE: Key<File> = path("scheduler", "state", "BASE/scheduler");
 pub static KEY: Key<File> = path("scheduler", "key", "STATE/key");
 pub static PEERS: Key<File> = path("scheduler", "peers", "STATE/peers");
 pub static TOKENS: Key<File> = path("scheduler", "tokens", "STATE/tokens");
+pub static BOOKS: Key<File> = path("scheduler", "books", "STATE/books.sqlite");
+pub static METRICS: Key<LocalPlace> = Key {
+    table: "scheduler",
+    name: "metrics",
+    kind: LocalPlace,
+    initial: None,
+    follows: Some("none"),
+    is_live: false,
+};
 pub static LEASE: Key<Time> = live("scheduler", "lease", Time { min_ms: S, max_ms: H }, M);
 pub static CLIENT_LOST: Key<Time> = live("scheduler", "client_lost", Time { min_ms: 0, max_ms: D }, M);
 pub static JOBS_MAX: Key<Count> = live("scheduler", "jobs_max", Count { min: 1, max: 10_000_000 }, 200_000);
@@ -197,6 +206,8 @@ pub static ALL: &[&dyn AnyKey] = &[
     &KEY,
     &PEERS,
     &TOKENS,
+    &BOOKS,
+    &METRICS,
     &LEASE,
     &CLIENT_LOST,
     &JOBS_MAX,

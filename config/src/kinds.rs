@@ -367,6 +367,31 @@ impl Kind for Listen {
     }
 }
 
+/// An address that other hosts cannot reach.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalPlace;
+
+impl Kind for LocalPlace {
+    type Value = Option<Place>;
+
+    fn says(&self) -> String {
+        "\"127.0.0.1:PORT\", \"[::1]:PORT\", or the path of a socket that begins with / or ./".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<Place>, String> {
+        let found = text(self, value)?;
+        let is_local = |place: &Place| match place {
+            Place::Tcp(at) => at.addresses().first().is_some_and(|address| address.ip().is_loopback()),
+            Place::Unix(_) => true,
+        };
+        Place::parse(found, base).ok().filter(is_local).map(Some).ok_or_else(|| not(self, found))
+    }
+
+    fn show(&self, value: &Option<Place>) -> String {
+        SchedulerPlace.show(value)
+    }
+}
+
 /// The address of the scheduler; must not be empty.
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerPlace;

@@ -272,6 +272,10 @@ pub struct Cli {
     #[arg(long, help_heading = "Failures")]
     pub die_with_parent: bool,
 
+    /// Run this shell command when the job has ended
+    #[arg(long, value_name = "COMMAND", help_heading = "Failures")]
+    pub notify: Option<String>,
+
     /// Send the ranks a signal some seconds before the time limit [default: 60]
     #[arg(long, value_name = "[B:]SIG[@SECONDS]", help_heading = "Failures")]
     pub signal: Option<String>,

@@ -1,4 +1,4 @@
-//! Shared by dcrun, dcbatch, dcinfo, dcqueue, dccancel and dcctl: the client side of the scheduler, and how its
+//! Shared by dcrun and the other commands of a cluster: the client side of the scheduler, and how its
 //! answers are shown.
 
 pub mod environment;

@@ -13,6 +13,7 @@ mod input;
 mod launchers;
 mod mailbox;
 mod merge;
+mod notify;
 mod own_stream;
 mod parent;
 mod pty;
@@ -378,6 +379,7 @@ fn run(
         }
         late.iter().for_each(|text| words::say(text));
     }
+    let notify = notify::Notify::of(&view, &ready.record, None);
     let mut run =
         Run::new(ready, view, events, signals, began).map_err(SetupError::system("begin the run"))?;
     if let Some(plan) = &plan {
@@ -389,6 +391,8 @@ fn run(
     let status = run.leave(status);
     if requeues && status != exit::OK {
         slurm::requeue();
+    } else if let Some(notify) = notify {
+        notify.send(status);
     }
     Ok(status)
 }

@@ -1,5 +1,6 @@
 //! The parts around the pure core: a cluster's daemon, and the simulators that test the core.
 
+mod cron;
 pub mod daemon;
 pub mod relay;
 pub mod sim;

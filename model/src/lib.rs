@@ -16,6 +16,7 @@ pub mod job;
 pub mod limits;
 pub mod mpi;
 pub mod netcdf;
+pub mod notify;
 pub mod npy;
 pub mod outcome;
 pub mod pattern;

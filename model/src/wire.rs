@@ -20,7 +20,7 @@ mod values;
 
 pub use fence::Fence;
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
-pub use from_starter::FromStarter;
+pub use from_starter::{FromStarter, Usage};
 pub use output::{LINE_BYTES_MAX, Output};
 pub use place::Place;
 pub use serve::{Known, KnownPhase, Opening, OutputAt, StarterState};

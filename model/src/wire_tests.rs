@@ -112,6 +112,7 @@ fn from_starter() -> Vec<FromStarter> {
         progress_cells: 8,
         result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
         memory_short: true,
+        usage: Usage { cpu_us: 1, peak_bytes: 2, kept_ns: 3 },
     };
     let known =
         |phase, from| Known { subtask, attempt, rank: Rank(1), cpus: CpuSet::from_iter([2]), phase, from };

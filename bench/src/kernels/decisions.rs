@@ -177,6 +177,7 @@ impl World {
                 progress_cells: 0,
                 result: None,
                 memory_short: false,
+                usage: Default::default(),
             });
             let Some(job) = self.uuids.get(&job).copied() else { continue };
             done += 1;

@@ -61,6 +61,7 @@ pub fn refusals(order: &ToStarter) -> Vec<FromStarter> {
         progress_cells: 0,
         result: None,
         memory_short: false,
+        usage: Default::default(),
     };
     match order {
         ToStarter::Launch(launch) => vec![refusal(launch)],

@@ -6,6 +6,7 @@
 
 use dc_model::CpuSet;
 use dc_model::cpuset::CPUS_MAX;
+use dc_model::wire::Usage;
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -76,6 +77,25 @@ fn wait(whose: Whose, flags: libc::c_int) -> nix::Result<Option<(Pid, End)>> {
 /// Returns a child that has ended, without reaping it: its pid and group number are not reused. Never blocks.
 pub fn peek(whose: Whose) -> nix::Result<Option<(Pid, End)>> {
     wait(whose, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
+}
+
+/// The usage of a child that has ended and is not reaped; zero for any other process.
+#[must_use]
+pub fn usage(pid: Pid) -> Usage {
+    let mut usage = MaybeUninit::<libc::rusage>::zeroed();
+    let (flags, no_info) =
+        (libc::WEXITED | libc::WNOHANG | libc::WNOWAIT, std::ptr::null_mut::<libc::siginfo_t>());
+    // SAFETY: the kernel writes at most one rusage, and zeroes are a valid one. libc's waitid lacks that argument.
+    let usage = unsafe {
+        libc::syscall(libc::SYS_waitid, libc::P_PID, pid.as_raw(), no_info, flags, usage.as_mut_ptr());
+        usage.assume_init()
+    };
+    let us = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
+    Usage {
+        cpu_us: us(usage.ru_utime) + us(usage.ru_stime),
+        peak_bytes: usage.ru_maxrss as u64 * 1024,
+        kept_ns: 0,
+    }
 }
 
 /// Reaps a child that has ended. Never blocks.

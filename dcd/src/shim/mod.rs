@@ -5,7 +5,7 @@
 pub mod words;
 
 use crate::launch::{Launcher, Plan, Refused};
-use crate::process::calls::{PidFd, Whose, peek, reap, signal_group};
+use crate::process::calls::{PidFd, Whose, peek, reap, signal_group, usage};
 use dc_model::LaunchStage;
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -100,7 +100,7 @@ fn watch(starter: &OwnedFd, kernel: &PidFd, pid: nix::unistd::Pid) {
         let [from_starter, from_kernel] = fds.map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
         if !is_told && from_kernel.contains(PollFlags::POLLIN) {
             match peek(Whose::Pid(pid)) {
-                Ok(Some((_, end))) => is_told = tell(starter, &FromShim::Ended(end)).is_ok(),
+                Ok(Some((_, end))) => is_told = tell(starter, &FromShim::Ended(end, usage(pid))).is_ok(),
                 _ => return,
             }
             if !is_told {

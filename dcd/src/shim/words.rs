@@ -4,6 +4,7 @@
 use crate::launch::{Launched, Refused};
 use crate::process::calls::End;
 use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::wire::Usage;
 use dc_model::{CpuSet, LaunchStage};
 use nix::unistd::Pid;
 
@@ -33,7 +34,7 @@ pub enum FromShim {
     Started(Launched),
     Refused(Refused),
     /// The kernel has ended, and is not reaped yet.
-    Ended(End),
+    Ended(End, Usage),
 }
 
 /// How to start the kernel. Sent as descriptors: this in a file, standard output, error, and maybe input.
@@ -81,8 +82,14 @@ impl FromShim {
                 w.u8(refused.stage as u8);
                 w.i32(refused.errno);
             }
-            Self::Ended(End::Exited(status)) => [4, *status].into_iter().for_each(|v| w.u8(v)),
-            Self::Ended(End::Signalled(signal)) => [5, *signal].into_iter().for_each(|v| w.u8(v)),
+            Self::Ended(End::Exited(status), usage) => {
+                w.raw(&[4, *status]);
+                usage.encode(&mut w);
+            }
+            Self::Ended(End::Signalled(signal), usage) => {
+                w.raw(&[5, *signal]);
+                usage.encode(&mut w);
+            }
         }
         w.bytes
     }
@@ -109,8 +116,8 @@ impl FromShim {
                 stage: LaunchStage::from_number(r.u8()?).ok_or(DecodeError::Unknown("launch stage"))?,
                 errno: r.i32()?,
             }),
-            4 => Self::Ended(End::Exited(r.u8()?)),
-            5 => Self::Ended(End::Signalled(r.u8()?)),
+            4 => Self::Ended(End::Exited(r.u8()?), Usage::decode(r)?),
+            5 => Self::Ended(End::Signalled(r.u8()?), Usage::decode(r)?),
             _ => return Err(DecodeError::Unknown("message")),
         };
         r.end()?;
@@ -180,8 +187,8 @@ mod tests {
             FromShim::Hello { token: [7; TOKEN_BYTES], rank: 1, size: 2 },
             FromShim::Started(launched),
             FromShim::Refused(Refused { stage: LaunchStage::Exec, errno: 2 }),
-            FromShim::Ended(End::Exited(3)),
-            FromShim::Ended(End::Signalled(9)),
+            FromShim::Ended(End::Exited(3), Usage::default()),
+            FromShim::Ended(End::Signalled(9), Usage::default()),
         ] {
             let bytes = word.encode();
             assert_eq!(FromShim::decode(&bytes), Ok(word));

@@ -11,6 +11,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
 
 /// Valid checkpoints that are kept per subtask, whatever attempts wrote them.
 pub const CHECKPOINTS_KEPT: usize = 2;
@@ -29,6 +30,8 @@ pub enum Answer {
     Left {
         key: AttemptKey,
         checkpoint: Option<Restart>,
+        /// Time since the checkpoint was written.
+        age: Option<Duration>,
     },
     /// One of an attempt's streams is drained to its end.
     Drained {
@@ -162,7 +165,7 @@ fn nothing(question: &Question) -> Answer {
     match question {
         Question::Pick { key, .. } => Answer::Picked { key: *key, origin: None },
         Question::PickSet { .. } => Answer::PickedSets(Vec::new()),
-        Question::Left { key, .. } => Answer::Left { key: *key, checkpoint: None },
+        Question::Left { key, .. } => Answer::Left { key: *key, checkpoint: None, age: None },
     }
 }
 
@@ -210,11 +213,15 @@ fn try_answer(
             let checkpoint = match wrote {
                 true => {
                     let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
-                    choice.from.map(|found| found.restart).filter(|restart| restart.attempt == attempt)
+                    choice.from.filter(|found| found.restart.attempt == attempt)
                 }
                 false => None,
             };
-            Ok(Answer::Left { key, checkpoint })
+            let written = checkpoint
+                .as_ref()
+                .and_then(|found| spool.join(&found.path).metadata().ok()?.modified().ok());
+            let age = written.map(|at| at.elapsed().unwrap_or_default());
+            Ok(Answer::Left { key, checkpoint: checkpoint.map(|found| found.restart), age })
         }
     }
 }

@@ -11,9 +11,9 @@ use super::streams::DRAIN_MAX;
 use super::table::{AttemptKey, Process, Report};
 use super::timers::Timer;
 use crate::launch::{Launched, Launcher, Plan, Refused};
-use crate::process::calls::{End, Whose, peek, reap, signal_group, signal_process};
+use crate::process::calls::{End, Whose, peek, reap, signal_group, signal_process, usage};
 use dc_model::args::Entry;
-use dc_model::wire::{FromStarter, Known, KnownPhase, Launch};
+use dc_model::wire::{FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
@@ -364,14 +364,14 @@ impl Starter {
         self.read_signals();
         while let Ok(Some((pid, end))) = peek(Whose::Any) {
             match self.table.of_pid(pid) {
-                Some(key) => self.on_rank_exited(key, end),
+                Some(key) => self.on_rank_exited(key, end, usage(pid)),
                 None if self.on_launcher_exited(pid, end) => {}
                 None => self.on_orphan_exited(pid),
             }
         }
     }
 
-    pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: End) {
+    pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: End, usage: Usage) {
         if self.settle_held(key) == Settled::Over {
             return;
         }
@@ -388,7 +388,7 @@ impl Starter {
             let outcome = if entry.is_late { late } else { in_gang.filter(|_| is_free).unwrap_or(outcome) };
             let ran = entry.process.map(|process| process.since.elapsed()).unwrap_or_default();
             let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);
-            entry.report = Some(Report { ran_ns, memory_short, ..Report::bare(outcome) });
+            entry.report = Some(Report { ran_ns, memory_short, usage, ..Report::bare(outcome) });
         }
         let report = self.table.get(key).and_then(|entry| entry.report);
         let event = if self.has_left(key) { Event::Left } else { Event::Exited };
@@ -435,9 +435,11 @@ impl Starter {
                 self.on_event(key, Event::Picked);
             }
             Answer::PickedSets(sets) => self.on_sets_picked(sets),
-            Answer::Left { key, checkpoint } => {
+            Answer::Left { key, checkpoint, age } => {
                 if let Some(report) = self.table.get_mut(key).and_then(|entry| entry.report.as_mut()) {
                     report.checkpoint = checkpoint;
+                    report.usage.kept_ns =
+                        age.map_or(0, |age| report.ran_ns.saturating_sub(age.as_nanos() as u64));
                 }
                 self.on_event(key, Event::Found);
             }

@@ -2,7 +2,7 @@
 
 use super::attempt::State;
 use super::streams::StreamKey;
-use dc_model::wire::{FromStarter, Known, KnownPhase, Launch};
+use dc_model::wire::{FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use nix::unistd::Pid;
 use slotmap::{SlotMap, new_key_type};
@@ -33,6 +33,7 @@ pub struct Report {
     pub result: Option<ResultMeta>,
     /// Whether the kernel killed something for want of memory meanwhile.
     pub memory_short: bool,
+    pub usage: Usage,
 }
 
 impl Report {
@@ -47,6 +48,7 @@ impl Report {
             progress_cells: 0,
             result: None,
             memory_short: false,
+            usage: Default::default(),
         }
     }
 }
@@ -123,6 +125,7 @@ pub fn ended(launch: &Launch, report: &Report) -> FromStarter {
         progress_cells: report.progress_cells,
         result: report.result,
         memory_short: report.memory_short,
+        usage: report.usage,
     }
 }
 

@@ -20,6 +20,7 @@ mod peer;
 mod reach;
 mod reader;
 mod resume;
+mod saved;
 mod streams;
 mod target;
 mod way;
@@ -149,6 +150,8 @@ fn deliver(
     wire: Wire,
     nodes: Vec<NodeRow>,
 ) -> Result<u8, Error> {
+    made.inputs.notify = asked.view.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
+    made.inputs.saved_permille = saved::of(&made, &nodes);
     let uuid = made.record.uuid;
     let taken = submission(&made, (detach, waits), &asked).and_then(|question| {
         Ok(until_answered(Some(wire), PATIENCE, &asked, |wire| {
@@ -319,6 +322,7 @@ fn detached(id: u64, uuid: JobUuid, made: &Submission, asked: &Asked<'_>) -> Res
 fn follow(asked: Asked<'_>, wire: Wire, job: Followed, nodes: Vec<NodeRow>) -> Result<u8, Error> {
     let Asked { target, view, events, at, signals, began } = asked;
     let Followed { record, inputs, domain, id, has_costs, state, home, spool, stdin_kept_bytes } = job;
+    let notify = crate::notify::Notify::of(&view, &record, Some(id));
     let named_spool = spool.is_some();
     let results_dir = match spool {
         Some(directory) => at.cwd.join(directory),
@@ -385,10 +389,13 @@ fn follow(asked: Asked<'_>, wire: Wire, job: Followed, nodes: Vec<NodeRow>) -> R
     let follower = Follower::new(parts, wire, target, reach, signals, mailbox);
     let mut follower = follower.map_err(SetupError::system("begin to follow the job"))?;
     let finish = follower.work();
+    let notify = notify.filter(|_| matches!(finish, follow::Finish::Job(_)));
     let is_requeue_due = follower.front.is_requeue_due;
     let status = follower.leave(finish);
     if is_requeue_due && status != exit::OK {
         crate::slurm::requeue();
+    } else if let Some(notify) = notify {
+        notify.send(status);
     }
     Ok(status)
 }

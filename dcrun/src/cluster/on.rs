@@ -70,6 +70,9 @@ impl Follower {
             ToClient::Accepted { .. }
             | ToClient::Text { .. }
             | ToClient::Cancelled { .. }
+            | ToClient::Entries { .. }
+            | ToClient::Sums { .. }
+            | ToClient::NextRuns { .. }
             | ToClient::Enrolled { .. } => {}
         }
     }

@@ -75,6 +75,8 @@ pub struct View {
     pub partial: bool,
     /// Whether the job is stopped when the process that started dcrun ends.
     pub dies_with_parent: bool,
+    /// The shell command for the job's end.
+    pub notify: Option<String>,
     /// Whether results come from a cluster's nodes by MPI.
     pub gathers_by_mpi: bool,
     /// Starts the job, or resumes the one in its directory.
@@ -343,6 +345,7 @@ fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         fill: cli.fill.clone(),
         partial: cli.partial,
         dies_with_parent: cli.die_with_parent,
+        notify: cli.notify.clone(),
         gathers_by_mpi: gathers_by_mpi(cli.gather.as_deref())?,
         continues: false,
         requeues: cli.requeue,

@@ -104,6 +104,7 @@ impl Run {
             progress_cells: 0,
             result: None,
             memory_short: false,
+            usage: Default::default(),
         })));
         true
     }

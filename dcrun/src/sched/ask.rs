@@ -154,6 +154,9 @@ fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Nodes { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }
+        | ToClient::Entries { request, .. }
+        | ToClient::Sums { request, .. }
+        | ToClient::NextRuns { request, .. }
         | ToClient::Cancelled { request, .. }
         | ToClient::Text { request, .. }
         | ToClient::Enrolled { request, .. } => Some(*request),

@@ -101,7 +101,7 @@ impl Offer {
     }
 
     /// The offered cores as one machine, with at most `per_node` ranks of `cores` each on a node.
-    fn machine(&self, per_node: u32, cores: u32) -> Topology {
+    pub fn machine(&self, per_node: u32, cores: u32) -> Topology {
         let most = if per_node == 0 { u32::MAX } else { per_node.saturating_mul(cores.max(1)) };
         let total = self.cores.iter().fold(0u32, |sum, cores| sum.saturating_add((*cores).min(most))).max(1);
         Topology::uniform(total, total, total)

@@ -26,7 +26,7 @@ mod work;
 pub use claim::Claimed;
 use dc_client::environment;
 use dc_model::job::GangLauncher;
-pub use elsewhere::{Submission, elsewhere};
+pub use elsewhere::{Offer, Submission, elsewhere};
 pub use error::SetupError;
 pub use machine::{Crew, Machine};
 pub use mpi::find_parts;
@@ -129,8 +129,7 @@ fn inputs(record: &JobRecord, view: &View, launcher: Option<&mpi::Launcher>, std
             timeout_ms: u64::try_from(launcher.timeout.as_millis()).unwrap_or(u64::MAX),
             verbose: view.verbosity == Verbosity::Verbose,
         }),
-        since_ns: 0,
-        directory: Vec::new(),
+        ..RunInputs::default()
     }
 }
 

@@ -4,7 +4,9 @@ use super::{Failed, SchedArgs};
 use crate::sched::{ClusterError, Named, Target, Wire};
 use dc_config::Surroundings;
 use dc_model::SubtaskId;
+use dc_model::cluster::books::{Entry, PAGE_JOBS, Query, Sum};
 use dc_model::cluster::client::{ALLOCATIONS_SINCE, WhichJob};
+use dc_model::cluster::cron::{self, NextRun};
 use dc_model::cluster::{Cancelled, FromClient, JobRow, NodeRow, SubtaskRow, ToClient};
 
 /// Subtasks in one request.
@@ -150,6 +152,49 @@ impl Asker {
             leaders_only,
             wants_checkpoint: false,
         })
+    }
+
+    /// The jobs in the books that the query selects.
+    pub fn entries(&mut self, mut query: Query) -> Result<Vec<Entry>, ClusterError> {
+        let mut all = Vec::new();
+        loop {
+            let request = self.number();
+            let question = FromClient::Books { request, query: Box::new(query.clone()) };
+            let ToClient::Entries { entries, .. } = self.wire.ask(&question, request, &())? else {
+                return self.strange();
+            };
+            let next = entries.get(PAGE_JOBS - 1).map(|last| (last.ended_ms, last.id + 1));
+            all.extend(entries);
+            let Some(from) = next else { return Ok(all) };
+            query.from = from;
+        }
+    }
+
+    pub fn sums(&mut self, query: Query) -> Result<Vec<Sum>, ClusterError> {
+        let rows = |answer| if let ToClient::Sums { sums, .. } = answer { Some(sums) } else { None };
+        self.in_parts(|request| FromClient::Books { request, query: Box::new(query) }, rows)
+    }
+
+    pub fn next_runs(&mut self, uids: Vec<u32>, count_max: u32) -> Result<Vec<NextRun>, ClusterError> {
+        let rows = |answer| if let ToClient::NextRuns { runs, .. } = answer { Some(runs) } else { None };
+        self.in_parts(|request| FromClient::Cron { request, ask: cron::Ask::Runs { uids, count_max } }, rows)
+    }
+
+    /// Collects the rows of answers up to an empty one.
+    fn in_parts<R>(
+        &mut self,
+        question: impl FnOnce(u64) -> FromClient,
+        rows: fn(ToClient) -> Option<Vec<R>>,
+    ) -> Result<Vec<R>, ClusterError> {
+        let (request, mut all) = (self.number(), Vec::new());
+        self.wire.send(&question(request))?;
+        loop {
+            match rows(self.wire.answer(request, &())?) {
+                Some(part) if part.is_empty() => return Ok(all),
+                Some(part) => all.extend(part),
+                None => return self.strange(),
+            }
+        }
     }
 
     /// Sends a request that is answered by a text.

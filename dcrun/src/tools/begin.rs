@@ -46,7 +46,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
 }
 
 /// A number of seconds, or with a unit: sbatch's words, or those of other times.
-fn seconds(span: &str) -> Option<i64> {
+pub(super) fn seconds(span: &str) -> Option<i64> {
     let digits = span.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = span.split_at(digits);
     let number: i64 = number.parse().ok()?;

@@ -1,5 +1,6 @@
 //! The small commands of a cluster: what they share, such as how they begin, end and fail.
 
+pub mod acct;
 mod ask;
 pub mod batch;
 mod begin;
@@ -7,6 +8,7 @@ pub mod cancel;
 mod change;
 
 mod columns;
+pub mod cron;
 pub mod ctl;
 
 mod filter;

@@ -1,13 +1,12 @@
 //! Checks large submissions in a thread beside the loop, and builds their part of the core there: with a
 //! million subtasks that takes long. Only the submitting command waits. One at a time, to bound the memory.
 
+use super::inbox::Inbox;
 use super::links::LinkId;
 use super::submission::{self, Checked, Limits, Sent};
 use nix::errno::Errno;
-use nix::sys::eventfd::{EfdFlags, EventFd};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::os::fd::BorrowedFd;
+use std::sync::mpsc::{Sender, channel};
 
 /// A submission to be checked.
 #[derive(Debug)]
@@ -30,31 +29,22 @@ pub struct Done {
 #[derive(Debug)]
 pub struct Aside {
     work: Sender<Work>,
-    done: Receiver<Done>,
-    ready: Arc<EventFd>,
+    done: Inbox<Done>,
 }
 
 impl Aside {
     /// Starts the thread, which ends when this is dropped.
     pub fn start() -> Result<Self, Errno> {
-        let ready = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (work, works) = channel::<Work>();
-        let (tell, done) = channel();
-        let told = Arc::clone(&ready);
-        let check = move || {
+        let done = Inbox::of_thread("submissions", move |post| {
             for Work { link, request, limits, sent } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
                 let checked = submission::check(limits, sent, record, |_| true).map(Box::new);
-                if tell.send(Done { link, request, checked }).is_err() {
-                    return;
-                }
-                let _ = told.write(1);
+                post.send(Done { link, request, checked });
             }
-        };
-        let thread = std::thread::Builder::new().name("submissions".to_owned()).spawn(check);
-        thread.map_err(|error| error.raw_os_error().map_or(Errno::EAGAIN, Errno::from_raw))?;
-        Ok(Self { work, done, ready })
+        })?;
+        Ok(Self { work, done })
     }
 
     pub fn check(&self, link: LinkId, request: u64, limits: Limits, sent: Sent) {
@@ -64,12 +54,11 @@ impl Aside {
 
     /// Readable when a submission was checked.
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
-        self.ready.as_fd()
+        self.done.ready_fd()
     }
 
     /// Takes the submissions checked since the last call.
     pub fn take_done(&self) -> Vec<Done> {
-        let _ = self.ready.read();
-        self.done.try_iter().collect()
+        self.done.take()
     }
 }

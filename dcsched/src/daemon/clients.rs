@@ -57,6 +57,8 @@ impl Daemon {
                 self.on_merge_over(link, party, job, |job| Event::ResultsLost { job, subtasks })?;
             }
             FromClient::Horizon { job, left_ns } => self.on_horizon(party, job, left_ns)?,
+            FromClient::Books { request, query } => self.on_books_query(link, party, request, query),
+            FromClient::Cron { request, ask } => self.on_cron(link, party, request, ask)?,
             FromClient::Window { job, seq } => {
                 if let Some(id) = self.core.job_by_uuid(job) {
                     self.followers.on_window(link, id, seq);
@@ -112,6 +114,12 @@ impl Daemon {
 
     /// Sends a message to a command.
     pub(super) fn send_client(&mut self, link: LinkId, message: &ToClient) {
+        if link == super::submit::OWN_LINK {
+            if let ToClient::Refused { text, .. } = message {
+                self.own_refusal = Some(text.clone());
+            }
+            return;
+        }
         if self.links.send(link, message.kind(), message.body(), clock::now()).is_err() {
             self.doom(link, "it does not read its answers");
         }
@@ -120,13 +128,12 @@ impl Daemon {
     /// Sends an answer once all decisions so far are on disk.
     pub(super) fn answer_durably(&mut self, link: LinkId, message: &ToClient) {
         let (kind, body) = (message.kind(), message.body());
-        self.answers.push_back(Answer { decision: self.core.seq(), link, kind, body });
+        self.answers.push_back(Answer { mark: self.journal.mark(), link, kind, body });
         self.send_answers();
     }
 
     pub(super) fn send_answers(&mut self) {
-        let durable = self.durable;
-        while self.answers.front().is_some_and(|answer| answer.decision <= durable)
+        while self.answers.front().is_some_and(|answer| self.journal.is_durable(answer.mark))
             && let Some(answer) = self.answers.pop_front()
         {
             if self.links.send(answer.link, answer.kind, answer.body, clock::now()).is_err() {

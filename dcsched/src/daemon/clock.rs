@@ -21,6 +21,12 @@ pub fn now() -> Tick {
     read(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
 }
 
+/// The time of day, in ms since 1970.
+#[must_use]
+pub fn unix_ms() -> u64 {
+    read(ClockId::CLOCK_REALTIME) / 1_000_000
+}
+
 /// A time of day, in ns since 1970, on this clock.
 #[must_use]
 pub fn of_day(unix_ns: u64) -> Tick {

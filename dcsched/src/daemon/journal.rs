@@ -57,6 +57,7 @@ pub struct Journal {
     marks: VecDeque<(u64, u64)>,
     /// The last record that the store took.
     last_record: u64,
+    durable_record: u64,
     /// The last decision that is completely in the store.
     last_decision: u64,
     is_full: bool,
@@ -78,6 +79,7 @@ impl Journal {
             waiting_bytes: 0,
             marks: VecDeque::new(),
             last_record,
+            durable_record: last_record,
             last_decision: last_record,
             is_full: false,
             is_exhausted: false,
@@ -108,6 +110,30 @@ impl Journal {
             self.waiting.push_back(Waiting { kind, payload, completes: (i == last).then_some(decision) });
         }
         self.push()
+    }
+
+    /// Appends a record that is no decision of the core.
+    pub fn note(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
+        self.waiting_bytes += payload.len();
+        self.waiting.push_back(Waiting { kind, payload, completes: None });
+        self.push()
+    }
+
+    /// The number of the last record that was appended.
+    #[must_use]
+    pub fn mark(&self) -> u64 {
+        self.last_record + self.waiting.len() as u64
+    }
+
+    #[must_use]
+    pub fn is_durable(&self, mark: u64) -> bool {
+        mark <= self.durable_record
+    }
+
+    /// Whether a submission would neither wait nor be refused for lack of space.
+    #[must_use]
+    pub fn takes_jobs(&self) -> bool {
+        self.has_room() && !self.is_full
     }
 
     /// Moves waiting records into the store, as far as it takes them.
@@ -190,6 +216,7 @@ impl Journal {
             return Err(error);
         }
         self.tail_bytes = progress.tail_bytes;
+        self.durable_record = progress.durable_seq;
         let mut news = News::default();
         while let Some((record, decision)) = self.marks.front().copied() {
             if record > progress.durable_seq {

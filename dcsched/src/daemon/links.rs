@@ -49,7 +49,7 @@ pub struct NodeLink {
 pub enum Parked {
     /// Its request waits for room in the journal.
     Request(Box<dc_model::cluster::FromClient>),
-    /// Its submission is being checked.
+    /// A thread beside the loop works on its request.
     Checked,
 }
 

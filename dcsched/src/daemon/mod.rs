@@ -8,20 +8,27 @@ mod arrivals;
 mod aside;
 mod attach;
 mod authority;
+mod books;
 mod change;
 mod clients;
 mod clock;
+mod cron;
 mod doors;
 mod enrol;
 mod fences;
 mod follower;
 mod followers;
 mod heap;
+mod http;
+mod inbox;
 mod journal;
 mod known;
 mod links;
 mod listing;
+mod metrics;
 mod nodes;
+mod noted;
+mod notify;
 mod open;
 mod operator;
 mod peers;
@@ -41,10 +48,11 @@ mod submit;
 mod tasks;
 mod tell;
 mod turn;
+mod usage;
 mod warnings;
 mod why;
 
-pub use open::{check_config, open, replayed};
+pub use open::{check_config, open};
 pub use settings::Settings;
 
 pub(crate) use clock::now;
@@ -118,7 +126,7 @@ struct Asked {
 /// An answer that waits until its decision is on disk.
 #[derive(Debug)]
 struct Answer {
-    decision: u64,
+    mark: u64,
     link: LinkId,
     kind: u8,
     body: Vec<u8>,
@@ -180,6 +188,11 @@ pub struct Daemon {
     /// Links whose submissions wait for room in the journal.
     parked: VecDeque<LinkId>,
     aside: Aside,
+    noted: noted::Noted,
+    books: books::Books,
+    metrics: metrics::Metrics,
+    /// Why the submission that the scheduler has just made for a user was refused.
+    own_refusal: Option<String>,
     actions: Vec<Action>,
     lines: arrivals::Lines,
     life_due: u64,

@@ -138,7 +138,11 @@ impl Daemon {
         if is_new && is_for_people {
             self.pass_on(node, job, frame);
         }
+        if let FromStarter::Ended { usage, .. } = &report {
+            self.books.reported = *usage;
+        }
         self.step(Event::Report { node, job, starter, seq, report: Box::new(report) })?;
+        self.books.reported = Default::default();
         Ok(Ok(()))
     }
 

@@ -7,6 +7,7 @@ use super::followers::Followers;
 use super::journal::Journal;
 use super::known::Known;
 use super::links::Links;
+use super::noted::Noted;
 use super::poller::Poller;
 use super::records::Assembler;
 use super::signals::Signals;
@@ -60,13 +61,14 @@ fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
 }
 
 /// Replays the journal into the core.
-pub fn replayed(settings: &Settings, recovered: &Recovered) -> Result<Cluster, Failed> {
+fn replayed(settings: &Settings, recovered: &Recovered) -> Result<(Cluster, Noted), Failed> {
     let broken = |what: String| Failed::Begin(format!("{}: {what}", settings.state.display()));
-    let mut core = if recovered.state.is_empty() {
+    let unreadable = |error| broken(format!("the snapshot cannot be understood: {error}"));
+    let (state, mut noted) = Noted::split(&recovered.state).map_err(unreadable)?;
+    let mut core = if state.is_empty() {
         Cluster::new(settings.core)
     } else {
-        Cluster::state_from_bytes(settings.core, &recovered.state, &mut spec_of_bytes)
-            .map_err(|error| broken(format!("the snapshot cannot be understood: {error}")))?
+        Cluster::state_from_bytes(settings.core, state, &mut spec_of_bytes).map_err(unreadable)?
     }
     .with_specs(spec_of_bytes)
     .with_names(dc_spool::job::name_of)
@@ -74,14 +76,16 @@ pub fn replayed(settings: &Settings, recovered: &Recovered) -> Result<Cluster, F
     .with_short_records(dc_spool::job::shorten);
     let mut assembler = Assembler::default();
     for record in recovered.records.iter() {
-        let decision = assembler
-            .push(record)
+        let decision = noted
+            .on_record(record.kind, record.payload)
+            .and_then(|()| assembler.push(record))
             .map_err(|error| broken(format!("record {} cannot be understood: {error}", record.seq)))?;
         let Some(decision) = decision else { continue };
+        noted.on_decision(&decision);
         core.replay(&decision, spec_of_bytes)
             .map_err(|error| broken(format!("record {}: {error}", record.seq)))?;
     }
-    Ok(core)
+    Ok((core, noted))
 }
 
 /// Raises the limit on descriptors: each connection takes one.
@@ -111,7 +115,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
     recovered.notes.iter().for_each(|note| warn!("{note}"));
     let cluster: ClusterUuid = store.cluster();
     // The store's epoch record of this run is not among the recovered ones.
-    let mut core = replayed(&settings, &recovered)?;
+    let (mut core, noted) = replayed(&settings, &recovered)?;
     // Only this run's epoch record is on disk beyond them.
     let last_record = store.progress().durable_seq;
     core.set_last_seq(last_record);
@@ -161,6 +165,10 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         doomed: Vec::new(),
         parked: VecDeque::new(),
         aside: Aside::start().map_err(system)?,
+        noted,
+        books: super::books::Books::start(settings.books.clone()).map_err(system)?,
+        metrics: super::metrics::Metrics::start(&settings).map_err(Failed::Begin)?,
+        own_refusal: None,
         actions: Vec::new(),
         lines: super::arrivals::Lines::default(),
         life_due: 0,

@@ -160,6 +160,7 @@ impl Daemon {
             | ClusterRecord::AllocationFreed { .. }
             | ClusterRecord::AllocationEnded { .. } => {}
         }
+        self.account_for(record)?;
         self.journal.append(seq, record)?;
         Ok(())
     }

@@ -269,14 +269,14 @@ pub struct Assembler {
 }
 
 impl Assembler {
-    /// Takes the next record; gives a decision when it is complete. The store's own records are skipped.
+    /// Takes the next record; gives a decision when it is complete. The store's own records and notes are skipped.
     ///
     /// # Errors
     /// When it is no decision, or a piece out of order.
     pub fn push(&mut self, record: RecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
         if !matches!(record.kind, PIECE | LAST_PIECE) {
             self.clear();
-            return if record.kind == TYPE_EPOCH {
+            return if record.kind == TYPE_EPOCH || super::noted::name(record.kind).is_some() {
                 Ok(None)
             } else {
                 decode(record.kind, record.payload).map(Some)
@@ -320,6 +320,9 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         let name = if kind == PIECE { "submitted-piece" } else { "submitted-last-piece" };
         let number = u32::from_le_bytes(*number);
         return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
+    }
+    if let Some(name) = super::noted::name(kind) {
+        return named(name, vec![("kind", json!(kind)), ("bytes", json!(payload.len()))]);
     }
     match decode(kind, payload) {
         Ok(ClusterRecord::Submitted { job, uuid, uid, wants, record, .. }) => {

@@ -23,6 +23,8 @@ pub struct Settings {
     pub key: PathBuf,
     pub peers: PathBuf,
     pub tokens: PathBuf,
+    pub books: PathBuf,
+    pub metrics: Option<dc_config::Place>,
     /// Times and limits of the core.
     pub core: cluster::Config,
     /// The longest submission, in bytes.
@@ -69,6 +71,8 @@ impl Settings {
             key: it.key.clone(),
             peers: it.peers.clone(),
             tokens: it.tokens.clone(),
+            books: it.books.clone(),
+            metrics: it.metrics.clone(),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),

@@ -8,8 +8,12 @@ use super::submission::{Checked, Sent};
 use super::{Asked, Daemon, Failed, clock, submission};
 use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, Wants};
-use dcsched_core::cluster::Event;
+use dc_model::job::JobRecord;
+use dcsched_core::cluster::{Event, JobId};
 use tracing::debug;
+
+/// Stands for the scheduler where it submits a job for a user.
+pub(super) const OWN_LINK: LinkId = 0;
 
 impl Daemon {
     pub(super) fn on_submit(
@@ -62,6 +66,31 @@ impl Daemon {
                 Ok(())
             }
         }
+    }
+
+    /// Submits a stored job under a new uuid, with the checks and limits of its user's own submissions. Gives
+    /// the job, or the reason of the refusal.
+    pub(super) fn submit_for(
+        &mut self,
+        uid: u32,
+        key: [[u8; 8]; 2],
+        wants: Wants,
+        record: &[u8],
+    ) -> Result<Result<JobId, String>, Failed> {
+        let key = std::array::from_fn(|at| key.as_flattened()[at]);
+        if let Some(job) = self.core.job_by_key(uid, key) {
+            return Ok(Ok(job));
+        }
+        let mut uuid = JobUuid([0; 16]);
+        getrandom::fill(&mut uuid.0).map_err(|error| Failed::System(format!("getrandom: {error}")))?;
+        let decoded = dc_spool::job::decode(record).map(|record| JobRecord { uuid, ..record });
+        let record = decoded.as_ref().map(dc_spool::job::encode).unwrap_or_default();
+        let sent = Sent { uid, key, wants: Box::new(wants), record };
+        match submission::check(self.limits(), sent, decoded, |_| false) {
+            Ok(checked) => self.submit(OWN_LINK, 0, checked)?,
+            Err(why) => return Ok(Err(why)),
+        }
+        Ok(self.core.job_by_key(uid, key).ok_or(self.own_refusal.take().unwrap_or_default()))
     }
 
     fn limits(&self) -> submission::Limits {

@@ -15,6 +15,8 @@ const JOURNAL: u64 = 0;
 const SIGNALS: u64 = 1;
 /// Above the tokens of the doors.
 const ASIDE: u64 = LINKS_FROM - 1;
+const BOOKS: u64 = LINKS_FROM - 2;
+const METRICS: u64 = LINKS_FROM - 3;
 
 /// The most messages taken from one connection in a turn.
 const MESSAGES_MAX: usize = 512;
@@ -59,6 +61,8 @@ impl Daemon {
             self.warnings.due(),
             self.links.due(),
             self.providers.due(),
+            self.books.due(),
+            self.own_jobs_due(),
             self.doors.due(),
             life,
             self.keys_due(),
@@ -74,6 +78,8 @@ impl Daemon {
             match it.token {
                 JOURNAL => self.on_journal()?,
                 ASIDE => self.on_checked()?,
+                BOOKS => self.on_books_done()?,
+                METRICS => self.on_scraped(),
                 SIGNALS => {
                     while let Some(wish) = self.signals.next_wish() {
                         match wish {
@@ -103,6 +109,8 @@ impl Daemon {
         self.warn_jobs();
         self.take_parked()?;
         self.serve_providers()?;
+        self.submit_runs()?;
+        self.submit_notifications()?;
         self.close_turn()?;
         Ok(flow)
     }
@@ -124,12 +132,13 @@ impl Daemon {
         self.again.extend(settled.again);
         self.close_doomed()?;
         self.journal.sync();
+        self.keep_books();
         self.doors.open_paused(&self.poller, now);
         if std::mem::take(&mut self.has_freed) {
             super::heap::give_back();
         }
         if self.journal.wants_snapshot() {
-            let state = self.core.state();
+            let state = self.noted.after(self.core.state());
             debug!(bytes = state.len(), "a snapshot begins");
             self.journal.snapshot(state)?;
         }
@@ -154,8 +163,8 @@ impl Daemon {
         if let Some(seq) = news.durable {
             self.durable = seq;
             self.step(Event::Durable { seq })?;
-            self.send_answers();
         }
+        self.send_answers();
         if self.journal.holds() < held {
             // Touched, so that `settle` updates the poll interest.
             for link in self.links.ids() {
@@ -282,6 +291,10 @@ impl Daemon {
         self.poller.add(self.journal.ready_fd(), JOURNAL, Interest::READ).map_err(system)?;
         self.poller.add(&self.signals, SIGNALS, Interest::READ).map_err(system)?;
         self.poller.add(self.aside.ready_fd(), ASIDE, Interest::READ).map_err(system)?;
+        self.poller.add(self.books.ready_fd(), BOOKS, Interest::READ).map_err(system)?;
+        if let Some(fd) = self.metrics.ready_fd() {
+            self.poller.add(fd, METRICS, Interest::READ).map_err(system)?;
+        }
         self.doors.wait_for(&self.poller).map_err(system)
     }
 

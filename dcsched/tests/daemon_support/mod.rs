@@ -556,6 +556,7 @@ pub fn ended(launch: &Launch, outcome: Outcome) -> FromStarter {
         progress_cells: 0,
         result: None,
         memory_short: false,
+        usage: Default::default(),
     }
 }
 

@@ -5,6 +5,8 @@
 //! in order, numbered within the job. After a lost connection it resumes after the last decision it has
 //! (`after`).
 
+use super::books::{Entry, Query, Row, Sum};
+use super::cron::{self, NextRun};
 use super::lists::{get_list, get_option, get_text, get_texts, put_list, put_option, put_text, put_texts};
 use super::said::{get_said, put_said};
 use super::{
@@ -36,6 +38,8 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
+    (0x58, "books", 1 << 20),
+    (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
     (0x5d, "horizon", 64),
 ];
 
@@ -61,6 +65,9 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x6b, "progress", 512 << 10),
     (0x6c, "cancelled", 15 << 20),
     (0x70, "enrolled", 64),
+    (0x78, "entries", 15 << 20),
+    (0x79, "sums", 15 << 20),
+    (0x7a, "next runs", 8 << 20),
 ];
 
 /// The longest reason of a drain, in bytes.
@@ -196,6 +203,16 @@ pub enum FromClient {
     Reload {
         request: u64,
     },
+    /// Queries the books. Since version [`ALLOCATIONS_SINCE`].
+    Books {
+        request: u64,
+        query: Box<Query>,
+    },
+    /// Answered by the text that the table had before, or by next runs. Since version [`ALLOCATIONS_SINCE`].
+    Cron {
+        request: u64,
+        ask: cron::Ask,
+    },
     /// Flow control: the follower has processed decisions up to this one, so more may be sent.
     Window {
         job: JobUuid,
@@ -282,6 +299,12 @@ pub enum ToClient {
         /// Each job that was named, and its outcome.
         jobs: Vec<(u64, Cancelled)>,
     },
+    /// One page of the books; after a full page the command asks for the next.
+    Entries { request: u64, entries: Vec<Entry> },
+    /// A part of a report; the last part is empty.
+    Sums { request: u64, sums: Vec<Sum> },
+    /// A part of the list; the last part is empty.
+    NextRuns { request: u64, runs: Vec<NextRun> },
     /// Progress reported by ranks, only for ranks with news.
     Progress { job: JobUuid, said: Vec<Said> },
     /// The request was carried out; `text` is for the user.
@@ -308,6 +331,11 @@ fn put_which(w: &mut Writer, which: WhichJob) {
     }
 }
 
+fn put_rows(w: &mut Writer, request: u64, rows: &[impl Row]) {
+    w.u64(request);
+    put_list(w, rows, |w, row| row.encode(w));
+}
+
 fn get_which(r: &mut Reader<'_>) -> Result<WhichJob, DecodeError> {
     Ok(match r.u8()? {
         1 => WhichJob::Id(r.u64()?),
@@ -331,6 +359,8 @@ impl FromClient {
             Self::Drain { .. } => 0x48,
             Self::Explain { .. } => 0x49,
             Self::Reload { .. } => 0x4a,
+            Self::Books { .. } => 0x58,
+            Self::Cron { .. } => 0x59,
             Self::Window { .. } => 0x4b,
             Self::Horizon { .. } => 0x5d,
             Self::ResultsLost { .. } => 0x4c,
@@ -435,6 +465,14 @@ impl FromClient {
                 w.raw(&job.0);
                 w.u64(*left_ns);
             }
+            Self::Books { request, query } => {
+                w.u64(*request);
+                query.encode(w);
+            }
+            Self::Cron { request, ask } => {
+                w.u64(*request);
+                ask.encode(w);
+            }
             Self::Window { job, seq } => {
                 w.raw(&job.0);
                 w.u64(*seq);
@@ -485,6 +523,8 @@ impl FromClient {
             },
             0x49 => Self::Explain { request: r.u64()?, what: get_text(r, 1024)? },
             0x4a => Self::Reload { request: r.u64()? },
+            0x58 => Self::Books { request: r.u64()?, query: Box::new(Query::decode(r)?) },
+            0x59 => Self::Cron { request: r.u64()?, ask: cron::Ask::decode(r)? },
             0x4b => Self::Window { job: JobUuid(r.array()?), seq: r.u64()? },
             0x5d => Self::Horizon { job: JobUuid(r.array()?), left_ns: r.u64()? },
             0x4c => Self::ResultsLost {
@@ -526,6 +566,9 @@ impl ToClient {
             Self::Subtasks { .. } => 0x68,
             Self::Text { .. } => 0x69,
             Self::Attached { .. } => 0x6a,
+            Self::Entries { .. } => 0x78,
+            Self::Sums { .. } => 0x79,
+            Self::NextRuns { .. } => 0x7a,
             Self::Progress { .. } => 0x6b,
             Self::Cancelled { .. } => 0x6c,
             Self::Enrolled { .. } => 0x70,
@@ -587,6 +630,9 @@ impl ToClient {
                 put_list(w, subtasks, |w, subtask| subtask.encode(w));
                 w.u8(u8::from(*last));
             }
+            Self::Entries { request, entries } => put_rows(w, *request, entries),
+            Self::Sums { request, sums } => put_rows(w, *request, sums),
+            Self::NextRuns { request, runs } => put_rows(w, *request, runs),
             Self::Progress { job, said } => {
                 w.raw(&job.0);
                 put_said(w, said);
@@ -644,6 +690,9 @@ impl ToClient {
                 seq: r.u64()?,
                 state: r.bytes()?.to_vec(),
             },
+            0x78 => Self::Entries { request: r.u64()?, entries: get_list(r, 48, Row::decode)? },
+            0x79 => Self::Sums { request: r.u64()?, sums: get_list(r, 48, Row::decode)? },
+            0x7a => Self::NextRuns { request: r.u64()?, runs: get_list(r, 48, Row::decode)? },
             0x6b => Self::Progress { job: JobUuid(r.array()?), said: get_said(r)? },
             0x6c => Self::Cancelled {
                 request: r.u64()?,

@@ -6,9 +6,11 @@
 //! [`peer::TO_PEER`] list the kinds each side may send, with their longest bodies. Both sides send
 //! [`crate::VERSIONS`] in dc-link's greeting.
 
+pub mod books;
 mod cancelled;
 mod change;
 pub mod client;
+pub mod cron;
 pub mod data;
 mod enrol;
 pub mod files;

@@ -27,6 +27,9 @@ pub enum NodeState {
 }
 
 impl NodeState {
+    pub const ALL: [Self; 7] =
+        [Self::Up, Self::Draining, Self::Drained, Self::Suspect, Self::Lost, Self::Requested, Self::OnDemand];
+
     /// Whether the row stands for a node that a provider may supply: it has no number and no address.
     #[must_use]
     pub fn is_future(self) -> bool {
@@ -47,10 +50,7 @@ impl NodeState {
     }
 
     fn from_number(number: u8) -> Result<Self, DecodeError> {
-        [Self::Up, Self::Draining, Self::Drained, Self::Suspect, Self::Lost, Self::Requested, Self::OnDemand]
-            .into_iter()
-            .find(|state| *state as u8 == number)
-            .ok_or(DecodeError::Unknown("node state"))
+        Self::ALL.into_iter().find(|state| *state as u8 == number).ok_or(DecodeError::Unknown("node state"))
     }
 }
 

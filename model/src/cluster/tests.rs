@@ -122,6 +122,28 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Drain { request: 1, nodes: vec!["n1".into()], drain: true, reason: "disk".into() },
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
+        FromClient::Books {
+            request: 1,
+            query: Box::new(super::books::Query {
+                ids: vec![2],
+                uids: vec![3],
+                names: vec!["n".into()],
+                accounts: vec!["a".into()],
+                queues: vec!["q".into()],
+                states: vec!["s".into()],
+                without_steps: true,
+                from: (4, 5),
+                until_ms: 6,
+                by: vec!["b".into()],
+            }),
+        },
+        FromClient::Cron {
+            request: 1,
+            ask: super::cron::Ask::Install(super::cron::Table {
+                text: "t".into(),
+                entries: vec![Default::default()],
+            }),
+        },
         FromClient::Window { job: JOB, seq: 2 },
         FromClient::Horizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
@@ -194,6 +216,9 @@ fn to_client() -> Vec<ToClient> {
         ToClient::Subtasks { request: 1, subtasks: vec![subtask], last: false },
         ToClient::Text { request: 1, text: "yes".into() },
         ToClient::Attached { request: 1, id: 2, wants: wants(), record: vec![3], seq: 4, state: vec![5] },
+        ToClient::Entries { request: 1, entries: vec![Default::default()] },
+        ToClient::Sums { request: 1, sums: vec![Default::default()] },
+        ToClient::NextRuns { request: 1, runs: vec![Default::default()] },
         ToClient::Progress { job: JOB, said: said() },
         ToClient::Cancelled {
             request: 1,

@@ -2,7 +2,8 @@
 //! the job. A scheduler receives and stores them with the record, in this encoding.
 //!
 //! Bytes, little-endian: version u16 = 3; stdin ([`Source`]); user (length u32, bytes); a launcher or none
-//! (u8): family u8, path (length u32, bytes), timeout_ms u64, verbose u8; since_ns u64; directory (length u32, bytes). Version 2 has no directory, and
+//! (u8): family u8, path (length u32, bytes), timeout_ms u64, verbose u8; since_ns u64; directory (length u32, bytes);
+//! notify (length u32, bytes); saved_permille u32. Version 2 ends after since_ns, and has
 //! grace_ms u64, unbuffered u8, label u8 and openmp u8 before stdin, which repeat the record.
 
 use super::Source;
@@ -26,6 +27,10 @@ pub struct RunInputs {
     /// The job's directory, where all nodes see it: they keep its checkpoints and results there. Empty: each node
     /// has one of its own.
     pub directory: Vec<u8>,
+    /// The shell command that the scheduler submits at the job's end; empty: none.
+    pub notify: Vec<u8>,
+    /// Estimated core time that placement by cost saves, in thousandths of the job's.
+    pub saved_permille: u32,
 }
 
 /// The program that launches the ranks of an MPI job.
@@ -56,6 +61,8 @@ impl RunInputs {
         }
         w.u64(self.since_ns);
         w.bytes(&self.directory);
+        w.bytes(&self.notify);
+        w.u32(self.saved_permille);
         std::mem::take(&mut w.bytes)
     }
 
@@ -80,6 +87,8 @@ impl RunInputs {
             launcher: if r.bool()? { Some(launcher(r)?) } else { None },
             since_ns: r.u64()?,
             directory: if version == VERSION_2 { Vec::new() } else { r.bytes()?.to_vec() },
+            notify: if version == VERSION_2 { Vec::new() } else { r.bytes()?.to_vec() },
+            saved_permille: if version == VERSION_2 { 0 } else { r.u32()? },
         };
         r.end()?;
         Ok(inputs)
@@ -112,6 +121,8 @@ mod tests {
             }),
             since_ns: 9,
             directory: b"/d".to_vec(),
+            notify: b"n".to_vec(),
+            saved_permille: 7,
         }
     }
 
@@ -123,13 +134,16 @@ mod tests {
             1, 1, 2, 0, 0, 0, b'/', b'm', 5, 0, 0, 0, 0, 0, 0, 0, 1, // launcher
             9, 0, 0, 0, 0, 0, 0, 0, // since
         ];
-        let golden = [&[3, 0][..], &common, &[2, 0, 0, 0, b'/', b'd']].concat();
+        let golden = [&[3, 0][..], &common, &[2, 0, 0, 0, b'/', b'd', 1, 0, 0, 0, b'n', 7, 0, 0, 0]].concat();
         assert_eq!(full().encode(), golden);
         assert_eq!(RunInputs::decode(&golden), Ok(full()));
         assert_eq!(RunInputs::decode(&RunInputs::default().encode()), Ok(RunInputs::default()));
         // As written by the first release: 30 s of grace, unbuffered, OpenMP.
         let released = [&[2, 0, 0x30, 0x75, 0, 0, 0, 0, 0, 0, 1, 0, 1][..], &common].concat();
-        assert_eq!(RunInputs::decode(&released), Ok(RunInputs { directory: Vec::new(), ..full() }));
+        assert_eq!(
+            RunInputs::decode(&released),
+            Ok(RunInputs { directory: Vec::new(), notify: Vec::new(), saved_permille: 0, ..full() })
+        );
     }
 
     #[test]

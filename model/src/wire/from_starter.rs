@@ -2,13 +2,39 @@
 
 use super::values::{get_option, get_outcome, get_restart, put_option, put_outcome, put_restart};
 use super::{Fence, OutputAt, StarterState, frame};
-use crate::codec::{DecodeError, Reader};
+use crate::codec::{DecodeError, Reader, Writer};
 use crate::versions::VERSIONS;
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// The kind of a numbered report, and the kinds of reports it may contain.
 const NUMBERED: u8 = 0x61;
 const NUMBERED_KINDS: [u8; 5] = [66, 67, 68, 69, 72];
+
+/// The usage of an attempt's process and of the children that it waited for; zero if unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Usage {
+    pub cpu_us: u64,
+    /// The largest resident memory of one of these processes.
+    pub peak_bytes: u64,
+    /// For an attempt that did not succeed: its run time up to its newest checkpoint.
+    pub kept_ns: u64,
+}
+
+impl Usage {
+    /// It comes last in a message. Zeros are left out, as by the first release.
+    pub fn encode(self, w: &mut Writer) {
+        if self != Self::default() {
+            [self.cpu_us, self.peak_bytes, self.kept_ns].into_iter().for_each(|number| w.u64(number));
+        }
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if r.rest().is_empty() {
+            return Ok(Self::default());
+        }
+        Ok(Self { cpu_us: r.u64()?, peak_bytes: r.u64()?, kept_ns: r.u64()? })
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromStarter {
@@ -47,6 +73,7 @@ pub enum FromStarter {
         result: Option<ResultMeta>,
         /// Whether the kernel's OOM killer struck on this node meanwhile, perhaps at this attempt.
         memory_short: bool,
+        usage: Usage,
     },
     /// The rank's CPUs differ from those it was given.
     Rebound {
@@ -121,6 +148,7 @@ impl FromStarter {
                 progress_cells,
                 result,
                 memory_short,
+                usage,
             } => {
                 frame(out, 67, |w| {
                     w.u32(subtask.0);
@@ -135,6 +163,7 @@ impl FromStarter {
                         w.u32(meta.crc);
                     });
                     w.u8(u8::from(*memory_short));
+                    usage.encode(w);
                 });
             }
             Self::Rebound { subtask, rank, wanted, found } => frame(out, 68, |w| {
@@ -195,6 +224,7 @@ impl FromStarter {
                 progress_cells: r.u64()?,
                 result: get_option(r, |r| Ok(ResultMeta { len: r.u64()?, crc: r.u32()? }))?,
                 memory_short: r.bool()?,
+                usage: Usage::decode(r)?,
             },
             68 => Self::Rebound {
                 subtask: SubtaskId(r.u32()?),

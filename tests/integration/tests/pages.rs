@@ -97,7 +97,7 @@ fn options_of_dcrun() {
 
 #[test]
 fn options_of_the_lists_of_dcbatch_and_dccancel() {
-    ["dcbatch", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(options_of);
+    ["dcacct", "dcbatch", "dccron", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(options_of);
 }
 
 #[test]
@@ -123,6 +123,9 @@ fn options_of(name: &str) {
 fn columns_of_the_lists() {
     let pages = [
         ("dcinfo", &[][..], "Sh", "COLUMNS"),
+        ("dcacct", &[][..], "Ss", "Of jobs"),
+        ("dcacct", &["--by", "user"][..], "Ss", "Of sums"),
+        ("dcqueue", &["--cron"][..], "Ss", "Of recurring jobs"),
         ("dcqueue", &[][..], "Ss", "Of jobs"),
         ("dcqueue", &["--subtasks"][..], "Ss", "Of subtasks"),
     ];
@@ -305,7 +308,8 @@ fn variables_of_a_rank() {
         stdout.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name.to_owned()).collect();
     let page = read("man/dc-kernel.7");
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
-    let of_merge = variables_in_items(&section(&page, "Ss", "Set for a command that merges"));
+    let of_commands = ["Set for a command that merges", "Set for the command of --notify"];
+    let of_merge = variables_in_items(&of_commands.map(|title| section(&page, "Ss", title)).concat());
     let of_mpi = variables_in_items(&section(&page, "Ss", "Set in an MPI job"));
     let of_tables = variables_in_items(&section(&page, "Ss", "Set from the columns of a table"));
     let of_files = variables_in_items(&section(&page, "Ss", "Set with --bcast"));

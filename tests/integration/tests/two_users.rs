@@ -63,6 +63,25 @@ impl Site {
 }
 
 #[test]
+fn recurring_jobs_and_notifications_run_as_their_user() {
+    let Some(site) = Site::start("recurring jobs of two users") else { return };
+    let file = |name: &str| site.host().outside(format!("/home/ann/{name}"));
+    let run = |user, program, words| site.as_user(user, program).words(words).start().finish();
+    fs::write(file("table"), "#DC --notify 'id -u >>notified'\n@every 1s id -u >>ran\n").unwrap();
+    run("ann", "dccron", "/home/ann/table").ends_with(0);
+    for name in ["ran", "notified"] {
+        let uid = until(name, || Some(fs::read_to_string(file(name)).ok()?.split_once('\n')?.0.to_owned()));
+        assert_eq!(uid, "4201");
+    }
+    for words in ["-u ann -l", "-u ann -r"] {
+        assert_eq!(run("bob", "dccron", words).ends_with(125).out, "");
+    }
+    run("ann", "dccron", "-r").ends_with(0);
+    assert_eq!(run("bob", "dcacct", "-n").ends_with(0).out, "");
+    assert_eq!(run("bob", "dcacct", "--by user -no user").ends_with(0).out, "ann\n");
+}
+
+#[test]
 fn each_job_runs_as_its_user_and_comes_home() {
     let Some(site) = Site::start("jobs of two users") else { return };
     let both = [("ann", 4201, "4201 4300 4301"), ("bob", 4202, "4202 4300")];

@@ -19,7 +19,7 @@ use crate::launch::{Launched, Plan, Refused};
 use crate::process::calls::{End, Whose, reap, reap_blocking, signal_group, signal_process};
 use crate::shim::words::{FromShim, GANG_VARIABLE, GO, Orders, REAP, SHIM_WORD};
 use crate::starters::ROLE_WORD;
-use dc_model::wire::{self, FromStarter};
+use dc_model::wire::{self, FromStarter, Usage};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, args};
 use door::{Came, Door};
 use native::Native;
@@ -317,8 +317,8 @@ impl Starter {
                 self.end_seat(seat, Outcome::NotLaunched { stage, errno }, false);
                 self.close_shim(connection);
             }
-            (FromShim::Ended(end), Some(seat)) => {
-                self.on_kernel_ended(seat, end);
+            (FromShim::Ended(end, usage), Some(seat)) => {
+                self.on_kernel_ended(seat, end, usage);
                 if let Some(gang) = &self.gang {
                     let _ = gang.door.send(connection, REAP, &[]);
                 }
@@ -450,13 +450,13 @@ impl Starter {
     }
 
     /// Reported by the shim, or noticed as a child's end after the shim was killed.
-    fn on_kernel_ended(&mut self, seat: usize, end: End) {
+    fn on_kernel_ended(&mut self, seat: usize, end: End, usage: Usage) {
         let Some(gang) = &self.gang else { return };
         let keys = gang.seats[seat].keys.clone();
         if let Some(lead) = keys.first()
             && self.table.get(*lead).is_some_and(|entry| entry.process.is_some() && entry.report.is_none())
         {
-            self.on_rank_exited(*lead, end);
+            self.on_rank_exited(*lead, end, usage);
         }
     }
 

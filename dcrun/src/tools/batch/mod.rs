@@ -2,10 +2,14 @@
 
 mod array;
 mod layout;
-mod options;
+pub(super) mod options;
 mod record;
-mod script;
+pub(super) mod script;
+mod stored;
 mod wait;
+
+pub(super) use record::login_environment;
+pub(super) use stored::of_script;
 
 use super::ask::check_release;
 use super::{Failed, Said, SchedArgs, begin};

@@ -39,6 +39,9 @@ pub struct Options {
     /// The script's working directory
     #[arg(short = 'D', long, value_name = "DIRECTORY")]
     pub chdir: Option<String>,
+    /// Run this shell command when the job has ended
+    #[arg(long, value_name = "COMMAND")]
+    pub notify: Option<String>,
     /// Only these nodes
     #[arg(short = 'w', long, value_name = "NODES")]
     pub nodelist: Option<String>,
@@ -108,6 +111,7 @@ impl Options {
             output: self.output.or(others.output),
             error: self.error.or(others.error),
             chdir: self.chdir.or(others.chdir),
+            notify: self.notify.or(others.notify),
             nodelist: self.nodelist.or(others.nodelist),
             exclude: self.exclude.or(others.exclude),
             exclusive: self.exclusive || others.exclusive,

@@ -192,6 +192,7 @@ pub fn make(
         },
     };
     let mut inputs = RunInputs { since_ns: now_ns().saturating_sub(CLOCKS_APART_NS), ..RunInputs::default() };
+    inputs.notify = options.notify.clone().unwrap_or_default().into_bytes();
     if record.names_user(&inputs.stdin) {
         let user = User::from_uid(getuid()).map_err(io::Error::from)?;
         inputs.user = user.map_or_else(|| getuid().to_string(), |user| user.name).into_bytes();

@@ -64,7 +64,7 @@ impl Script {
         }
     }
 
-    fn of(name: String, text: Vec<u8>) -> Result<Self, Failed> {
+    pub fn of(name: String, text: Vec<u8>) -> Result<Self, Failed> {
         let wrong = |why: &str| Failed::own(format!("{}: {why}", shown(&name)));
         let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let line = first.strip_prefix(b"#!").ok_or_else(|| {
@@ -124,7 +124,7 @@ impl Script {
 }
 
 /// The words of a line, with a shell's quotes, up to a comment; `None` if a quote is open at the end.
-fn words(line: &str) -> Option<Vec<String>> {
+pub fn words(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars();

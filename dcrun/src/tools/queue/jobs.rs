@@ -15,17 +15,12 @@ pub(in crate::tools) const STATES: [&str; 8] =
     ["waiting", "running", "stopping", "merging", "completed", "failed", "cancelled", "timeout"];
 /// The states of jobs that have ended.
 const ENDED: [&str; 4] = ["completed", "failed", "cancelled", "timeout"];
-/// SIGTERM: what a cancelled job ends with.
-const CANCELLED: u8 = exit::SIGNAL_BASE + 15;
 
 /// A job's state: how it ended, once it has.
 pub(in crate::tools) fn state(row: &JobRow) -> &str {
     match row.status {
         None => &row.state,
-        Some(exit::OK) => "completed",
-        Some(exit::TIME_LIMIT) => "timeout",
-        Some(CANCELLED) => "cancelled",
-        Some(_) => "failed",
+        Some(status) => exit::state(status),
     }
 }
 
@@ -162,7 +157,8 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let columns = choose(COLUMNS, names)?;
     let wanted = Wanted::of(cli, cli.states.as_deref())?;
     watch::show(&cli.list, said, |said| {
-        let (rows, absent) = wanted.ask(&mut cli.sched.dial()?)?;
+        let mut asker = cli.sched.dial()?;
+        let (rows, absent) = wanted.ask(&mut asker)?;
         absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
         let now = Now::here();
         let mut users = BTreeMap::new();
@@ -181,6 +177,7 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         if !cli.list.noheader {
             let count = |word: &'static str| (lines.iter().filter(|l| state(&l.row) == word).count(), word);
             text += &format!("{}\n", sum("job", lines.len(), &STATES.map(count)));
+            text += &super::runs::footer(cli, &mut asker)?;
         }
         Ok((text, status))
     })

@@ -1,6 +1,7 @@
 //! `dcqueue`: the jobs, and their subtasks.
 
 mod jobs;
+mod runs;
 mod subtasks;
 
 pub(super) use jobs::{STATES, state};
@@ -39,6 +40,9 @@ pub struct Cli {
     /// Those too that have ended
     #[arg(short, long, conflicts_with = "states")]
     all: bool,
+    /// The next runs of recurring jobs
+    #[arg(long, conflicts_with_all = ["subtasks", "jobs", "states", "all"])]
+    cron: bool,
     /// More columns
     #[arg(short, long)]
     long: bool,
@@ -57,6 +61,7 @@ pub struct Cli {
 /// When there is nothing to show.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     match &cli.subtasks {
+        None if cli.cron => runs::run(&cli, said),
         None => jobs::run(&cli, said),
         Some(job) => subtasks::run(&cli, job.as_deref(), said),
     }

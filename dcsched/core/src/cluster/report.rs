@@ -61,6 +61,7 @@ impl Cluster {
                 checkpoint,
                 progress_cells,
                 result,
+                usage,
                 ..
             } => {
                 if outcome.success() && !stopped {
@@ -72,7 +73,7 @@ impl Cluster {
                     self.jobs.entry(id).and_modify(|live| live.has_checkpoints = true);
                 }
                 let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
-                let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns: 0 };
+                let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns: usage.kept_ns };
                 let ended = JobEvent::Ended {
                     subtask,
                     attempt,

@@ -159,6 +159,7 @@ impl World {
             progress_cells: 0,
             result: None,
             memory_short: false,
+            usage: Default::default(),
         };
         let uuid = self.cluster.job(job).unwrap().uuid();
         self.step(Event::Report { node, job: uuid, starter: 1, seq: 1, report: Box::new(report) });

@@ -212,6 +212,12 @@ impl Cluster {
         live.into_iter().flat_map(|live| &live.cores).map(|(node, cores)| (*node, cores.all_carved()))
     }
 
+    /// The job that a user has submitted with this key.
+    #[must_use]
+    pub fn job_by_key(&self, uid: u32, key: [u8; 16]) -> Option<JobId> {
+        self.durable.by_key.get(&(uid, key)).copied()
+    }
+
     /// The job with this uuid.
     #[must_use]
     pub fn job_by_uuid(&self, uuid: JobUuid) -> Option<JobId> {

@@ -51,6 +51,7 @@ impl World {
             progress_cells: 0,
             result,
             memory_short: false,
+            usage: Default::default(),
         };
         self.tell(at, job, report);
         self.free(at, job, subtask, process.attempt);
@@ -100,6 +101,7 @@ impl World {
                 progress_cells: 0,
                 result: None,
                 memory_short: false,
+                usage: Default::default(),
             };
             self.tell(at, job, report);
         }

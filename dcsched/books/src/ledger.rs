@@ -1,0 +1,284 @@
+//! Adds up the usage of jobs from the journal's records. Pure: a replay ends in the same state, wherever the
+//! journal was cut. docs/books.md has the table.
+
+use crate::note::{Clock, Note, Used};
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::books::{Entry, NOT_ENDED, Row};
+use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// An attempt that was launched and has not ended.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Running {
+    pub since: Tick,
+    /// It was launched right after another subtask of its rank: in an MPI job they are one process.
+    pub shares_rank: bool,
+    pub used: Option<Used>,
+}
+
+/// The usage of a job that has begun.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+struct Tab {
+    started_ms: u64,
+    /// `elapsed_us` and `held_us` are counted up to here; 0 while the job waits.
+    counted: Tick,
+    elapsed_us: u64,
+    held_cores: u64,
+    held_us: u64,
+    /// Core time of its ended steps.
+    steps_ms: u64,
+    cores_max: u64,
+    restarts: u64,
+    used: Used,
+    nodes: BTreeSet<u32>,
+    running: BTreeMap<SubtaskId, Running>,
+}
+
+impl Tab {
+    /// `elapsed_us` and `held_us` at this time.
+    fn at(&self, now: Tick) -> (u64, u64) {
+        let us = if self.counted == 0 { 0 } else { now.saturating_sub(self.counted) / 1000 };
+        (self.elapsed_us.saturating_add(us), self.held_us.saturating_add(us.saturating_mul(self.held_cores)))
+    }
+
+    fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) {
+        let Some(running) = self.running.remove(&subtask) else { return };
+        let used = running.used.unwrap_or_default();
+        self.used.add(if is_done { Used { lost_us: 0, ..used } } else { Used { cells: 0, ..used } });
+        self.restarts += u64::from(restarts);
+    }
+
+    fn encode(&self, w: &mut Writer) {
+        let Self {
+            started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, ..
+        } = *self;
+        for number in [started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts] {
+            w.u64(number);
+        }
+        self.used.encode(w);
+        w.u32(self.nodes.len() as u32);
+        self.nodes.iter().for_each(|node| w.u32(*node));
+        w.u32(self.running.len() as u32);
+        for (subtask, running) in &self.running {
+            w.u32(subtask.0);
+            w.u64(running.since);
+            w.u8(u8::from(running.shares_rank));
+            w.u8(u8::from(running.used.is_some()));
+            running.used.iter().for_each(|used| used.encode(w));
+        }
+    }
+
+    fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            started_ms: r.u64()?,
+            counted: r.u64()?,
+            elapsed_us: r.u64()?,
+            held_cores: r.u64()?,
+            held_us: r.u64()?,
+            steps_ms: r.u64()?,
+            cores_max: r.u64()?,
+            restarts: r.u64()?,
+            used: Used::decode(r)?,
+            nodes: list(r, |r| r.u32())?,
+            running: list(r, |r| {
+                let (subtask, since, shares_rank) = (SubtaskId(r.u32()?), r.u64()?, r.bool()?);
+                let used = r.bool()?.then(|| Used::decode(r)).transpose()?;
+                Ok((subtask, Running { since, shares_rank, used }))
+            })?,
+        })
+    }
+}
+
+fn list<T, C: FromIterator<T>>(
+    r: &mut Reader<'_>,
+    get: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
+) -> Result<C, DecodeError> {
+    (0..r.count(4)?).map(|_| get(r)).collect()
+}
+
+#[derive(Default, Debug)]
+pub struct Ledger {
+    clock: Clock,
+    /// Submission times of the jobs that have not ended.
+    submitted_ms: BTreeMap<u64, u64>,
+    tabs: BTreeMap<u64, Tab>,
+    /// Ended jobs that the database may lack, oldest first.
+    closed: VecDeque<Arc<Entry>>,
+    // These two last until the next decision, so snapshots do not have them.
+    closing: Option<Arc<Entry>>,
+    launched: Option<(u64, Rank)>,
+}
+
+impl Ledger {
+    pub fn on_note(&mut self, note: Note) {
+        match note {
+            Note::Clock(clock) => self.clock = clock,
+            Note::Used { job, subtask, used } => {
+                self.tabs.entry(job).or_default().running.entry(subtask).or_default().used = Some(used);
+            }
+            Note::Holds { job, cores } => {
+                let tab = self.count(job);
+                tab.held_cores = u64::from(cores);
+                tab.cores_max = tab.cores_max.max(tab.held_cores);
+            }
+            Note::Closing(entry) => self.closing = Some(entry),
+            Note::Booked { count } => drop(self.closed.drain(..self.closed.len().min(count as usize))),
+        }
+    }
+
+    pub fn on_decision(&mut self, decision: &ClusterRecord) {
+        match decision {
+            ClusterRecord::Submitted { job, .. } => drop(self.submitted_ms.insert(*job, self.clock.unix_ms)),
+            ClusterRecord::JobBegan { job, .. } => drop(self.count(*job)),
+            ClusterRecord::AllocationHolds { allocation, node, .. }
+                if self.submitted_ms.contains_key(allocation) =>
+            {
+                self.tabs.entry(*allocation).or_default().nodes.insert(*node);
+            }
+            ClusterRecord::Requeued { job } => {
+                let tab = self.count(*job);
+                (tab.counted, tab.held_cores) = (0, 0);
+                tab.restarts += 1;
+            }
+            ClusterRecord::Job { job, record } => self.on_record(*job, record),
+            _ => {}
+        }
+    }
+
+    fn on_record(&mut self, job: u64, record: &Record) {
+        let (launched, closing) = (self.launched.take(), self.closing.take());
+        let (subtask, is_done, restarts) = match *record {
+            Record::Node { cores, .. } => {
+                let tab = self.tabs.entry(job).or_default();
+                tab.cores_max = tab.cores_max.max(u64::from(cores));
+                return;
+            }
+            Record::Launched { subtask, rank, node, .. } => {
+                self.launched = Some((job, rank));
+                let running =
+                    Running { since: self.clock.tick, shares_rank: launched == self.launched, used: None };
+                let tab = self.tabs.entry(job).or_default();
+                tab.nodes.extend(Some(node).filter(|node| *node != 0));
+                tab.running.entry(subtask).or_insert(running);
+                return;
+            }
+            Record::Ended { .. } => return self.close(job, closing),
+            Record::Done { subtask, .. } => (subtask, true, false),
+            Record::AttemptFailed { subtask, retry, .. } => (subtask, false, retry),
+            Record::GivenUp { subtask, why, .. } => {
+                (subtask, false, !matches!(why, GiveUp::Stopped | GiveUp::Gang))
+            }
+            _ => return,
+        };
+        if let Some(tab) = self.tabs.get_mut(&job) {
+            tab.end_attempt(subtask, is_done, restarts);
+        }
+    }
+
+    fn close(&mut self, job: u64, entry: Option<Arc<Entry>>) {
+        self.submitted_ms.remove(&job);
+        self.tabs.remove(&job);
+        // Journals of the first release have no entries.
+        let Some(entry) = entry.filter(|entry| entry.id == job) else { return };
+        if let Some(parent) = self.tabs.get_mut(&entry.parent) {
+            parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
+        }
+        self.closed.push_back(entry);
+    }
+
+    /// Counts a job's time up to the clock, and from there on.
+    fn count(&mut self, job: u64) -> &mut Tab {
+        let tab = self.tabs.entry(job).or_default();
+        (tab.elapsed_us, tab.held_us) = tab.at(self.clock.tick);
+        tab.counted = self.clock.tick;
+        if tab.started_ms == 0 {
+            tab.started_ms = self.clock.unix_ms;
+        }
+        tab
+    }
+
+    /// A job's usage so far. `parent`: the script that it is a step of, or 0.
+    #[must_use]
+    pub fn entry(&self, id: u64, parent: u64, now: Tick) -> Entry {
+        let unused = Tab::default();
+        let tab = self.tabs.get(&id).unwrap_or(&unused);
+        let (elapsed_us, held_us) = tab.at(now);
+        let core_ms = held_us.max(tab.used.core_us) / 1000;
+        // A script that ended before its step was charged for the step's cores.
+        let is_paid = parent != 0 && !self.tabs.contains_key(&parent);
+        Entry {
+            id,
+            parent,
+            submitted_ms: self.submitted_ms.get(&id).copied().unwrap_or(0),
+            started_ms: tab.started_ms,
+            ended_ms: NOT_ENDED,
+            elapsed_ms: elapsed_us / 1000,
+            cores: tab.cores_max,
+            nodes: tab.nodes.len() as u64,
+            cells: tab.used.cells,
+            restarts: tab.restarts,
+            cpu_ms: tab.used.cpu_us / 1000,
+            peak_bytes: tab.used.peak_bytes,
+            core_ms,
+            charged_ms: if is_paid { 0 } else { core_ms.saturating_sub(tab.steps_ms) },
+            lost_ms: tab.used.lost_us / 1000,
+            ..Entry::default()
+        }
+    }
+
+    #[must_use]
+    pub fn clock(&self) -> Clock {
+        self.clock
+    }
+
+    #[must_use]
+    pub fn attempt(&self, job: u64, subtask: SubtaskId) -> Option<Running> {
+        self.tabs.get(&job)?.running.get(&subtask).copied()
+    }
+
+    /// Every node that a job has used.
+    pub fn nodes(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
+        self.tabs.get(&job).into_iter().flat_map(|tab| &tab.nodes).copied()
+    }
+
+    /// Jobs that have had cores and have not ended.
+    pub fn begun(&self) -> impl Iterator<Item = u64> + '_ {
+        self.tabs.keys().copied()
+    }
+
+    /// Ended jobs that the database may lack, oldest first.
+    #[must_use]
+    pub fn closed(&self) -> &VecDeque<Arc<Entry>> {
+        &self.closed
+    }
+
+    pub fn encode(&self, w: &mut Writer) {
+        w.u64(self.clock.tick);
+        w.u64(self.clock.unix_ms);
+        w.u32(self.submitted_ms.len() as u32);
+        self.submitted_ms.iter().flat_map(|(job, ms)| [job, ms]).for_each(|number| w.u64(*number));
+        w.u32(self.tabs.len() as u32);
+        for (job, tab) in &self.tabs {
+            w.u64(*job);
+            tab.encode(w);
+        }
+        w.u32(self.closed.len() as u32);
+        self.closed.iter().for_each(|entry| entry.encode(w));
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            clock: Clock { tick: r.u64()?, unix_ms: r.u64()? },
+            submitted_ms: list(r, |r| Ok((r.u64()?, r.u64()?)))?,
+            tabs: list(r, |r| Ok((r.u64()?, Tab::decode(r)?)))?,
+            closed: list(r, |r| Entry::decode(r).map(Arc::new))?,
+            ..Self::default()
+        })
+    }
+}
+
+#[cfg(test)]
+#[path = "ledger_tests.rs"]
+mod tests;

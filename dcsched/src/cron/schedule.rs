@@ -1,0 +1,161 @@
+//! The times of a crontab line. croner reads and searches the fields, jiff knows the time zone.
+
+use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use croner::{CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday};
+use dc_model::timespec;
+use jiff::civil::DateTime;
+use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::{SignedDuration, Timestamp, Zoned};
+use std::cmp::Ordering;
+
+/// The longest schedule, in bytes.
+const BYTES_MAX: usize = 500;
+
+pub enum Schedule {
+    Fields(Box<Cron>, TimeZone),
+    /// At every multiple of so many seconds since 1970.
+    Every(u64),
+}
+
+impl Schedule {
+    /// An empty `zone` is this host's. An error is one line.
+    pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
+        if text.len() > BYTES_MAX || !text.is_ascii() {
+            return Err(format!("a schedule has at most {BYTES_MAX} characters, all ASCII"));
+        }
+        let found = if zone.is_empty() { Ok(TimeZone::system()) } else { TimeZone::get(zone) };
+        let zone = found.map_err(|_| {
+            format!("the scheduler knows no time zone {zone}: set CRON_TZ to a name such as Europe/Berlin")
+        })?;
+        if let Some(time) = text.strip_prefix("@every ") {
+            let ms = timespec::parse(time)
+                .ok()
+                .flatten()
+                .map(|time| time.ms)
+                .filter(|ms| *ms > 0 && ms % 1000 == 0);
+            return ms
+                .map(|ms| Self::Every(ms / 1000))
+                .ok_or(format!("{text}: wanted whole seconds, such as 30s or 90m"));
+        }
+        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
+        match parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(text) {
+            Ok(cron) => Ok(Self::Fields(Box::new(cron), zone)),
+            Err(error) => Err(format!("{text} is no schedule (minute hour day month weekday): {error}")),
+        }
+    }
+
+    /// Refuses a schedule that no date matches. croner searches up to its last year, so this starts one cycle
+    /// of the calendar before that.
+    pub fn check(&self) -> Result<(), String> {
+        const YEAR_S: u64 = 31_556_952;
+        self.next((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
+    }
+
+    /// The first time after this one, both in seconds since 1970.
+    pub fn next(&self, after_s: u64) -> Result<u64, String> {
+        let next = || match self {
+            Self::Every(s) => (after_s - after_s % s).checked_add(*s),
+            Self::Fields(cron, zone) => {
+                let after = Timestamp::from_second(after_s.try_into().ok()?).ok()?.to_zoned(zone.clone());
+                cron.find_next_occurrence(&Time(after), false).ok()?.0.timestamp().as_second().try_into().ok()
+            }
+        };
+        next().ok_or_else(|| "no date matches its schedule".to_owned())
+    }
+}
+
+/// croner's own adapter is for another major version of jiff.
+#[derive(Clone)]
+struct Time(Zoned);
+
+impl CronDateTime for Time {
+    fn to_civil(&self) -> CivilDateTime {
+        let it = &self.0;
+        CivilDateTime::new(
+            CivilDate::from_parts_unchecked(it.year().into(), it.month() as u32, it.day() as u32),
+            CivilTime::from_parts_unchecked(it.hour() as u32, it.minute() as u32, it.second() as u32),
+        )
+    }
+
+    fn civil_weekday(&self) -> Weekday {
+        Weekday::from_days_from_sunday(self.0.weekday().to_sunday_zero_offset() as u32)
+    }
+
+    fn resolve_civil(&self, it: CivilDateTime) -> Result<Resolution<Self>, CronError> {
+        let [month, day, hour, minute, second] =
+            [it.month(), it.day(), it.hour(), it.minute(), it.second()].map(|n| n as i8);
+        let resolved =
+            DateTime::new(it.year() as i16, month, day, hour, minute, second, 0).and_then(|civil| {
+                let time = self.0.time_zone().to_ambiguous_zoned(civil);
+                Ok(match time.offset() {
+                    AmbiguousOffset::Gap { .. } => Resolution::Gap,
+                    AmbiguousOffset::Fold { .. } => {
+                        Resolution::Ambiguous(Self(time.clone().earlier()?), Self(time.later()?))
+                    }
+                    AmbiguousOffset::Unambiguous { .. } => Resolution::Single(Self(time.earlier()?)),
+                })
+            });
+        resolved.map_err(|_| CronError::InvalidTime)
+    }
+
+    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
+        self.0.checked_add(SignedDuration::from_secs(seconds)).ok().map(Self)
+    }
+
+    fn cmp_instant(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The next three runs in Berlin.
+    fn runs(text: &str, after: &str) -> String {
+        let schedule = Schedule::parse(text, "Europe/Berlin").unwrap();
+        schedule.check().unwrap();
+        let mut at = after.parse::<Timestamp>().unwrap().as_second() as u64;
+        let runs = [(); 3].map(|()| {
+            at = schedule.next(at).unwrap();
+            let time = Timestamp::from_second(at as i64).unwrap().in_tz("Europe/Berlin").unwrap();
+            time.strftime("%d %H:%M %Z").to_string()
+        });
+        runs.join(", ")
+    }
+
+    #[test]
+    fn summer_time_neither_drops_nor_doubles_a_daily_run() {
+        for (text, after, wanted) in [
+            ("30 2 * * *", "2026-03-28T00:00Z", "28 02:30 CET, 29 03:00 CEST, 30 02:30 CEST"),
+            ("30 2 * * *", "2026-10-24T00:00Z", "24 02:30 CEST, 25 02:30 CEST, 26 02:30 CET"),
+            ("30 2,14 * * *", "2026-10-25T01:10Z", "25 14:30 CET, 26 02:30 CET, 26 14:30 CET"),
+            ("30 * * * *", "2026-03-29T00:00Z", "29 01:30 CET, 29 03:30 CEST, 29 04:30 CEST"),
+            ("30 * * * *", "2026-10-25T00:00Z", "25 02:30 CEST, 25 02:30 CET, 25 03:30 CET"),
+            ("0 6 13 * sun", "2026-01-05T00:00Z", "11 06:00 CET, 13 06:00 CET, 18 06:00 CET"),
+            ("05 08 * * 7", "2026-01-05T00:00Z", "11 08:05 CET, 18 08:05 CET, 25 08:05 CET"),
+            ("0 0 L * *", "2026-01-05T00:00Z", "31 00:00 CET, 28 00:00 CET, 31 00:00 CEST"),
+            ("@daily", "2026-01-05T00:00Z", "06 00:00 CET, 07 00:00 CET, 08 00:00 CET"),
+            ("@every 90m", "2026-01-05T00:10Z", "05 02:30 CET, 05 04:00 CET, 05 05:30 CET"),
+        ] {
+            assert_eq!(runs(text, after), wanted, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_without_runs_is_an_error() {
+        for text in [
+            "",
+            "61 * * * *",
+            "*/0 * * * *",
+            "0 0 30 2 *",
+            "@reboot",
+            "@every 0",
+            "@every x",
+            "\u{e9} * * * *",
+        ] {
+            assert!(Schedule::parse(text, "UTC").and_then(|it| it.check()).is_err(), "{text}");
+        }
+        assert!(Schedule::parse("@daily", "Mars/Olympus").is_err());
+    }
+}

@@ -1,0 +1,210 @@
+//! The users' tables as the journal has them, and the rule for a run that is due.
+
+use super::schedule::Schedule;
+use dc_model::cluster::cron::{Entry, Overlap, Table};
+use dc_model::codec::{DecodeError, Reader, Writer};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Record types.
+pub const INSTALLED: u16 = 61;
+pub const RAN: u16 = 62;
+
+/// What has become of an entry's runs.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Past {
+    /// Runs up to this second since 1970 are dealt with.
+    pub until_s: u64,
+    /// The job of the last run; 0 before the first.
+    pub job: u64,
+    /// Why the last run that was due has no job.
+    pub note: String,
+}
+
+/// The note that replaces a user's table; an empty table removes it.
+pub fn installed(uid: u32, now_s: u64, table: &Table) -> (u16, Vec<u8>) {
+    let mut w = Writer::new();
+    w.u32(uid);
+    w.u64(now_s);
+    table.encode(&mut w);
+    (INSTALLED, w.bytes)
+}
+
+/// The note that a run of the entry at this index is dealt with.
+pub fn ran(uid: u32, index: usize, past: &Past) -> (u16, Vec<u8>) {
+    let mut w = Writer::new();
+    w.u32(uid);
+    w.u32(index as u32);
+    w.u64(past.until_s);
+    w.u64(past.job);
+    w.bytes(past.note.as_bytes());
+    (RAN, w.bytes)
+}
+
+#[derive(Debug)]
+pub struct Progress {
+    pub past: Past,
+    /// The next run, or why there is none: the host may have lost the time zone.
+    pub next_s: Result<u64, String>,
+}
+
+impl Progress {
+    fn after(entry: &Entry, past: Past) -> Self {
+        Self {
+            next_s: Schedule::parse(&entry.schedule, &entry.zone).and_then(|it| it.next(past.until_s)),
+            past,
+        }
+    }
+}
+
+#[derive(Default, Debug)]
+pub struct Tables {
+    by_user: BTreeMap<u32, (Table, Vec<Progress>)>,
+    /// Time, user and index of every next run.
+    queue: BTreeSet<(u64, u32, usize)>,
+}
+
+impl Tables {
+    pub fn on_installed(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(payload);
+        let (uid, now_s, table) = (r.u32()?, r.u64()?, Table::decode(r)?);
+        let (before, progress) = self.by_user.remove(&uid).unwrap_or_default();
+        for (index, it) in progress.iter().enumerate() {
+            if let Ok(at) = it.next_s {
+                self.queue.remove(&(at, uid, index));
+            }
+        }
+        let mut before: Vec<_> = before.entries.into_iter().zip(progress).collect();
+        let mut progress = Vec::new();
+        for (index, entry) in table.entries.iter().enumerate() {
+            let same = before.iter().position(|(old, _)| old.command == entry.command);
+            let past = match same.map(|at| before.remove(at)) {
+                Some((old, it)) if (&old.schedule, &old.zone) == (&entry.schedule, &entry.zone) => it.past,
+                Some((_, it)) => Past { until_s: now_s, ..it.past },
+                None => Past { until_s: now_s, ..Past::default() },
+            };
+            let it = Progress::after(entry, past);
+            self.queue.extend(it.next_s.iter().map(|at| (*at, uid, index)));
+            progress.push(it);
+        }
+        if !table.text.is_empty() || !table.entries.is_empty() {
+            self.by_user.insert(uid, (table, progress));
+        }
+        r.end()
+    }
+
+    pub fn on_ran(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(payload);
+        let (uid, index) = (r.u32()?, r.u32()? as usize);
+        let past =
+            Past { until_s: r.u64()?, job: r.u64()?, note: String::from_utf8_lossy(r.bytes()?).into_owned() };
+        let found = self
+            .by_user
+            .get_mut(&uid)
+            .and_then(|(table, all)| table.entries.get(index).zip(all.get_mut(index)));
+        let (entry, progress) = found.ok_or(DecodeError::Unknown("entry of a cron table"))?;
+        if let Ok(at) = progress.next_s {
+            self.queue.remove(&(at, uid, index));
+        }
+        *progress = Progress::after(entry, past);
+        self.queue.extend(progress.next_s.iter().map(|at| (*at, uid, index)));
+        r.end()
+    }
+
+    pub fn text(&self, uid: u32) -> Option<&str> {
+        self.by_user.get(&uid).map(|(table, _)| table.text.as_str())
+    }
+
+    /// The time of the soonest run.
+    pub fn due_s(&self) -> Option<u64> {
+        self.queue.first().map(|(at, ..)| *at)
+    }
+
+    /// User, index, entry and past of the soonest run.
+    pub fn first(&self) -> Option<(u32, usize, Entry, Past)> {
+        let (_, uid, index) = *self.queue.first()?;
+        let (table, progress) = self.by_user.get(&uid)?;
+        Some((uid, index, table.entries.get(index)?.clone(), progress.get(index)?.past.clone()))
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = (u32, &Entry, &Progress)> {
+        self.by_user.iter().flat_map(|(uid, (table, all))| {
+            table.entries.iter().zip(all).map(|(entry, it)| (*uid, entry, it))
+        })
+    }
+
+    /// As the notes that rebuild it.
+    pub fn encode(&self, w: &mut Writer) {
+        w.u32(self.by_user.len() as u32);
+        for (uid, (table, progress)) in &self.by_user {
+            w.bytes(&installed(*uid, 0, table).1);
+            w.u32(progress.len() as u32);
+            progress.iter().enumerate().for_each(|(index, it)| w.bytes(&ran(*uid, index, &it.past).1));
+        }
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut tables = Self::default();
+        for _ in 0..r.count(8)? {
+            tables.on_installed(r.bytes()?)?;
+            (0..r.count(4)?).try_for_each(|_| tables.on_ran(r.bytes()?))?;
+        }
+        Ok(tables)
+    }
+}
+
+/// The state of the job of an entry's previous run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Previous {
+    Ended,
+    Waits,
+    Runs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Submit,
+    /// The new job waits for the end of the previous one.
+    Follow {
+        cancels: bool,
+    },
+    Skip(&'static str),
+}
+
+/// Decides on a run that is due. `is_missed`: the scheduler could not submit it on time.
+pub fn verdict(entry: &Entry, is_missed: bool, previous: Previous) -> Verdict {
+    match (previous, entry.overlap) {
+        _ if is_missed && !entry.catches_up => Verdict::Skip("skipped: its time was missed"),
+        (Previous::Ended, _) => Verdict::Submit,
+        (Previous::Waits, _) => Verdict::Skip("skipped: the last job was still waiting"),
+        (Previous::Runs, Overlap::Skip) => Verdict::Skip("skipped: the last job was still running"),
+        (Previous::Runs, overlap) => Verdict::Follow { cancels: overlap == Overlap::Replace },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edit_keeps_the_last_job_of_each_command() {
+        let mut tables = Tables::default();
+        let install = |tables: &mut Tables, now_s, lines: &[(&str, &str)]| {
+            let entry = |(schedule, command): &(&str, &str)| Entry {
+                schedule: format!("@every {schedule}"),
+                command: (*command).to_owned(),
+                ..Entry::default()
+            };
+            let table = Table { text: String::new(), entries: lines.iter().map(entry).collect() };
+            tables.on_installed(&installed(5, now_s, &table).1).unwrap();
+            tables.entries().map(|(.., it)| (it.past.job, it.next_s.clone().unwrap())).collect::<Vec<_>>()
+        };
+        install(&mut tables, 0, &[("100s", "a"), ("100s", "b")]);
+        for (index, job) in [(0, 7), (1, 8)] {
+            tables.on_ran(&ran(5, index, &Past { until_s: 100, job, note: String::new() }).1).unwrap();
+        }
+        let edited = install(&mut tables, 200, &[("100s", "new"), ("30s", "b"), ("100s", "a")]);
+        assert_eq!(edited, [(0, 300), (8, 210), (7, 200)]);
+        install(&mut tables, 200, &[]);
+        assert_eq!((tables.due_s(), tables.text(5)), (None, None));
+    }
+}

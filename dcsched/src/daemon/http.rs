@@ -1,0 +1,115 @@
+//! Serves the monitoring pages over HTTP, one request for each connection. Threads do the I/O and ask the loop
+//! for the text, so a slow client delays no decision, and a loop that hangs shows as status 503.
+
+use super::inbox::{Inbox, Post};
+use dc_config::Place;
+use dc_link::{LocalListener, LocalPolicy};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The limit for a client's request, and for the loop's answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_BYTES_MAX: usize = 8 << 10;
+const HEADERS_MAX: usize = 64;
+/// Further connections are closed at once.
+const CONNECTIONS_MAX: usize = 32;
+/// The pause after a failed accept, as for lack of descriptors.
+const PAUSE: Duration = Duration::from_millis(100);
+
+const PLAIN: &str = "text/plain";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0";
+
+pub enum Page {
+    Metrics,
+    Health,
+}
+
+pub struct Request {
+    pub page: Page,
+    /// The page, or why the scheduler is not healthy.
+    pub answer: Sender<Result<String, String>>,
+}
+
+/// Listens at the place; an error is one line.
+pub fn serve(place: &Place, policy: LocalPolicy) -> Result<Inbox<Request>, String> {
+    let accept: Box<dyn Fn() -> Option<OwnedFd> + Send> = match place {
+        Place::Tcp(at) => {
+            let listener = TcpListener::bind(&at.addresses()[..]).map_err(|error| error.to_string())?;
+            Box::new(move || Some(listener.accept().ok()?.0.into()))
+        }
+        Place::Unix(path) => {
+            let listener = LocalListener::bind(path, policy).map_err(|error| error.to_string())?;
+            Box::new(move || {
+                readable(&listener, PollTimeout::NONE)?;
+                Some(listener.accept().ok()??.0.into())
+            })
+        }
+    };
+    let run = move |post| {
+        let post = Arc::new(post);
+        loop {
+            match accept() {
+                Some(stream) if Arc::strong_count(&post) <= CONNECTIONS_MAX => {
+                    let post = Arc::clone(&post);
+                    let _ = thread::Builder::new().spawn(move || converse(stream.into(), &post));
+                }
+                Some(_) => {}
+                None => thread::sleep(PAUSE),
+            }
+        }
+    };
+    Inbox::of_thread("metrics", run).map_err(|errno| errno.desc().to_owned())
+}
+
+fn readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
+    (poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)).then_some(())
+}
+
+/// The method and the path of a request that is well-formed and on time.
+fn read_request(stream: &mut File) -> Option<(String, String)> {
+    let (mut bytes, mut len, began) = ([0; REQUEST_BYTES_MAX], 0, Instant::now());
+    loop {
+        readable(stream, PATIENCE.checked_sub(began.elapsed())?.try_into().ok()?)?;
+        len += stream.read(&mut bytes[len..]).ok().filter(|read| *read > 0)?;
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(&bytes[..len]).ok()?.is_complete() {
+            return Some((request.method?.to_owned(), request.path?.split('?').next()?.to_owned()));
+        }
+    }
+}
+
+fn converse(mut stream: File, post: &Post<Request>) {
+    let ask = |page, kind| {
+        let (answer, answered) = channel();
+        post.send(Request { page, answer });
+        match answered.recv_timeout(PATIENCE).unwrap_or_else(|_| Err("the scheduler's loop hangs".to_owned()))
+        {
+            Ok(text) => ("200 OK", kind, text),
+            Err(why) => ("503 Service Unavailable", PLAIN, why + "\n"),
+        }
+    };
+    let refuse = |status| (status, PLAIN, "GET /metrics or /health\n".to_owned());
+    let (method, path) = read_request(&mut stream).unwrap_or_default();
+    let (status, kind, body) = match (method.as_str(), path.as_str()) {
+        ("GET" | "HEAD", "/metrics") => ask(Page::Metrics, OPEN_METRICS),
+        ("GET" | "HEAD", "/health") => ask(Page::Health, PLAIN),
+        ("GET" | "HEAD", _) => refuse("404 Not Found"),
+        ("", _) => refuse("400 Bad Request"),
+        _ => refuse("405 Method Not Allowed"),
+    };
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}; charset=utf-8\r\nContent-Length: {}\r\nAllow: GET, HEAD\r\n\
+         Connection: close\r\n\r\n",
+        body.len()
+    );
+    // A page fits into the socket's buffer, so this does not block.
+    let _ = stream.write_all((head + if method == "HEAD" { "" } else { &body }).as_bytes());
+}

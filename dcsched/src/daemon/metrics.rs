@@ -1,0 +1,113 @@
+//! The pages `/metrics`, in OpenMetrics text, and `/health`; dcsched(8) lists both.
+
+use super::http::{self, Page, Request};
+use super::inbox::Inbox;
+use super::journal::Holds;
+use super::{Daemon, Settings, clock, rows};
+use dc_model::cluster::NodeState;
+use dc_model::exit;
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::os::fd::BorrowedFd;
+
+pub struct Metrics {
+    /// When this dcsched started, in seconds since 1970.
+    pub started_s: u64,
+    ended: BTreeMap<&'static str, u64>,
+    requests: Option<Inbox<Request>>,
+}
+
+impl Metrics {
+    pub fn start(settings: &Settings) -> Result<Self, String> {
+        let requests = settings.metrics.as_ref().map(|place| {
+            http::serve(place, settings.policy())
+                .map_err(|why| format!("scheduler.metrics of dc.toml, {place}: {why}"))
+        });
+        let ended =
+            [exit::OK, exit::DC_ERROR, exit::CANCELLED, exit::TIME_LIMIT].map(|it| (exit::state(it), 0));
+        Ok(Self { started_s: clock::unix_ms() / 1000, ended: ended.into(), requests: requests.transpose()? })
+    }
+
+    pub fn ready_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.requests.as_ref().map(Inbox::ready_fd)
+    }
+
+    pub fn on_ended(&mut self, status: u8) {
+        *self.ended.entry(exit::state(status)).or_default() += 1;
+    }
+}
+
+impl Daemon {
+    pub(super) fn on_scraped(&self) {
+        for Request { page, answer } in self.metrics.requests.iter().flat_map(Inbox::take) {
+            let _ = answer.send(match page {
+                Page::Metrics => Ok(self.metrics_text()),
+                Page::Health => self.health().map(|()| "ok\n".to_owned()),
+            });
+        }
+    }
+
+    fn health(&self) -> Result<(), String> {
+        if self.journal.is_full() {
+            return Err("the journal's disk is full".to_owned());
+        }
+        if self.journal.holds() != Holds::Nobody {
+            return Err("the journal's disk does not keep up".to_owned());
+        }
+        self.books.trouble.clone().map_or(Ok(()), Err)
+    }
+
+    /// Takes time for each node and each running job, and none for waiting jobs.
+    fn metrics_text(&self) -> String {
+        let begun = self.noted.ledger.begun().filter_map(|id| self.core.job(id));
+        let running = begun.filter(|view| rows::state(view) != "waiting").count() as u64;
+        let waiting = (self.core.jobs_unended() as u64).saturating_sub(running);
+        let mut nodes: BTreeMap<_, u64> =
+            NodeState::ALL.iter().filter(|it| !it.is_future()).map(|it| (it.word(), 0)).collect();
+        let (mut used, mut idle, mut unavailable) = (0, 0, 0);
+        for node in self.core.nodes() {
+            *nodes.entry(node.state.word()).or_default() += 1;
+            let (all, taken) = node.cores();
+            used += u64::from(taken);
+            *(if node.state == NodeState::Up { &mut idle } else { &mut unavailable }) +=
+                u64::from(all - taken);
+        }
+        let one = |value: u64| vec![("", value)];
+        let families = [
+            ("healthy", "1 if /health answers ok", one(self.health().is_ok().into())),
+            ("start_time_seconds", "Start of this dcsched, since 1970", one(self.metrics.started_s)),
+            ("jobs", "Jobs that have not ended", vec![("running", running), ("waiting", waiting)]),
+            (
+                "jobs_ended_total",
+                "Jobs ended since the start",
+                self.metrics.ended.clone().into_iter().collect(),
+            ),
+            ("subtasks", "Subtasks of jobs that have not ended", one(self.known.subtasks)),
+            ("nodes", "Known nodes", nodes.into_iter().collect()),
+            (
+                "cores",
+                "Cores of known nodes",
+                vec![("used", used), ("idle", idle), ("unavailable", unavailable)],
+            ),
+            ("connections", "Connections of nodes and commands", one(self.links.ids().len() as u64)),
+            ("journal_records_total", "Records of the journal", one(self.journal.mark())),
+            (
+                "books_pending_jobs",
+                "Ended jobs that the database lacks",
+                one(self.noted.ledger.closed().len() as u64),
+            ),
+            ("cron_entries", "Entries of all cron tables", one(self.noted.cron.entries().count() as u64)),
+        ];
+        let mut text = String::new();
+        for (name, help, samples) in families {
+            let (family, kind) =
+                name.strip_suffix("_total").map_or((name, "gauge"), |family| (family, "counter"));
+            let _ = writeln!(text, "# TYPE dc_{family} {kind}\n# HELP dc_{family} {help}.");
+            for (state, value) in samples {
+                let labels = if state.is_empty() { String::new() } else { format!("{{state=\"{state}\"}}") };
+                let _ = writeln!(text, "dc_{name}{labels} {value}");
+            }
+        }
+        text + "# EOF\n"
+    }
+}

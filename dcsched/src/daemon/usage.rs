@@ -1,0 +1,148 @@
+//! Writes the ledger's notes ahead of the decisions that they belong to, and describes jobs for the books.
+
+use super::{Daemon, Failed, clock, rows};
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::books::{Entry, TEXT_BYTES_MAX};
+use dc_model::wire::Usage;
+use dc_model::{Record, SubtaskId, exit};
+use dcsched_books::note::{Clock, Note, Used};
+use dcsched_core::cluster::JobId;
+
+/// Resolution of the ledger's clock: it bounds the number of clock records.
+const CLOCK_NS: u64 = 10_000_000;
+
+impl Daemon {
+    /// Call before the decision is appended.
+    pub(super) fn account_for(&mut self, decision: &ClusterRecord) -> Result<(), Failed> {
+        match *decision {
+            ClusterRecord::Submitted { .. }
+            | ClusterRecord::JobBegan { .. }
+            | ClusterRecord::Requeued { .. } => {
+                self.note_clock()?;
+            }
+            ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
+                self.note_holds(allocation, self.core.held(allocation).map(|(_, cores)| cores).sum())?;
+            }
+            ClusterRecord::Job { job, ref record } => self.account_in_job(job, record)?,
+            _ => {}
+        }
+        self.noted.on_decision(decision);
+        Ok(())
+    }
+
+    fn account_in_job(&mut self, job: JobId, record: &Record) -> Result<(), Failed> {
+        match *record {
+            Record::Launched { .. } => self.note_clock(),
+            Record::Node { cores, .. } if self.core.job(job).is_some_and(|it| it.wants().nodes.exclusive) => {
+                self.note_holds(job, cores)
+            }
+            Record::Measured { subtask, ran_ns, kept_ns, .. } => {
+                let reported = std::mem::take(&mut self.books.reported);
+                self.note_used(job, subtask, ran_ns, Usage { kept_ns, ..reported })
+            }
+            Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
+                // Attempts that were lost, cancelled or timed out are not measured: the clock gives their run time.
+                let unreported = self.noted.ledger.attempt(job, subtask).filter(|it| it.used.is_none());
+                let Some(running) = unreported else { return Ok(()) };
+                let reported = std::mem::take(&mut self.books.reported);
+                self.note_used(job, subtask, clock::now().saturating_sub(running.since), reported)
+            }
+            Record::Ended { status } => {
+                self.owe_notification(job, status)?;
+                self.metrics.on_ended(status);
+                let Some(entry) = self.final_entry(job, status) else { return Ok(()) };
+                self.note(Note::Closing(entry.into()).encode())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn note_clock(&mut self) -> Result<(), Failed> {
+        let tick = clock::now();
+        if tick.abs_diff(self.noted.ledger.clock().tick) < CLOCK_NS {
+            return Ok(());
+        }
+        self.note(Note::Clock(Clock { tick, unix_ms: clock::unix_ms() }).encode())
+    }
+
+    fn note_holds(&mut self, job: JobId, cores: u32) -> Result<(), Failed> {
+        self.note_clock()?;
+        self.note(Note::Holds { job, cores }.encode())
+    }
+
+    fn note_used(&mut self, job: JobId, subtask: SubtaskId, ran_ns: u64, usage: Usage) -> Result<(), Failed> {
+        let Some(spec) = self.core.job(job).and_then(|view| view.job()).map(|job| job.spec()) else {
+            return Ok(());
+        };
+        let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
+        let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
+        let is_counted =
+            spec.is_gang() && self.noted.ledger.attempt(job, subtask).is_some_and(|it| it.shares_rank);
+        let used = match is_counted {
+            true => Used { cells: need.cells, ..Used::default() },
+            false => Used {
+                core_us: core_us(ran_ns),
+                lost_us: core_us(ran_ns.saturating_sub(usage.kept_ns)),
+                cpu_us: usage.cpu_us,
+                peak_bytes: usage.peak_bytes,
+                cells: need.cells,
+            },
+        };
+        self.note(Note::Used { job, subtask, used }.encode())
+    }
+
+    /// The entry of a job that has not ended.
+    pub(super) fn entry(&mut self, job: JobId) -> Option<Entry> {
+        let described = self.known.described(&self.core, job)?;
+        let (view, record) = (self.core.job(job)?, &described.record);
+        let wants = view.wants();
+        let parent = wants.allocation.and_then(|id| self.core.job(id));
+        let ticket = &parent.unwrap_or(view).wants().ticket;
+        let limit_ns = wants.holds.as_ref().map_or(wants.time_limit_ns, |holds| holds.time_limit_ns);
+        // Behind an interpreter or a wrapper the kernel is the program that it runs.
+        let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
+        let mut nodelist = Vec::new();
+        let mut bytes = "...".len();
+        for name in self.noted.ledger.nodes(job).map(|node| self.node_name(node)) {
+            bytes += name.len() + 1;
+            if bytes > TEXT_BYTES_MAX {
+                nodelist.push("...".to_owned());
+                break;
+            }
+            nodelist.push(name);
+        }
+        Some(Entry {
+            uid: view.uid().into(),
+            limit_ms: limit_ns.unwrap_or(0) / 1_000_000,
+            subtasks: record.subtasks.len().into(),
+            name: record.name.clone(),
+            account: ticket.account.clone(),
+            queue: ticket.queue.clone(),
+            kernel: if wants.holds.is_some() || record.options.array.is_some() {
+                "(script)".to_owned()
+            } else {
+                program.to_string_lossy().into_owned()
+            },
+            state: rows::state(&view).to_owned(),
+            nodelist: nodelist.join(","),
+            ..self.noted.ledger.entry(job, wants.allocation.unwrap_or(0), clock::now())
+        })
+    }
+
+    fn final_entry(&mut self, job: JobId, status: u8) -> Option<Entry> {
+        let (entry, described) = (self.entry(job)?, self.known.described(&self.core, job)?);
+        let cells =
+            described.record.subtasks.iter().map(|it| u128::from(it.cells)).filter(|cells| *cells > 0);
+        let (most, sum, count) =
+            cells.fold((0, 0, 0), |(most, sum, count), it| (it.max(most), sum + it, count + 1));
+        let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
+        Some(Entry {
+            status: status.into(),
+            state: exit::state(status).to_owned(),
+            ended_ms: clock::unix_ms(),
+            balance_permille: (most * count * 1000).checked_div(sum).unwrap_or(0) as u64,
+            saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
+            ..entry
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! Accounting: what a job used, sums over jobs, and queries for both (docs/books.md).
+
+use super::lists::{get_list, get_text, get_texts, put_list, put_text, put_texts};
+use crate::codec::{DecodeError, Reader, Writer};
+
+/// The longest text of a row, in bytes.
+pub const TEXT_BYTES_MAX: usize = 1024;
+/// The most jobs in one answer.
+pub const PAGE_JOBS: usize = 1500;
+/// The most values of one filter.
+pub const VALUES_MAX: usize = 1000;
+/// `ended_ms` of a job that has not ended; also the largest number that the database holds.
+pub const NOT_ENDED: u64 = i64::MAX as u64;
+
+/// A row of numbers and texts. Messages, the journal and the database have its fields in this order.
+pub trait Row: Default {
+    const NUMBERS: &[&str];
+    const TEXTS: &[&str];
+
+    fn fields(&self) -> (Vec<u64>, Vec<&str>);
+
+    fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>);
+
+    fn encode(&self, w: &mut Writer) {
+        let (numbers, texts) = self.fields();
+        numbers.into_iter().for_each(|number| w.u64(number));
+        for text in texts {
+            let longest = (0..=text.len().min(TEXT_BYTES_MAX)).rev().find_map(|end| text.get(..end));
+            put_text(w, longest.unwrap_or_default());
+        }
+    }
+
+    fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut row = Self::default();
+        let (numbers, texts) = row.fields_mut();
+        for number in numbers {
+            *number = r.u64()?;
+        }
+        for text in texts {
+            *text = get_text(r, TEXT_BYTES_MAX)?;
+        }
+        Ok(row)
+    }
+}
+
+macro_rules! row {
+    ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; }) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Default, Debug)]
+        pub struct $name {
+            $(pub $number: u64,)+
+            $(pub $text: String,)+
+        }
+
+        impl Row for $name {
+            const NUMBERS: &[&str] = &[$(stringify!($number)),+];
+            const TEXTS: &[&str] = &[$(stringify!($text)),+];
+
+            fn fields(&self) -> (Vec<u64>, Vec<&str>) {
+                (vec![$(self.$number),+], vec![$(&self.$text),+])
+            }
+
+            fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>) {
+                (vec![$(&mut self.$number),+], vec![$(&mut self.$text),+])
+            }
+        }
+    };
+}
+
+pub(super) use row;
+
+row! {
+    /// One job; docs/books.md describes the fields.
+    Entry {
+        numbers: id, parent, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
+            subtasks, cells, balance_permille, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms;
+        texts: name, user, account, queue, kernel, state, nodelist;
+    }
+}
+
+row! {
+    /// Totals of the jobs that have equal texts here. Texts that the query does not group by are empty.
+    Sum {
+        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms;
+        texts: user, account, queue, kernel, month;
+    }
+}
+
+/// Selects jobs. An empty list accepts every value.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Query {
+    /// These jobs and their steps.
+    pub ids: Vec<u64>,
+    pub uids: Vec<u64>,
+    pub names: Vec<String>,
+    pub accounts: Vec<String>,
+    pub queues: Vec<String>,
+    pub states: Vec<String>,
+    pub without_steps: bool,
+    /// The least `ended_ms`, and the least `id` of jobs that ended exactly then. Answers are in this order.
+    pub from: (u64, u64),
+    /// Listed jobs were submitted before this time; summed jobs ended before it.
+    pub until_ms: u64,
+    /// Texts of [`Sum`] to group by; empty: jobs are listed.
+    pub by: Vec<String>,
+}
+
+impl Query {
+    pub(super) fn encode(&self, w: &mut Writer) {
+        [&self.ids, &self.uids].into_iter().for_each(|list| put_list(w, list, |w, number| w.u64(*number)));
+        for list in [&self.names, &self.accounts, &self.queues, &self.states, &self.by] {
+            put_texts(w, list);
+        }
+        w.u8(u8::from(self.without_steps));
+        [self.from.0, self.from.1, self.until_ms].into_iter().for_each(|number| w.u64(number));
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            ids: get_list(r, 8, Reader::u64)?,
+            uids: get_list(r, 8, Reader::u64)?,
+            names: get_texts(r, TEXT_BYTES_MAX)?,
+            accounts: get_texts(r, TEXT_BYTES_MAX)?,
+            queues: get_texts(r, TEXT_BYTES_MAX)?,
+            states: get_texts(r, TEXT_BYTES_MAX)?,
+            by: get_texts(r, TEXT_BYTES_MAX)?,
+            without_steps: r.bool()?,
+            from: (r.u64()?, r.u64()?),
+            until_ms: r.u64()?,
+        })
+    }
+
+    /// Whether a filter has more than [`VALUES_MAX`] values.
+    #[must_use]
+    pub fn is_too_long(&self) -> bool {
+        let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);
+        texts.into_iter().chain([self.ids.len(), self.uids.len()]).any(|count| count > VALUES_MAX)
+    }
+}

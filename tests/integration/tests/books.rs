@@ -1,0 +1,294 @@
+//! Accounting, recurring jobs, `--notify` and monitoring, in a cluster of two nodes with two cores each.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+use dc_integration::small::Small;
+use dc_integration::{Scratch, built, until};
+use dc_model::cluster::books::{Entry, PAGE_JOBS};
+use serde_json::{Value, json};
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+
+const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
+
+/// The output of a command that must succeed.
+fn out(small: &Small, name: &str, args: &[&str]) -> String {
+    let (status, out, err) = small.said(name, args);
+    assert_eq!(status, 0, "{name} {args:?}: {err}");
+    out
+}
+
+fn jobs(small: &Small, args: &[&str]) -> Vec<Value> {
+    small.rows("dcacct", &[&["-S", "now-1hour"], args].concat(), "jobs")
+}
+
+fn number(row: &Value, name: &str) -> u64 {
+    row[name].as_u64().unwrap_or_else(|| panic!("{name}: {row}"))
+}
+
+fn fields(row: &Value, names: &str) -> Value {
+    names.split(' ').map(|name| row[name].clone()).collect()
+}
+
+fn restart(small: &mut Small) {
+    small.kill_dcsched();
+    small.start_dcsched();
+}
+
+fn http(small: &Small, request: &str) -> String {
+    let mut stream = UnixStream::connect(small.path("metrics")).unwrap();
+    stream.write_all(format!("{request} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+#[test]
+fn a_job_is_booked_with_what_it_used() {
+    let small = Small::start();
+    fs::write(small.path("list"), "a 100\nb 100\nc 200\n").unwrap();
+    // Each subtask is killed once: all of its work before a checkpoint, or after it.
+    let work = "dd if=/dev/zero of=/dev/null bs=64M count=4 2>/dev/null";
+    let save = format!("echo state | {} save --step 1", built("dcspool").display());
+    for (first, second) in [(work, &*save), (&*save, work)] {
+        let kernel = format!("[ $DC_ATTEMPT = 2 ] || {{ {first}; {second}; kill -9 $$; }}");
+        out(&small, "dcrun", &["-n", "2", "--subtasks", "list", "--", "sh", "-c", &kernel]);
+    }
+    let [kept, lost] = &jobs(&small, &[])[..] else { panic!() };
+    let facts = fields(kept, "state status subtasks cells restarts balance_permille cores");
+    assert_eq!(facts, json!(["completed", 0, 3, 400, 3, 1500, 2]));
+    assert!((64 << 20..128 << 20).contains(&number(kept, "peak_bytes")), "{kept}");
+    assert!(number(kept, "cpu_ms") > 0 && number(lost, "lost_ms") > 0, "{kept} {lost}");
+    let useful_ms = number(kept, "core_ms") - number(kept, "lost_ms");
+    assert!(useful_ms > number(kept, "cpu_ms") / 2, "{kept}");
+    assert_eq!(number(kept, "saved_ms"), useful_ms / 2);
+    assert!(["submitted_ms", "started_ms", "ended_ms"].map(|name| number(kept, name)).is_sorted());
+
+    out(&small, "dcbatch", &["-W", "-J", "=a|\"b", "--wrap", "true"]);
+    let shown = |form| out(&small, "dcacct", &["-j", "3", "--format=JobIDRaw,JobName%30,ExitCode", form]);
+    assert_eq!(shown("-nP"), "3|=a\\u{7c}\"b|0:0\n");
+    assert_eq!(shown("--csv"), "jobid,jobname,exitcode\n3,\"'=a|\"\"b\",0:0\n");
+    for other in [["-s", "F,TO"], ["-A", "other"], ["-u", "54321"], ["-E", "now-30minutes"]] {
+        assert!(jobs(&small, &other).is_empty(), "{other:?}");
+    }
+    assert_eq!([["-j", "9"], ["-S", "soon"]].map(|args| small.said("dcacct", &args).0), [1, 125]);
+}
+
+#[test]
+fn a_script_is_charged_once_across_a_kill_of_the_scheduler() {
+    let mut small = Small::start();
+    let script = format!("{} -n 2 sleep 0.05; touch stepped; {WAITS}; exit 3", built("dcrun").display());
+    out(&small, "dcbatch", &["-n", "4", "-A", "sea", "--wrap", &script]);
+    until("the step", || small.path("stepped").exists().then_some(()));
+    assert_eq!(out(&small, "dcacct", &["-bnP", "-j", "1"]), "1|running|\n2|completed|0:0\n");
+    restart(&mut small);
+    fs::write(small.path("go"), "").unwrap();
+    let script = until("its end", || jobs(&small, &["-X", "-s", "failed"]).pop());
+    assert_eq!(fields(&script, "status cores nodes"), json!([3, 4, 2]));
+    assert_eq!(number(&script, "core_ms") / 4, number(&script, "elapsed_ms"));
+    let sums = small.rows("dcacct", &["--by", "user,account"], "sums");
+    assert_eq!(fields(&sums[0], "account jobs failed core_ms"), json!(["sea", 2, 1, script["core_ms"]]));
+    assert_eq!(out(&small, "dcacct", &["--by", "kernel", "-nPo", "kernel,jobs"]), "(script)|1\nsleep|1\n");
+}
+
+#[test]
+fn an_attempt_that_times_out_is_charged() {
+    let small = Small::start();
+    assert_eq!(
+        small.said("dcrun", &["-c", "2", "--subtask-time", "1s", "--restarts", "0", "sleep", "60"]).0,
+        124
+    );
+    let job = jobs(&small, &[]).remove(0);
+    assert!(number(&job, "core_ms") >= 2000 && number(&job, "peak_bytes") > 0, "{job}");
+    assert_eq!(job["lost_ms"], job["core_ms"]);
+}
+
+#[test]
+fn long_lists_and_reports_come_whole() {
+    let small = Small::without_nodes();
+    let count = 2 * PAGE_JOBS as u64;
+    let entry = |id| Entry { id, ended_ms: (count - id) / 7, kernel: format!("{id:04}"), ..Entry::default() };
+    dcsched_books::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry)).unwrap();
+    let wanted: String = (1..=count).map(|id| format!("{id:04}\n")).collect();
+    for [option, value] in [["-E", "now"], ["--by", "kernel"]] {
+        assert_eq!(out(&small, "dcacct", &["-anPo", "kernel", option, value]), wanted);
+    }
+}
+
+/// A mounted file system.
+struct Disk(std::path::PathBuf);
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn jobs_outlast_a_full_disk_and_kills() {
+    let mut small = Small::start();
+    let (dir, filler) = (small.path("disk"), small.path("disk/filler"));
+    fs::create_dir(&dir).unwrap();
+    let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=256k", "tmpfs"]).arg(&dir).output();
+    let disk = mounted.is_ok_and(|it| it.status.success()).then(|| Disk(dir.clone()));
+    if disk.is_some() {
+        fs::write(&filler, vec![1; 1 << 20]).unwrap_err();
+    } else {
+        eprintln!("no disk can be mounted here: a missing directory stands for the full one");
+        fs::remove_dir(&dir).unwrap();
+    }
+    small.configure("books = \"./disk/books\"\nmetrics = \"./metrics\"\nended_jobs_max = 1");
+    restart(&mut small);
+    (0..3).for_each(|_| drop(out(&small, "dcrun", &["true"])));
+    let health =
+        until("the failed write", || Some(http(&small, "GET /health")).filter(|it| it.contains(" 503 ")));
+    assert!(health.contains("cannot write the books"), "{health}");
+    let before = jobs(&small, &[]);
+    assert_eq!(before.len(), 3);
+    restart(&mut small);
+    assert_eq!(jobs(&small, &[]), before);
+    if disk.is_some() { fs::remove_file(filler) } else { fs::create_dir(dir) }.unwrap();
+    until("the write", || http(&small, "GET /metrics").contains("\ndc_books_pending_jobs 0\n").then_some(()));
+    assert!(http(&small, "GET /health").starts_with("HTTP/1.1 200 OK\r\n"));
+    restart(&mut small);
+    assert_eq!(jobs(&small, &[]), before);
+}
+
+#[test]
+fn metrics_count_jobs_nodes_and_cores() {
+    let mut small = Small::start();
+    small.configure("metrics = \"0.0.0.0:9100\"");
+    assert!(small.said("dcsched", &["--check-config"]).2.contains("127.0.0.1:PORT"));
+    small.configure("metrics = \"./metrics\"");
+    restart(&mut small);
+    let _silent = UnixStream::connect(small.path("metrics")).unwrap();
+    out(&small, "dcrun", &["-N", "2", "true"]);
+    out(&small, "dcbatch", &["--wrap", WAITS]);
+    out(&small, "dcbatch", &["--hold", "--wrap", "true"]);
+    let text = http(&small, "GET /metrics");
+    assert!(text.contains("application/openmetrics-text") && text.ends_with("\n# EOF\n"), "{text}");
+    let counts = [
+        ("jobs", "running", 1),
+        ("jobs", "waiting", 1),
+        ("jobs_ended_total", "completed", 1),
+        ("nodes", "up", 2),
+        ("cores", "idle", 3),
+    ];
+    for (name, state, count) in counts {
+        assert!(text.contains(&format!("\ndc_{name}{{state=\"{state}\"}} {count}\n")), "{name}: {text}");
+    }
+    let page = fs::read_to_string(dc_integration::root().join("man/dcsched.8")).unwrap();
+    for name in
+        text.lines().filter(|line| line.starts_with("dc_")).filter_map(|it| it.split([' ', '{']).next())
+    {
+        assert!(page.contains(&format!(".It Li {name}\n")), "{name}");
+    }
+    let statuses = ["GET /", "POST /health", "?"].map(|request| http(&small, request)[9..12].to_owned());
+    assert_eq!(statuses, ["404", "405", "400"]);
+}
+
+const TELL: &str = "echo \"$DC_NOTIFY_JOB $DC_NOTIFY_NAME $DC_NOTIFY_STATE $DC_NOTIFY_STATUS\" >>told";
+
+#[test]
+fn each_end_is_notified_once() {
+    let mut small = Small::without_nodes();
+    out(&small, "dcbatch", &["-J", "$(id)", "--notify", &format!("{TELL}; echo oops >&2"), "--wrap", "true"]);
+    out(&small, "dccancel", &["1"]);
+    restart(&mut small);
+    small.spawn("dcd", &["--name", "n1"]);
+    let settle = || until("an empty queue", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));
+    settle();
+    out(&small, "dcrun", &["--notify", TELL, "true"]);
+    out(&small, "dcrun", &["--detach", "--notify", TELL, "false"]);
+    settle();
+    let told = fs::read_to_string(small.path("told")).unwrap();
+    assert_eq!(told, "1 $(id) cancelled 143\n3 true completed 0\n4 false failed 1\n");
+    assert_eq!(fs::read_to_string(small.path("dc-1.notify")).unwrap(), "oops\n");
+    assert!(!small.path("dc-4.notify").exists());
+}
+
+#[test]
+fn dcrun_notifies_on_one_machine() {
+    let scratch = Scratch::new();
+    let run = scratch.dcrun("-J here --notify").arg(format!("{TELL}; exit 9")).script("exit 3").run();
+    run.ends_with(3).says(&["--notify failed"]);
+    assert_eq!(fs::read_to_string(scratch.path("told")).unwrap(), " here failed 3\n");
+}
+
+/// Installs a table whose jobs run in the cluster's directory; gives status and messages.
+fn install(small: &Small, text: &str) -> (i32, String) {
+    fs::write(small.path("table"), text).unwrap();
+    let done = small.command("dccron", &["table"]).env("HOME", small.path("")).output().unwrap();
+    (done.status.code().unwrap(), String::from_utf8(done.stderr).unwrap())
+}
+
+#[test]
+fn a_table_is_edited_listed_and_removed() {
+    let mut small = Small::without_nodes();
+    let text = "CRON_TZ=Asia/Tokyo\n#DC -J leap\n30 9 29 2 * true\n";
+    assert_eq!(install(&small, text), (0, String::new()));
+    for (bad, why) in [
+        ("\n61 * * * * true", "line 2: 61"),
+        ("", "dccron -r"),
+        ("* * * * true", "line 1: wanted five"),
+        ("0 0 30 2 * true", "line 1: no date"),
+        ("CRON_TZ=Nowhere\n@daily true", "time zone Nowhere"),
+        ("#DC --overlap never\n@daily true", "line 1: --overlap"),
+        ("#DC -t soon\n@daily true", "line 2: -t"),
+        ("@daily true\n#DC -n 2", "line 2: options"),
+    ] {
+        let (status, err) = install(&small, bad);
+        assert!(status == 125 && err.contains(why) && err.lines().count() == 1, "{bad}: {err}");
+    }
+    let edit = |editor| {
+        small.command("dccron", &["-e"]).env("VISUAL", editor).env("TMPDIR", small.path("")).output().unwrap()
+    };
+    let err = String::from_utf8(edit("sed -i s/30/99/").stderr).unwrap();
+    let kept = err.trim_end().rsplit_once("kept in ").unwrap().1;
+    assert_eq!(fs::read_to_string(kept).unwrap(), text.replace("30", "99"));
+    assert!(edit("sed -i s/30/45/").status.success());
+    restart(&mut small);
+    assert_eq!(out(&small, "dccron", &["-l"]), text.replace("30", "45"));
+    let runs = small.rows("dcqueue", &["--cron"], "runs");
+    assert!(runs[0]["next"].as_str().unwrap().ends_with("-02-29T00:45:00Z"), "{runs:?}");
+    assert!(out(&small, "dcqueue", &[]).contains("leap"));
+    out(&small, "dccron", &["-r"]);
+    assert_eq!(small.said("dccron", &["-l"]).0, 1);
+    assert!(small.rows("dcqueue", &["--cron"], "runs").is_empty());
+}
+
+#[test]
+fn overlapping_runs_are_skipped_queued_or_replaced() {
+    let small = Small::start();
+    let entry = |mode| format!("#DC -J {mode} --overlap {mode}\n@every 1s echo $GIVEN >>{mode}; {WAITS}\n");
+    assert_eq!(
+        install(&small, &format!("GIVEN='a b'\n{}", ["skip", "queue", "replace"].map(entry).concat())).0,
+        0
+    );
+    let states = |name| out(&small, "dcqueue", &["-a", "-n", name, "-h", "-o", "state"]);
+    until("two replaced runs", || states("replace").starts_with("cancelled\ncancelled\n").then_some(()));
+    assert_eq!([states("skip"), states("queue")], ["running\n", "running\nwaiting\n"]);
+    assert!(out(&small, "dcqueue", &["--cron", "-n", "skip"]).contains("still running"));
+    out(&small, "dccron", &["-r"]);
+    fs::write(small.path("go"), "").unwrap();
+    until("the queued run", || (states("queue") == "completed\ncompleted\n").then_some(()));
+    assert_eq!(fs::read_to_string(small.path("queue")).unwrap(), "a b\na b\n");
+}
+
+#[test]
+fn a_run_that_was_missed_is_made_up_for() {
+    let mut small = Small::without_nodes();
+    let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    // The only multiple of this period in decades is a moment ahead.
+    let due_s = now_s() + 4;
+    let entry = |mode| format!("#DC -J {mode} --catch-up {mode}\n@every {due_s}s true\n");
+    assert_eq!(install(&small, &["once", "none"].map(entry).concat()), (0, String::new()));
+    small.kill_dcsched();
+    until("the time of the run", || (now_s() >= due_s).then_some(()));
+    small.start_dcsched();
+    restart(&mut small);
+    assert_eq!(out(&small, "dcqueue", &["-h", "-o", "name"]), "once\n");
+    assert!(out(&small, "dcqueue", &["--cron", "-n", "none"]).contains("missed"));
+}
