@@ -350,3 +350,15 @@ fn a_job_that_ended_early_is_resumed_by_its_number() {
     assert_eq!(small.said("dcctl", &["reload"]).0, 0);
     until("the removal of a forgotten job's files", || (files(&small) == [0, 0]).then_some(()));
 }
+
+#[test]
+fn a_requeue_is_no_failure_of_an_mpi_job() {
+    let small = Small::start();
+    let kernel = format!("echo $DC_ATTEMPT >>runs; [ $DC_ATTEMPT = 2 ] || {UNTIL_GO}");
+    let args = ["--detach", "--mpi=native", "--restarts=0", "-n", "3", "sh", "-c", &kernel];
+    assert_eq!(small.said("dcrun", &args).0, 0);
+    has_text(&small, "runs", "1\n1\n1\n");
+    assert_eq!(small.said("dcctl", &["requeue", "1"]).0, 0);
+    assert_eq!(ended(&small, "1")["status"], 0);
+    has_text(&small, "runs", "1\n1\n1\n2\n2\n2\n");
+}

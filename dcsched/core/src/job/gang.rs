@@ -384,7 +384,7 @@ impl Job {
     pub(super) fn on_gang_ended(&mut self, subtask: SubtaskId, end: End, out: &mut Vec<Action>) {
         self.live.unknown.remove(subtask);
         let further = self.live.on_reached(subtask, end.progress_cells);
-        let is_running = self.durable.phase == JobPhase::Running;
+        let is_running = self.durable.phase == JobPhase::Running && !self.is_paused;
         let Some(gang) = &mut self.gang else { return };
         let count = gang.subtasks();
         let Some(flight) = gang.flight.as_mut().filter(|flight| !flight.ends.contains_key(&subtask)) else {
@@ -435,10 +435,10 @@ impl Job {
             }
             return;
         }
-        let is_stopping = self.durable.phase != JobPhase::Running;
+        let is_stopping = self.durable.phase != JobPhase::Running || self.is_paused;
         let why = flight.given_up.unwrap_or(if is_stopping { GiveUp::Stopped } else { GiveUp::Gang });
         let mut may_go_on = true;
-        let culprit = flight.culprit.or(flight.lost).filter(|_| flight.given_up.is_none());
+        let culprit = flight.culprit.or(flight.lost).filter(|_| flight.given_up.is_none() && !self.is_paused);
         if let Some(failed) = culprit {
             let checkpoint = left_by_all(&flight);
             let advanced = checkpoint.is_some() || flight.further;
