@@ -34,12 +34,12 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4c, "results lost", 8 << 20),
     (0x4d, "forget", 5 << 20),
     (0x4e, "cancel", 8 << 20),
-    (0x5b, "cancel tasks", 8 << 20),
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
     (0x58, "books", 1 << 20),
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
+    (0x5b, "cancel tasks", 8 << 20),
     (0x5d, "horizon", 64),
 ];
 

@@ -1,7 +1,7 @@
 //! Enrolment: the scheduler records a user's key without a token, because the kernel of the scheduler's host,
 //! a submit host or a node vouches for the user.
 
-use super::lists::{get_text, put_text};
+use super::lists::{get_option, get_text, put_option, put_text};
 use crate::codec::{DecodeError, Reader, Writer};
 
 /// The longest name of a user, in bytes.
@@ -30,7 +30,7 @@ impl Enrol {
         w.raw(&self.knows);
         w.raw(&self.public);
         w.raw(&self.signature);
-        self.job.iter().for_each(|job| w.u64(*job));
+        put_option(w, self.job, |w, job| w.u64(job));
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -40,7 +40,7 @@ impl Enrol {
             knows: r.array()?,
             public: r.array()?,
             signature: r.array()?,
-            job: if r.rest().is_empty() { None } else { Some(r.u64()?) },
+            job: get_option(r, Reader::u64)?,
         })
     }
 }
