@@ -9,6 +9,7 @@ pub mod launch;
 pub mod many;
 pub mod mask;
 pub mod mpi;
+pub mod order;
 pub mod restart;
 pub mod slurm;
 pub mod split;

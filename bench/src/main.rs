@@ -129,6 +129,8 @@ pub enum Figure {
     Submit,
     /// Queries of dcacct out of a million jobs, beside awk
     Books,
+    /// One user's submissions during another's flood; a million waiting jobs on a thousand nodes
+    Order,
     /// A cluster of four nodes on this machine: its rate beside dcrun alone, restarts, a lost node, a flood of output
     Cluster,
     /// On a real Slurm of four nodes: subtasks, arrays, the start and an MPI model beside Slurm's own ways
@@ -207,6 +209,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
             Figure::Submit => ("submit", figures::submit::measure(&setting)?),
             Figure::Books => ("books", figures::books::measure(&setting)?),
+            Figure::Order => ("order", figures::order::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
             Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
             Figure::Decide => ("decide", figures::decide::measure(&setting)?),

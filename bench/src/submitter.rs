@@ -47,7 +47,7 @@ fn lost(error: impl std::fmt::Display) -> BenchError {
 
 impl Submitter {
     pub fn connect(socket: &Path) -> Result<Self, BenchError> {
-        let (stream, credentials) = dial_local(socket, &LocalPolicy::Own).map_err(lost)?;
+        let (stream, credentials) = dial_local(socket, &LocalPolicy::Everyone).map_err(lost)?;
         let from = Parties::of(&[Party::Local]);
         let rules: Vec<_> =
             TO_CLIENT.iter().map(|kind| Rule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();

@@ -5,6 +5,7 @@ use crate::error::quoted;
 use crate::key::AnyKey;
 use crate::keys;
 use crate::node::{NODES_MAX, Part};
+use crate::order::Order;
 use crate::place::{HostPort, Place};
 use crate::reader::Reader;
 use crate::{ConfigError, Mistake, Surroundings};
@@ -134,6 +135,7 @@ pub struct Config {
     pub cluster: Cluster,
     pub scheduler: Scheduler,
     pub providers: Vec<crate::Provider>,
+    pub order: Order,
     pub checkpoints: Checkpoints,
     pub streams: Streams,
     pub client: Client,
@@ -181,6 +183,7 @@ impl Config {
         let has_scheduler = reader.has("scheduler");
         let cluster = cluster(&mut reader);
         let scheduler = scheduler(&mut reader, &base, is_system);
+        let order = Order::read(&mut reader);
         let node = node(&mut reader);
         let nodes = nodes(&mut reader);
         let providers = crate::provider::read(&mut reader, &scheduler);
@@ -201,6 +204,7 @@ impl Config {
             cluster,
             scheduler,
             providers,
+            order,
             checkpoints,
             streams,
             client,

@@ -6,13 +6,16 @@ use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
     RelayOf, SchedulerPlace, Size, Time, Told, TopologyOf,
 };
+use crate::order::keys as order;
 use crate::provider::{Arguments, ProviderKind};
 use std::marker::PhantomData;
 
-const S: u64 = 1000;
+pub use order::LISTED;
+
+pub(crate) const S: u64 = 1000;
 const M: u64 = 60 * S;
 const H: u64 = 60 * M;
-const D: u64 = 24 * H;
+pub(crate) const D: u64 = 24 * H;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -20,7 +23,12 @@ const TIB: u64 = 1 << 40;
 const SUBMIT_BYTES_MAX_MAX: u64 = dc_model::cluster::SUBMIT_BYTES_MAX as u64;
 
 /// A key with a default; a reload applies changes.
-const fn live<K: Kind>(table: &'static str, name: &'static str, kind: K, initial: K::Value) -> Key<K> {
+pub(crate) const fn live<K: Kind>(
+    table: &'static str,
+    name: &'static str,
+    kind: K,
+    initial: K::Value,
+) -> Key<K> {
     Key { table, name, kind, initial, follows: None, is_live: true }
 }
 
@@ -218,6 +226,18 @@ pub static ALL: &[&dyn AnyKey] = &[
     &ENDED_JOBS_MAX,
     &ENDED_JOBS_BYTES_MAX,
     &ENDED_JOBS_KEEP,
+    &order::PRIORITY_AGE,
+    &order::PRIORITY_SIZE,
+    &order::PRIORITY_FAIR_SHARE,
+    &order::PRIORITY_AGE_MAX,
+    &order::PRIORITY_HALF_LIFE,
+    &order::PRIORITY_OVERDUE,
+    &order::PRIORITY_RESERVATIONS,
+    &order::LIMIT_JOBS,
+    &order::LIMIT_SUBTASKS,
+    &order::LIMIT_BYTES,
+    &order::LIMIT_CORES,
+    &order::LIMIT_CONNECTIONS,
     &NODE_SCHEDULER,
     &NODE_LISTEN,
     &NODE_ADDRESS,
@@ -256,12 +276,26 @@ pub static ALL: &[&dyn AnyKey] = &[
 ];
 
 /// The tables; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 8] =
-    ["cluster", "scheduler", "node", "nodes", "provider", "checkpoints", "streams", "client"];
+pub const TABLES: [&str; 13] = [
+    "cluster",
+    "scheduler",
+    "priority",
+    "limits",
+    "queues",
+    "accounts",
+    "maintenance",
+    "node",
+    "nodes",
+    "provider",
+    "checkpoints",
+    "streams",
+    "client",
+];
 
 /// The keys of a table.
 pub(crate) fn of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {
     let of = if table == "nodes" { "node" } else { table };
     let name = (table == "nodes").then_some(NODES_NAME);
-    name.into_iter().chain(ALL.iter().filter(move |key| key.table() == of).map(|key| key.name()))
+    name.into_iter()
+        .chain(ALL.iter().chain(LISTED).filter(move |key| key.table() == of).map(|key| key.name()))
 }

@@ -72,7 +72,7 @@ pub(crate) fn text<'a>(kind: &impl Kind, value: &'a DeValue<'_>) -> Result<&'a s
     if text.contains('\0') { Err(format!("{} holds a zero byte", quoted(text))) } else { Ok(text) }
 }
 
-fn not(kind: &impl Kind, text: &str) -> String {
+pub(crate) fn not(kind: &impl Kind, text: &str) -> String {
     format!("{} is not {}", quoted(text), kind.says())
 }
 

@@ -19,6 +19,7 @@ pub mod keys;
 mod kinds;
 mod near;
 mod node;
+pub mod order;
 mod pattern;
 mod place;
 mod provider;

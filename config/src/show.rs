@@ -41,6 +41,10 @@ impl Config {
                 provider.entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)),
             );
         }
+        for (table, entries) in self.order.tables.iter().filter(|_| node.is_none()) {
+            let _ = writeln!(out, "\n[[{table}]]");
+            out.extend(entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)));
+        }
         let count = self.nodes.len();
         if count > 0 && node.is_none() {
             let names: Vec<_> = self.node_names().take(NODES_SHOWN_MAX).map(|name| name.as_str()).collect();

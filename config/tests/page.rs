@@ -41,7 +41,7 @@ fn every_key_is_in_the_page_as_it_is() {
     if name.is_none() {
         wrong.push("nodes.name is not there".to_owned());
     }
-    for key in keys::ALL {
+    for key in keys::ALL.iter().chain(keys::LISTED) {
         wrong.extend(lacks(*key, items.remove(&(key.table().to_owned(), key.name().to_owned()))));
     }
     wrong

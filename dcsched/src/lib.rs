@@ -3,5 +3,6 @@
 mod cron;
 pub mod daemon;
 pub mod relay;
+pub mod rules;
 pub mod sim;
 pub mod vouch;

@@ -333,7 +333,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
     client.submitted(&record(1, 1));
     assert!(began.elapsed() < Duration::from_secs(5));
     tls.daemon.wait_log("turned away");
-    // Local connections are limited too: those above the limit are closed without a message.
+    // Local connections are limited too: four above the limit are greeted, to be told; the rest is closed.
     let local: Vec<_> =
         (0..150).filter_map(|_| std::os::unix::net::UnixStream::connect(tls.daemon.socket()).ok()).collect();
     let closed = |mut stream: &std::os::unix::net::UnixStream| {
@@ -341,7 +341,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
         stream.read(&mut [0; 1]).is_ok_and(|n| n == 0)
     };
     let turned_away = local.iter().filter(|stream| closed(stream)).count();
-    assert!((51..=60).contains(&turned_away), "{turned_away}");
+    assert!((47..=56).contains(&turned_away), "{turned_away}");
     drop(local);
     client.submitted(&record(2, 1));
     drop(flood);

@@ -24,12 +24,12 @@ const REPORTS_A_SYNC: u64 = 16;
 const RAN_NS: u64 = 1_000_000_000;
 
 /// CPU time of this thread, which other load on the machine does not affect.
-fn cpu_ns() -> u64 {
+pub fn cpu_ns() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default();
     now.as_nanos() as u64
 }
 
-fn resident_mib() -> f64 {
+pub fn resident_mib() -> f64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<f64>().ok());
     pages.map_or(f64::NAN, |pages| pages * 4096.0 / f64::from(1 << 20))

@@ -111,6 +111,11 @@ pub fn submit(asked: Asked<'_>, job: &NewJob, spool: Option<&Path>) -> Result<u8
     if waits {
         enrol_for(&nodes, &mut wire, &asked.target)?;
     }
+    let (wire, nodes) = if asked.target.allocation.is_some() {
+        (wire, nodes)
+    } else {
+        queue_nodes(wire, &job.nodes.wants, &asked)?
+    };
     let mut made = setup::elsewhere(job, &asked.view, asked.at, &nodes)?;
     let wanted = &job.nodes.wants;
     bcast::hand_out(&job.nodes.bcast, &asked.at.cwd, &mut made.record, wanted, &nodes, &asked.target)?;
@@ -171,6 +176,9 @@ fn deliver(
             return Err(error);
         }
     };
+    if asked.view.verbosity > Verbosity::Quiet {
+        wire.warning().iter().for_each(|text| words::say(text));
+    }
     if detach {
         wire.close();
         return detached(id, uuid, &made, &asked);
@@ -251,6 +259,17 @@ fn until_answered<T>(
     ask: impl Fn(&mut Wire) -> Result<T, ClusterError>,
 ) -> Result<(Wire, T), ClusterError> {
     Wire::until_answered(wire, &asked.target, patience, &asked.signals, ask)
+}
+
+fn queue_nodes(
+    wire: Wire,
+    wants: &NodeWants,
+    asked: &Asked<'_>,
+) -> Result<(Wire, Vec<NodeRow>), ClusterError> {
+    let named = [&wants.only[..], &wants.except].concat();
+    until_answered(Some(wire), PATIENCE_BEFORE, asked, |wire| {
+        wire.queue_nodes(&asked.view.ticket, &named, &asked.signals)
+    })
 }
 
 /// The scheduler's current nodes, possibly none.

@@ -68,6 +68,8 @@ impl Follower {
             }
             ToClient::Refused { request, text, .. } => self.on_refused(request, text),
             ToClient::Accepted { .. }
+            | ToClient::Labels { .. }
+            | ToClient::Standing { .. }
             | ToClient::Text { .. }
             | ToClient::Cancelled { .. }
             | ToClient::Entries { .. }

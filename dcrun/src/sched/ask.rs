@@ -1,9 +1,11 @@
 //! Requests that wait for their answer, used before there is a job to show.
 
 use super::{ClusterError, Target, Wire};
-use dc_model::cluster::client::ToClient;
-use dc_model::cluster::{FromClient, NodeRow};
+use dc_model::cluster::client::{ALLOCATIONS_SINCE, ToClient, WARNING};
+use dc_model::cluster::{FromClient, Inquiry, NodeRow, Ticket, Wants};
+use dc_model::job::{Array, JobRecord, Subtasks};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::collections::BTreeSet;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
@@ -129,6 +131,50 @@ impl Wire {
         }
     }
 
+    /// The nodes that a job is laid out for: those of its queue, and those that it names, which the scheduler
+    /// judges. All nodes while its queue has none.
+    pub fn queue_nodes(
+        &mut self,
+        ticket: &Ticket,
+        named: &[String],
+        signals: &impl Interrupt,
+    ) -> Result<Vec<NodeRow>, ClusterError> {
+        if self.version() < ALLOCATIONS_SINCE {
+            return self.all_nodes(signals);
+        }
+        let inquiry = Inquiry::Nodes(ticket.clone());
+        let own = self.rows(&FromClient::Inquire { request: REQUEST, inquiry }, signals)?;
+        if named.is_empty() && !own.is_empty() {
+            return Ok(own);
+        }
+        let names: BTreeSet<&String> = own.iter().map(|row| &row.name).chain(named).collect();
+        let mut all = self.all_nodes(signals)?;
+        all.retain(|row| own.is_empty() || names.contains(&row.name));
+        Ok(all)
+    }
+
+    /// Asks whether a job would be accepted; gives the warning that it would get.
+    pub fn try_out(&mut self, wants: Wants, mut record: JobRecord) -> Result<Option<String>, ClusterError> {
+        // The scheduler checks it in its loop, so the first task stands for an array.
+        record.subtasks = Subtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();
+        record.options.array = record.options.array.and(Array::parse("0").ok());
+        let record = dc_spool::job::encode(&record);
+        let inquiry = Inquiry::Trial { wants: Box::new(wants), record };
+        match self.ask(&FromClient::Inquire { request: REQUEST, inquiry }, REQUEST, &())? {
+            ToClient::Text { text, .. } => Ok(Some(text).filter(|text| !text.is_empty())),
+            _ => Err(ClusterError::Silent { place: self.place().to_owned() }),
+        }
+    }
+
+    /// The scheduler's warning about the job that it has just accepted.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.early.iter().find_map(|message| match message {
+            ToClient::Text { request: WARNING, text } => Some(dc_model::shown::plain(text).to_string()),
+            _ => None,
+        })
+    }
+
     pub fn all_nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
         self.rows(&FromClient::ListNodes { request: REQUEST }, signals)
     }
@@ -152,6 +198,8 @@ fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Refused { request, .. }
         | ToClient::Attached { request, .. }
         | ToClient::Nodes { request, .. }
+        | ToClient::Labels { request, .. }
+        | ToClient::Standing { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }
         | ToClient::Entries { request, .. }

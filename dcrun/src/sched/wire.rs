@@ -30,7 +30,7 @@ pub struct Wire {
     pub(super) allocation: Option<u64>,
     began: Instant,
     /// Messages that came while an answer was waited for.
-    early: Vec<ToClient>,
+    pub(super) early: Vec<ToClient>,
 }
 
 impl Wire {

@@ -7,7 +7,9 @@ use dc_model::SubtaskId;
 use dc_model::cluster::books::{Entry, PAGE_JOBS, Query, Sum};
 use dc_model::cluster::client::{ALLOCATIONS_SINCE, WhichJob};
 use dc_model::cluster::cron::{self, NextRun};
-use dc_model::cluster::{Cancelled, FromClient, JobRow, NodeRow, SubtaskRow, ToClient};
+use dc_model::cluster::{
+    Cancelled, FromClient, Inquiry, JobRow, NodeRow, QueueRow, ShareRow, SubtaskRow, ToClient,
+};
 
 /// Subtasks in one request.
 const SUBTASKS_MAX: u32 = 16_384;
@@ -80,6 +82,30 @@ impl Asker {
             ToClient::Nodes { nodes, .. } => Ok(nodes),
             _ => self.strange(),
         }
+    }
+
+    pub fn standing(&mut self) -> Result<(Vec<QueueRow>, Vec<ShareRow>), Failed> {
+        self.check_release()?;
+        let request = self.number();
+        match self.wire.ask(&FromClient::Inquire { request, inquiry: Inquiry::Standing }, request, &())? {
+            ToClient::Standing { queues, shares, .. } => Ok((queues, shares)),
+            _ => Ok(self.strange()?),
+        }
+    }
+
+    /// Queue and account of each job; empty names from a scheduler that has none.
+    pub fn labels(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
+        let (mut all, has_labels) = (Vec::new(), self.wire.version() >= ALLOCATIONS_SINCE);
+        for rows in rows.chunks(Inquiry::JOBS_MAX).filter(|_| has_labels) {
+            let (request, inquiry) =
+                (self.number(), Inquiry::Labels(rows.iter().map(|row| row.id).collect()));
+            match self.wire.ask(&FromClient::Inquire { request, inquiry }, request, &())? {
+                ToClient::Labels { jobs, .. } => all.extend(jobs),
+                _ => return self.strange(),
+            }
+        }
+        all.resize(rows.len(), Default::default());
+        Ok(all)
     }
 
     /// These jobs, or all; `ended`: including those that have ended.

@@ -1,7 +1,7 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
 use super::forget::{self, Forget};
-use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter};
+use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, standing};
 use crate::sched::ClusterError;
 use clap::{Parser, Subcommand};
 use dc_model::cluster::client::REASON_BYTES_MAX;
@@ -77,6 +77,18 @@ enum Command {
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<String>,
     },
+    /// List the queues
+    Queues {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
+    /// List accounts and users with their core-hours and fair share
+    Shares {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
     /// Have the scheduler read dc.toml and its peers file again
     Reload,
     /// Ask whether the scheduler answers, and how soon
@@ -97,6 +109,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Release { jobs } => change::hold(&cli.sched, said, &jobs, Hold::No),
         Command::Requeue { jobs, hold } => change::requeue(&cli.sched, said, &jobs, hold),
         Command::Update { jobs, settings } => change::update(&cli.sched, said, &[jobs], &settings),
+        Command::Queues { json } => standing::queues(&cli.sched, said, json),
+        Command::Shares { json } => standing::shares(&cli.sched, said, json),
         Command::Reload => {
             let answer = cli.sched.dial()?.order(|request| FromClient::Reload { request });
             tell(said, answer)

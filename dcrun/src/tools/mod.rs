@@ -16,6 +16,7 @@ mod forget;
 pub mod info;
 pub mod queue;
 
+mod standing;
 mod table;
 mod times;
 

@@ -7,6 +7,7 @@ mod init;
 mod place;
 mod relay;
 mod run;
+mod simulate;
 mod token;
 mod trust;
 mod vouch;
@@ -54,6 +55,8 @@ enum Command {
     Fsck(fsck::Args),
     /// Print the journal, one record a line
     Dump(dump::Args),
+    /// Replay a workload in virtual time, and compare its waits with those of other schedulers
+    Simulate(simulate::Args),
     /// Trust a key: write its line into the peers file
     Trust(trust::TrustArgs),
     /// Trust a key no longer
@@ -86,6 +89,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Init(args)) => init::run(&args, &mut out),
         Some(Command::Fsck(args)) => fsck::run(&args, &mut out),
         Some(Command::Dump(args)) => dump::run(&args, &mut out),
+        Some(Command::Simulate(args)) => simulate::run(&args, &mut out),
         Some(Command::Trust(args)) => trust::trust(&args, &mut out),
         Some(Command::Untrust(args)) => trust::untrust(&args, &mut out),
         Some(Command::Peers(args)) => trust::peers(&args, &mut out),

@@ -13,6 +13,8 @@ use tracing::{debug, info, warn};
 
 /// The most connections accepted at one door in a turn.
 const ACCEPTS_MAX: usize = 64;
+/// Local connections beyond a user's limit that wait for their refusal.
+const TOLD_MAX: usize = 4;
 /// Log lines about refused connections, per second: a flood must not fill the log's disk.
 const LINES_MAX: u32 = 10;
 const LINES_NS: u64 = 1_000_000_000;
@@ -76,7 +78,7 @@ impl Daemon {
                 it.from = format!("{} ({} {})", it.from, peer.role, peer.name);
             }
         }
-        Ok(())
+        self.count_connection(link, party)
     }
 
     /// The user for whom a command's key stands.
@@ -122,6 +124,7 @@ impl Daemon {
         let _ = link.conn.on_writable(now);
         self.parked.retain(|parked| *parked != id);
         self.again.remove(&id);
+        self.queues.on_closed(id, link.party);
         if let Some(node) = link.node()
             && self.by_node.get(&node) == Some(&id)
         {
@@ -171,7 +174,10 @@ impl Daemon {
             };
             let (uid, pid) = (credentials.uid, credentials.pid);
             let (all, of_user) = self.links.local_counts(uid);
-            if all >= self.settings.caps.connections_max || of_user >= self.settings.caps.per_user_max {
+            // A few more are let in, to be told the limit once they have greeted.
+            if all >= self.settings.caps.connections_max
+                || of_user >= self.settings.caps.per_user_max + TOLD_MAX
+            {
                 let why = format!("there are {all} local connections, {of_user} of that user");
                 self.tell_turned_away(&format!("process {pid} of user {uid}"), &why);
                 continue;

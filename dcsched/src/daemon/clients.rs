@@ -74,7 +74,11 @@ impl Daemon {
                 self.on_drain(link, party, request, &nodes, (drain, &reason))?;
             }
             FromClient::Forget { request, nodes } => self.on_forget(link, party, request, &nodes)?,
-            FromClient::Explain { request, what } => self.on_explain(link, party, request, &what),
+            FromClient::Inquire { request, inquiry } => self.on_inquiry(link, party, request, inquiry)?,
+            FromClient::Explain { request, what } => {
+                self.step(Event::Due)?;
+                self.on_explain(link, party, request, &what);
+            }
             FromClient::Enrol(asked) => self.on_enrol(link, party, &asked),
             FromClient::Reload { request } => {
                 if self.may(link, party, request, Verb::Reload, None) {

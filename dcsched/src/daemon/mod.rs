@@ -37,6 +37,7 @@ mod places;
 mod poller;
 mod progress;
 mod providers;
+mod queues;
 pub mod records;
 mod reload;
 mod rows;
@@ -153,6 +154,7 @@ pub struct Daemon {
     /// The newest report of each starter that was passed on, so that none is passed on twice.
     passed_on: BTreeMap<(JobUuid, NodeId, u64), u64>,
     known: Known,
+    queues: queues::Queues,
     followers: Followers,
     /// Followers whose connections are congested.
     congested: BTreeSet<(LinkId, JobId)>,

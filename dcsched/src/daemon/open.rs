@@ -144,6 +144,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         facts: BTreeMap::new(),
         passed_on: BTreeMap::new(),
         known: Known::default(),
+        queues: super::queues::Queues::default(),
         followers: Followers::default(),
         congested: BTreeSet::new(),
         mergers: BTreeSet::new(),
@@ -176,6 +177,8 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         own_uid: nix::unistd::geteuid().as_raw(),
         settings,
     };
+    daemon.unknown_users().iter().for_each(|line| warn!("{line}"));
+    daemon.renew_rules()?;
     daemon.step(Event::Begin)?;
     daemon.step(Event::Axis { boot, offset_ns })?;
     // Finds out whether the disk is full already.

@@ -22,6 +22,7 @@ impl Daemon {
             Action::Sync => {}
             Action::Accepted { request, job, uuid } => {
                 if let Some(asked) = self.requests.remove(&request) {
+                    self.warn_of_time(asked.link, job);
                     let message = ToClient::Accepted { request: asked.request, id: job, uuid };
                     self.send_client(asked.link, &message);
                 }
@@ -151,6 +152,8 @@ impl Daemon {
             | ClusterRecord::Requeued { .. }
             | ClusterRecord::FilesKept { .. }
             | ClusterRecord::Axis { .. }
+            | ClusterRecord::Charged { .. }
+            | ClusterRecord::Timed { .. }
             | ClusterRecord::LeaseTold { .. }
             | ClusterRecord::NodeHome { .. }
             | ClusterRecord::NodeDrain { .. }

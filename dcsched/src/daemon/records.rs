@@ -1,7 +1,9 @@
 //! The scheduler's decisions as journal records: a type and a payload each, drawn in docs/journal-format.md.
 //! A submission too long for one record is cut into pieces, which count once the last one is there.
 
-use dc_model::cluster::{After, AllocationWants, Change, ClusterRecord, NODE_NAME_BYTES_MAX, Wants};
+use dc_model::cluster::{
+    After, AllocationWants, Change, ClusterRecord, Consumed, NODE_NAME_BYTES_MAX, Wants,
+};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{CpuSet, JobUuid};
 use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescribed};
@@ -49,6 +51,11 @@ pub const CHANGED: u16 = 41;
 pub const REQUEUED: u16 = 42;
 /// Nodes keep a job's files for a resume.
 pub const FILES_KEPT: u16 = 43;
+
+/// A user's usage in an account.
+pub const CHARGED: u16 = 48;
+/// A kernel's run time.
+pub const TIMED: u16 = 49;
 
 /// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
 const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
@@ -113,6 +120,16 @@ fn put(record: &ClusterRecord, w: &mut Writer) -> u16 {
             w.raw(boot);
             w.u64(*offset_ns);
             AXIS
+        }
+        ClusterRecord::Charged { account, uid, consumed } => {
+            w.bytes(account.as_bytes());
+            w.u32(*uid);
+            consumed.encode(w);
+            CHARGED
+        }
+        ClusterRecord::Timed { kernel, cells, ns } => {
+            [kernel, cells, ns].into_iter().for_each(|value| w.u64(*value));
+            TIMED
         }
         ClusterRecord::Forgotten { job } => {
             w.u64(*job);
@@ -220,6 +237,12 @@ pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
             ClusterRecord::JobOver { job: r.u64()?, at: r.u64()?, reason: text(r, END_REASON_BYTES_MAX)? }
         }
         AXIS => ClusterRecord::Axis { boot: r.array()?, offset_ns: r.u64()? },
+        CHARGED => ClusterRecord::Charged {
+            account: text(r, NODE_NAME_BYTES_MAX)?,
+            uid: r.u32()?,
+            consumed: Consumed::decode(r)?,
+        },
+        TIMED => ClusterRecord::Timed { kernel: r.u64()?, cells: r.u64()?, ns: r.u64()? },
         FORGOTTEN => ClusterRecord::Forgotten { job: r.u64()? },
         ALLOCATION => ClusterRecord::Allocation {
             allocation: r.u64()?,
@@ -352,6 +375,14 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             named("job-over", vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))])
         }
         Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
+        Ok(ClusterRecord::Charged { account, uid, consumed }) => named(
+            "charged",
+            vec![("account", json!(account)), ("uid", json!(uid)), ("core_ms", json!(consumed.total_ms))],
+        ),
+        Ok(ClusterRecord::Timed { kernel, cells, ns }) => named(
+            "timed",
+            vec![("kernel", json!(format!("{kernel:016x}"))), ("cells", json!(cells)), ("ns", json!(ns))],
+        ),
         Ok(ClusterRecord::Forgotten { job }) => named("forgotten", vec![("job", json!(job))]),
         Ok(ClusterRecord::Allocation { allocation, uid, wants, .. }) => {
             let nodes = wants.nodes.nodes_min.max(1);

@@ -38,11 +38,16 @@ impl Daemon {
                 return false;
             }
         };
-        let is_ours =
-            |entry: &&Entry| ["scheduler.", "cluster."].iter().any(|table| entry.name().starts_with(table));
+        let is_ours = |entry: &&Entry| {
+            ["scheduler.", "cluster.", "priority.", "limits."]
+                .iter()
+                .any(|table| entry.name().starts_with(table))
+        };
         let ours: Vec<Entry> = config.entries.iter().filter(is_ours).cloned().collect();
         let in_force: Vec<Entry> = self.config.entries.iter().filter(is_ours).cloned().collect();
-        let diff = Diff::of(&in_force, &ours);
+        let mut diff = Diff::of(&in_force, &ours);
+        diff.live.extend(self.config.order.changed_tables(&config.order));
+        self.config.order = config.order.clone();
         if !diff.live.is_empty() {
             lines.push(format!("changed: {}", diff.live.join(" ")));
         }
@@ -54,6 +59,8 @@ impl Daemon {
         }
         let lease_ms = self.settings.lease_ms();
         self.settings.reload(&new);
+        self.queues.calendar_due = 0;
+        lines.extend(self.unknown_users());
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.doors.tls {
             tls.set_caps(self.settings.caps);

@@ -1,5 +1,6 @@
 //! The daemon's settings from dc.toml.
 
+use crate::rules::Rules;
 use dc_config::{Config, Users};
 use dc_link::{Caps, LocalPolicy, PeersFile};
 use dcsched_core::cluster;
@@ -27,6 +28,7 @@ pub struct Settings {
     pub metrics: Option<dc_config::Place>,
     /// Times and limits of the core.
     pub core: cluster::Config,
+    pub rules: Rules,
     /// The longest submission, in bytes.
     pub submit_bytes_max: usize,
     /// The most subtasks of all jobs that have not ended.
@@ -73,6 +75,7 @@ impl Settings {
             tokens: it.tokens.clone(),
             books: it.books.clone(),
             metrics: it.metrics.clone(),
+            rules: Rules::of(config),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
@@ -118,6 +121,7 @@ impl Settings {
     /// Applies the settings that may change by a reload.
     pub fn reload(&mut self, new: &Self) {
         self.core = new.core;
+        self.rules.clone_from(&new.rules);
         self.submit_bytes_max = new.submit_bytes_max;
         self.subtasks_max = new.subtasks_max;
         self.caps = new.caps;

@@ -67,6 +67,8 @@ pub struct Limits {
     pub bytes_max: usize,
     /// The most subtasks: what the cluster's limit leaves.
     pub subtasks_left: u64,
+    /// The time limit for the tasks of an array that has none.
+    pub task_time_s: Option<u32>,
 }
 
 /// A cluster's job is told its cores later, part by part.
@@ -105,7 +107,7 @@ pub fn check(
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
 ) -> Result<Checked, String> {
-    let Sent { uid, key, wants, record: bytes } = sent;
+    let Sent { uid, key, mut wants, record: mut bytes } = sent;
     if bytes.len() > limits.bytes_max {
         let (has, most) = (size::shown(bytes.len() as u64), size::shown(limits.bytes_max as u64));
         return Err(format!(
@@ -114,10 +116,17 @@ pub fn check(
              submit_bytes_max in the scheduler's dc.toml"
         ));
     }
-    let record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
+    let mut record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
     // A resubmission of a known job gets its old answer, whatever the limit leaves.
     check_count(u64::from(record.subtasks.len()), limits)
         .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
+    if limits.task_time_s.is_some()
+        && record.options.array.is_some()
+        && record.options.failure.subtask_time_s.is_none()
+    {
+        record.options.failure.subtask_time_s = limits.task_time_s;
+        bytes = dc_spool::job::encode(&record);
+    }
     check_lengths(&record)?;
     let lists = wants.holds.iter().map(|holds| &holds.nodes).chain([&wants.nodes]);
     let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
@@ -137,6 +146,7 @@ pub fn check(
         ));
     }
     let spec = spec_of(&wants, &record).ok_or("the state that the job should go on from cannot be used")?;
+    wants.ticket.kernel = super::queues::kernel_of(uid, &wants, &record);
     let (uuid, told) = (record.uuid, Told::of(spec));
     let submission = Submission { uuid, key, uid, wants, record: Arc::from(bytes), told };
     Ok(Checked { submission, described: Described { record, inputs } })

@@ -50,7 +50,7 @@ impl Daemon {
         if let Some(begin_ns) = &mut wants.waits.begin_ns {
             *begin_ns = clock::of_day(*begin_ns);
         }
-        let (limits, sent) = (self.limits(), Sent { uid, key, wants, record });
+        let (limits, sent) = (self.limits(uid, &wants), Sent { uid, key, wants, record });
         let Some(record) = submission::read_at_once(&sent.record) else {
             if let Some(it) = self.links.get_mut(link) {
                 it.parked = Some(Parked::Checked);
@@ -86,16 +86,18 @@ impl Daemon {
         let decoded = dc_spool::job::decode(record).map(|record| JobRecord { uuid, ..record });
         let record = decoded.as_ref().map(dc_spool::job::encode).unwrap_or_default();
         let sent = Sent { uid, key, wants: Box::new(wants), record };
-        match submission::check(self.limits(), sent, decoded, |_| false) {
+        match submission::check(self.limits(uid, &sent.wants), sent, decoded, |_| false) {
             Ok(checked) => self.submit(OWN_LINK, 0, checked)?,
             Err(why) => return Ok(Err(why)),
         }
         Ok(self.core.job_by_key(uid, key).ok_or(self.own_refusal.take().unwrap_or_default()))
     }
 
-    fn limits(&self) -> submission::Limits {
+    pub(super) fn limits(&self, uid: u32, wants: &Wants) -> submission::Limits {
+        let default_ns = self.core.queue_for(uid, &wants.ticket).ok().and_then(|queue| queue.time_default_ns);
         submission::Limits {
             bytes_max: self.settings.submit_bytes_max,
+            task_time_s: default_ns.map(|ns| (ns / 1_000_000_000) as u32),
             subtasks_left: self.settings.subtasks_max.saturating_sub(self.known.subtasks),
         }
     }
@@ -111,7 +113,10 @@ impl Daemon {
                 let is_known = self.core.job_by_uuid(checked.submission.uuid).is_some();
                 let subtasks = u64::from(checked.described.record.subtasks.len());
                 if !is_known {
-                    submission::check_count(subtasks, self.limits())?;
+                    submission::check_count(
+                        subtasks,
+                        self.limits(checked.submission.uid, &checked.submission.wants),
+                    )?;
                 }
                 Ok(checked)
             });

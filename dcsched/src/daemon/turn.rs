@@ -20,6 +20,8 @@ const METRICS: u64 = LINKS_FROM - 3;
 
 /// The most messages taken from one connection in a turn.
 const MESSAGES_MAX: usize = 512;
+/// Fewer if they are submissions, so that a flood of them delays other users' requests little.
+const SUBMISSIONS_MAX: usize = 32;
 /// Message kinds below this come from nodes, the others from commands.
 const CLIENT_KINDS_FROM: u8 = 0x40;
 
@@ -58,6 +60,7 @@ impl Daemon {
         let life = self.followers.links().next().map(|_| self.life_due);
         let due = [
             self.core.due(),
+            Some(self.queues.calendar_due),
             self.warnings.due(),
             self.links.due(),
             self.providers.due(),
@@ -103,6 +106,7 @@ impl Daemon {
                 self.doom(link, error.to_string());
             }
         }
+        self.renew_rules()?;
         if self.core.due().is_some_and(|due| due <= now) {
             self.step(Event::Due)?;
         }
@@ -221,7 +225,11 @@ impl Daemon {
 
     /// Takes a connection's messages, up to a bound.
     fn take_messages(&mut self, link: LinkId) -> Result<(), Failed> {
+        let mut submissions = 0;
         for _ in 0..MESSAGES_MAX {
+            if submissions == SUBMISSIONS_MAX {
+                break;
+            }
             let holds = self.journal.holds();
             let Some(it) = self.links.get_mut(link).filter(|it| !it.is_held(holds)) else { return Ok(()) };
             if it.has_unread_answers() {
@@ -235,6 +243,7 @@ impl Daemon {
                     return Ok(());
                 }
                 Ok(Some(came)) => {
+                    submissions += usize::from(matches!(came, Came::Client(FromClient::Submit { .. })));
                     if let Err(why) = self.on_came(link, came)? {
                         self.doom(link, why);
                         return Ok(());

@@ -9,6 +9,7 @@ mod faults;
 mod queue;
 mod random;
 mod run;
+pub mod site;
 mod tries;
 mod world;
 

@@ -9,6 +9,8 @@ use super::books::{Entry, Query, Row, Sum};
 use super::cron::{self, NextRun};
 use super::lists::{get_list, get_option, get_text, get_texts, put_list, put_option, put_text, put_texts};
 use super::said::{get_said, put_said};
+use super::standing::{Inquiry, QueueRow, ShareRow};
+use super::ticket::get_label;
 use super::{
     Cancelled, Change, Enrol, JobRow, Kind, NODE_NAME_BYTES_MAX, NodeRow, SUBMIT_BYTES_MAX, Said, SubtaskRow,
     Wants,
@@ -37,6 +39,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
+    (0x57, "inquire", 8 << 20),
     (0x58, "books", 1 << 20),
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
     (0x5b, "cancel tasks", 8 << 20),
@@ -64,11 +67,16 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x6a, "attached", 15 << 20),
     (0x6b, "progress", 512 << 10),
     (0x6c, "cancelled", 15 << 20),
+    (0x6e, "labels", 1 << 20),
+    (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
 ];
+
+/// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
+pub const WARNING: u64 = 0;
 
 /// The longest reason of a drain, in bytes.
 pub const REASON_BYTES_MAX: usize = 1000;
@@ -165,6 +173,11 @@ pub enum FromClient {
     ListHeld {
         request: u64,
         allocation: u64,
+    },
+    /// Since version [`ALLOCATIONS_SINCE`].
+    Inquire {
+        request: u64,
+        inquiry: Inquiry,
     },
     /// Lists jobs.
     ListJobs {
@@ -305,6 +318,10 @@ pub enum ToClient {
     Sums { request: u64, sums: Vec<Sum> },
     /// A part of the list; the last part is empty.
     NextRuns { request: u64, runs: Vec<NextRun> },
+    /// The answer to [`Inquiry::Standing`].
+    Standing { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
+    /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
+    Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Progress reported by ranks, only for ranks with news.
     Progress { job: JobUuid, said: Vec<Said> },
     /// The request was carried out; `text` is for the user.
@@ -354,6 +371,7 @@ impl FromClient {
             Self::Signal { .. } => 0x43,
             Self::Merged { .. } => 0x44,
             Self::ListNodes { .. } => 0x45,
+            Self::Inquire { .. } => 0x57,
             Self::ListJobs { .. } => 0x46,
             Self::ListSubtasks { .. } => 0x47,
             Self::Drain { .. } => 0x48,
@@ -432,6 +450,10 @@ impl FromClient {
                 w.u64(*request);
                 w.u64(*allocation);
             }
+            Self::Inquire { request, inquiry } => {
+                w.u64(*request);
+                inquiry.encode(w);
+            }
             Self::ListJobs { request, ids, ended } => {
                 w.u64(*request);
                 put_list(w, ids, |w, id| w.u64(*id));
@@ -508,6 +530,7 @@ impl FromClient {
             },
             0x44 => Self::Merged { job: JobUuid(r.array()?), status: r.u8()? },
             0x45 => Self::ListNodes { request: r.u64()? },
+            0x57 => Self::Inquire { request: r.u64()?, inquiry: Inquiry::decode(r)? },
             0x46 => Self::ListJobs { request: r.u64()?, ids: get_list(r, 8, Reader::u64)?, ended: r.bool()? },
             0x47 => Self::ListSubtasks {
                 request: r.u64()?,
@@ -562,6 +585,8 @@ impl ToClient {
             Self::Merge { .. } => 0x64,
             Self::Ended { .. } => 0x65,
             Self::Nodes { .. } => 0x66,
+            Self::Labels { .. } => 0x6e,
+            Self::Standing { .. } => 0x6f,
             Self::Jobs { .. } => 0x67,
             Self::Subtasks { .. } => 0x68,
             Self::Text { .. } => 0x69,
@@ -633,6 +658,15 @@ impl ToClient {
             Self::Entries { request, entries } => put_rows(w, *request, entries),
             Self::Sums { request, sums } => put_rows(w, *request, sums),
             Self::NextRuns { request, runs } => put_rows(w, *request, runs),
+            Self::Standing { request, queues, shares } => {
+                w.u64(*request);
+                put_list(w, queues, |w, row| row.encode(w));
+                put_list(w, shares, |w, row| row.encode(w));
+            }
+            Self::Labels { request, jobs } => {
+                w.u64(*request);
+                put_list(w, jobs, |w, names| names.iter().for_each(|name| put_text(w, name)));
+            }
             Self::Progress { job, said } => {
                 w.raw(&job.0);
                 put_said(w, said);
@@ -680,6 +714,15 @@ impl ToClient {
                 request: r.u64()?,
                 subtasks: get_list(r, 30, SubtaskRow::decode)?,
                 last: r.bool()?,
+            },
+            0x6f => Self::Standing {
+                request: r.u64()?,
+                queues: get_list(r, 42, QueueRow::decode)?,
+                shares: get_list(r, 34, ShareRow::decode)?,
+            },
+            0x6e => Self::Labels {
+                request: r.u64()?,
+                jobs: get_list(r, 8, |r| Ok([get_label(r)?, get_label(r)?]))?,
             },
             0x69 => Self::Text { request: r.u64()?, text: get_text(r, 1 << 20)? },
             0x6a => Self::Attached {

@@ -52,6 +52,10 @@ pub enum ClusterRecord {
         boot: [u8; 16],
         offset_ns: u64,
     },
+    /// A user's usage in an account; it replaces the earlier value.
+    Charged { account: String, uid: u32, consumed: super::Consumed },
+    /// A kernel ([`super::Ticket::kernel`]) took `ns` for this many cells per core.
+    Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.
     Forgotten { job: u64 },
     /// An allocation was requested; its command is told once this is on disk.

@@ -130,7 +130,7 @@ fn serve(
         }
         for message in messages {
             let mut answer = Answer::default();
-            if let FromClient::ListNodes { request } = message {
+            if let FromClient::ListNodes { request } | FromClient::Inquire { request, .. } = message {
                 answer.say(ToClient::Nodes { request, nodes: nodes.to_vec() });
             } else {
                 script(&message, &mut answer);

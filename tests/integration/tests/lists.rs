@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
+#[path = "lists/queues.rs"]
+mod queues;
+
 use dc_integration::{Small, built, root, until};
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;

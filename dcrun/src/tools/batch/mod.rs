@@ -99,18 +99,14 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let vars = record::login_environment();
     let surroundings =
         Surroundings::of(|name| vars.iter().find(|var| var.0 == name).map(|var| var.1.clone()));
+    let lists = options.nodelist.iter().chain(&options.exclude);
+    let named = super::filter::hosts(lists).unwrap_or_default();
     let target = cli.sched.target_in(&surroundings)?;
-    let (mut wire, nodes) =
-        Wire::until_answered(None, &target, PATIENCE_BEFORE, &(), |wire| wire.all_nodes(&()))?;
+    let (mut wire, nodes) = Wire::until_answered(None, &target, PATIENCE_BEFORE, &(), |wire| {
+        wire.queue_nodes(&ticket, &named, &())
+    })?;
     check_release(&mut wire)?;
     let layout = Layout::of(&options, &nodes).map_err(Failed::own)?;
-    if cli.test_only {
-        let times = array.map(|array| {
-            format!(", {} times, at most {} at once", array.indices.count(), layout.at_once(array))
-        });
-        said.line(&(layout.shown() + &times.unwrap_or_default()))?;
-        return Ok(0);
-    }
     let from = record::From {
         cwd: std::env::current_dir()?,
         vars,
@@ -124,10 +120,19 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let hashed =
         |key: String| dc_spool::hash::identify_bytes("".as_ref(), key.as_bytes()).hash.0.to_le_bytes();
     let key = cli.once.map_or(record.uuid.0, hashed);
+    if cli.test_only {
+        wire.try_out(wants, record)?.iter().try_for_each(|warning| said.complain(warning))?;
+        let times = array.map(|array| {
+            format!(", {} times, at most {} at once", array.indices.count(), layout.at_once(array))
+        });
+        said.line(&(layout.shown() + &times.unwrap_or_default()))?;
+        return Ok(0);
+    }
     let record = dc_spool::job::encode(&record);
     let question = FromClient::Submit { request: SUBMIT, key, wants: Box::new(wants), record };
     let (wire, id) =
         Wire::until_answered(Some(wire), &target, PATIENCE, &(), |wire| wire.submit(&question, SUBMIT, &()))?;
+    wire.warning().iter().try_for_each(|warning| said.complain(warning))?;
     wire.close();
     said.text(&if cli.parsable { format!("{id}\n") } else { format!("Submitted batch job {id}\n") })?;
     if !cli.wait {

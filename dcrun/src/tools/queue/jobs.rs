@@ -28,6 +28,8 @@ pub(in crate::tools) fn state(row: &JobRow) -> &str {
 pub(super) struct Line {
     row: JobRow,
     user: String,
+    queue: String,
+    account: String,
     now: Now,
 }
 
@@ -47,6 +49,8 @@ const COLUMNS: &[Column<Line>] = &[
     Column::number("left", |l| span(l.row.left_ms)),
     Column::word("started", |l| l.now.clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))),
     Column::number("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
+    Column::word("queue", |l| l.queue.clone()),
+    Column::word("account", |l| l.account.clone()),
     Column::number("uid", |l| l.row.uid.to_string()),
     Column::word("uuid", |l| l.row.uuid.to_string()),
 ];
@@ -67,6 +71,8 @@ struct Job<'a> {
     name: &'a str,
     uid: u32,
     user: &'a str,
+    queue: &'a str,
+    account: &'a str,
     state: &'a str,
     reason: &'a str,
     status: Option<u8>,
@@ -91,6 +97,8 @@ impl<'a> Job<'a> {
             name: &row.name,
             uid: row.uid,
             user: &line.user,
+            queue: &line.queue,
+            account: &line.account,
             state: state(row),
             reason: &row.reason,
             status: row.status,
@@ -159,14 +167,20 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     watch::show(&cli.list, said, |said| {
         let mut asker = cli.sched.dial()?;
         let (rows, absent) = wanted.ask(&mut asker)?;
+        let labels = asker.labels(&rows)?;
+        let has = |list: &Option<String>, name: &str| {
+            list.as_ref().is_none_or(|list| list.split(',').any(|it| it == name))
+        };
         absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
         let now = Now::here();
         let mut users = BTreeMap::new();
         let lines: Vec<Line> = rows
             .into_iter()
-            .map(|row| {
+            .zip(labels)
+            .filter(|(_, [queue, account])| has(&cli.queue, queue) && has(&cli.account, account))
+            .map(|(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                Line { user: user.clone(), row, now: now.clone() }
+                Line { user: user.clone(), queue, account, row, now: now.clone() }
             })
             .collect();
         let status = if absent.is_empty() { 0 } else { NOT_ALL };
@@ -207,7 +221,7 @@ mod tests {
             ran_ms: Some(65_000),
             left_ms: None,
         };
-        Line { row, user: "ann".to_owned(), now: Now::here() }
+        Line { row, user: "ann".to_owned(), queue: String::new(), account: String::new(), now: Now::here() }
     }
 
     #[test]

@@ -34,6 +34,12 @@ pub struct Cli {
     /// Jobs of this name alone
     #[arg(short, long, value_name = "NAME")]
     name: Option<String>,
+    /// Jobs in these queues alone [also: --partition]
+    #[arg(short = 'p', long, alias = "partition", value_name = "QUEUES", conflicts_with = "subtasks")]
+    queue: Option<String>,
+    /// Jobs of these accounts alone
+    #[arg(short = 'A', long, value_name = "ACCOUNTS", conflicts_with = "subtasks")]
+    account: Option<String>,
     /// Those in these states alone; all: those too that have ended
     #[arg(short = 't', long, value_name = "STATES")]
     states: Option<String>,

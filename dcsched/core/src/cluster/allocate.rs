@@ -1,7 +1,5 @@
-//! Core allocation. Jobs are served in submission order: each takes the cores it can use and leaves the rest
-//! to the next, so the tail of one job overlaps the head of the next. For the first job that needs several
-//! nodes, a whole node, or all cores of a gang at once, nodes are reserved (`keep.rs`); later jobs overtake
-//! it on the other nodes.
+//! Places one job on the free cores that it may take: it gets those that it can use and leaves the rest to
+//! the next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
 
 use super::keep::Whole;
 use super::parts::Part;
@@ -11,12 +9,6 @@ use crate::job::{Appetite, Event as JobEvent, Spread};
 use crate::seats::PartSpec;
 use dc_model::cluster::NodeWants;
 use dc_model::{Distribution, Tick};
-
-/// A pass over the waiting jobs ends once more than this many got nothing.
-const PASSED_OVER_MAX: u32 = 256;
-
-/// Nodes examined in one pass, over all jobs; then the pass ends.
-const LOOKS_MAX: u32 = 50_000;
 
 /// Result of serving a job that could use more cores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,38 +22,6 @@ pub(super) enum Served {
 }
 
 impl Cluster {
-    /// Gives free cores to jobs that can use them.
-    pub(super) fn want_cores(&mut self, now: Tick, out: &mut Vec<Action>) {
-        // A second pass for cores that were released because nodes are reserved.
-        for _ in 0..2 {
-            if !self.is_dirty || !self.has_space {
-                return;
-            }
-            self.is_dirty = false;
-            self.begin_ahead(now, out);
-            self.serve_all(now, out);
-            self.tell_kept(now, out);
-        }
-    }
-
-    fn serve_all(&mut self, now: Tick, out: &mut Vec<Action>) {
-        let (mut passed_over, mut looks, mut from) = (0, LOOKS_MAX, 0);
-        let before = self.keeps.take();
-        while let Some(id) = self.hungry.range(from..).next().copied() {
-            from = id + 1;
-            let is_full = self.rooms.is_empty() && self.allocations.is_empty();
-            if is_full || passed_over > PASSED_OVER_MAX || looks == 0 {
-                // Not all jobs were examined: the reservation stays.
-                self.keeps = self.keeps.take().or(before.filter(|kept| self.hungry.contains(&kept.by)));
-                return;
-            }
-            match self.serve(now, id, &mut looks, out) {
-                Served::Some => {}
-                Served::Nothing | Served::Waits => passed_over += 1,
-            }
-        }
-    }
-
     /// Whether the job's or allocation's constraints allow this node, and the node can run it. An allocation
     /// holds each node only once.
     pub(super) fn is_asked_for(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {
@@ -74,6 +34,7 @@ impl Cluster {
         }
         (wants.only.is_empty() || wants.only.contains(&seen.name))
             && !wants.except.contains(&seen.name)
+            && self.is_in_queue(id, node)
             && !self.cannot_run(node, id)
             && self.outlasts(node, id)
     }
@@ -89,7 +50,8 @@ impl Cluster {
         let alone =
             self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
         let is_kept = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
-        is_shared && !is_kept && !self.is_kept_from(id, node)
+        let gets_all = || self.pool(id, node).is_some_and(|pool| pool.free() == self.free_for(id, node));
+        is_shared && !is_kept && (!wants.exclusive || gets_all())
     }
 
     /// Whether the node has said that it cannot run this job, in this run of its dcd.
@@ -98,15 +60,17 @@ impl Cluster {
         refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
     }
 
-    fn is_exclusive(&self, id: JobId) -> bool {
+    pub(super) fn is_exclusive(&self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.nodes.exclusive)
     }
 
-    fn serve(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
+    pub(super) fn serve(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
         if self.durable.allocations.contains_key(&id) {
-            if !self.serve_allocation(now, id, out) {
+            if !self.serve_allocation(now, id, looks, out) {
                 return Served::Waits;
             }
+            // A script runs on the cores of its allocation, which has passed the gate.
+            self.order.gate = None;
             if !self.jobs.contains_key(&id) {
                 return Served::Some;
             }
@@ -131,7 +95,9 @@ impl Cluster {
         let cores = if wants.exclusive { 1 } else { appetite.piece };
         let nodes_min = wants.nodes_min.max(1) as usize;
         let whole = Whole { nodes: nodes_min, cores, ranks: Spread::default(), is_alone: wants.exclusive };
-        if nodes.is_empty() && wants.exclusive && is_new {
+        // A job that needs one core has the first that becomes free, without a reservation.
+        let is_overdue = self.order.gate.is_some_and(|gate| gate.rank.is_overdue());
+        if nodes.is_empty() && is_new && (wants.exclusive || appetite.piece > 1 || is_overdue) {
             self.keep_nodes(id, &wants, whole);
             return Served::Waits;
         }
@@ -150,9 +116,9 @@ impl Cluster {
         if nodes.is_empty() {
             return Served::Nothing;
         }
-        let mut left = appetite.cores;
+        let mut left = appetite.cores.min(self.order.gate.map_or(u64::MAX, |gate| gate.cores_left));
         for (at, node) in nodes.iter().enumerate() {
-            if left == 0 {
+            if left == 0 || (wants.exclusive && !self.may_use(id, &wants, *node)) {
                 break;
             }
             let piece = u64::from(appetite.piece.max(1));
@@ -171,7 +137,7 @@ impl Cluster {
     pub(super) fn room(&self, id: JobId, wants: &NodeWants, node: NodeId, appetite: Appetite) -> u32 {
         let (Some(live), Some(cores)) = (self.jobs.get(&id), self.pool(id, node)) else { return 0 };
         let piece = appetite.piece.max(1);
-        let mut slots = cores.free() / piece;
+        let mut slots = self.free_for(id, node) / piece;
         if wants.ranks_per_node > 0 {
             slots = slots.min(wants.ranks_per_node.saturating_sub(live.parts.cores_on(node) / piece));
         }
@@ -268,6 +234,7 @@ impl Cluster {
             let (cores, usable) = (live.cores_told, live.cores_told);
             events.push(JobEvent::Node { host, cores, usable, predicted_ns: None });
         }
+        self.note_taken(node_id, cores.len() as u32);
         self.note_room(node_id);
         let window = self.jobs.get_mut(&id).and_then(|live| live.window.on_slots(live.parts.cores()));
         events.extend(window.map(|grants| JobEvent::Window { grants }));

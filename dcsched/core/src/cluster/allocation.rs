@@ -123,7 +123,13 @@ impl Cluster {
 
     /// Gives an allocation all its nodes if they are free at once, else reserves nodes for it; returns
     /// whether it was served.
-    pub(super) fn serve_allocation(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> bool {
+    pub(super) fn serve_allocation(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        looks: &mut u32,
+        out: &mut Vec<Action>,
+    ) -> bool {
         let Some(allocation) = self.durable.allocations.get(&id) else { return true };
         let (wants, cores) = (allocation.wants.nodes.clone(), allocation.wants.cores);
         let (count, has_begun) = (allocation.missing(), allocation.began.is_some());
@@ -131,13 +137,17 @@ impl Cluster {
             self.note_served(id);
             return true;
         }
+        let cores_max = self.order.gate.map_or(u64::MAX, |gate| gate.cores_left) / count as u64;
         let is_free = |node: &NodeId| {
             let of = self.nodes.get(node).map(|node| &node.cores);
-            self.may_use(id, &wants, *node)
-                && of.is_some_and(|of| of.free() >= if cores == 0 { of.all() } else { cores })
+            *looks = looks.saturating_sub(1);
+            let needed = of.filter(|_| cores == 0).map_or(cores, Cores::all);
+            u64::from(needed) <= cores_max
+                && self.free_for(id, *node) >= needed
+                && self.may_use(id, &wants, *node)
         };
-        let free: Vec<NodeId> =
-            self.rooms.iter().map(|(.., node)| *node).filter(is_free).take(count).collect();
+        let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= cores && self.rooms.len() >= count);
+        let free: Vec<NodeId> = large.map(|(.., node)| *node).filter(is_free).take(count).collect();
         if free.len() < count {
             let whole =
                 super::keep::Whole { nodes: count, cores, ranks: Spread::default(), is_alone: cores == 0 };
@@ -188,6 +198,8 @@ impl Cluster {
         }
         live.cores.insert(node_id, carved);
         node.jobs.insert(id);
+        self.hungry.touch(id);
+        self.note_taken(node_id, cores.len() as u32);
         self.note_room(node_id);
     }
 
@@ -208,6 +220,7 @@ impl Cluster {
             if let Some(cores) = live.cores.remove(&node_id) {
                 node.cores.join_again(&cores);
                 node.jobs.remove(id);
+                self.hungry.touch(*id);
             }
         }
         self.note_room(node_id);
@@ -303,6 +316,7 @@ impl Cluster {
         }
         let Some(live) = self.allocations.get_mut(&id) else { return };
         live.own.clear();
+        self.hungry.touch(id);
         for (node_id, cores) in std::mem::take(&mut live.cores) {
             if let Some(node) = self.nodes.get_mut(&node_id) {
                 node.cores.join_again(&cores);

@@ -34,7 +34,6 @@ impl Cluster {
         self.jobs.entry(id).and_modify(|live| live.is_hungry = true);
         self.asleep.insert(id);
         self.hungry.insert(id);
-        self.is_dirty = true;
     }
 
     /// Begins jobs before there are cores for them, so that cores do not wait for the disk.

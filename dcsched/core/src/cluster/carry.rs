@@ -42,6 +42,7 @@ impl Cluster {
 
     /// Updates whether the job is among those that could use more cores.
     pub(super) fn note_appetite(&mut self, id: JobId) {
+        self.hungry.touch(id);
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let is_hungry = live.ended.is_none() && !live.is_held_back && live.appetite().cores > 0;
         if std::mem::replace(&mut live.is_hungry, is_hungry) == is_hungry {
@@ -96,6 +97,7 @@ impl Cluster {
     fn on_launching(&mut self, now: Tick, id: JobId, part: u32, out: &mut Vec<Action>) -> Option<NodeId> {
         let live = self.jobs.get_mut(&id)?;
         let node = live.parts.node_of(part)?;
+        live.parts.on_launch(part, now);
         live.window.on_launch();
         self.note_begun(now, id, out);
         if self.set_opened(id, node, true) {
@@ -187,7 +189,6 @@ impl Cluster {
         };
         live.is_withdrawn = is_withdrawn;
         for id in live.jobs.iter().copied().collect::<Vec<_>>() {
-            let is_withdrawn = is_withdrawn || self.is_kept_from(id, node);
             self.step_job(now, id, JobEvent::Withdrawn { node, is_withdrawn }, out);
         }
         self.is_dirty = true;

@@ -37,6 +37,7 @@ impl Cluster {
         if !runs && change.requeue {
             return Err(format!("job {id} waits already"));
         }
+        change.time_limit_ns.map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
         self.check_waits(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 

@@ -104,6 +104,7 @@ pub(super) struct Durable {
     pub by_key: BTreeMap<(u32, [u8; 16]), JobId>,
     pub nodes: BTreeMap<NodeId, Seen>,
     pub by_name: BTreeMap<String, NodeId>,
+    pub history: super::history::History,
     /// The highest numbers given so far.
     pub last_job: JobId,
     pub last_node: NodeId,
@@ -180,6 +181,10 @@ impl Durable {
                 }
             }
             ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
+            ClusterRecord::Charged { account, uid, consumed } => {
+                self.history.consumed.insert((account.clone(), *uid), *consumed);
+            }
+            ClusterRecord::Timed { kernel, cells, ns } => self.history.on_timed(*kernel, (*cells, *ns)),
             ClusterRecord::Forgotten { job } => {
                 let kept = self.jobs.remove(job).ok_or(ReplayError { why: "no job has that number" })?;
                 self.by_uuid.remove(&kept.uuid);

@@ -35,6 +35,9 @@ impl Cluster {
     /// Records the time and reason of a job's end; the decision itself is the next record.
     pub(super) fn note_over(&mut self, now: Tick, id: JobId, status: u8, out: &mut Vec<Action>) {
         const CHARS_MAX: usize = 500;
+        if status == exit::OK {
+            self.note_time(now, id, out);
+        }
         let reason = if status == exit::OK { String::new() } else { self.trouble_of(id, status) };
         let reason = reason.chars().take(CHARS_MAX).collect();
         if status != exit::OK {

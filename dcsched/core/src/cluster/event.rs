@@ -94,6 +94,8 @@ pub enum Event {
     Begin,
     /// A point in time that [`super::Cluster::due`] named has come.
     Due,
+    /// The rules of the order; may come before [`Event::Begin`].
+    Policy(Box<(super::Policy, super::Calendar)>),
     /// The journal holds every record up to this number, durably.
     Durable {
         /// The last durable record.

@@ -32,8 +32,14 @@ impl Cluster {
         if !self.has_space {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
         }
-        if self.asleep.contains(&id) && self.durable.nodes.keys().any(|node| self.is_usable(*node)) {
-            let first = self.hungry.first().copied().unwrap_or(id);
+        if let Some(rule) = self.rule_met(id) {
+            return rule;
+        }
+        if self.asleep.contains(&id)
+            && self.reservation_text(id).is_none()
+            && self.durable.nodes.keys().any(|node| self.is_usable(*node))
+            && let Some(first) = self.job_before(id)
+        {
             return format!("job {first} and others are before it");
         }
         let appetite = live.appetite();
@@ -51,7 +57,8 @@ impl Cluster {
             let name = &self.durable.nodes[*id].name;
             (wants.only.is_empty() || wants.only.contains(name)) && !wants.except.contains(name)
         };
-        let mut mine: Vec<_> = usable.iter().filter(is_asked_for).collect();
+        let mut mine: Vec<_> =
+            usable.iter().filter(is_asked_for).filter(|node| self.is_in_queue(id, **node)).collect();
         if mine.is_empty() {
             return "none of the nodes it wants is up".to_owned();
         }
@@ -64,10 +71,9 @@ impl Cluster {
         let has_room =
             |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free() >= appetite.piece);
         let free = mine.iter().filter(has_room).count();
-        let kept = self.kept.as_ref().filter(|kept| kept.by == id).map(|kept| {
-            let names: Vec<&str> = kept.nodes.iter().map(|node| self.name_of(*node)).collect();
-            format!("; {} kept for it", names.join(" "))
-        });
+        let kept = self
+            .reservation_text(id)
+            .or_else(|| Some(format!("; job {} is before it", self.job_before(id)?)));
         if let Some(allocation) = held {
             let (nodes, cores) = (allocation.missing(), allocation.wants.cores);
             let each =
@@ -75,15 +81,15 @@ impl Cluster {
             return format!("waits for {nodes} nodes with {each}{}", kept.unwrap_or_default());
         }
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
-            return format!("waits for {} cores on one node{}", appetite.cores, kept.unwrap_or_default());
+            return format!("waits for {} cores at once{}", appetite.cores, kept.unwrap_or_default());
         }
         if wants.nodes_min as usize > free {
             return format!("waits for {} nodes with room, {free} have some", wants.nodes_min);
         }
         if free == 0 {
-            return format!("waits for {} free cores on a node", appetite.piece);
+            return format!("waits for {} free cores on a node", appetite.piece.max(1));
         }
-        match self.hungry.range(..id).next() {
+        match self.job_before(id) {
             Some(first) => format!("job {first} is before it"),
             None => "waits for cores".to_owned(),
         }
@@ -112,6 +118,7 @@ impl Cluster {
         if live.ended.is_none() && appetite.cores > 0 {
             text += &format!("it could use {} cores more, {} at least\n", appetite.cores, appetite.piece);
         }
+        text.extend(self.explain_order(id));
         let reason = self.reason(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
@@ -135,6 +142,7 @@ impl Cluster {
             }
             NodeState::Lost => text += "its lease has ended; what ran there is done again elsewhere\n",
         }
+        text += &self.explain_reserved(id);
         for job in node.jobs() {
             if let Some(live) = self.jobs.get(&job) {
                 text += &format!("job {job} has {} cores there\n", live.parts.cores_on(id));

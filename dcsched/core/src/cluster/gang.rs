@@ -100,7 +100,7 @@ impl Cluster {
             if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
                 ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
             }
-            let (ranks, cores) = left.seat(pool.free(), ranks_max);
+            let (ranks, cores) = left.seat(self.free_for(id, *node), ranks_max);
             if ranks > 0 {
                 seats.push((*node, ranks, cores));
             }

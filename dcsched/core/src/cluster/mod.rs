@@ -6,6 +6,7 @@
 //! seen, is up, lost or drained, and what an allocation holds. Which cores a job has is not: it follows from
 //! what runs, which nodes report when they register, and is decided anew after a restart.
 
+mod admit;
 mod allocate;
 mod allocation;
 mod asleep;
@@ -17,16 +18,26 @@ mod ended;
 mod event;
 mod explain;
 mod gang;
+mod gate;
+mod history;
 mod job;
 mod keep;
 mod lease;
+mod limits;
 mod node;
 mod on_demand;
+mod order;
 mod parts;
+mod pass;
+mod policy;
+mod predict;
+mod priority;
 mod reconcile;
 mod report;
 mod resume;
 mod room;
+mod share;
+mod standing;
 mod state;
 mod submit;
 mod twin;
@@ -41,6 +52,7 @@ pub use change::Rename;
 pub use durable::ReplayError;
 pub use ended::ShortOf;
 pub use event::{Action, AllocationRequest, Event, Registration, Request, Submission, Told, is_large};
+pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
 pub use twin::Twin;
 pub use view::{JobView, NodeView};
 pub use waiting::NameOf;
@@ -51,9 +63,9 @@ use dc_model::cluster::{ClusterRecord, Wants};
 use dc_model::{StopReason, Tick};
 use durable::Durable;
 use job::LiveJob;
-use keep::Kept;
 use lease::Leases;
 use node::LiveNode;
+use order::{Hungry, Order};
 use report::Acks;
 use room::Room;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -128,16 +140,13 @@ pub struct Cluster {
     allocations: BTreeMap<JobId, LiveAllocation>,
     /// Allocations asked for, on their way to the disk.
     allocated: Vec<(u64, Request, JobId)>,
-    /// Nodes reserved for the first job that needs several at once: as jobs were told, and as it is now.
-    kept: Option<Kept>,
-    keeps: Option<Kept>,
+    order: Order,
     /// Nodes with a free core that may be given.
     rooms: BTreeSet<Room>,
     leases: Leases,
     on_demand: on_demand::OnDemand,
     acks: Acks,
-    /// Jobs that could use more cores.
-    hungry: BTreeSet<JobId>,
+    hungry: Hungry,
     /// Those of them that have not begun and are undecoded.
     asleep: BTreeSet<JobId>,
     waiting: Waiting,
@@ -184,13 +193,12 @@ impl Cluster {
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
             allocated: Vec::new(),
-            kept: None,
-            keeps: None,
+            order: Order::default(),
             rooms: BTreeSet::new(),
             leases: Leases::default(),
             on_demand: on_demand::OnDemand::default(),
             acks: Acks::default(),
-            hungry: BTreeSet::new(),
+            hungry: Hungry::default(),
             asleep: BTreeSet::new(),
             waiting: Waiting::default(),
             spec_of: None,
@@ -235,9 +243,11 @@ impl Cluster {
     /// Takes one event in and appends what is to be done, in order. `now` only grows.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         self.leases.outlast_suspension(now, &self.config);
+        self.advance(now, out);
         match event {
             Event::Begin => self.on_begin(now, out),
             Event::Due => {}
+            Event::Policy(rules) => self.on_policy(rules.0, rules.1, out),
             Event::Durable { seq } => self.on_durable(now, seq, out),
             Event::Space { there_is } => self.on_space(there_is),
             Event::Registered(registration) => self.on_registered(now, *registration, out),
@@ -297,7 +307,7 @@ impl Cluster {
     pub fn due(&self) -> Option<Tick> {
         let ended = self.ended.first().map(|(since, _)| since.saturating_add(self.config.ended_ns));
         let begin = self.waiting.due();
-        [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), ended, begin]
+        [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), self.order.due(), ended, begin]
             .into_iter()
             .flatten()
             .min()

@@ -59,7 +59,12 @@ impl Cluster {
     /// What the first waiting jobs lack.
     #[must_use]
     pub fn demands(&self, now: Tick) -> Vec<Demand> {
-        self.hungry.iter().take(DEMANDS_MAX).filter_map(|id| self.demand(now, *id)).collect()
+        self.hungry
+            .iter()
+            .take(DEMANDS_MAX)
+            .filter(|id| self.may_use_new_node(**id))
+            .filter_map(|id| self.demand(now, *id))
+            .collect()
     }
 
     /// What a job lacks, if a new node could help it.

@@ -1,6 +1,7 @@
 //! The cores that a job has, by its parts, with totals so that nothing iterates over all of them.
 
 use super::NodeId;
+use dc_model::Tick;
 use std::collections::BTreeMap;
 
 /// Cores of a node that a job has.
@@ -10,14 +11,16 @@ pub(super) struct Part {
     /// The node's core indices, by the part's; `None`: given back.
     cores: Vec<Option<u32>>,
     /// How many of them it still has.
-    left: u32,
+    pub left: u32,
+    /// The time of its last launch.
+    pub launched: Option<Tick>,
     pub memory_bytes: u64,
 }
 
 impl Part {
     pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64) -> Self {
         let (left, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
-        Self { node, cores, left, memory_bytes }
+        Self { node, cores, left, launched: None, memory_bytes }
     }
 
     pub fn has(&self) -> Vec<u32> {
@@ -54,6 +57,10 @@ impl Parts {
 
     pub fn iter(&self) -> impl Iterator<Item = (u32, &Part)> {
         self.all.iter().map(|(number, part)| (*number, part))
+    }
+
+    pub fn on_launch(&mut self, number: u32, now: Tick) {
+        self.all.entry(number).and_modify(|part| part.launched = Some(now));
     }
 
     /// The node of a part.

@@ -28,6 +28,7 @@ impl Cluster {
             self.take_up(now, id, out);
         }
         self.go_on_freeing(now, out);
+        self.take_up_order(out);
         if self.expected.is_empty() {
             self.give_up_unknown(now, None, out);
         }

@@ -49,7 +49,8 @@ impl Cluster {
             FromStarter::Started { subtask, attempt, from, .. } => {
                 self.step_job(now, id, JobEvent::Started { subtask, attempt, from }, out);
             }
-            FromStarter::Vacated { subtask, attempt } => {
+            // Cores cannot leave a job before the end of their subtask is reported.
+            FromStarter::Vacated { subtask, attempt } if !self.must_yield(id, node) => {
                 self.step_job(now, id, JobEvent::Vacated { subtask, attempt }, out);
             }
             FromStarter::Ended {
@@ -84,7 +85,13 @@ impl Cluster {
                     progress_cells,
                     result,
                 };
-                self.step_job_all(now, id, was_launched.then_some(measured).into_iter().chain([ended]), out);
+                let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
+                self.step_job_all(
+                    now,
+                    id,
+                    was_launched.then_some(measured).into_iter().chain([ended, yields]),
+                    out,
+                );
                 self.on_paid(now, node, id, subtask, out);
             }
             FromStarter::Notice { text } => {

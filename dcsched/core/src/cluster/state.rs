@@ -27,6 +27,7 @@ impl Cluster {
         let (boot, offset_ns) = self.durable.axis.unwrap_or_default();
         w.raw(&boot);
         w.u64(offset_ns);
+        self.durable.history.encode(w);
         w.u32(self.durable.nodes.len() as u32);
         for (id, seen) in &self.durable.nodes {
             w.u32(*id);
@@ -87,6 +88,7 @@ impl Cluster {
         if version > VERSION_1 {
             let axis = (r.array()?, r.u64()?);
             durable.axis = (axis != Default::default()).then_some(axis);
+            durable.history = super::history::History::decode(r)?;
         }
         for _ in 0..r.count(13)? {
             let (id, name) = (r.u32()?, text(r)?);
@@ -143,6 +145,7 @@ impl Cluster {
         for (id, seen) in &self.durable.nodes {
             let _ = writeln!(text, "node {id} {seen:?}");
         }
+        text += &self.durable.history.projection();
         for (id, allocation) in &self.durable.allocations {
             let _ = writeln!(text, "allocation {id} {allocation:?}");
         }
@@ -215,6 +218,6 @@ fn job_state<'a>(live: Option<&'a LiveJob>, kept: &'a Kept) -> Option<State<'a>>
     }
 }
 
-fn text(r: &mut Reader<'_>) -> Result<String, DecodeError> {
+pub(super) fn text(r: &mut Reader<'_>) -> Result<String, DecodeError> {
     std::str::from_utf8(r.bytes()?).map(str::to_owned).map_err(|_| DecodeError::Impossible("text"))
 }

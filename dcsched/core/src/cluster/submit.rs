@@ -9,7 +9,13 @@ use dc_model::{StopReason, Tick, exit};
 
 impl Cluster {
     /// Accepts a new job, or answers with the existing one of the same key.
-    pub(super) fn on_submit(&mut self, now: Tick, request: Request, job: Submission, out: &mut Vec<Action>) {
+    pub(super) fn on_submit(
+        &mut self,
+        now: Tick,
+        request: Request,
+        mut job: Submission,
+        out: &mut Vec<Action>,
+    ) {
         if let Some(id) = self.durable.by_key.get(&(job.uid, job.key)).copied() {
             self.answer(request, id, out);
             return;
@@ -29,7 +35,8 @@ impl Cluster {
         }
         let allocation = job.wants.allocation.map_or(Ok(()), |id| self.check_allocation(id, job.uid));
         let waits = || self.check_waits(&job.wants.waits.after, JobId::MAX);
-        if let Err(text) = allocation.and_then(|()| waits()).and_then(|()| self.check_fits(&job)) {
+        let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit(&mut job));
+        if let Err(text) = admitted.and_then(|()| self.check_fits(&job)) {
             out.push(Action::Refused { request, status: exit::DC_ERROR, text });
             return;
         }
@@ -183,18 +190,18 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// Cores and memory in bytes of each known node.
-    fn sizes(&self) -> Vec<(u32, u64)> {
-        let known = self.durable.nodes.keys().filter_map(|id| self.nodes.get(id)).map(|node| &node.cores);
+    /// Cores and memory in bytes of each known node of a queue.
+    fn sizes(&self, queue: usize) -> Vec<(u32, u64)> {
+        let known = self.nodes_of(queue).filter_map(|id| self.nodes.get(&id)).map(|node| &node.cores);
         known
             .filter(|cores| cores.all() > 0)
             .map(|cores| (cores.all(), cores.memory_bytes()))
-            .chain(self.on_demand.sizes.iter().copied())
+            .chain(self.sizes_on_demand(queue).iter().copied())
             .collect()
     }
 
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
-    fn check_fits(&self, job: &Submission) -> Result<(), String> {
+    pub(super) fn check_fits(&self, job: &Submission) -> Result<(), String> {
         let wants = &job.wants.nodes;
         let is_unknown = |name: &&String| !self.durable.by_name.contains_key(*name);
         let held = job.wants.holds.iter().flat_map(|holds| &holds.nodes.only);
@@ -207,11 +214,14 @@ impl Cluster {
             self.check_allocation_fits(holds)?;
         }
         let allocation = job.wants.allocation.filter(|_| job.wants.holds.is_none());
-        let known = allocation.map_or_else(|| self.sizes(), |id| self.sizes_in(id));
+        let queue = self.order.policy.queue(&job.wants.ticket.queue).unwrap_or(0);
+        let known = allocation.map_or_else(|| self.sizes(queue), |id| self.sizes_in(id));
         if known.is_empty() {
             return Ok(());
         }
-        let of = if allocation.is_some() { " of its allocation" } else { "" };
+        let of_queue =
+            if self.order.policy.queues[queue].nodes == super::Among::All { "" } else { " of its queue" };
+        let of = if allocation.is_some() { " of its allocation" } else { of_queue };
         let (spec, most) = match &job.told {
             Told::Small(spec) => (&**spec, Most::of(&spec.needs)),
             Told::Large(job) => (job.spec(), job.most()),
@@ -248,7 +258,7 @@ impl Cluster {
         }
         let nodes_min = job.wants.holds.as_ref().map_or(wants.nodes_min, |holds| holds.nodes.nodes_min);
         let held = allocation.and_then(|id| self.durable.allocations.get(&id)).map(|held| held.holds.len());
-        let nodes = held.unwrap_or(self.durable.nodes.len() + self.on_demand.sizes.len());
+        let nodes = held.unwrap_or_else(|| self.nodes_of(queue).count() + self.sizes_on_demand(queue).len());
         if nodes_min as usize > nodes {
             return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));
         }

@@ -38,7 +38,7 @@ impl Cluster {
             return;
         }
         let holders = self.durable.allocations.iter().filter(|(_, held)| held.holds.contains_key(&id));
-        self.hungry.extend(holders.map(|(id, _)| *id).collect::<Vec<_>>());
+        holders.for_each(|(id, _)| self.hungry.insert(*id));
         self.is_dirty = true;
         self.commit(ClusterRecord::NodeForgotten { node: id }, out);
         if let Some(room) = self.nodes.remove(&id).and_then(|node| node.room) {

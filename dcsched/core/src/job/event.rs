@@ -84,6 +84,8 @@ pub enum Event {
         node: u32,
         is_withdrawn: bool,
     },
+    /// Free cores on this node go back to the cluster, and no subtask is sent ahead until `None` comes.
+    Yield(Option<u32>),
     /// A part is lost, with all that ran there: it is dead already, or will be before anything else is
     /// launched.
     PartLost {

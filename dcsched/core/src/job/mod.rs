@@ -86,6 +86,8 @@ pub struct Job {
     failed: usize,
     finished: bool,
     is_paused: bool,
+    /// See [`Event::Yield`].
+    yields: bool,
     most: Most,
 }
 
@@ -155,6 +157,7 @@ impl Job {
             failed: 0,
             finished: false,
             is_paused: false,
+            yields: false,
         };
         job.count();
         job
@@ -227,6 +230,7 @@ impl Job {
             }
             Event::Paused(is_paused) => self.on_paused(is_paused, out),
             Event::Cancel { subtasks } => self.on_cancel(&subtasks, out),
+            Event::Yield(node) => self.on_yield(node, out),
             Event::TakeUp => self.on_take_up(out),
             Event::Adopted { subtask, attempt, rank, part, cores } => {
                 self.on_adopted(Adopted { subtask, attempt, rank, part, cores: &cores }, out);

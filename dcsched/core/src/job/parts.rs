@@ -124,6 +124,15 @@ impl Job {
         }
     }
 
+    pub(super) fn on_yield(&mut self, node: Option<u32>, out: &mut Vec<Action>) {
+        self.yields = node.is_some();
+        if let Some(node) = node.filter(|node| !self.live.seats().is_withdrawn(*node)) {
+            self.live.withdraw(node, true);
+            self.want_release(out);
+            self.live.withdraw(node, false);
+        }
+    }
+
     /// Releases free cores as soon as the job has no use for them. On one machine there is no other job to
     /// use them.
     pub(super) fn want_release(&mut self, out: &mut Vec<Action>) {

@@ -53,7 +53,7 @@ impl Job {
     /// whatever the forerunner does, the job ends later by one such subtask at most. Only first attempts,
     /// which have no checkpoint to look for.
     fn want_followers(&mut self, out: &mut Vec<Action>) {
-        loop {
+        while !self.yields {
             let Self { live, spec, cost, durable, .. } = &mut *self;
             let is_short = |subtask: SubtaskId| {
                 let need = spec.needs[subtask.index()];

@@ -1,0 +1,187 @@
+//! Kinds of values for queues, accounts and maintenance.
+
+use crate::error::quoted;
+use crate::kinds::{Kind, not, other_type, text, written};
+use dc_model::hostlist;
+use jiff::civil::DateTime;
+use std::path::Path;
+use toml::de::DeValue;
+
+/// A word that stands for `None`, or a value of another kind.
+#[derive(Clone, Copy, Debug)]
+pub struct Or<K>(pub &'static str, pub K);
+
+impl<K: Kind> Kind for Or<K> {
+    type Value = Option<K::Value>;
+
+    fn says(&self) -> String {
+        format!("\"{}\" or {}", self.0, self.1.says())
+    }
+
+    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+        if value.as_str() == Some(self.0) {
+            return Ok(None);
+        }
+        self.1.read(value, base).map(Some).map_err(|why| why.replacen(&self.1.says(), &self.says(), 1))
+    }
+
+    fn show(&self, value: &Self::Value) -> String {
+        value.as_ref().map_or_else(|| written(self.0), |value| self.1.show(value))
+    }
+}
+
+/// A list in brackets.
+#[derive(Clone, Copy, Debug)]
+pub struct List<K>(pub K);
+
+impl<K: Kind> Kind for List<K> {
+    type Value = Vec<K::Value>;
+
+    fn says(&self) -> String {
+        format!("a list, each item {}", self.0.says())
+    }
+
+    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+        match value {
+            DeValue::Array(items) => items.iter().map(|item| self.0.read(item.get_ref(), base)).collect(),
+            _ => Err(other_type(self, value)),
+        }
+    }
+
+    fn show(&self, items: &Self::Value) -> String {
+        format!("[{}]", items.iter().map(|item| self.0.show(item)).collect::<Vec<_>>().join(", "))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct UserName;
+
+impl Kind for UserName {
+    type Value = String;
+
+    fn says(&self) -> String {
+        "a user's name or number".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let name = match value {
+            DeValue::Integer(number) => number.to_string(),
+            _ => text(self, value)?.to_owned(),
+        };
+        let is_odd = name.is_empty() || name.contains(|c: char| c.is_control() || " ,*".contains(c));
+        if is_odd { Err(not(self, &name)) } else { Ok(name) }
+    }
+
+    fn show(&self, name: &String) -> String {
+        written(name)
+    }
+}
+
+/// A checked host list, kept as text.
+#[derive(Clone, Copy, Debug)]
+pub struct Hosts;
+
+impl Kind for Hosts {
+    type Value = String;
+
+    fn says(&self) -> String {
+        "nodes such as \"n[01-16],gpu1\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let found = text(self, value)?;
+        hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quoted(found)))?;
+        Ok(found.to_owned())
+    }
+
+    fn show(&self, list: &String) -> String {
+        written(list)
+    }
+}
+
+const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+const DAY_MINUTES: u16 = 24 * 60;
+
+/// A weekly time window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Hours {
+    /// The first and the last day on which it opens; Monday is 0.
+    days: (usize, usize),
+    /// Minutes after the midnight that begins the day; the end may be on the next day.
+    pub minutes: (u16, u16),
+}
+
+impl Hours {
+    #[must_use]
+    pub fn opens_on(&self, day: usize) -> bool {
+        (day + 7 - self.days.0) % 7 <= (self.days.1 + 7 - self.days.0) % 7
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (days, times) = match text.split_whitespace().collect::<Vec<_>>()[..] {
+            [days, times] => (days, times),
+            [times] if times.contains(':') => ("Mon-Sun", times),
+            [days] => (days, "00:00-24:00"),
+            _ => return None,
+        };
+        let day = |name: &str| DAYS.iter().position(|day| day.eq_ignore_ascii_case(name));
+        let minute = |time: &str| {
+            let (hour, minute) = time.split_once(':')?;
+            let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
+            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= DAY_MINUTES)
+        };
+        let ((first, last), (from, to)) =
+            (days.split_once('-').unwrap_or((days, days)), times.split_once('-')?);
+        let (from, to) = (minute(from).filter(|from| *from < DAY_MINUTES)?, minute(to)?);
+        Some(Self {
+            days: (day(first)?, day(last)?),
+            minutes: (from, if to > from { to } else { to + DAY_MINUTES }),
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct HoursOf;
+
+impl Kind for HoursOf {
+    type Value = Hours;
+
+    fn says(&self) -> String {
+        "days, hours or both, such as \"Mon-Fri 20:00-06:00\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Hours, String> {
+        let found = text(self, value)?;
+        Hours::parse(found).ok_or_else(|| not(self, found))
+    }
+
+    fn show(&self, Hours { days, minutes }: &Hours) -> String {
+        let [from, to] = [minutes.0, minutes.1].map(|all| format!("{:02}:{:02}", all / 60 % 24, all % 60));
+        written(&format!("{}-{} {from}-{to}", DAYS[days.0], DAYS[days.1]))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LocalTime;
+
+impl Kind for LocalTime {
+    type Value = DateTime;
+
+    fn says(&self) -> String {
+        "a date and time without a zone, such as \"2027-03-01 08:00\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<DateTime, String> {
+        let found = match value {
+            DeValue::Datetime(time) => time.to_string(),
+            _ => text(self, value)?.to_owned(),
+        };
+        // The parser would drop a zone in silence.
+        let has_zone = found.contains('[') || found.parse::<jiff::Timestamp>().is_ok();
+        found.parse().ok().filter(|_| !has_zone).ok_or_else(|| not(self, &found))
+    }
+
+    fn show(&self, time: &DateTime) -> String {
+        written(&time.to_string())
+    }
+}

@@ -1,0 +1,80 @@
+//! The durable part of the order: usage of each user in each account, and the last run times of each kernel.
+
+use dc_model::cluster::Consumed;
+use dc_model::codec::{DecodeError, Reader, Writer};
+use std::collections::BTreeMap;
+
+/// The most kernels that are remembered; the least recently timed one is dropped first.
+const KERNELS_MAX: usize = 100_000;
+
+/// Cells per core, and their run time in ns.
+type Run = (u64, u64);
+
+#[derive(Clone, Default, Debug)]
+pub(super) struct History {
+    /// By account and user.
+    pub consumed: BTreeMap<(String, u32), Consumed>,
+    /// By kernel: its key in `by_age`, and its last two runs.
+    runs: BTreeMap<u64, (u64, [Run; 2])>,
+    by_age: BTreeMap<u64, u64>,
+}
+
+impl History {
+    pub fn on_timed(&mut self, kernel: u64, run: Run) {
+        let age = self.by_age.last_key_value().map_or(0, |(age, _)| age + 1);
+        let old = self.runs.get(&kernel).copied();
+        if let Some((age, _)) = old {
+            self.by_age.remove(&age);
+        }
+        self.runs.insert(kernel, (age, [old.map_or(run, |(_, runs)| runs[1]), run]));
+        self.by_age.insert(age, kernel);
+        if self.runs.len() > KERNELS_MAX
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.runs.remove(&oldest);
+        }
+    }
+
+    /// The time of this many cells per core, at the mean rate of the kernel's last two runs.
+    pub fn predict_ns(&self, kernel: u64, cells: u64) -> Option<u64> {
+        let [a, b] = self.runs.get(&kernel)?.1.map(|(of, ns)| scaled(ns, cells, of));
+        Some(a.midpoint(b))
+    }
+
+    pub fn encode(&self, w: &mut Writer) {
+        w.u32(self.consumed.len() as u32);
+        for ((account, uid), consumed) in &self.consumed {
+            w.bytes(account.as_bytes());
+            w.u32(*uid);
+            consumed.encode(w);
+        }
+        w.u32(self.runs.len() as u32);
+        for kernel in self.by_age.values() {
+            let [a, b] = self.runs[kernel].1;
+            [*kernel, a.0, a.1, b.0, b.1].into_iter().for_each(|value| w.u64(value));
+        }
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut history = Self::default();
+        for _ in 0..r.count(32)? {
+            history.consumed.insert((super::state::text(r)?, r.u32()?), Consumed::decode(r)?);
+        }
+        for _ in 0..r.count(40)? {
+            let kernel = r.u64()?;
+            history.on_timed(kernel, (r.u64()?, r.u64()?));
+            history.on_timed(kernel, (r.u64()?, r.u64()?));
+        }
+        Ok(history)
+    }
+
+    pub fn projection(&self) -> String {
+        let runs: Vec<_> = self.by_age.values().map(|kernel| (kernel, self.runs[kernel].1)).collect();
+        format!("consumed {:?}\nruns {runs:?}\n", self.consumed)
+    }
+}
+
+/// `value` × `times` / `per`, without overflow.
+pub(super) fn scaled(value: u64, times: u64, per: u64) -> u64 {
+    u64::try_from(u128::from(value) * u128::from(times) / u128::from(per.max(1))).unwrap_or(u64::MAX)
+}

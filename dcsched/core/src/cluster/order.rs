@@ -1,0 +1,314 @@
+//! The index by which jobs are ordered. The jobs of one user in one account and queue form a *line*, in the
+//! order of their numbers. Only the heads of lines are kept sorted, so the length of a line costs others
+//! nothing.
+//!
+//! The index is derived state: other code marks a job as touched, and [`Cluster::settle`] reads it again.
+
+use super::gate::Gate;
+use super::keep::Reservation;
+use super::limits::{Load, Scope, Tally};
+use super::policy::{Calendar, Policy, SECOND_NS};
+use super::priority::Rank;
+use super::share::Payer;
+use super::{Action, Cluster, JobId};
+use dc_model::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// After this many jobs got nothing, a pass leaves each line at its first job that gets nothing.
+pub(super) const PASSED_OVER_MAX: usize = 256;
+
+/// Jobs and allocations that could use more cores.
+#[derive(Default, Debug)]
+pub(super) struct Hungry {
+    all: BTreeSet<JobId>,
+    touched: Vec<JobId>,
+}
+
+impl Hungry {
+    pub fn insert(&mut self, id: JobId) {
+        self.all.insert(id);
+        self.touch(id);
+    }
+
+    pub fn remove(&mut self, id: &JobId) {
+        self.all.remove(id);
+        self.touch(*id);
+    }
+
+    pub fn contains(&self, id: &JobId) -> bool {
+        self.all.contains(id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &JobId> {
+        self.all.iter()
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Marks a job whose cores or state may have changed.
+    pub fn touch(&mut self, id: JobId) {
+        if self.touched.last() != Some(&id) {
+            self.touched.push(id);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Line {
+    /// Index in [`Order::payers`].
+    pub payer: usize,
+    pub queue: usize,
+    /// Indices in [`Order::tallies`] of the limits that its jobs count against.
+    pub tallies: Vec<usize>,
+    /// The same for jobs in another job's allocation.
+    pub step_tally: usize,
+    pub hungry: BTreeSet<JobId>,
+    /// Its entry in [`Order::heads`].
+    pub head: Option<Rank>,
+    /// Since when its first job has been first and without cores.
+    pub head_since: Tick,
+    /// When one of its jobs last got cores.
+    pub served: Tick,
+}
+
+/// Where a job waits for cores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Place {
+    Nowhere,
+    Line,
+    Allocation(JobId),
+}
+
+/// A job that has not ended, as it is counted.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Member {
+    pub line: usize,
+    pub load: Load,
+    is_step: bool,
+    place: Place,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Order {
+    pub policy: Policy,
+    pub calendar: Calendar,
+    pub now: Tick,
+    pub members: BTreeMap<JobId, Member>,
+    pub lines: Vec<Line>,
+    /// By payer and queue.
+    line_index: BTreeMap<(usize, usize), usize>,
+    pub payers: Vec<Payer>,
+    /// By account and user.
+    pub payer_index: BTreeMap<(usize, u32), usize>,
+    pub tallies: Vec<Tally>,
+    pub tally_index: BTreeMap<Scope, usize>,
+    pub heads: BTreeSet<Rank>,
+    /// Allocations, and the jobs in them that could use more cores.
+    pub inside: BTreeSet<(JobId, JobId)>,
+    /// Members that have cores of the cluster.
+    pub holders: BTreeSet<JobId>,
+    /// Core-ms of each account with its descendants: with decay, and in total.
+    pub used: Vec<(u64, u64)>,
+    /// When shares and priorities were computed; `None`: they are out of date.
+    pub refreshed: Option<Tick>,
+    /// The job that is being served.
+    pub gate: Option<Gate>,
+    pub reservations: Vec<Reservation>,
+    /// During a pass: those of the pass before.
+    pub reserved_before: Vec<Reservation>,
+    next_tick: Tick,
+    /// When a pass is due although nothing has happened.
+    pub next_pass: Tick,
+}
+
+impl Order {
+    pub fn due(&self) -> Option<Tick> {
+        if self.heads.is_empty() {
+            return (!self.holders.is_empty()).then_some(self.next_tick);
+        }
+        Some(self.next_tick.min(self.next_pass))
+    }
+
+    pub fn line_of(&self, id: JobId) -> Option<&Line> {
+        self.members.get(&id).map(|member| &self.lines[member.line])
+    }
+
+    /// Finds or creates a line. An unknown queue stands for the first, an unknown account for the root.
+    pub fn line(&mut self, uid: u32, account: &str, queue: &str) -> usize {
+        let (account, queue) =
+            (self.policy.account(account).unwrap_or(0), self.policy.queue(queue).unwrap_or(0));
+        let payer = self.payer(account, uid);
+        if let Some(line) = self.line_index.get(&(payer, queue)) {
+            return *line;
+        }
+        let mut scopes = vec![Scope::User(uid), Scope::UserIn(queue, uid), Scope::AccountIn(queue, account)];
+        scopes.extend(self.policy.lineage(account).map(Scope::Account));
+        let line = Line {
+            payer,
+            queue,
+            tallies: scopes.into_iter().map(|scope| self.tally(scope)).collect(),
+            step_tally: self.tally(Scope::Steps(uid)),
+            hungry: BTreeSet::new(),
+            head: None,
+            head_since: 0,
+            served: self.now,
+        };
+        self.lines.push(line);
+        self.line_index.insert((payer, queue), self.lines.len() - 1);
+        self.lines.len() - 1
+    }
+
+    fn recount(&mut self, id: JobId, old: &Member, load: Load) {
+        let line = &mut self.lines[old.line];
+        for tally in if old.is_step { std::slice::from_ref(&line.step_tally) } else { &line.tallies } {
+            self.tallies[*tally].load.replace(old.load, load);
+        }
+        self.payers[line.payer].recount(self.now, old.load, load);
+        if load.cores > old.load.cores {
+            line.served = self.now;
+            self.holders.insert(id);
+        } else if load.cores == 0 {
+            self.holders.remove(&id);
+        }
+    }
+
+    fn shift(&mut self, id: JobId, old: &Member, place: Place) {
+        let hungry = &mut self.lines[old.line].hungry;
+        match old.place {
+            Place::Nowhere => false,
+            Place::Line => hungry.remove(&id),
+            Place::Allocation(allocation) => self.inside.remove(&(allocation, id)),
+        };
+        match place {
+            Place::Nowhere => false,
+            Place::Line => hungry.insert(id),
+            Place::Allocation(allocation) => self.inside.insert((allocation, id)),
+        };
+    }
+}
+
+impl Cluster {
+    /// Applies a site's rules. The index is rebuilt if the policy has changed.
+    pub(super) fn on_policy(&mut self, policy: Policy, calendar: Calendar, out: &mut Vec<Action>) {
+        if policy != self.order.policy {
+            self.save_all_usage(out);
+            self.hungry.touched.extend(self.order.members.keys());
+            self.order = Order { policy, now: self.order.now, ..Order::default() };
+            self.take_up_order(out);
+        }
+        (self.order.calendar, self.order.next_pass) = (calendar, 0);
+    }
+
+    /// Builds the index. The heads of lines keep the wait since their submission.
+    pub(super) fn take_up_order(&mut self, out: &mut Vec<Action>) {
+        self.load_usage();
+        self.settle(out);
+        for line in 0..self.order.lines.len() {
+            let Some(head) = self.order.lines[line].head else { continue };
+            self.order.lines[line].head_since = self.eligible_since(head.id);
+        }
+        self.order.refreshed = None;
+    }
+
+    /// Moves the order's time on, before an event is handled.
+    pub(super) fn advance(&mut self, now: Tick, out: &mut Vec<Action>) {
+        self.order.now = now;
+        if now >= self.order.next_tick {
+            self.order.next_tick = now.saturating_add(self.order.policy.tick_ns);
+            self.save_all_usage(out);
+            self.is_dirty = true;
+        }
+        self.refresh();
+    }
+
+    /// Computes shares and the order of heads again, at most once a second.
+    pub(super) fn refresh(&mut self) {
+        let now = self.order.now;
+        if now >= self.order.next_pass {
+            self.order.next_pass = self.order.calendar.next_opening(now).unwrap_or(Tick::MAX);
+            self.is_dirty = true;
+        }
+        if self.order.refreshed.is_some_and(|at| now.saturating_sub(at) < SECOND_NS) {
+            return;
+        }
+        self.order.refreshed = Some(now);
+        self.order.compute_shares();
+        for head in std::mem::take(&mut self.order.heads) {
+            self.rank_head(head.line);
+        }
+    }
+
+    fn rank_head(&mut self, line: usize) {
+        let head = self.order.lines[line].hungry.first().and_then(|id| self.rank(*id));
+        if let Some(old) = std::mem::replace(&mut self.order.lines[line].head, head) {
+            self.order.heads.remove(&old);
+        }
+        self.order.heads.extend(head);
+    }
+
+    /// Brings the index up to date with all touched jobs.
+    pub(super) fn settle(&mut self, out: &mut Vec<Action>) {
+        while let Some(id) = self.hungry.touched.pop() {
+            self.settle_job(id, out);
+        }
+    }
+
+    fn settle_job(&mut self, id: JobId, out: &mut Vec<Action>) {
+        let Some(old) = self.order.members.get(&id).copied().or_else(|| self.new_member(id)) else { return };
+        let load = self.load_of(id);
+        let place = match self.hungry.all.contains(&id) && load.jobs > 0 {
+            false => Place::Nowhere,
+            true => {
+                self.allocation_of(id).filter(|_| self.is_inside(id)).map_or(Place::Line, Place::Allocation)
+            }
+        };
+        if (load, place) == (old.load, old.place) {
+            return;
+        }
+        self.order.recount(id, &old, load);
+        self.order.shift(id, &old, place);
+        if load.jobs > 0 {
+            self.order.members.insert(id, Member { load, place, ..old });
+        } else {
+            self.order.members.remove(&id);
+            self.save_usage(self.order.lines[old.line].payer, out);
+        }
+        let line = &mut self.order.lines[old.line];
+        // No pass reaches the end of a long line.
+        let is_far = line.hungry.len() > 2 * PASSED_OVER_MAX && line.hungry.last() == Some(&id);
+        // A job that leaves the line without cores may have held others back.
+        self.is_dirty |= place != old.place && !is_far && (place != Place::Nowhere || load.cores == 0);
+        let (first, head) = (line.hungry.first().copied(), line.head.map(|head| head.id));
+        if first != head || (first == Some(id) && load.cores != old.load.cores) {
+            line.head_since = self.order.now;
+            self.rank_head(old.line);
+        }
+    }
+
+    fn new_member(&mut self, id: JobId) -> Option<Member> {
+        let (line, is_step) = match self.durable.jobs.get(&id) {
+            Some(kept) => {
+                let (ticket, is_step) =
+                    (&kept.wants.ticket, self.allocation_of(id).is_some_and(|it| it != id));
+                (self.order.line(kept.uid, &ticket.account, &ticket.queue), is_step)
+            }
+            None => (self.order.line(self.durable.allocations.get(&id)?.uid, "", ""), false),
+        };
+        Some(Member { line, load: Load::default(), is_step, place: Place::Nowhere })
+    }
+
+    /// Cores within an allocation count for the allocation alone.
+    fn load_of(&self, id: JobId) -> Load {
+        let kept = self.durable.jobs.get(&id);
+        let cores = match self.jobs.get(&id).filter(|live| live.ended.is_none()) {
+            _ if self.allocations.contains_key(&id) => self.held(id).map(|(_, cores)| cores).sum(),
+            None => return Load::default(),
+            Some(_) if kept.is_some_and(|kept| kept.wants.allocation.is_some()) => 0,
+            Some(live) => live.parts.cores(),
+        };
+        let stored = kept.map_or_else(Load::default, |kept| Load::of(&kept.wants, &kept.record));
+        Load { jobs: 1, cores: cores.into(), ..stored }
+    }
+}

@@ -1,0 +1,158 @@
+//! A site's rules for the order of jobs, as dc-queues(7) describes them. The shell resolves user names and
+//! times of day; the core sees numbers and points on its own axis.
+
+use dc_model::Tick;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+pub(super) const SECOND_NS: u64 = 1_000_000_000;
+pub(super) const DAY_NS: u64 = 86_400 * SECOND_NS;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Policy {
+    /// Never empty: a site without queues has one without a name.
+    pub queues: Vec<Queue>,
+    /// The first is the root, without a name. Parents come before their children.
+    pub accounts: Vec<Account>,
+    /// Limits for each user.
+    pub user: Limits,
+    pub age_weight: u64,
+    pub size_weight: u64,
+    pub share_weight: u64,
+    /// The wait at which the age term has its full weight.
+    pub age_max_ns: u64,
+    /// The wait at the head of a line after which a job goes before all priorities.
+    pub overdue_ns: u64,
+    pub half_life_ns: u64,
+    /// The most jobs of a queue that have nodes reserved.
+    pub reservations: usize,
+    /// Interval at which the usage of running jobs is journalled and waiting jobs are examined again.
+    pub tick_ns: u64,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            queues: vec![Queue::default()],
+            accounts: vec![Account::default()],
+            user: Limits::default(),
+            age_weight: 1000,
+            size_weight: 1000,
+            share_weight: 10_000,
+            age_max_ns: 7 * DAY_NS,
+            overdue_ns: 2 * DAY_NS,
+            half_life_ns: 7 * DAY_NS,
+            reservations: 2,
+            tick_ns: 60 * SECOND_NS,
+        }
+    }
+}
+
+impl Policy {
+    pub(super) fn queue(&self, name: &str) -> Option<usize> {
+        self.queues.iter().position(|queue| queue.name == name)
+    }
+
+    pub(super) fn account(&self, name: &str) -> Option<usize> {
+        self.accounts.iter().position(|account| account.name == name)
+    }
+
+    /// An account and its ancestors, without the root.
+    pub(super) fn lineage(&self, account: usize) -> impl Iterator<Item = usize> + '_ {
+        std::iter::successors(Some(account), |at| Some(self.accounts[*at].parent)).take_while(|at| *at > 0)
+    }
+}
+
+/// Upper bounds for jobs that have not ended; `None`: no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Limits {
+    pub jobs: Option<u64>,
+    pub subtasks: Option<u64>,
+    /// Of job records.
+    pub bytes: Option<u64>,
+    /// In use at once.
+    pub cores: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub enum Among<T> {
+    #[default]
+    All,
+    Only(BTreeSet<T>),
+}
+
+impl<T: Ord> Among<T> {
+    pub fn has(&self, item: &T) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(items) => items.contains(item),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Queue {
+    pub name: String,
+    pub nodes: Among<String>,
+    pub users: Among<u32>,
+    /// Descendants of these accounts are admitted too.
+    pub accounts: Among<String>,
+    pub priority: u64,
+    pub time_default_ns: Option<u64>,
+    pub time_max_ns: Option<u64>,
+    pub per_user: Limits,
+    pub per_account: Limits,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Account {
+    pub name: String,
+    /// Index in [`Policy::accounts`].
+    pub parent: usize,
+    pub users: Among<u32>,
+    pub shares: u64,
+    /// In core-hours, for the account and its descendants together, as are the limits.
+    pub budget: Option<u64>,
+    pub limits: Limits,
+}
+
+/// The rules that depend on the time of day. The shell renews them before they run out.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Calendar {
+    /// By the index of a queue: when jobs may start, in rising order. `None` or absent: at any time.
+    pub open: Vec<Option<Vec<Range<Tick>>>>,
+    pub maintenance: Vec<Maintenance>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Maintenance {
+    pub name: String,
+    pub nodes: Among<String>,
+    pub during: Range<Tick>,
+    /// Work of unknown length does not start within this time before it.
+    pub notice_ns: u64,
+    /// Users who are exempt.
+    pub users: Among<u32>,
+}
+
+impl Maintenance {
+    /// Whether it keeps a user from starting work of this length on its nodes.
+    pub(super) fn bars(&self, uid: u32, start: Tick, length_ns: Option<u64>) -> bool {
+        let end = start.saturating_add(length_ns.unwrap_or(self.notice_ns).max(1));
+        start < self.during.end && end > self.during.start && !self.users.has(&uid)
+    }
+}
+
+impl Calendar {
+    /// The first time from `at` on at which a queue is open; `Tick::MAX` if none is known.
+    pub(super) fn opens(&self, queue: usize, at: Tick) -> Tick {
+        let Some(Some(windows)) = self.open.get(queue) else { return at };
+        windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
+    }
+
+    /// The next time at which a queue opens or a maintenance ends.
+    pub(super) fn next_opening(&self, now: Tick) -> Option<Tick> {
+        let queues = self.open.iter().flatten().flatten().map(|window| window.start);
+        queues.chain(self.maintenance.iter().map(|it| it.during.end)).filter(|at| *at > now).min()
+    }
+}

@@ -1,0 +1,63 @@
+//! `dcsched simulate`: how long the jobs of a workload would wait.
+
+use super::{Failed, place};
+use dc_model::exit;
+use dc_spool::files::shown;
+use dcsched::rules::Rules;
+use dcsched::sim::site::replay::{Figures, Scheduler, starts};
+use dcsched::sim::site::{model, swf};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+
+const MODEL_PROCESSORS: u32 = 32;
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// A trace in the Standard Workload Format [default: a synthetic month of 200 users]
+    #[arg(value_name = "TRACE")]
+    trace: Option<PathBuf>,
+    /// The seed of the synthetic month
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "trace")]
+    seed: u64,
+    /// The dc.toml whose priorities are used
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+        return Err(format!("a trace has at most {FILE_BYTES_MAX} bytes: replay a part of it"));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
+    let policy = Rules::of(&place::load(args.config.as_deref())?).policy;
+    let name = args.trace.as_deref().unwrap_or("the synthetic month".as_ref());
+    let failed = |why| Failed::own(format!("{}: {why}", shown(name)));
+    let text = args.trace.as_deref().map_or_else(|| Ok(model::month(args.seed, MODEL_PROCESSORS)), read);
+    let trace = text.and_then(|text| swf::parse(&text)).map_err(failed)?;
+    writeln!(
+        out,
+        "{} jobs on {} processors; {} lines skipped",
+        trace.jobs.len(),
+        trace.processors,
+        trace.skipped
+    )?;
+    writeln!(out, "SCHEDULER           MEAN WAIT/s  LONGEST WAIT/s  BOUNDED SLOWDOWN")?;
+    for (name, scheduler) in [
+        ("FCFS", Scheduler::Fcfs),
+        ("EASY", Scheduler::Easy),
+        ("dc, by time limits", Scheduler::DcByLimits),
+        ("dc", Scheduler::Dc),
+    ] {
+        let it = Figures::of(&trace, &starts(&trace, scheduler, &policy).map_err(failed)?);
+        writeln!(out, "{name:<18}  {:>11.0}  {:>14}  {:>16.1}", it.mean_wait, it.longest_wait, it.slowdown)?;
+        out.flush()?;
+    }
+    Ok(exit::OK)
+}

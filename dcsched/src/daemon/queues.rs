@@ -1,0 +1,149 @@
+//! The daemon's part of dc-queues(7): it gives the core its rules, answers questions about queues, and limits
+//! each user's connections.
+
+use super::authority::{Party, Verb};
+use super::links::LinkId;
+use super::submission::{self, Sent};
+use super::{Daemon, Failed, clock};
+use dc_model::Tick;
+use dc_model::cluster::client::WARNING;
+use dc_model::cluster::{Inquiry, ToClient, Wants};
+use dc_model::codec::Writer;
+use dc_model::job::JobRecord;
+use dcsched_core::cluster::{Event, JobId};
+use jiff::Zoned;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Interval at which the calendar is made again, so that it follows a clock that was set.
+const CALENDAR_NS: u64 = 600_000_000_000;
+
+#[derive(Default, Debug)]
+pub struct Queues {
+    pub calendar_due: Tick,
+    /// Each user's connections.
+    links: BTreeMap<u32, BTreeSet<LinkId>>,
+}
+
+impl Queues {
+    pub fn on_closed(&mut self, link: LinkId, party: Option<Party>) {
+        if let Some(links) = party.and_then(|party| self.links.get_mut(&party.uid()?)) {
+            links.remove(&link);
+        }
+    }
+}
+
+/// A hash of all that a job's time per cell is taken to depend on; 0 for a job that continues an earlier run.
+pub fn kernel_of(uid: u32, wants: &Wants, record: &JobRecord) -> u64 {
+    if !wants.state.is_empty() {
+        return 0;
+    }
+    let mut w = Writer::new();
+    let (nodes, cores) = wants.holds.as_ref().map_or((0, 0), |holds| (holds.nodes.nodes_min, holds.cores));
+    [uid, record.options.cores, nodes, cores].into_iter().for_each(|value| w.u32(value));
+    record.programs.iter().chain([&record.kernel]).for_each(|file| w.raw(&file.hash.0.to_le_bytes()));
+    record.argv.iter().for_each(|arg| w.bytes(arg));
+    // Without cells only the same work on as many MPI ranks takes the same time.
+    if record.subtasks.iter().all(|subtask| subtask.cells == 1) {
+        w.u32(if record.options.mpi.is_some() { record.options.ranks } else { 0 });
+        w.bytes(record.cwd.as_os_str().as_encoded_bytes());
+        record.subtasks.iter().for_each(|subtask| subtask.args.iter().for_each(|arg| w.bytes(arg)));
+    }
+    dc_spool::hash::short(&w.bytes)
+}
+
+impl Daemon {
+    /// Gives the core the rules and the calendar, if that is due.
+    pub(super) fn renew_rules(&mut self) -> Result<(), Failed> {
+        let now = clock::now();
+        if now < self.queues.calendar_due {
+            return Ok(());
+        }
+        self.queues.calendar_due = now.saturating_add(CALENDAR_NS);
+        self.step(self.settings.rules.event(&Zoned::now(), now))
+    }
+
+    /// One line for each name in dc.toml that is no user's.
+    pub(super) fn unknown_users(&self) -> Vec<String> {
+        let names = self.settings.rules.unknown_users.iter();
+        names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
+    }
+
+    /// Counts a connection for its user; an error is the reason to close it.
+    pub(super) fn count_connection(&mut self, link: LinkId, party: Option<Party>) -> Result<(), String> {
+        let Some(uid) = party.and_then(|party| party.uid()) else { return Ok(()) };
+        let links = self.queues.links.entry(uid).or_default();
+        let local_max = self.settings.caps.per_user_max;
+        let (max, key) = match self.settings.rules.connections {
+            Some(max) if links.len() as u64 >= max => (max, "limits.connections"),
+            _ if party == Some(Party::Local(uid)) && self.links.local_counts(uid).1 > local_max => {
+                (local_max as u64, "connections_from_one_max")
+            }
+            _ => {
+                links.insert(link);
+                return Ok(());
+            }
+        };
+        Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
+    }
+
+    /// Tells the command that has submitted a job if the job will not end in time.
+    pub(super) fn warn_of_time(&mut self, link: LinkId, job: JobId) {
+        if let Some(text) = self.core.job(job).and_then(|view| self.core.time_warning(view.wants())) {
+            self.send_client(link, &ToClient::Text { request: WARNING, text });
+        }
+    }
+
+    pub(super) fn on_inquiry(
+        &mut self,
+        link: LinkId,
+        party: Party,
+        request: u64,
+        inquiry: Inquiry,
+    ) -> Result<(), Failed> {
+        let (true, Some(uid)) = (self.may(link, party, request, Verb::Look, None), party.uid()) else {
+            return Ok(());
+        };
+        self.step(Event::Due)?;
+        let answer = match inquiry {
+            Inquiry::Standing => Ok(ToClient::Standing {
+                request,
+                queues: self.core.queue_rows(),
+                shares: self.core.share_rows(),
+            }),
+            Inquiry::Nodes(ticket) => self.core.queue_for(uid, &ticket).map(|queue| {
+                let nodes = self
+                    .node_rows()
+                    .into_iter()
+                    .chain(self.future_node_rows())
+                    .filter(|row| queue.nodes.has(&row.name))
+                    .collect();
+                ToClient::Nodes { request, nodes }
+            }),
+            Inquiry::Labels(ids) => {
+                let tickets =
+                    ids.iter().take(Inquiry::JOBS_MAX).map(|id| Some(&self.core.job(*id)?.wants().ticket));
+                let jobs =
+                    tickets.map(|it| it.map(|it| [it.queue.clone(), it.account.clone()]).unwrap_or_default());
+                Ok(ToClient::Labels { request, jobs: jobs.collect() })
+            }
+            Inquiry::Trial { wants, record } => {
+                let warning = self.try_out(Sent { uid, key: [0; 16], wants, record });
+                warning.map(|text| ToClient::Text { request, text: text.unwrap_or_default() })
+            }
+        };
+        match answer {
+            Ok(answer) => self.send_client(link, &answer),
+            Err(why) => self.refuse(link, request, &why),
+        }
+        Ok(())
+    }
+
+    fn try_out(&mut self, sent: Sent) -> Result<Option<String>, String> {
+        let record = dc_spool::job::decode(&sent.record);
+        if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
+            return Err("only a batch script can be tried out".to_owned());
+        }
+        let checked = submission::check(self.limits(sent.uid, &sent.wants), sent, record, |_| false)?;
+        self.core.try_out(checked.submission)
+    }
+}

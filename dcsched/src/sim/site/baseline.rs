@@ -1,0 +1,57 @@
+//! The schedulers that dc's order is compared with: first come, first served, and EASY backfilling, in which
+//! a job may pass the first one if by the users' time limits it does not delay it.
+
+use super::swf::Trace;
+use std::collections::{BTreeSet, VecDeque};
+
+/// The start of each job, in seconds.
+pub fn starts(trace: &Trace, backfills: bool) -> Vec<u64> {
+    let jobs = &trace.jobs;
+    let (mut starts, mut free, mut next) = (vec![0; jobs.len()], trace.processors, 0);
+    let (mut waiting, mut running) = (VecDeque::new(), BTreeSet::<(u64, usize)>::new());
+    while let Some(now) =
+        running.first().map(|it| it.0).into_iter().chain(jobs.get(next).map(|it| it.submitted)).min()
+    {
+        while let Some((_, job)) = running.first().copied().filter(|(end, _)| *end == now) {
+            running.pop_first();
+            free += jobs[job].processors;
+        }
+        while jobs.get(next).is_some_and(|job| job.submitted == now) {
+            waiting.push_back(next);
+            next += 1;
+        }
+        // The start of the first job that does not fit, and the processors that are left over then.
+        let mut reserved: Option<(u64, u32)> = None;
+        waiting.retain(|&at| {
+            let job = jobs[at];
+            match &mut reserved {
+                None if job.processors <= free => {}
+                None => {
+                    let ends =
+                        running.iter().map(|(_, it)| (starts[*it] + jobs[*it].guess, jobs[*it].processors));
+                    reserved = Some(reservation(ends.collect(), free, job.processors));
+                    return true;
+                }
+                Some(_) if !backfills || job.processors > free => return true,
+                Some((start, _)) if now + job.guess <= *start => {}
+                Some((_, spare)) if job.processors <= *spare => *spare -= job.processors,
+                Some(_) => return true,
+            }
+            (starts[at], free) = (now, free - job.processors);
+            running.insert((now + job.takes, at));
+            false
+        });
+    }
+    starts
+}
+
+fn reservation(mut ends: Vec<(u64, u32)>, mut free: u32, needed: u32) -> (u64, u32) {
+    ends.sort_unstable();
+    let mut start = 0;
+    for (end, processors) in ends {
+        if free < needed || end == start {
+            (start, free) = (end, free + processors);
+        }
+    }
+    (start, free - needed)
+}

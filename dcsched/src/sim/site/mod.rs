@@ -1,0 +1,255 @@
+//! A site without faults, in virtual time: the real core, nodes that run what they are told, and a disk that
+//! syncs at once. It shows the order of jobs: in transcripts, in replays of workloads, and in benchmarks.
+
+mod baseline;
+pub mod model;
+pub mod replay;
+pub mod swf;
+
+use dc_model::cluster::node::Incarnation;
+use dc_model::cluster::{AllocationWants, ClusterRecord, NodeWants, Wants};
+use dc_model::codec::{Reader, Writer};
+use dc_model::wire::FromStarter;
+use dc_model::{Attempt, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
+use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
+use dcsched_core::job::{JobSpec, Need};
+use std::collections::BTreeMap;
+
+pub const SECOND: u64 = 1_000_000_000;
+
+/// A job's subtasks, all alike.
+#[derive(Clone, Copy, Debug)]
+pub struct Work {
+    pub subtasks: u32,
+    pub cores: u32,
+    pub cells: u64,
+    pub is_mpi: bool,
+    /// The true time of a subtask, which the core does not see.
+    pub takes_ns: u64,
+    pub fails: bool,
+}
+
+impl Work {
+    /// One subtask on one core.
+    #[must_use]
+    pub fn of(takes_ns: u64) -> Self {
+        Self { subtasks: 1, cores: 1, cells: 1, is_mpi: false, takes_ns, fails: false }
+    }
+
+    /// Stands in for a job record.
+    fn encode(self) -> Vec<u8> {
+        let mut w = Writer::new();
+        [self.subtasks, self.cores].into_iter().for_each(|value| w.u32(value));
+        [self.cells, self.takes_ns].into_iter().for_each(|value| w.u64(value));
+        [self.is_mpi, self.fails].into_iter().for_each(|value| w.u8(value.into()));
+        w.bytes
+    }
+
+    fn decode(record: &[u8]) -> Option<Self> {
+        let mut r = Reader::new(record);
+        let (subtasks, cores, cells, takes_ns) = (r.u32().ok()?, r.u32().ok()?, r.u64().ok()?, r.u64().ok()?);
+        Some(Self { subtasks, cores, cells, takes_ns, is_mpi: r.bool().ok()?, fails: r.bool().ok()? })
+    }
+
+    fn spec(self) -> JobSpec {
+        let need = Need { cells: self.cells, cores: self.cores, mem_bytes: 0 };
+        let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
+        let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
+        JobSpec { topology, releases: true, ..plain }
+            .with(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
+    }
+}
+
+fn spec_of(_: &Wants, record: &[u8]) -> Option<JobSpec> {
+    Work::decode(record).map(Work::spec)
+}
+
+/// The request of a batch script; 0 cores: whole nodes.
+#[must_use]
+pub fn script(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> Wants {
+    let mut holds = Box::<AllocationWants>::default();
+    (holds.nodes, holds.cores, holds.time_limit_ns) =
+        (NodeWants { nodes_min, ..NodeWants::default() }, cores, time_limit_ns);
+    Wants { holds: Some(holds), ..Wants::default() }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Seen {
+    Launched(JobId, NodeId),
+    Ended(JobId, u8),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    node: NodeId,
+    attempt: Attempt,
+    began: Tick,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+pub struct Site {
+    pub core: Cluster,
+    pub now: Tick,
+    pub seen: Vec<(Tick, Seen)>,
+    /// All records, if the caller sets it before the first.
+    pub journal: Option<Vec<ClusterRecord>>,
+    /// By the time of their end.
+    running: BTreeMap<(Tick, JobUuid, SubtaskId), Running>,
+    submissions: u64,
+    refusal: String,
+}
+
+/// Nodes send no heartbeats, so leases do not end.
+fn config() -> Config {
+    Config {
+        lease_ns: u64::MAX / 2,
+        jobs_max: usize::MAX,
+        ended_max: 100,
+        ended_ns: u64::MAX,
+        ..Config::default()
+    }
+}
+
+impl Default for Site {
+    fn default() -> Self {
+        let (core, refusal) = (Cluster::new(config()).with_specs(spec_of), String::new());
+        let mut site = Self {
+            core,
+            now: 0,
+            seen: Vec::new(),
+            journal: None,
+            running: BTreeMap::new(),
+            submissions: 0,
+            refusal,
+        };
+        site.step(Event::Begin);
+        site
+    }
+}
+
+impl Site {
+    /// Registers the nodes n1, n2, ...
+    pub fn add_nodes(&mut self, count: u32, cores: u32) {
+        for node in 1..=count {
+            self.step(Event::Registered(Box::new(Registration {
+                name: format!("n{node}"),
+                incarnation: Incarnation { boot: [1; 16], start: 1, home: [1; 16] },
+                up_ns: 0,
+                topology: Topology::uniform(cores, cores, cores),
+                speed_permille: 0,
+                memory_max_bytes: 0,
+            })));
+            self.step(Event::Settled { node });
+        }
+    }
+
+    /// A power cut: the core is rebuilt from the journal, by way of a snapshot, and all nodes are gone.
+    /// `None` if that fails.
+    pub fn restart(&mut self, rules: Event) -> Option<()> {
+        let mut replayed = Cluster::new(config()).with_specs(spec_of);
+        self.journal.as_ref()?.iter().try_for_each(|record| replayed.replay(record, spec_of).ok())?;
+        self.core = Cluster::state_from_bytes(config(), &replayed.state().to_vec(), &mut spec_of)
+            .ok()?
+            .with_specs(spec_of);
+        self.running.clear();
+        self.step(rules);
+        self.step(Event::Begin);
+        Some(())
+    }
+
+    /// Gives the job's number, or the refusal.
+    pub fn submit(&mut self, uid: u32, wants: Wants, work: Work) -> Result<JobId, String> {
+        self.submissions += 1;
+        let key = u128::from(self.submissions).to_be_bytes();
+        let (uuid, wants) = (JobUuid(key), Box::new(Wants { detached: true, ..wants }));
+        let job =
+            Submission { uuid, key, uid, wants, record: work.encode().into(), told: Told::of(work.spec()) };
+        self.step(Event::Submit { request: 0, job: Box::new(job) });
+        self.core.job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
+    }
+
+    /// Handles an event and all that follows from it at the same instant.
+    pub fn step(&mut self, mut event: Event) {
+        let mut out = Vec::new();
+        loop {
+            let before = self.core.seq();
+            self.core.step(self.now, event, &mut out);
+            out.drain(..).for_each(|action| self.perform(action));
+            if self.core.seq() == before {
+                return;
+            }
+            event = Event::Durable { seq: self.core.seq() };
+        }
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Append { record, .. } => {
+                if let Some(journal) = &mut self.journal {
+                    journal.push(record);
+                }
+            }
+            Action::Launch { node, job, subtask, attempt, .. } => self.launch(node, job, subtask, attempt),
+            Action::LaunchGang { node, job, attempt, members, .. } => {
+                members
+                    .iter()
+                    .flat_map(|it| &it.subtasks)
+                    .for_each(|subtask| self.launch(node, job, *subtask, attempt));
+            }
+            Action::Stop { job, subtask, signal, .. } => {
+                let key = self.running.keys().find(|key| (key.1, key.2) == (job, subtask)).copied();
+                if let Some(running) = key.and_then(|key| self.running.remove(&key)) {
+                    self.running.insert(
+                        (self.now, job, subtask),
+                        Running { outcome: Outcome::Signalled(signal), ..running },
+                    );
+                }
+            }
+            Action::Ended { job, status } => self.seen.push((self.now, Seen::Ended(job, status))),
+            Action::Refused { text, .. } => self.refusal = text,
+            _ => {}
+        }
+    }
+
+    fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
+        let Some(view) = self.core.job(job) else { return };
+        let Some(work) = Work::decode(view.record()) else { return };
+        let running = Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()) };
+        self.running.insert((self.now.saturating_add(work.takes_ns), view.uuid(), subtask), running);
+        self.seen.push((self.now, Seen::Launched(job, node)));
+    }
+
+    /// When the next subtask ends.
+    #[must_use]
+    pub fn next_end(&self) -> Option<Tick> {
+        self.running.keys().next().map(|key| key.0)
+    }
+
+    pub fn run_until(&mut self, until: Tick) {
+        while let Some(next) =
+            self.next_end().into_iter().chain(self.core.due()).min().filter(|at| *at <= until)
+        {
+            self.now = self.now.max(next);
+            let Some(ended) = self.running.first_entry().filter(|it| it.key().0 == next) else {
+                self.step(Event::Due);
+                continue;
+            };
+            let ((_, job, subtask), Running { node, attempt, began, outcome }) = ended.remove_entry();
+            let report = Box::new(FromStarter::Ended {
+                subtask,
+                attempt,
+                outcome,
+                ran_ns: self.now - began,
+                stopped: matches!(outcome, Outcome::Signalled(_)),
+                checkpoint: None,
+                progress_cells: 0,
+                result: None,
+                memory_short: false,
+                usage: Default::default(),
+            });
+            self.step(Event::Report { node, job, starter: 1, seq: 0, report });
+        }
+        self.now = until;
+    }
+}

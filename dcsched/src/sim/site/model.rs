@@ -1,0 +1,62 @@
+//! A synthetic month of a site with 200 users, in the Standard Workload Format. docs/figures.md describes the
+//! model.
+
+use crate::sim::random::Random;
+use std::fmt::Write as _;
+
+const HOUR: u64 = 3600;
+const DAYS: u64 = 30;
+const USERS: u64 = 200;
+const PROGRAMS: u64 = 2;
+const LOAD_PERCENT: u64 = 85;
+/// The time limits that users choose from, in minutes.
+const LIMITS: [u64; 9] = [15, 30, 60, 120, 240, 480, 720, 1440, 2880];
+
+/// A program's processors, usual time and time limit.
+fn program(random: &mut Random, processors: u32) -> (u64, u64, u64) {
+    let bits = u64::from(processors.max(1).ilog2());
+    let width = 1 << random.between(0, bits).min(random.between(0, bits));
+    let usual = random.between(120, 240) << random.below(9);
+    let padded = usual * random.between(15, 50) / 10;
+    (
+        width,
+        usual,
+        LIMITS.into_iter().map(|minutes| minutes * 60).find(|it| *it >= padded).unwrap_or(48 * HOUR),
+    )
+}
+
+#[must_use]
+pub fn month(seed: u64, processors: u32) -> String {
+    let random = &mut Random::new(seed);
+    let programs: Vec<_> = (0..USERS * PROGRAMS).map(|_| program(random, processors)).collect();
+    let mut left = u64::from(processors) * DAYS * 24 * HOUR * LOAD_PERCENT / 100;
+    let (mut jobs, mut session) = (Vec::new(), 0);
+    while left > 0 || session < USERS {
+        // One job of each user, then sessions, most of them of a few users.
+        let (user, count) = match session {
+            ..USERS => (session, 1),
+            _ => (random.below(USERS).pow(3) / USERS.pow(2), random.between(1, 5)),
+        };
+        let number = user * PROGRAMS + random.below(PROGRAMS);
+        let (width, usual, limit) = programs[number as usize];
+        let of_day =
+            if random.chance(600) { random.between(8 * HOUR, 18 * HOUR) } else { random.below(24 * HOUR) };
+        let mut at = random.below(DAYS) * 24 * HOUR + of_day;
+        for _ in 0..count {
+            let is_good = random.chance(900);
+            let takes =
+                if is_good { usual * random.between(70, 130) / 100 } else { random.between(1, usual) };
+            let (status, user, number) = (u8::from(is_good), user + 1, number + 1);
+            jobs.push((at, format!("{takes} {width} -1 -1 {width} {limit} -1 {status} {user} -1 {number}")));
+            left = left.saturating_sub(takes * width);
+            at += random.between(1, 1200);
+        }
+        session += 1;
+    }
+    jobs.sort();
+    let mut text = format!("; MaxProcs: {processors}\n");
+    for (number, (at, fields)) in (1..).zip(jobs) {
+        let _ = writeln!(text, "{number} {at} -1 {fields} -1 -1 -1 -1");
+    }
+    text
+}

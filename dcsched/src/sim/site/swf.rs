@@ -1,0 +1,77 @@
+//! Reads the Standard Workload Format of the Parallel Workloads Archive: comments after `;`, and a job on
+//! each other line, as 18 numbers of which -1 means unknown.
+
+/// The longest time in a trace, in seconds: about 60 years.
+const VALUE_MAX: f64 = 2e9;
+
+/// A job; times are in seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Traced {
+    pub submitted: u64,
+    pub takes: u64,
+    /// The time limit that its user gave; at least `takes`.
+    pub guess: u64,
+    pub processors: u32,
+    pub user: u32,
+    pub program: u32,
+    pub fails: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Trace {
+    pub processors: u32,
+    /// In the order of submission, the first at time 0.
+    pub jobs: Vec<Traced>,
+    /// Lines of jobs that never ran, and of parts of jobs.
+    pub skipped: usize,
+}
+
+/// An error names the line.
+pub fn parse(text: &str) -> Result<Trace, String> {
+    let (mut trace, mut nodes) = (Trace::default(), 0);
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+        let (line, comment) = line.split_once(';').unwrap_or((line, ""));
+        let header = |key: &str| comment.trim().strip_prefix(key)?.split_whitespace().next()?.parse().ok();
+        trace.processors = header("MaxProcs:").unwrap_or(trace.processors);
+        nodes = header("MaxNodes:").unwrap_or(nodes);
+        if !line.trim().is_empty() {
+            let job = job(line).map_err(|why| format!("line {number}: {why}"))?;
+            trace.skipped += usize::from(job.is_none());
+            trace.jobs.extend(job);
+        }
+    }
+    trace.jobs.sort_by_key(|job| job.submitted);
+    let first = trace.jobs.first().ok_or("it has no job that ran")?.submitted;
+    trace.jobs.iter_mut().for_each(|job| job.submitted -= first);
+    trace.processors =
+        trace.jobs.iter().fold(trace.processors.max(nodes), |most, job| most.max(job.processors));
+    Ok(trace)
+}
+
+fn job(line: &str) -> Result<Option<Traced>, String> {
+    let numbers: Option<Vec<f64>> = line.split_whitespace().map(|word| word.parse().ok()).collect();
+    let Some(&[_, submitted, _, takes, had, _, _, asked, guess, _, status, user, _, program, _, _, _, _]) =
+        numbers.as_deref()
+    else {
+        return Err(
+            "wanted 18 numbers with spaces between, as plain UTF-8 text that is not compressed".to_owned()
+        );
+    };
+    if let Some(odd) =
+        [submitted, takes, had, asked, guess].into_iter().find(|it| !(-1.0..=VALUE_MAX).contains(it))
+    {
+        return Err(format!("{odd:e} is no time or number of processors"));
+    }
+    let processors = if had >= 1.0 { had } else { asked } as u32;
+    let has_run = submitted >= 0.0 && takes >= 1.0 && processors > 0 && !(2.0..=4.0).contains(&status);
+    Ok(has_run.then_some(Traced {
+        submitted: submitted as u64,
+        takes: takes as u64,
+        guess: guess.max(takes) as u64,
+        processors,
+        user: user as u32,
+        program: program as u32,
+        fails: status == 0.0 || status == 5.0,
+    }))
+}

@@ -1,0 +1,207 @@
+//! The order of jobs in the real core: a transcript for each rule of dc-queues(7), and replays of workloads.
+//!
+//! A transcript in `order/` is a dc.toml, then commands after `>`, each followed by what happens. Time begins
+//! on Monday, 2027-03-01, at 00:00. `DC_REWRITE=1` writes the transcripts anew.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+use dc_model::cluster::{Ticket, Wants};
+use dc_model::{TimeSpec, timespec};
+use dcsched::rules::Rules;
+use dcsched::sim::site::replay::{Figures, Scheduler, starts};
+use dcsched::sim::site::{SECOND, Seen, Site, Work, model, script, swf};
+use dcsched_core::cluster::{Event, Policy};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn ns(time: &str) -> u64 {
+    timespec::parse(time).unwrap().unwrap().ms * 1_000_000
+}
+
+fn rules(text: &str) -> Event {
+    let config = dc_config::Config::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
+    Rules::of(&config).event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
+}
+
+/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. The other
+/// keys are named after the options of dcrun and dcbatch.
+fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
+    let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
+    let number = |key, default: u32| keys.get(key).map_or(default, |value| value.parse().unwrap());
+    let time_limit_ns = keys.get("t").copied().map(ns);
+    let mut work = Work {
+        cells: number("cells", 1).into(),
+        is_mpi: keys.contains_key("mpi"),
+        ..Work::of(ns(keys["takes"]))
+    };
+    let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
+    if command == "dcrun" {
+        (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
+        wants = Wants {
+            time_limit_ns,
+            allocation: keys.get("in").map(|id| id.parse().unwrap()),
+            ..Wants::default()
+        };
+        wants.nodes.exclusive = keys.contains_key("exclusive");
+    }
+    wants.ticket = Ticket::named(keys.get("p").copied(), keys.get("A").copied()).unwrap();
+    wants.ticket.kernel = number("kernel", 0).into();
+    let mut answer = String::new();
+    for _ in 0..number("times", 1) {
+        answer = match site.submit(number("user", 1), wants.clone(), work) {
+            Ok(id) => match site.core.time_warning(site.core.job(id).unwrap().wants()) {
+                Some(warning) => format!("job {id}: {warning}"),
+                None => format!("job {id}"),
+            },
+            Err(why) => format!("refused: {why}"),
+        };
+    }
+    answer
+}
+
+fn shares(site: &Site) -> String {
+    let hours = |ms: u64| ms as f64 / 3.6e6;
+    let rows = site.core.share_rows().into_iter().map(|it| {
+        let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
+        format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
+    });
+    rows.collect()
+}
+
+fn play(transcript: &str) -> String {
+    let (head, commands) = transcript.split_at(transcript.find("\n> ").unwrap() + 1);
+    let (mut site, mut out, mut config) = (Site::default(), head.to_owned(), head.to_owned());
+    site.journal = Some(Vec::new());
+    site.step(rules(&config));
+    for line in commands.lines().filter(|line| line.starts_with(['>', '#'])) {
+        let words: Vec<&str> = line.strip_prefix("> ").unwrap_or_default().split_whitespace().collect();
+        let mut answer = String::new();
+        match words[..] {
+            [] => {}
+            ["nodes", count, "x", cores] => site.add_nodes(count.parse().unwrap(), cores.parse().unwrap()),
+            [command @ ("dcrun" | "dcbatch"), ..] => answer = submit(&mut site, command, &words[1..]),
+            ["wait", time] => site.run_until(site.now + ns(time)),
+            ["skip", time] => {
+                site.run_until(site.now + ns(time));
+                site.seen.clear();
+            }
+            ["cancel", job] => site.step(Event::Cancel { jobs: vec![job.parse().unwrap()] }),
+            ["why", job] => answer = site.core.reason(job.parse().unwrap()),
+            ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
+            ["shares"] => answer = shares(&site),
+            ["restart"] => site.restart(rules(&config)).unwrap(),
+            ["reload", "with", new, "for", old] => {
+                config = config.replace(old, new);
+                site.step(rules(&config));
+            }
+            _ => panic!("no such command: {line}"),
+        }
+        site.step(Event::Due);
+        out.extend([line].into_iter().chain(answer.lines()).map(|line| format!("{line}\n")));
+        for same in std::mem::take(&mut site.seen).chunk_by(|a, b| a == b) {
+            let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
+            out += &match same[0].1 {
+                Seen::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
+                Seen::Ended(_, 0) => continue,
+                Seen::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
+            };
+        }
+    }
+    out
+}
+
+#[test]
+fn transcripts() {
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/order")).unwrap() {
+        let path = entry.unwrap().path();
+        let wanted = std::fs::read_to_string(&path).unwrap();
+        let found = play(&wanted);
+        if std::env::var_os("DC_REWRITE").is_some() {
+            std::fs::write(&path, found).unwrap();
+        } else {
+            assert!(found == wanted, "{} went like this:\n{found}", path.display());
+        }
+    }
+}
+
+fn trace(processors: u32, jobs: &[[u32; 4]]) -> String {
+    let line = |[at, takes, guess, width]: &[u32; 4]| {
+        format!("1 {at} -1 {takes} {width} -1 -1 -1 {guess} -1 1 1 1 1 1 1 -1 -1\n")
+    };
+    format!("; MaxProcs: {processors}\n{}", jobs.iter().map(line).collect::<String>())
+}
+
+/// The third job ends before the second can start, the fourth takes a spare processor, the fifth would delay it.
+#[test]
+fn all_schedulers_give_the_starts_of_a_worked_example() {
+    let jobs = [[0, 100, 100, 3], [1, 50, 50, 5], [2, 10, 90, 1], [3, 500, 500, 1], [4, 10, 200, 1]];
+    let trace = swf::parse(&trace(6, &jobs)).unwrap();
+    let of = |scheduler| starts(&trace, scheduler, &Policy::default()).unwrap();
+    assert_eq!(of(Scheduler::Fcfs), [0, 100, 100, 110, 150]);
+    assert_eq!(of(Scheduler::Easy), [0, 100, 2, 3, 150]);
+    assert_eq!(of(Scheduler::Dc), of(Scheduler::Easy));
+    let Figures { mean_wait, longest_wait, slowdown } = Figures::of(&trace, &of(Scheduler::Easy));
+    assert_eq!(format!("{mean_wait:.1} {longest_wait} {slowdown:.3}"), "49.0 146 4.316");
+}
+
+#[test]
+fn a_trace_is_read_or_its_line_is_named() {
+    let text = trace(4, &[[7, 100, 60, 2], [9, 0, 50, 1]]);
+    let read = swf::parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    assert_eq!((read.processors, read.skipped, read.jobs[0].submitted, read.jobs[0].guess), (4, 1, 0, 100));
+    for bad in ["1,5", "nan", "1e30", "1 1"] {
+        assert!(swf::parse(&text.replace("100", bad)).unwrap_err().starts_with("line 2: "), "{bad}");
+    }
+}
+
+#[test]
+fn a_month_of_200_users_starves_none_and_beats_easy() {
+    let trace = swf::parse(&model::month(1, 16)).unwrap();
+    assert_eq!(trace.jobs.iter().map(|job| job.user).collect::<BTreeSet<_>>().len(), 200);
+    let [easy, dc] = [Scheduler::Easy, Scheduler::Dc]
+        .map(|it| Figures::of(&trace, &starts(&trace, it, &Policy::default()).unwrap()));
+    println!("{} jobs: {easy:?} {dc:?}", trace.jobs.len());
+    assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.7 * easy.slowdown);
+    assert!(dc.longest_wait < 7 * 86_400);
+}
+
+/// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.
+#[test]
+fn mixed_jobs_keep_their_limits_and_all_end() {
+    let mut site = Site::default();
+    site.step(rules(
+        "priority.overdue = '10m'\nlimits.cores = 8\n[[queues]]\nname = 'a'\n\
+         [[queues]]\nname = 'b'\nnodes = 'n[2-4]'\nhours = ['00:30-23:00']\n\
+         [[maintenance]]\nname = 'm'\nnodes = 'n1'\nfrom = '2027-03-01 01:00'\nuntil = '2027-03-01 01:30'",
+    ));
+    site.add_nodes(4, 4);
+    let kinds = [
+        "dcrun n=12",
+        "dcrun n=3 c=3",
+        "dcrun n=7 mpi",
+        "dcrun n=9 exclusive",
+        "dcrun n=2 t=9h",
+        "dcbatch N=2 c=0",
+        "dcbatch N=3 c=2 t=9m",
+    ];
+    for n in 0..120 {
+        let (kind, queue) = (kinds[n % 7], ["a", "b"][n % 2]);
+        let line =
+            format!("{kind} p={queue} user={} kernel={} takes={}s", n % 3, n % 5, 1 + n * n * 37 % 200);
+        let words: Vec<_> = line.split(' ').collect();
+        assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"));
+        site.run_until(site.now + 45 * SECOND);
+        let mut cores = [0; 3];
+        for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
+            cores[job.uid() as usize] +=
+                job.cores_and_nodes().0.max(site.core.held(job.id).map(|it| it.1).sum());
+        }
+        assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
+        assert_eq!(
+            site.core.queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
+            cores.iter().sum::<u32>()
+        );
+    }
+    site.run_until(ns("12h"));
+    assert_eq!(site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(), 120);
+    assert!(site.core.queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
+}
