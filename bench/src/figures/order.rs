@@ -105,7 +105,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let (plain, queued) = simulate(nodes, jobs, jobs / 10, false)?;
     let number = |key: &str| queued[key].as_f64().unwrap_or(f64::NAN);
     println!("memory of the core with these jobs, without their job records: {:.0} MiB", number("mib"));
-    let (mixed, _) = simulate(nodes, jobs / 200, jobs / 500, true)?;
+    let (mixed, _) = simulate(nodes, 5 * u64::from(nodes), 2 * u64::from(nodes), true)?;
     let all = [
         ("a submission, idle", &idle),
         ("the same during the flood", &during),

@@ -83,3 +83,22 @@ fn a_default_time_is_for_each_task_of_an_array() {
         small.said("dcbatch", &["-W", "-a", "1-2%1", "--wrap", "touch ran$DC_SUBTASK; exec sleep 600"]);
     assert!(status != 0 && small.path("ran1").exists(), "{status} {err}");
 }
+
+#[test]
+fn two_sweeps_share_the_cores_and_lose_no_result() {
+    let small = Small::start();
+    reload(&small, "[[accounts]]\nname = 'a'\nusers = 'all'\n[[accounts]]\nname = 'b'\nusers = 'all'");
+    let sweep = |account: &str, count: &str, script: &str| {
+        let line = format!("-q -A {account} -n {count} --result stdout --merge concat:{account} sh -c");
+        small.command("dcrun", &line.split(' ').collect::<Vec<_>>()).arg(script).spawn().unwrap()
+    };
+    // The first sweep has enough work for all cores until the second has ended.
+    let first = sweep("a", "200", "touch began$DC_SUBTASK; test -e b || sleep 1; echo $DC_SUBTASK");
+    until("the first sweep", || small.path("began0").exists().then_some(()));
+    let second = sweep("b", "8", "test ! -e began199 && echo $DC_SUBTASK");
+    for (mut dcrun, name, count) in [(second, "b", 8), (first, "a", 200)] {
+        assert!(until("a sweep's end", || dcrun.try_wait().unwrap()).success());
+        let wanted: String = (0..count).map(|n| format!("{n}\n")).collect();
+        assert_eq!(std::fs::read_to_string(small.path(name)).unwrap(), wanted);
+    }
+}
