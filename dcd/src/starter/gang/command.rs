@@ -87,6 +87,20 @@ pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str)
     variables
 }
 
+fn name(variable: &CString) -> &[u8] {
+    variable.to_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
+}
+
+pub fn is_set(variables: &[CString], wanted: &str) -> bool {
+    variables.iter().any(|variable| name(variable) == wanted.as_bytes())
+}
+
+/// The variables whose names are not in `overrides`.
+pub fn without(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
+    let names: Vec<_> = overrides.iter().map(name).collect();
+    variables.iter().filter(|variable| !names.contains(&name(variable))).cloned().collect()
+}
+
 /// A private directory for the temporary files of an MPI: removed with the gang, however it ends. It is named
 /// after the job, so that a later starter of the job removes what a killed one has left. It is in shared
 /// memory, or in the directory for temporary files if there is too little of that.

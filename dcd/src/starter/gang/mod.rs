@@ -1,44 +1,36 @@
-//! A gang: the ranks of an MPI job. Its MPI's own launcher starts a shim for each rank, which connects to the
-//! starter; the kernels start when all shims are connected. Only the shims' messages count for a rank's
-//! state, not the launcher's output. Everything the launcher has to do has a deadline.
+//! A gang: the ranks of an MPI job on this node, from the choice of their checkpoints to their common end. The starter
+//! launches them itself (`native`, with `pmi` and `pmix`), or their MPI's launcher does (`launcher`, `shims`).
 
 mod command;
 mod door;
+mod launcher;
 mod list;
 mod native;
 mod pmi;
+mod pmix;
+mod shims;
 
 use super::Starter;
 use super::attempt::{Event, State};
 use super::env::Origin;
-use super::job::not_a_string;
 use super::streams::StreamKey;
 use super::table::{AttemptKey, Process, Report};
 use super::timers::Timer;
-use crate::launch::{Launched, Plan, Refused};
-use crate::process::calls::{End, Whose, reap, reap_blocking, signal_group, signal_process};
-use crate::shim::words::{FromShim, GANG_VARIABLE, GO, Orders, REAP, SHIM_WORD};
-use crate::starters::ROLE_WORD;
-use dc_model::wire::{self, FromStarter, Usage};
-use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, args};
+use crate::launch::{Launched, Refused};
+use crate::process::calls::reap_blocking;
+use dc_model::wire::{self, FromStarter};
+use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
 use door::{Came, Door};
 use native::Native;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::libc::SIGKILL;
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::unistd::{Pid, pipe2, read, write};
-use std::ffi::CString;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use nix::unistd::{Pid, write};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long the launcher may take to exit after its ranks, and ranks after their launcher.
+/// How long the launcher may take to exit after its ranks.
 const LINGER: Duration = Duration::from_secs(5);
-const ORPHANED: Duration = Duration::from_secs(2);
-/// Bytes of the launcher's output that are kept.
-const CHATTER_BYTES_MAX: usize = 16 << 10;
 
 /// What a gang's timer is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -211,74 +203,18 @@ impl Starter {
         for key in self.gang_keys() {
             self.on_event(key, Event::Picked);
         }
-        if let Err(outcome) = self.try_assemble() {
+        let Some(gang) = &mut self.gang else { return };
+        let started = match gang.what.family {
+            MpiFamily::OpenMpi | MpiFamily::Mpich => self.start_launcher(),
+            MpiFamily::Pmix => self.start_pmix(),
+            MpiFamily::Pmi => {
+                gang.stage = Stage::Running;
+                return self.start_kernels();
+            }
+        };
+        if let Err(outcome) = started {
             self.fail_gang(outcome, false);
         }
-    }
-
-    fn try_assemble(&mut self) -> Result<(), Outcome> {
-        let no_launcher = |errno| refused(LaunchStage::Launcher, errno);
-        let no_file = |e: std::io::Error| no_launcher(e.raw_os_error().map_or(Errno::EIO, Errno::from_raw));
-        let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
-        if gang.native.is_some() && gang.what.family == dc_model::MpiFamily::Pmix {
-            return self.start_pmix();
-        }
-        if gang.native.is_some() {
-            gang.stage = Stage::Running;
-            self.start_kernels();
-            return Ok(());
-        }
-        gang.stage = Stage::Assembling;
-        if gang.what.family == dc_model::MpiFamily::OpenMpi {
-            gang.directory =
-                Some(command::private_directory(job.uuid, 0, gang.seats.len()).map_err(no_file)?);
-        }
-        let shim = own_program().map_err(no_file)?;
-        let words = [shim.as_os_str().as_bytes(), ROLE_WORD.as_bytes(), SHIM_WORD.as_bytes()];
-        let of_string = |e| {
-            let Refused { stage, errno } = not_a_string(e);
-            Outcome::NotLaunched { stage, errno }
-        };
-        let (what, directory) = (&gang.what, gang.directory.as_deref());
-        let argv = command::arguments(&what.launcher, what.family, &gang.programs, directory, &words)
-            .map_err(of_string)?;
-        let shared = job.env.shared();
-        let has = |name: &str| {
-            shared
-                .iter()
-                .any(|var| var.to_bytes().strip_prefix(name.as_bytes()).is_some_and(|v| v.starts_with(b"=")))
-        };
-        let mut env = command::variables(gang.what.family, gang.directory.as_deref(), has);
-        env.push(format!("{GANG_VARIABLE}={}", gang.door.address()));
-        let env: Vec<CString> =
-            env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
-        let name = |var: &CString| var.to_bytes().split(|byte| *byte == b'=').next().map(<[u8]>::to_vec);
-        let names: Vec<_> = env.iter().map(name).collect();
-        let others: Vec<CString> = shared.iter().filter(|var| !names.contains(&name(var))).cloned().collect();
-        let program = CString::new(&gang.what.launcher[..]).map_err(of_string)?;
-        let (pipe, said) = pipe2(OFlag::O_CLOEXEC).map_err(no_launcher)?;
-        fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(no_launcher)?;
-        gang.door.add_chatter(&pipe).map_err(no_launcher)?;
-        let plan = Plan {
-            program: &program,
-            argv: [&argv, &[]],
-            env: [&others, &env],
-            cwd: job.cwd.as_deref(),
-            cpus: &CpuSet::new(),
-            numa: None,
-            stdin: None,
-            stdout: said.as_fd(),
-            stderr: said.as_fd(),
-            mask: &self.rank_mask,
-            files_max: job.files_max,
-            pmi: None,
-        };
-        let launched = self.launcher.launch(&plan).map_err(|e| no_launcher(Errno::from_raw(e.errno)))?;
-        gang.launcher = Some(launched.pid);
-        gang.chatter_pipe = Some(pipe);
-        let deadline = Instant::now() + Duration::from_millis(gang.what.timeout_ms);
-        self.timers.set(deadline, Timer::Gang(gang.serial, Deadline::Assembled));
-        Ok(())
     }
 
     /// Handles messages from shims, ranks, launcher and PMIx server.
@@ -294,43 +230,6 @@ impl Starter {
             }
         }
         self.maybe_gang_over();
-    }
-
-    fn on_shim(&mut self, connection: usize, word: FromShim) {
-        let Some(gang) = &mut self.gang else { return };
-        match (word, gang.seat_of(connection)) {
-            (FromShim::Hello { token, rank, size }, None) => {
-                let count = gang.seats.len();
-                let is_ours = token == gang.door.token && gang.stage == Stage::Assembling;
-                let free = gang.seats.get_mut(rank as usize).filter(|seat| seat.shim.is_none());
-                match free.filter(|_| is_ours && (size == 0 || size as usize == count)) {
-                    Some(seat) => seat.shim = Some(connection),
-                    None => return gang.door.close(connection),
-                }
-                if gang.seats.iter().all(|seat| seat.shim.is_some()) {
-                    gang.stage = Stage::Running;
-                    self.start_kernels();
-                }
-            }
-            (FromShim::Started(launched), Some(seat)) => self.on_kernel_started(seat, &launched),
-            (FromShim::Refused(Refused { stage, errno }), Some(seat)) => {
-                self.end_seat(seat, Outcome::NotLaunched { stage, errno }, false);
-                self.close_shim(connection);
-            }
-            (FromShim::Ended(end, usage), Some(seat)) => {
-                self.on_kernel_ended(seat, end, usage);
-                if let Some(gang) = &self.gang {
-                    let _ = gang.door.send(connection, REAP, &[]);
-                }
-            }
-            _ => self.on_shim_gone(connection),
-        }
-    }
-
-    fn close_shim(&mut self, connection: usize) {
-        if let Some(gang) = &mut self.gang {
-            gang.door.close(connection);
-        }
     }
 
     /// Starts each rank's kernel, once all shims are connected or none is needed.
@@ -361,58 +260,9 @@ impl Starter {
                 entry.launch.args.clear();
             }
         }
-        let Some(connection) =
-            self.gang.as_ref().filter(|gang| gang.native.is_none()).map(|gang| gang.seats[seat].shim)
-        else {
-            return self.launch_rank(seat, lead, extra);
-        };
-        let connection = connection.ok_or(gone(Errno::ENOTCONN))?;
-        let mut orders = None;
-        let mut files: Vec<OwnedFd> = Vec::new();
-        let made = self.make(lead, |_, plan| {
-            let bytes = |list: &[&[CString]; 2]| -> Vec<Vec<u8>> {
-                list.iter().flat_map(|part| part.iter()).map(|item| item.to_bytes().to_vec()).collect()
-            };
-            let mut env = bytes(&[&[], plan.env[1]]);
-            if !extra.is_empty() {
-                env.push(extra);
-            }
-            orders = Some(Orders {
-                program: plan.program.to_bytes().to_vec(),
-                argv: bytes(&plan.argv),
-                env,
-                cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
-                cpus: plan.cpus.clone(),
-                numa: plan.numa,
-                files_max: plan.files_max,
-            });
-            for stream in [Some(plan.stdout), Some(plan.stderr), plan.stdin].into_iter().flatten() {
-                let copy = stream.try_clone_to_owned();
-                files.push(copy.map_err(|e| gone(e.raw_os_error().map_or(Errno::EMFILE, Errno::from_raw)))?);
-            }
-            Ok(())
-        })?;
-        if let Some(entry) = self.table.get_mut(lead) {
-            entry.own_files = made.ends.own;
-        }
-        let streams = made.ends.streams;
-        let sent = memory_file(&orders.unwrap_or_default().encode()).and_then(|file| {
-            let mut fds = vec![file.as_fd()];
-            fds.extend(files.iter().map(AsFd::as_fd));
-            self.gang.as_ref().ok_or(Errno::ECHILD)?.door.send(connection, GO, &fds)
-        });
-        match sent {
-            Ok(()) => {
-                if let Some(gang) = &mut self.gang {
-                    gang.seats[seat].streams = streams;
-                }
-                self.want_first_input(lead);
-                Ok(())
-            }
-            Err(errno) => {
-                self.disconnect(lead, streams);
-                Err(gone(errno))
-            }
+        match self.gang.as_ref().filter(|gang| gang.native.is_none()).map(|gang| gang.seats[seat].shim) {
+            Some(connection) => self.order_shim(connection.ok_or(gone(Errno::ENOTCONN))?, seat, lead, extra),
+            None => self.launch_rank(seat, lead, extra),
         }
     }
 
@@ -449,17 +299,6 @@ impl Starter {
         }
     }
 
-    /// Reported by the shim, or noticed as a child's end after the shim was killed.
-    fn on_kernel_ended(&mut self, seat: usize, end: End, usage: Usage) {
-        let Some(gang) = &self.gang else { return };
-        let keys = gang.seats[seat].keys.clone();
-        if let Some(lead) = keys.first()
-            && self.table.get(*lead).is_some_and(|entry| entry.process.is_some() && entry.report.is_none())
-        {
-            self.on_rank_exited(*lead, end, usage);
-        }
-    }
-
     /// A rank of a gang has ended, and with it all of its subtasks.
     pub(super) fn on_gang_rank_exited(&mut self, lead: AttemptKey, report: Report) {
         let Some(gang) = &mut self.gang else { return };
@@ -471,35 +310,6 @@ impl Starter {
                 entry.report = Some(Report { ran_ns: report.ran_ns, ..Report::bare(report.outcome) });
             }
             self.on_event(rider, Event::Exited);
-        }
-    }
-
-    /// A shim has disconnected without reporting an end: it was killed, and its kernel with it.
-    fn on_shim_gone(&mut self, connection: usize) {
-        let Some(gang) = &mut self.gang else { return };
-        gang.door.close(connection);
-        let Some(seat) = gang.seat_of(connection) else { return };
-        if gang.seats[seat].is_over {
-            return;
-        }
-        match gang.stage {
-            Stage::Assembling => {
-                gang.failed = true;
-                self.fail_gang(refused(LaunchStage::Launcher, Errno::ECONNRESET), false);
-            }
-            Stage::Running => {
-                let keys = gang.seats[seat].keys.clone();
-                let has_process =
-                    keys.first().and_then(|lead| self.table.get(*lead)).is_some_and(|e| e.process.is_some());
-                if has_process {
-                    // The attempts count as stopped. The kernel's end is noticed as that of a child.
-                    keys.iter().rev().for_each(|key| self.on_event(*key, Event::Kill));
-                    self.on_children();
-                } else {
-                    self.end_seat(seat, refused(LaunchStage::Launcher, Errno::ECONNRESET), false);
-                }
-            }
-            Stage::Picking | Stage::Over => {}
         }
     }
 
@@ -540,43 +350,6 @@ impl Starter {
         }
     }
 
-    fn kill_launcher(&mut self) {
-        if let Some(pid) = self.gang.as_ref().and_then(|gang| gang.launcher) {
-            let _ = signal_group(pid, SIGKILL as u8);
-            let _ = signal_process(pid, SIGKILL as u8);
-        }
-    }
-
-    /// Handles the end of a child if it is the launcher; returns whether it was.
-    pub(super) fn on_launcher_exited(&mut self, pid: Pid, end: End) -> bool {
-        let Some(gang) = self.gang.as_mut().filter(|gang| gang.launcher == Some(pid)) else { return false };
-        let _ = signal_group(pid, SIGKILL as u8);
-        let _ = reap(Whose::Pid(pid));
-        self.launcher.forget(pid);
-        self.orphans.want_look();
-        gang.launcher = None;
-        match gang.stage {
-            Stage::Picking | Stage::Assembling => {
-                let how = match end {
-                    End::Exited(status) => format!("ended with status {status}"),
-                    End::Signalled(signal) => format!("was killed by signal {signal}"),
-                };
-                let came = gang.seats.iter().filter(|seat| seat.shim.is_some()).count();
-                let count = gang.seats.len();
-                self.control
-                    .notice(format!("the MPI launcher {how} when {came} of {count} ranks were there"));
-                self.fail_gang(refused(LaunchStage::Launcher, Errno::ECHILD), false);
-            }
-            Stage::Running if gang.seats.iter().any(|seat| !seat.is_over) => {
-                // The shims' messages may still be on their way.
-                self.timers.set(Instant::now() + ORPHANED, Timer::Gang(gang.serial, Deadline::Orphaned));
-            }
-            Stage::Running | Stage::Over => {}
-        }
-        self.maybe_gang_over();
-        true
-    }
-
     pub(super) fn on_gang_deadline(&mut self, serial: u64, deadline: Deadline) {
         let Some(gang) = self.gang.as_mut().filter(|gang| gang.serial == serial) else { return };
         match deadline {
@@ -602,25 +375,6 @@ impl Starter {
             Deadline::Assembled => {}
         }
         self.maybe_gang_over();
-    }
-
-    fn on_chatter(&mut self) {
-        let Some(gang) = &mut self.gang else { return };
-        let Some(pipe) = &gang.chatter_pipe else { return };
-        let mut bytes = [0; 4096];
-        loop {
-            match read(pipe, &mut bytes) {
-                Ok(len) if len > 0 => {
-                    let room = CHATTER_BYTES_MAX.saturating_sub(gang.chatter.len());
-                    gang.chatter.extend_from_slice(&bytes[..len.min(room)]);
-                }
-                Err(Errno::EINTR) => {}
-                Err(Errno::EAGAIN) => return,
-                _ => break,
-            }
-        }
-        gang.door.remove_chatter(pipe);
-        gang.chatter_pipe = None;
     }
 
     /// Drops a gang whose ranks are all over, once its launcher has exited too.

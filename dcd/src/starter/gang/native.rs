@@ -1,18 +1,17 @@
 //! Ranks of an MPI job that the starter launches itself. Each speaks PMI-1 with it over a socket.
 
 use super::pmi::{Act, Phase, Server};
-use super::{Deadline, Refused, Stage, Starter, command};
+use super::pmix::Pmix;
+use super::{Deadline, Refused, Starter, command};
 use crate::launch::{PMI, Plan};
-use crate::pmix::words::{Begin, FromServer, PMIX_WORD, ToServer};
 use crate::process::calls::signal_group;
 use crate::starter::compat;
 use crate::starter::lookups::PickedSet;
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timer;
-use crate::starters::ROLE_WORD;
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::wire::{self, Fence, FrameBuffer, FromStarter};
-use dc_model::{Attempt, CpuSet, JobUuid, LaunchStage, Outcome, Restart};
+use dc_model::wire::{self, Fence, FromStarter};
+use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Restart};
 use nix::errno::Errno;
 use nix::libc::SIGKILL;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
@@ -20,11 +19,9 @@ use nix::unistd::Pid;
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::CString;
 use std::fs::Metadata;
-use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -36,26 +33,16 @@ const ABORTS_WAIT: Duration = Duration::from_millis(150);
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 4096;
 const SHARED_MEMORY: &str = "/dev/shm";
-const PMIX_READ_BYTES: usize = 64 << 10;
-
-/// The PMIx server of this node, and what it has sent.
-#[derive(Debug)]
-struct Pmix {
-    socket: UnixStream,
-    frames: FrameBuffer,
-    /// The environment variables of each rank.
-    variables: Vec<Vec<Vec<u8>>>,
-}
 
 #[derive(Debug)]
 pub struct Native {
-    server: Server,
-    attempt: Attempt,
+    pub(super) server: Server,
+    pub(super) attempt: Attempt,
     sockets: Vec<Option<OwnedFd>>,
     /// This node's index in the gang, and the number of nodes.
-    node: u32,
-    nodes: u32,
-    pmix: Option<Pmix>,
+    pub(super) node: u32,
+    pub(super) nodes: u32,
+    pub(super) pmix: Option<Pmix>,
     /// The exchange that other nodes have not answered yet.
     fence: Option<Fence>,
     /// The sets of checkpoints on this node, until the other nodes have sent theirs.
@@ -63,7 +50,7 @@ pub struct Native {
     /// When its ranks were launched.
     pub(super) begun: SystemTime,
     /// Whether the pending exchange is for the PMIx server.
-    is_pmix_waiting: bool,
+    pub(super) is_pmix_waiting: bool,
     fences: u32,
 }
 
@@ -134,10 +121,8 @@ impl Starter {
             own.filter(|var| !var.is_empty()).filter_map(|var| CString::new(var).ok()).collect();
         native.sockets[seat] = Some(ours);
         let made = self.make(lead, |launcher, plan| {
-            let name = |var: &CString| var.to_bytes().split(|byte| *byte == b'=').next().map(<[u8]>::to_vec);
-            let names: Vec<_> = own.iter().map(name).collect();
-            let others = plan.env.iter().flat_map(|part| part.iter());
-            let others: Vec<CString> = others.filter(|var| !names.contains(&name(var))).cloned().collect();
+            let own = [command::without(plan.env[1], &own), own].concat();
+            let others = command::without(plan.env[0], &own);
             launcher.launch(&Plan { env: [&others, &own], pmi: Some(theirs.as_fd()), ..*plan })
         })?;
         if let Some(entry) = self.table.get_mut(lead) {
@@ -201,7 +186,7 @@ impl Starter {
         }
     }
 
-    fn fence(&mut self, bytes: Vec<u8>) {
+    pub(super) fn fence(&mut self, bytes: Vec<u8>) {
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
         native.fences += 1;
         let (attempt, number, nodes) = (native.attempt, native.fences, native.nodes);
@@ -211,7 +196,7 @@ impl Starter {
 
     /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
     /// that failure must be reported first.
-    fn on_abort(&mut self) {
+    pub(super) fn on_abort(&mut self) {
         if let Some(gang) = &self.gang {
             self.timers.set(Instant::now() + ABORTS_WAIT, Timer::Gang(gang.serial, Deadline::Aborted));
         }
@@ -231,148 +216,6 @@ impl Starter {
         }
     }
 
-    /// Starts the PMIx server; ranks are launched when it is ready.
-    pub(super) fn start_pmix(&mut self) -> Result<(), Outcome> {
-        let refused = |errno: Errno| super::refused(LaunchStage::Launcher, errno);
-        let no_file =
-            |error: std::io::Error| refused(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw));
-        let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
-        let Some(native) = &mut gang.native else { return Ok(()) };
-        gang.stage = Stage::Assembling;
-        let directory =
-            command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_file)?;
-        let (ours, theirs) = UnixStream::pair().map_err(no_file)?;
-        ours.set_nonblocking(true).map_err(no_file)?;
-        gang.door.add_server(&ours).map_err(refused)?;
-        let begin = Begin {
-            nspace: format!("dc-{}-{}", job.uuid, native.attempt),
-            hosts: (0..native.nodes).map(|node| format!("node{node}").into_bytes()).collect(),
-            nodes: gang.what.nodes.clone(),
-            programs: gang.programs.clone(),
-            node: native.node,
-            directory: directory.clone(),
-        };
-        gang.directory = Some(directory);
-        let program = super::own_program().map_err(no_file)?;
-        let word = |word: &[u8]| CString::new(word).map_err(|_| refused(Errno::EINVAL));
-        let program = word(program.as_os_str().as_bytes())?;
-        let argv = [program.clone(), word(ROLE_WORD.as_bytes())?, word(PMIX_WORD.as_bytes())?];
-        let said = std::io::stderr();
-        let plan = Plan {
-            program: &program,
-            argv: [&argv, &[]],
-            env: [job.env.shared(), &[]],
-            cwd: None,
-            cpus: &CpuSet::new(),
-            numa: None,
-            stdin: None,
-            stdout: said.as_fd(),
-            stderr: said.as_fd(),
-            mask: &self.rank_mask,
-            files_max: job.files_max,
-            pmi: Some(theirs.as_fd()),
-        };
-        let launched = self.launcher.launch(&plan).map_err(|error| refused(Errno::from_raw(error.errno)))?;
-        gang.launcher = Some(launched.pid);
-        let mut pmix = Pmix { socket: ours, frames: FrameBuffer::default(), variables: Vec::new() };
-        pmix.socket.write_all(&ToServer::Begin(begin).encode()).map_err(no_file)?;
-        native.pmix = Some(pmix);
-        let deadline = Instant::now() + Duration::from_millis(gang.what.timeout_ms);
-        self.timers.set(deadline, Timer::Gang(gang.serial, Deadline::Assembled));
-        Ok(())
-    }
-
-    /// Handles the messages of the PMIx server.
-    pub(super) fn on_pmix_said(&mut self) {
-        let mut bytes = vec![0; PMIX_READ_BYTES];
-        while let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut())
-            && let Some(pmix) = &mut native.pmix
-        {
-            match pmix.socket.read(&mut bytes) {
-                Ok(count) if count > 0 => pmix.frames.push(&bytes[..count]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                // The server is gone: handled when its process's end is noticed.
-                _ => {
-                    native.pmix = None;
-                    return;
-                }
-            }
-            while let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut())
-                && let Some(pmix) = &mut native.pmix
-                && let Ok(Some((kind, body))) = pmix.frames.next_frame()
-                && let Ok(said) = FromServer::decode(kind, body)
-            {
-                self.on_pmix(said);
-            }
-        }
-    }
-
-    fn on_pmix(&mut self, said: FromServer) {
-        let Some(gang) = &mut self.gang else { return };
-        let Some(native) = &mut gang.native else { return };
-        match said {
-            FromServer::Ready(mut ranks) => {
-                let is_alone = native.nodes == 1;
-                let directory = gang.directory.clone().unwrap_or_default();
-                let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
-                let has = |names: &[&str]| {
-                    shared
-                        .iter()
-                        .any(|var| names.iter().any(|name| var.to_bytes().starts_with(name.as_bytes())))
-                };
-                let mut settings = vec![
-                    // Open MPI 4.1 looks for PMIx only if it finds the variables of a launcher it knows.
-                    "JSM_JSRUN_PORT=1".to_owned(),
-                    // The name in 4.1, and that in 5.
-                    format!("OMPI_MCA_btl_vader_backing_directory={}", directory.display()),
-                    format!("OMPI_MCA_btl_sm_backing_directory={}", directory.display()),
-                    // MPICH 5 refuses to choose where there is a server for each protocol.
-                    "MPIR_CVAR_PMI_VERSION=1".to_owned(),
-                    format!("OMPI_MCA_orte_tmpdir_base={}", directory.display()),
-                ];
-                if is_alone && !has(&["OMPI_MCA_pml=", "OMPI_MCA_mtl=", "OMPI_MCA_btl="]) {
-                    // Without looking for networks it starts in half the time.
-                    settings.push("OMPI_MCA_pml=ob1".to_owned());
-                }
-                ranks
-                    .iter_mut()
-                    .for_each(|of| of.extend(settings.iter().map(|var| var.clone().into_bytes())));
-                if let Some(pmix) = &mut native.pmix {
-                    pmix.variables = ranks;
-                }
-                if gang.stage == Stage::Assembling {
-                    gang.stage = Stage::Running;
-                    self.start_kernels();
-                }
-            }
-            FromServer::Failed(why) => {
-                self.control.notice(format!(
-                    "ranks of Open MPI cannot be started: {why}; --mpi=exec uses its own launcher"
-                ));
-                self.fail_gang(super::refused(LaunchStage::Launcher, Errno::ENOSYS), false);
-            }
-            FromServer::Fence(bytes) if native.nodes == 1 => self.end_pmix_fence(bytes),
-            FromServer::Fence(bytes) => {
-                native.is_pmix_waiting = true;
-                self.fence(bytes);
-            }
-            FromServer::Connected { rank } => {
-                let Some(seat) = native.server.seat_of(rank) else { return };
-                native.server.set_phase(seat, Phase::Inside);
-            }
-            FromServer::Finalized { rank } => {
-                let Some(seat) = native.server.seat_of(rank) else { return };
-                native.server.set_phase(seat, Phase::Finalized);
-            }
-            FromServer::Aborted { rank, code } => {
-                let Some(seat) = native.server.seat_of(rank) else { return };
-                native.server.set_aborted(seat, code);
-                self.on_abort();
-            }
-        }
-    }
-
     /// Removes shared memory files that ranks of MPICH leave when they are killed in MPI_Init, before all
     /// have opened them.
     pub(super) fn remove_shared_memory(begun: SystemTime) {
@@ -387,16 +230,6 @@ impl Starter {
             if is_mpichs && entry.metadata().is_ok_and(|meta| is_new(&meta)) && !is_mapped(&entry.path()) {
                 let _ = std::fs::remove_file(entry.path()); // Gone is gone.
             }
-        }
-    }
-
-    fn end_pmix_fence(&mut self, bytes: Vec<u8>) {
-        let native = self.gang.as_mut().and_then(|gang| gang.native.as_mut());
-        if let Some(pmix) = native.and_then(|native| native.pmix.as_mut()) {
-            // The server always reads, so that a blocking write does not hang.
-            let _ = pmix.socket.set_nonblocking(false);
-            let _ = pmix.socket.write_all(&ToServer::Fenced(bytes).encode());
-            let _ = pmix.socket.set_nonblocking(true);
         }
     }
 
