@@ -97,7 +97,7 @@ fn to_starter() -> Vec<ToStarter> {
 }
 
 fn fence() -> Fence {
-    Fence { attempt: Attempt(2), number: 3, nodes: 4, bytes: b"addresses".to_vec() }
+    Fence { attempt: Attempt(2), group: 5, number: 3, nodes: 4, bytes: b"addresses".to_vec() }
 }
 
 fn from_starter() -> Vec<FromStarter> {

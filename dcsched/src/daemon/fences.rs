@@ -10,6 +10,8 @@ use tracing::warn;
 
 /// The most bytes of all nodes together: one message to each.
 const BYTES_MAX: usize = 15 << 20;
+/// From this many groups of a job on, complete exchanges are forgotten.
+const GROUPS_MAX: usize = 4096;
 
 #[derive(Default, Debug)]
 struct Exchange {
@@ -22,7 +24,8 @@ struct Exchange {
 
 #[derive(Default, Debug)]
 pub struct Fences {
-    jobs: BTreeMap<JobUuid, Exchange>,
+    /// By job and group.
+    jobs: BTreeMap<JobUuid, BTreeMap<u64, Exchange>>,
 }
 
 impl Fences {
@@ -32,7 +35,11 @@ impl Fences {
 
     /// A node has reached a fence. Once all have: the nodes to be told, and the bytes of all.
     fn on_fence(&mut self, node: NodeId, job: JobUuid, fence: Fence) -> Option<(Vec<NodeId>, Fence)> {
-        let exchange = self.jobs.entry(job).or_default();
+        let groups = self.jobs.entry(job).or_default();
+        if groups.len() >= GROUPS_MAX {
+            groups.retain(|group, exchange| *group == fence.group || !exchange.came.is_empty());
+        }
+        let exchange = groups.entry(fence.group).or_default();
         let of = (fence.attempt, fence.number);
         if let Some(last) = exchange.last.as_ref().filter(|last| (last.attempt, last.number) == of) {
             return Some((vec![node], last.clone()));
@@ -75,11 +82,20 @@ mod tests {
     #[test]
     fn all_nodes_get_what_all_have_sent() {
         let (job, mut fences) = (JobUuid([1; 16]), Fences::default());
-        let fence = |number, text: &str| Fence { attempt: Attempt(1), number, nodes: 2, bytes: text.into() };
+        let fence = |number, text: &str| Fence {
+            attempt: Attempt(1),
+            group: Fence::ALL,
+            number,
+            nodes: 2,
+            bytes: text.into(),
+        };
         assert_eq!(fences.on_fence(7, job, fence(1, "a")), None);
         assert_eq!(fences.on_fence(7, job, fence(1, "a")), None, "it asks again");
         assert_eq!(fences.on_fence(9, job, fence(1, "b")), Some((vec![7, 9], fence(1, "ab"))));
         assert_eq!(fences.on_fence(9, job, fence(2, "c")), None);
+        let of_some = |text| Fence { group: 5, ..fence(1, text) };
+        assert_eq!(fences.on_fence(7, job, of_some("x")), None);
+        assert_eq!(fences.on_fence(8, job, of_some("y")), Some((vec![7, 8], of_some("xy"))));
         assert_eq!(
             fences.on_fence(7, job, fence(1, "a")),
             Some((vec![7], fence(1, "ab"))),

@@ -40,8 +40,8 @@ pub enum Deadline {
     Orphaned,
     /// The launcher must exit after its ranks.
     Lingering,
-    /// The other nodes of the gang must answer.
-    OtherNodes,
+    /// The other nodes of this group of ranks must answer.
+    OtherNodes(u64),
     /// Ranks that wait in the barrier of MPI_Finalize are released.
     LastBarrier,
     /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
@@ -369,7 +369,7 @@ impl Starter {
                 }
             }
             Deadline::Lingering => self.kill_launcher(),
-            Deadline::OtherNodes | Deadline::LastBarrier | Deadline::Aborted => {
+            Deadline::OtherNodes(_) | Deadline::LastBarrier | Deadline::Aborted => {
                 return self.on_native_deadline(deadline);
             }
             Deadline::Assembled => {}

@@ -43,15 +43,16 @@ pub struct Native {
     pub(super) node: u32,
     pub(super) nodes: u32,
     pub(super) pmix: Option<Pmix>,
-    /// The exchange that other nodes have not answered yet.
-    fence: Option<Fence>,
+    /// The exchanges that other nodes have not answered yet, by group.
+    pending: BTreeMap<u64, Fence>,
     /// The sets of checkpoints on this node, until the other nodes have sent theirs.
     sets: Option<Vec<PickedSet>>,
     /// When its ranks were launched.
     pub(super) begun: SystemTime,
     /// Whether the pending exchange is for the PMIx server.
     pub(super) is_pmix_waiting: bool,
-    fences: u32,
+    /// The number of each group's last exchange.
+    fences: BTreeMap<u64, u32>,
 }
 
 impl Native {
@@ -69,11 +70,11 @@ impl Native {
             node: node.unwrap_or(0),
             nodes: gang.nodes.iter().max().map_or(1, |last| last + 1),
             pmix: None,
-            fence: None,
+            pending: BTreeMap::new(),
             sets: None,
             begun: SystemTime::now(),
             is_pmix_waiting: false,
-            fences: 0,
+            fences: BTreeMap::new(),
         }
     }
 
@@ -115,7 +116,10 @@ impl Starter {
             Some(job) if job.env.is_compat() => compat::of_gang(native.node, seat as u32, &gang.what.nodes),
             _ => Vec::new(),
         };
-        let own = native.variables(seat).into_iter().chain(Some(list));
+        // On one host MPICH's transport needs no port.
+        let is_chosen = self.job.as_ref().is_some_and(|job| command::is_set(job.env.shared(), "UCX_TLS"));
+        let transports = (native.nodes == 1 && !is_chosen).then(|| b"UCX_TLS=^tcp".to_vec());
+        let own = native.variables(seat).into_iter().chain(transports).chain(Some(list));
         let own = own.chain(compat.into_iter().map(String::into_bytes));
         let own: Vec<CString> =
             own.filter(|var| !var.is_empty()).filter_map(|var| CString::new(var).ok()).collect();
@@ -171,12 +175,12 @@ impl Starter {
                         native.sockets[seat] = None;
                     }
                 }
-                Act::Fence(bytes) if native.nodes == 1 => {
+                Act::Fence { group, nodes: 1, .. } => {
                     let mut more = Vec::new();
-                    let _ = native.server.on_fenced(&bytes, &mut more); // They are its own.
+                    native.server.release(group, &mut more);
                     acts.extend(more);
                 }
-                Act::Fence(bytes) => self.fence(bytes),
+                Act::Fence { group, nodes, bytes } => self.fence_of(group, Some(nodes), bytes),
                 Act::Abort(..) => self.on_abort(),
             }
         }
@@ -186,12 +190,17 @@ impl Starter {
         }
     }
 
+    /// Begins an exchange with all nodes.
     pub(super) fn fence(&mut self, bytes: Vec<u8>) {
+        self.fence_of(Fence::ALL, None, bytes);
+    }
+
+    fn fence_of(&mut self, group: u64, nodes: Option<u32>, bytes: Vec<u8>) {
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
-        native.fences += 1;
-        let (attempt, number, nodes) = (native.attempt, native.fences, native.nodes);
-        native.fence = Some(Fence { attempt, number, nodes, bytes });
-        self.ask_other_nodes();
+        let number = *native.fences.entry(group).and_modify(|number| *number += 1).or_insert(1);
+        let (attempt, nodes) = (native.attempt, nodes.unwrap_or(native.nodes));
+        native.pending.insert(group, Fence { attempt, group, number, nodes, bytes });
+        self.ask_other_nodes(group);
     }
 
     /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
@@ -233,11 +242,12 @@ impl Starter {
         }
     }
 
-    fn ask_other_nodes(&mut self) {
+    fn ask_other_nodes(&mut self, group: u64) {
         let Some(gang) = &self.gang else { return };
-        if let Some(fence) = gang.native.as_ref().and_then(|native| native.fence.as_ref()) {
+        if let Some(fence) = gang.native.as_ref().and_then(|native| native.pending.get(&group)) {
             self.control.tell(&FromStarter::Fence(fence.clone()));
-            self.timers.set(Instant::now() + ASK_AGAIN, Timer::Gang(gang.serial, Deadline::OtherNodes));
+            self.timers
+                .set(Instant::now() + ASK_AGAIN, Timer::Gang(gang.serial, Deadline::OtherNodes(group)));
         }
     }
 
@@ -265,10 +275,10 @@ impl Starter {
     pub(in crate::starter) fn on_fenced(&mut self, fence: &Fence) {
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
         let is_it = |asked: &Fence| (asked.attempt, asked.number) == (fence.attempt, fence.number);
-        if !native.fence.as_ref().is_some_and(is_it) {
+        if !native.pending.get(&fence.group).is_some_and(is_it) {
             return;
         }
-        native.fence = None;
+        native.pending.remove(&fence.group);
         if let Some(sets) = native.sets.take() {
             let common = common_sets(&fence.bytes).unwrap_or_default();
             let set = sets.into_iter().find(|(restart, _)| common.get(restart) == Some(&native.nodes));
@@ -278,7 +288,7 @@ impl Starter {
             return self.end_pmix_fence(fence.bytes.clone());
         }
         let mut acts = Vec::new();
-        match native.server.on_fenced(&fence.bytes, &mut acts) {
+        match native.server.on_fenced(fence.group, &fence.bytes, &mut acts) {
             Ok(()) => self.act_on_pmi(acts),
             Err(error) => self.control.notice(format!("what another node says of its MPI ranks {error}")),
         }
@@ -286,7 +296,7 @@ impl Starter {
 
     pub(super) fn on_native_deadline(&mut self, deadline: Deadline) {
         match deadline {
-            Deadline::OtherNodes => self.ask_other_nodes(),
+            Deadline::OtherNodes(group) => self.ask_other_nodes(group),
             Deadline::Aborted => self.end_aborted(),
             _ => {
                 let mut acts = Vec::new();

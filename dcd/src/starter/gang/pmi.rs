@@ -1,12 +1,16 @@
 //! PMI-1, the protocol by which a rank of MPICH and its relatives finds the other ranks: a server for the
 //! ranks of one node. Each rank sends lines such as `cmd=get kvsname=dc key=K` and waits for the answer.
-//! Values that ranks put are visible to all ranks, on every node, after the next barrier.
+//! Values that ranks put are visible to all ranks, on every node, after the next barrier. Version 1.2 adds barriers of
+//! some ranks, which sessions need: `cmd=barrier_in group=0,2:TAG`.
 
 use dc_model::codec::{DecodeError, Reader, Writer};
-use std::collections::HashMap;
+use dc_model::wire::Fence;
+use std::collections::{BTreeSet, HashMap};
 
-/// The longest line that a rank may send, in bytes; a value has 1024 at most.
-const LINE_BYTES_MAX: usize = 16 << 10;
+/// The longest line that a rank may send, in bytes; a barrier may list many ranks.
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// The size of a rank's buffer for a value, with its final zero.
+const VALUE_BYTES: usize = 1024;
 /// Total bytes of a job's keys and values.
 const STORE_BYTES_MAX: usize = 256 << 20;
 
@@ -15,9 +19,9 @@ const STORE_BYTES_MAX: usize = 256 << 20;
 pub enum Act {
     /// Send this to the rank at a seat.
     Answer(usize, String),
-    /// All ranks of this node are in the barrier. Send these bytes to every node; [`Server::on_fenced`] takes
-    /// those of all.
-    Fence(Vec<u8>),
+    /// All of a group's ranks on this node are in the barrier. Send these bytes to the group's nodes;
+    /// [`Server::on_fenced`] takes those of all.
+    Fence { group: u64, nodes: u32, bytes: Vec<u8> },
     /// A rank has called MPI_Abort with this code.
     Abort(usize, i32),
 }
@@ -49,6 +53,16 @@ impl Client {
     }
 }
 
+/// A barrier of version 1.2 that ranks of this node wait in. The threads of a rank may be in several at once.
+#[derive(Debug)]
+struct Barrier {
+    tag: String,
+    /// The seats of its ranks on this node, and those that have not come yet.
+    seats: BTreeSet<usize>,
+    missing: BTreeSet<usize>,
+    nodes: u32,
+}
+
 #[derive(Debug)]
 pub struct Server {
     /// The name of the ranks' store. MPICH 5 names its shared memory after it, so that no two gangs have the same.
@@ -57,11 +71,13 @@ pub struct Server {
     ranks: Vec<u32>,
     /// The number of each one's program.
     programs: Vec<u32>,
-    size: usize,
+    /// The node of each rank of the job.
+    nodes: Vec<u32>,
+    barriers: HashMap<u64, Barrier>,
     mapping: String,
     store: HashMap<String, String>,
     store_bytes: usize,
-    /// Keys and values put since the last barrier.
+    /// Keys and values put since the last barrier of all nodes.
     new: Writer,
     clients: Vec<Client>,
     /// The last barrier was given up: ranks that enter it are let through.
@@ -78,7 +94,8 @@ impl Server {
             clients: ranks.iter().map(|_| Client::default()).collect(),
             ranks,
             programs,
-            size: nodes.len(),
+            nodes: nodes.to_vec(),
+            barriers: HashMap::new(),
             mapping: mapping(nodes),
             store: HashMap::new(),
             store_bytes: 0,
@@ -120,7 +137,7 @@ impl Server {
     /// The variables for a rank, except for the descriptor.
     #[must_use]
     pub fn variables(&self, seat: usize) -> Vec<String> {
-        vec![format!("PMI_RANK={}", self.ranks[seat]), format!("PMI_SIZE={}", self.size)]
+        vec![format!("PMI_RANK={}", self.ranks[seat]), format!("PMI_SIZE={}", self.nodes.len())]
     }
 
     /// Handles bytes that a rank has sent. `None`: they are not valid PMI-1.
@@ -152,22 +169,27 @@ impl Server {
         let answer = match field("cmd") {
             "initack" => format!(
                 "cmd=initack rc=0\ncmd=set size={}\ncmd=set rank={}\ncmd=set debug=0",
-                self.size, self.ranks[seat]
+                self.nodes.len(),
+                self.ranks[seat]
             ),
             "init" => {
                 self.clients[seat].phase = Phase::Inside;
-                "cmd=response_to_init pmi_version=1 pmi_subversion=1 rc=0".to_owned()
+                "cmd=response_to_init pmi_version=1 pmi_subversion=2 rc=0".to_owned()
             }
-            "get_maxes" => "cmd=maxes kvsname_max=256 keylen_max=64 vallen_max=1024".to_owned(),
+            "get_maxes" => format!("cmd=maxes kvsname_max=256 keylen_max=64 vallen_max={VALUE_BYTES}"),
             "get_appnum" => format!("cmd=appnum appnum={}", self.programs[seat]),
-            "get_universe_size" => format!("cmd=universe_size size={}", self.size),
+            "get_universe_size" => format!("cmd=universe_size size={}", self.nodes.len()),
             "get_my_kvsname" => format!("cmd=my_kvsname kvsname={}", self.name),
             "put" => self.put(seat, field("key"), value),
             "get" => match self.get(field("key")) {
                 Some(value) => format!("cmd=get_result rc=0 msg=success value={value}"),
                 None => "cmd=get_result rc=-1 msg=key_not_found value=unknown".to_owned(),
             },
-            "barrier_in" => return self.on_barrier(seat, acts),
+            "barrier_in" if field("group").is_empty() => return self.on_barrier(seat, acts),
+            "barrier_in" => match self.on_group_barrier(seat, field("group"), acts) {
+                Some(()) => return,
+                None => "cmd=barrier_out rc=-1 msg=invalid_group tag=0".to_owned(),
+            },
             "finalize" => {
                 self.clients[seat].phase = Phase::Finalized;
                 "cmd=finalize_ack".to_owned()
@@ -187,7 +209,8 @@ impl Server {
 
     fn get(&self, key: &str) -> Option<&str> {
         match key {
-            "PMI_process_mapping" => Some(&self.mapping),
+            // Without it ranks compare the names of their hosts.
+            "PMI_process_mapping" if self.mapping.len() < VALUE_BYTES => Some(&self.mapping),
             key => self.store.get(key).map(String::as_str),
         }
     }
@@ -197,7 +220,8 @@ impl Server {
         if self.store_bytes > STORE_BYTES_MAX {
             return "cmd=put_result rc=-1 msg=too_much".to_owned();
         }
-        self.clients[seat].has_put.1 = true;
+        // Names of hosts come before the first barrier of MPI_Init, which must not be taken for the last.
+        self.clients[seat].has_put.1 |= !key.starts_with("hostname");
         self.new.bytes(key.as_bytes());
         self.new.bytes(value.as_bytes());
         self.store.insert(key.to_owned(), value.to_owned());
@@ -207,26 +231,77 @@ impl Server {
     fn on_barrier(&mut self, seat: usize, acts: &mut Vec<Act>) {
         self.clients[seat].waits = true;
         if self.is_released && self.clients[seat].is_at_its_last() {
-            return self.release(acts);
+            return self.release(Fence::ALL, acts);
         }
         if self.clients.iter().all(|client| client.waits) {
-            acts.push(Act::Fence(std::mem::take(&mut self.new.bytes)));
+            acts.push(self.fence(Fence::ALL, self.node_count()));
         }
     }
 
+    /// `name` is `WORLD`, `NODE` or a list of ranks, then `:` and a tag. `None`: it is no group of this rank.
+    fn on_group_barrier(&mut self, seat: usize, name: &str, acts: &mut Vec<Act>) -> Option<()> {
+        let group = group_number(name);
+        if !self.barriers.contains_key(&group) {
+            let barrier = self.barrier(name).filter(|barrier| barrier.seats.contains(&seat))?;
+            self.barriers.insert(group, barrier);
+        }
+        let barrier = self.barriers.get_mut(&group)?;
+        barrier.missing.take(&seat)?;
+        if barrier.missing.is_empty() {
+            let nodes = barrier.nodes;
+            acts.push(self.fence(group, nodes));
+        }
+        Some(())
+    }
+
+    fn barrier(&self, name: &str) -> Option<Barrier> {
+        let (members, tag) = name.split_once(':').unwrap_or((name, "0"));
+        let all = 0..self.ranks.len();
+        let (seats, nodes): (BTreeSet<usize>, u32) = match members {
+            "WORLD" => (all.collect(), self.node_count()),
+            "NODE" => (all.collect(), 1),
+            list => {
+                let ranks: BTreeSet<u32> =
+                    list.split(',').map(|rank| rank.parse().ok()).collect::<Option<_>>()?;
+                let nodes: Option<BTreeSet<_>> =
+                    ranks.iter().map(|rank| self.nodes.get(*rank as usize)).collect();
+                (all.filter(|seat| ranks.contains(&self.ranks[*seat])).collect(), nodes?.len() as u32)
+            }
+        };
+        Some(Barrier { tag: tag.to_owned(), missing: seats.clone(), seats, nodes })
+    }
+
+    fn node_count(&self) -> u32 {
+        self.nodes.iter().max().map_or(1, |last| last + 1)
+    }
+
+    fn fence(&mut self, group: u64, nodes: u32) -> Act {
+        // Another barrier may end before this one, and must then bring the same values.
+        let is_world =
+            self.barriers.len() <= 1 && self.barriers.values().all(|one| one.seats.len() == self.ranks.len());
+        let is_for_all = is_world && nodes == self.node_count();
+        let bytes = if is_for_all { std::mem::take(&mut self.new.bytes) } else { self.new.bytes.clone() };
+        Act::Fence { group, nodes, bytes }
+    }
+
     /// Every node has reached the barrier: takes the combined bytes of all of them.
-    pub fn on_fenced(&mut self, bytes: &[u8], acts: &mut Vec<Act>) -> Result<(), DecodeError> {
+    pub fn on_fenced(&mut self, group: u64, bytes: &[u8], acts: &mut Vec<Act>) -> Result<(), DecodeError> {
         let r = &mut Reader::new(bytes);
         while !r.rest().is_empty() {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let (key, value) = (text(r.bytes()?), text(r.bytes()?));
             self.store.insert(key, value);
         }
-        self.release(acts);
+        self.release(group, acts);
         Ok(())
     }
 
-    fn release(&mut self, acts: &mut Vec<Act>) {
+    /// Ends a group's barrier.
+    pub fn release(&mut self, group: u64, acts: &mut Vec<Act>) {
+        if let Some(Barrier { tag, seats, .. }) = self.barriers.remove(&group) {
+            let answer = |seat| Act::Answer(seat, format!("cmd=barrier_out rc=0 tag={tag}\n"));
+            return acts.extend(seats.into_iter().map(answer));
+        }
         for (seat, client) in self.clients.iter_mut().enumerate().filter(|(_, client)| client.waits) {
             client.waits = false;
             client.has_put = (client.has_put.0 | client.has_put.1, false);
@@ -247,9 +322,15 @@ impl Server {
     pub fn give_up_last_barrier(&mut self, acts: &mut Vec<Act>) {
         if self.is_at_its_end() {
             self.is_released = true;
-            self.release(acts);
+            self.release(Fence::ALL, acts);
         }
     }
+}
+
+/// The same number on every node (FNV-1a), and never [`Fence::ALL`].
+fn group_number(name: &str) -> u64 {
+    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)
 }
 
 /// The placement of ranks in MPICH's format: runs of equal nodes as (first node, nodes, ranks on each).
@@ -302,10 +383,14 @@ mod tests {
         }
         assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in"), []);
         assert!(!servers[0].is_at_its_end());
-        let [Act::Fence(first)] = &ask(&mut servers[0], 0, "cmd=barrier_in")[..] else { panic!() };
-        let [Act::Fence(second)] = &ask(&mut servers[1], 0, "cmd=barrier_in")[..] else { panic!() };
+        let [Act::Fence { bytes: first, .. }] = &ask(&mut servers[0], 0, "cmd=barrier_in")[..] else {
+            panic!()
+        };
+        let [Act::Fence { bytes: second, .. }] = &ask(&mut servers[1], 0, "cmd=barrier_in")[..] else {
+            panic!()
+        };
         let (all, mut acts) = ([&first[..], second].concat(), Vec::new());
-        servers.iter_mut().for_each(|server| server.on_fenced(&all, &mut acts).unwrap());
+        servers.iter_mut().for_each(|server| server.on_fenced(Fence::ALL, &all, &mut acts).unwrap());
         assert_eq!(acts, [out(0), out(1), out(0)]);
         assert!(answer(&mut servers[0], 1, "cmd=get kvsname=dc key=at-2").ends_with("value=port 2"));
         assert!(answer(&mut servers[1], 0, "cmd=get kvsname=dc key=at-0").ends_with("value=port 0"));
@@ -318,6 +403,37 @@ mod tests {
         assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in"), [out(1)]);
         assert_eq!(answer(&mut servers[0], 1, "cmd=finalize"), "cmd=finalize_ack");
         assert_eq!([0, 1].map(|seat| servers[0].phase(seat)), [Phase::Inside, Phase::Finalized]);
+    }
+
+    #[test]
+    fn a_barrier_of_some_ranks_does_not_wait_for_the_others() {
+        let server = |ranks| Server::new(String::new(), ranks, vec![0; 2], &[0, 0, 1, 1, 2, 2]);
+        let (mut one, mut other) = (server(vec![0, 1]), server(vec![4, 5]));
+        answer(&mut one, 1, "cmd=put kvsname=dc key=at-1 value=here");
+        assert_eq!(ask(&mut one, 0, "cmd=barrier_in group=WORLD:0"), []);
+        let line = "cmd=barrier_in group=1,4:77";
+        let [Act::Fence { group, nodes: 2, bytes }] = &ask(&mut one, 1, line)[..] else { panic!() };
+        assert_eq!(ask(&mut other, 0, line), [Act::Fence { group: *group, nodes: 2, bytes: Vec::new() }]);
+        let mut acts = Vec::new();
+        one.on_fenced(*group, bytes, &mut acts).unwrap();
+        other.on_fenced(*group, bytes, &mut acts).unwrap();
+        assert_eq!(acts, [1, 0].map(|seat| Act::Answer(seat, "cmd=barrier_out rc=0 tag=77\n".to_owned())));
+        assert!(answer(&mut other, 0, "cmd=get kvsname=dc key=at-1").ends_with("value=here"));
+        let world = ask(&mut one, 1, "cmd=barrier_in group=WORLD:0");
+        assert!(
+            matches!(&world[..], [Act::Fence { nodes: 3, bytes: again, .. }] if again == bytes),
+            "for node 1"
+        );
+        for wrong in ["4,6:1", "0,1:1", "x"] {
+            assert!(answer(&mut other, 0, &format!("cmd=barrier_in group={wrong}")).contains("rc=-1"));
+        }
+    }
+
+    #[test]
+    fn a_mapping_is_never_cut_short() {
+        let nodes: Vec<u32> = (0..400).map(|rank| rank % 2).collect();
+        let mut server = Server::new(String::new(), vec![0], vec![0], &nodes);
+        assert!(answer(&mut server, 0, "cmd=get kvsname=dc key=PMI_process_mapping").contains("rc=-1"));
     }
 
     #[test]
@@ -335,7 +451,7 @@ mod tests {
         assert!(
             matches!(&server.on_bytes(0, spawn).unwrap()[..], [Act::Answer(0, text)] if text.contains("rc=-1"))
         );
-        assert_eq!(server.on_bytes(0, &[b'x'; LINE_BYTES_MAX + 1]), None);
+        assert_eq!(server.on_bytes(0, &vec![b'x'; LINE_BYTES_MAX + 1]), None);
         assert_eq!(server.on_bytes(1, b"cmd=init\n"), None);
     }
 

@@ -113,11 +113,7 @@ impl Starter {
                 let is_alone = native.nodes == 1;
                 let directory = gang.directory.clone().unwrap_or_default();
                 let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
-                let has = |names: &[&str]| {
-                    shared
-                        .iter()
-                        .any(|var| names.iter().any(|name| var.to_bytes().starts_with(name.as_bytes())))
-                };
+                let has = |names: &[&str]| names.iter().any(|name| command::is_set(shared, name));
                 let mut settings = vec![
                     // Open MPI 4.1 looks for PMIx only if it finds the variables of a launcher it knows.
                     "JSM_JSRUN_PORT=1".to_owned(),
@@ -128,8 +124,9 @@ impl Starter {
                     "MPIR_CVAR_PMI_VERSION=1".to_owned(),
                     format!("OMPI_MCA_orte_tmpdir_base={}", directory.display()),
                 ];
-                if is_alone && !has(&["OMPI_MCA_pml=", "OMPI_MCA_mtl=", "OMPI_MCA_btl="]) {
-                    // Without looking for networks it starts in half the time.
+                if is_alone && !has(&["OMPI_MCA_pml", "OMPI_MCA_mtl", "OMPI_MCA_btl"]) {
+                    // Without looking for networks it starts in half the time, and opens no port.
+                    settings.push("OMPI_MCA_btl=^tcp,uct,openib,ofi,usnic".to_owned());
                     settings.push("OMPI_MCA_pml=ob1".to_owned());
                 }
                 ranks
