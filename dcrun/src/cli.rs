@@ -80,7 +80,7 @@ pub struct Cli {
     #[arg(long, value_name = "HOW", help_heading = "Work")]
     pub mpi: Option<String>,
 
-    /// Whole cores for each subtask [also: --cpus-per-task] [default: 1]
+    /// Whole cores for each subtask, or auto: by cost [also: --cpus-per-task] [default: 1]
     #[arg(
         short = 'c',
         long = "cores",
@@ -302,7 +302,7 @@ pub struct Cli {
     #[arg(long, help_heading = "Files")]
     pub keep: bool,
 
-    /// How results come from a cluster's nodes: direct, mpi
+    /// How results come from a cluster's nodes: auto, direct, mpi
     #[arg(long, value_name = "HOW", help_heading = "Files")]
     pub gather: Option<String>,
 

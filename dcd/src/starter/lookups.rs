@@ -7,6 +7,7 @@ use super::table::AttemptKey;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, Choice, Found};
 use dc_spool::files::{Dir, FileError};
+use dc_spool::layout;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,7 +71,7 @@ impl Answers {
 #[derive(Debug)]
 enum Question {
     Pick { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, before: Option<Restart> },
-    Left { key: AttemptKey, subtask: SubtaskId, attempt: Attempt },
+    Left { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, is_of_gang: bool },
     PickSet { of: Vec<(AttemptKey, SubtaskId)>, attempt: Attempt, before: Option<Restart> },
 }
 
@@ -125,8 +126,9 @@ impl Lookups {
         (spool, job): (&Path, JobUuid),
         key: AttemptKey,
         (subtask, attempt): (SubtaskId, Attempt),
+        is_of_gang: bool,
     ) {
-        self.ask((spool, job), Question::Left { key, subtask, attempt });
+        self.ask((spool, job), Question::Left { key, subtask, attempt, is_of_gang });
     }
 
     /// Asks for the sets of checkpoints from which a gang can continue; [`Answer::PickedSets`] follows.
@@ -207,21 +209,20 @@ fn try_answer(
             }
             Ok(Answer::Picked { key, origin: origin(spool, choice) })
         }
-        Question::Left { key, subtask, attempt } => {
+        Question::Left { key, subtask, attempt, is_of_gang } => {
             // Most attempts write none, and listing names is cheap compared to verifying checkpoints.
-            let wrote = checkpoints.list(subtask)?.iter().any(|restart| restart.attempt == attempt);
-            let checkpoint = match wrote {
-                true => {
-                    let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
-                    choice.from.filter(|found| found.restart.attempt == attempt)
-                }
-                false => None,
-            };
-            let written = checkpoint
-                .as_ref()
-                .and_then(|found| spool.join(&found.path).metadata().ok()?.modified().ok());
+            let is_own = |restart: &Restart| restart.attempt == attempt;
+            let mut checkpoint = checkpoints.list(subtask)?.into_iter().rfind(is_own);
+            // A gang's other ranks wait to be ended meanwhile: its checkpoints are verified when a set is picked.
+            if checkpoint.is_some() && !is_of_gang {
+                let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
+                checkpoint = choice.from.map(|found| found.restart).filter(is_own);
+            }
+            let dir = spool.join(layout::CKPT).join(layout::subtask_dir(subtask));
+            let written =
+                checkpoint.and_then(|at| dir.join(layout::checkpoint(at)).metadata().ok()?.modified().ok());
             let age = written.map(|at| at.elapsed().unwrap_or_default());
-            Ok(Answer::Left { key, checkpoint: checkpoint.map(|found| found.restart), age })
+            Ok(Answer::Left { key, checkpoint, age })
         }
     }
 }

@@ -324,7 +324,7 @@ impl Starter {
             }
         }
         if !report.outcome.success() {
-            self.lookups.left(job.place(), key, (subtask, attempt));
+            self.lookups.left(job.place(), key, (subtask, attempt), !job.gang.is_empty());
             return None;
         }
         match job.results.as_ref().map_or(Ok(None), |results| results.meta(subtask, attempt)) {

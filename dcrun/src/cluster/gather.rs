@@ -193,6 +193,7 @@ impl Gathering {
             sheet: self.sheet.clone(),
             targets: self.record.options.merges.clone(),
             domain: self.domain.clone(),
+            blocks: self.record.of_first_program(),
             around: self.around.clone(),
             leash: self.leash.clone(),
             is_whole: true,

@@ -20,6 +20,8 @@ use thiserror::Error;
 /// Why a format cannot express the plan.
 #[derive(Debug, Error)]
 pub enum ExportError {
+    #[error("--plan={format} is for one machine: leave -N out")]
+    Nodes { format: &'static str },
     /// A rank without work.
     #[error(
         "--plan={format}: rank {rank} of {ranks} has no subtask in this plan, and the format needs one for each: give a \

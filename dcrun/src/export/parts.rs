@@ -24,7 +24,8 @@ pub fn write(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportErro
 }
 
 fn cells(export: &Export<'_>, domain: &Domain, out: &mut impl Write) -> Result<(), ExportError> {
-    let subtasks = export.record.subtasks.iter().zip(&export.plan.seats);
+    let subtasks =
+        export.record.subtasks.iter().zip(&export.plan.seats).take(export.record.of_first_program());
     let mut blocks: Vec<(Block, String)> = subtasks
         .filter_map(|(subtask, seat)| Some((subtask.block?, format!("{}\n", seat.as_ref()?.0))))
         .collect();

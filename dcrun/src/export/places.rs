@@ -38,6 +38,9 @@ pub fn map_cpu(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportEr
 /// Each rank's CPUs. Every rank has some, one place for its whole life, and, without `--oversubscribe`, no other
 /// rank's.
 fn places(export: &Export<'_>, format: &'static str) -> Result<Vec<CpuSet>, ExportError> {
+    if export.plan.node_count() > 1 {
+        return Err(ExportError::Nodes { format });
+    }
     let ranks = export.record.options.ranks;
     let mut places: Vec<Option<&CpuSet>> = vec![None; ranks as usize];
     for (rank, cpus) in export.plan.seats().flatten() {

@@ -1,7 +1,7 @@
 //! Merges onto the domain's grid, in the format that the target's kind says.
 
 use super::{Failed, Merge, Merged, NPY, has_ending};
-use dc_gather::{Fill, Format, GridReport, NetCdf};
+use dc_gather::{Fill, Format, GridReport, NetCdf, Part};
 use dc_model::domain::Frame;
 use dc_model::exit;
 use dc_model::job::{MergeKind, MergeTarget};
@@ -13,6 +13,10 @@ use dc_spool::result::Results;
 const VARIABLE: &str = "result";
 
 impl Merge {
+    pub(super) fn of_grid(&self) -> &[Part] {
+        &self.parts[..self.parts.partition_point(|part| part.subtask.index() < self.blocks)]
+    }
+
     pub(super) fn grid(&self, target: &MergeTarget, results: &Results) -> Result<Merged, Failed> {
         let found = self.domain.as_ref().ok_or_else(|| own("a grid needs the job's domain"))?;
         let fill = target.fill.as_deref().map(str::parse::<Fill>).transpose();
@@ -30,7 +34,7 @@ impl Merge {
         };
         let grid = if self.is_whole { dc_gather::grid } else { dc_gather::grid_of_some };
         let report =
-            grid(&target.path, format, &found.domain, self.parts.iter().cloned(), results, fill.as_ref());
+            grid(&target.path, format, &found.domain, self.of_grid().iter().cloned(), results, fill.as_ref());
         let report = report.map_err(Failed::merge)?;
         let note = match format {
             Format::NetCdf(netcdf) => (netcdf.name() != wanted)

@@ -28,6 +28,8 @@ pub struct Merge {
     pub sheet: Option<Sheet>,
     pub targets: Vec<MergeTarget>,
     pub domain: Option<DomainFile>,
+    /// How many subtasks, from the first, are blocks of that domain.
+    pub blocks: usize,
     pub around: exec::Surroundings,
     /// How a command is stopped.
     pub leash: Leash,
@@ -98,7 +100,7 @@ impl Merge {
         let Ok(results) = Results::open(&self.dir, self.job) else { return Vec::new() };
         let has_grid = self.targets.iter().any(|target| target.kind.is_grid());
         dc_gather::unfit(
-            &self.parts,
+            if has_grid { self.of_grid() } else { &self.parts },
             &results,
             self.domain.as_ref().filter(|_| has_grid).map(|found| &found.domain),
         )

@@ -18,10 +18,12 @@ pub enum RequestError {
     NoProgram,
     /// An option after `:` that is no program's own.
     #[error(
-        "{option} holds for the whole job, not for one program: give it before the first; after `:` there are -n and -c"
+        "{option} holds for the whole job, not for one program: give it before the first; after `:` there are -n, -c and --domain"
     )]
     OfWholeJob { option: String },
-    #[error("{option} and several programs (`:`) exclude each other: --weights takes a cost for each rank")]
+    #[error(
+        "{option} and several programs (`:`) exclude each other: each rank has one subtask, whose cost comes from --domain or --weights"
+    )]
     WithParts { option: &'static str },
     /// `-n 0`.
     #[error("-n 0 asks for no ranks at all; give 1 or more")]
@@ -83,7 +85,7 @@ pub enum RequestError {
     /// `--mpi` in no known form.
     #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, none or list", given.escape_debug())]
     Mpi { given: String },
-    #[error("--gather {}: give direct or mpi", given.escape_debug())]
+    #[error("--gather {}: give auto, direct or mpi", given.escape_debug())]
     Gather { given: String },
     /// `--merge` of an unknown kind, or without a file.
     #[error(

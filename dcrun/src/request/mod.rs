@@ -158,6 +158,8 @@ pub struct NewJob {
     pub has_colon: bool,
     /// The other programs of an MPI job.
     pub parts: Vec<Part>,
+    /// `-c auto`, for the first program.
+    pub auto_cores: bool,
     /// Ranks; `None`: as many as the work and the cores make useful.
     pub ranks: Option<u32>,
     /// The job record's options that the command line determines: without ranks, with files as typed.
@@ -511,7 +513,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         return Err(RequestError::NoKernel);
     }
     let (ranks_min, ranks) = ranks(cli.ntasks.as_deref())?;
-    let cores = count("-c", cli.cores.as_deref(), RequestError::ZeroCores)?.unwrap_or(1);
+    let (cores, auto_cores) = cores(cli.cores.as_deref())?;
     let merges = merges(&cli)?;
     let streams = streams::streams(&cli, &merges)?;
     let keep_going = failure::keep_going(&cli)?;
@@ -554,6 +556,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
     let job = NewJob {
         nodes,
         parts: Vec::new(),
+        auto_cores,
         has_colon: !cli.after_dashes && cli.kernel.iter().any(|arg| arg == ":"),
         kernel: cli.kernel,
         ranks,
@@ -589,6 +592,12 @@ fn count(option: &'static str, given: Option<&str>, zero: RequestError) -> Resul
         Some(n) if n <= u64::from(COUNT_MAX) => Ok(Some(n as u32)),
         _ => Err(RequestError::NotCount { option, given: given.to_owned(), max: COUNT_MAX }),
     }
+}
+
+/// The value of `-c`: the cores, and whether there may be more by cost.
+fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
+    let is_auto = given == Some("auto");
+    Ok((count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
 }
 
 /// The value of `-n`: the fewest ranks, if there may be fewer, and their number.

@@ -1,6 +1,6 @@
 //! The other programs of an MPI job, as mpirun takes them: `dcrun -n 32 ./ocean : -n 16 ./atm`.
 
-use super::{COUNT_MAX, NewJob, RequestError, Work, count};
+use super::{COUNT_MAX, NewJob, RequestError, Split, Work, cores, count, domain};
 use crate::cli::Cli;
 use crate::error::Error;
 use crate::launchers::translate;
@@ -10,10 +10,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The options that each program has for itself, and its own words.
-const OWN: [&str; 3] = ["ntasks", "cores", "kernel"];
+const OWN: [&str; 4] = ["ntasks", "cores", "domain", "kernel"];
 
 /// A program after the first one.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Part {
     /// The program and its arguments.
     pub kernel: Vec<OsString>,
@@ -21,6 +21,9 @@ pub struct Part {
     pub file: PathBuf,
     pub ranks: u32,
     pub cores: u32,
+    pub auto_cores: bool,
+    /// Plain, or a domain with a block for each rank.
+    pub work: Work,
 }
 
 /// Takes the other programs out of the first one's arguments. The job's ranks are then those of all programs.
@@ -39,8 +42,12 @@ pub fn split(job: &mut NewJob) -> Result<(), Error> {
         job.parts.push(part);
     }
     let option = match job.work {
-        Work::Plain | Work::Weights { .. } => None,
-        Work::Domain { .. } => Some("--domain"),
+        _ if job.options.ranks_min.is_some() => Some("a range of ranks"),
+        Work::Weights { .. } if job.parts.iter().any(|part| part.work != Work::Plain) => {
+            Some("--weights with --domain")
+        }
+        Work::Plain | Work::Weights { .. } | Work::Domain { split: Split::Default, .. } => None,
+        Work::Domain { .. } => Some("--split"),
         Work::List { .. } | Work::Commands { .. } => Some("--subtasks"),
     };
     if let Some(option) = option {
@@ -73,6 +80,10 @@ fn part(words: Vec<OsString>) -> Result<(Part, bool), Error> {
     }
     let cli = Cli::read(args)?;
     let ranks = count("-n", cli.ntasks.as_deref(), RequestError::ZeroRanks)?.unwrap_or(1);
-    let cores = count("-c", cli.cores.as_deref(), RequestError::ZeroCores)?.unwrap_or(1);
-    Ok((Part { kernel: cli.kernel, file: PathBuf::new(), ranks, cores }, cli.after_dashes))
+    let (cores, auto_cores) = cores(cli.cores.as_deref())?;
+    let work = match cli.domain.map(domain).transpose()? {
+        Some((meaning, file, selection)) => Work::Domain { file, meaning, selection, split: Split::Default },
+        None => Work::Plain,
+    };
+    Ok((Part { kernel: cli.kernel, file: PathBuf::new(), ranks, cores, auto_cores, work }, cli.after_dashes))
 }

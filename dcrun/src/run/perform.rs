@@ -165,6 +165,7 @@ impl Run {
             sheet: sheet(&self.front.record, &self.job.durable().entries),
             targets: self.front.record.options.merges.clone(),
             domain,
+            blocks: self.front.record.of_first_program(),
             around: self.front.around_command(&self.hello, None),
             leash: self.front.leash.clone(),
             is_whole: true,

@@ -23,7 +23,9 @@ pub(super) fn identity(found: &DomainFile, subtasks: &Subtasks, job: &NewJob, vi
         Work::Domain { split: Split::Tiles { width, height }, .. } => Some((width, height)),
         _ => None,
     };
-    let blocks = view.continues.then(|| Blocks { tile, versions: versions(&found.domain, subtasks, 0) });
+    // Blocks of other programs are not of this domain.
+    let blocks = (view.continues && job.parts.is_empty())
+        .then(|| Blocks { tile, versions: versions(&found.domain, subtasks, 0) });
     DomainIdentity { blocks, ..found.identity() }
 }
 

@@ -123,6 +123,9 @@ pub fn elsewhere(
     if nodes.is_empty() && job.ranks.is_none() && matches!(job.work, Work::Domain { .. }) {
         return Err(SetupError::CoresUnknown);
     }
+    if nodes.is_empty() && super::auto_cores::is_asked_for(job) {
+        return Err(SetupError::AutoCoresUnknown);
+    }
     let program = find_kernel(job, at)?;
     let cwd = rank_directory(job, at)?;
     let merges = merge_targets(job, view, at, Some(&program), &cwd)?;
@@ -131,9 +134,12 @@ pub fn elsewhere(
     let mpi = mpi::decide_job(job, &program, behind.as_deref(), at, &cwd)?;
     let programs = identify_others(job, &cwd)?;
     let is_on_one = mpi.launcher.as_ref().is_some_and(|launcher| !launcher.family.is_native());
-    let job = ranks(job, &offer, is_on_one, &mut wants);
+    let mut job = ranks(job, &offer, is_on_one, &mut wants);
+    job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
     check_cores(&job, job.options.cores, &offer, || "a subtask".to_owned())?;
-    let made = make(&job, &at.cwd, &mut || Ok(offer.machine(wants.ranks_per_node, job.options.cores)))?;
+    let usable = if is_on_one { &offer.cores[..1] } else { &offer.cores };
+    let made =
+        make(&job, &at.cwd, usable, &mut || Ok(offer.machine(wants.ranks_per_node, job.options.cores)))?;
     if let (Some(_), Work::Domain { file, .. }) = (&made.piped, &job.work) {
         return Err(SetupError::PipedDomain { path: file.clone() });
     }

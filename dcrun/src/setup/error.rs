@@ -102,6 +102,8 @@ pub enum SetupError {
         "no node has registered with the scheduler yet, so the number of cores to cut the domain for is unknown: give -n RANKS"
     )]
     CoresUnknown,
+    #[error("-c auto: the cluster has no node yet whose cores could be divided; give -c a number")]
+    AutoCoresUnknown,
     #[error("no node may run this job: -w and -x leave none; dcinfo lists the nodes")]
     NoNodes,
     #[error(

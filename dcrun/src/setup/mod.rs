@@ -1,5 +1,6 @@
 //! From a checked command line to a job that can run: its subtasks, its directory, its starter.
 
+mod auto_cores;
 mod claim;
 mod descriptors;
 mod edited;
@@ -29,7 +30,7 @@ use dc_model::job::GangLauncher;
 pub use elsewhere::{Offer, Submission, elsewhere};
 pub use error::SetupError;
 pub use machine::{Crew, Machine};
-pub use mpi::find_parts;
+pub use mpi::{find_parts, timeout_of};
 pub use new::{Planned, new, plan_only};
 pub use onward::{Home, from_record, go_on, settle};
 pub use outputs::begin_outputs;

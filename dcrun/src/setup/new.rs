@@ -5,7 +5,7 @@ use super::environment::{Environment, strip};
 use super::learned::Learning;
 use super::machine::Machine;
 use super::place_of_files::{default_directory, name_of_kernel};
-use super::plan::{Plan, predict, predict_roughly};
+use super::plan::{Plan, predict, predict_on_nodes, predict_roughly};
 use super::work::{Made, make};
 use super::{Ready, SetupError, Surroundings, claim, fit, inputs, kernel, merge_target, mpi, program, stdin};
 use crate::report::Account;
@@ -84,9 +84,9 @@ struct Settled<'a> {
 impl Settled<'_> {
     fn make(self, machine: &mut Machine) -> Result<Ready, SetupError> {
         let Self { uuid, job, directory, view, at, kernel, programs, cwd, merges, mpi } = self;
-        let gang_job = mpi.launcher.as_ref().map(|_| of_gang(job, machine)).transpose()?;
+        let gang_job = mpi.launcher.as_ref().map(|launcher| of_gang(job, launcher, machine)).transpose()?;
         let job = gang_job.as_ref().unwrap_or(job);
-        let mut made = make(job, &at.cwd, &mut || machine.topology())?;
+        let mut made = make(job, &at.cwd, &[], &mut || machine.topology())?;
         if view.verbosity > Verbosity::Quiet {
             made.notes.iter().for_each(|note| words::say(note));
         }
@@ -172,7 +172,7 @@ impl Settled<'_> {
             claimed,
             launcher: inputs.launcher,
             mpi_warning: mpi.warning,
-            openmp: openmp_against_cores(&environment, job.options.cores),
+            openmp: openmp_against_cores(&environment, job),
         })
     }
 }
@@ -203,13 +203,15 @@ pub fn plan_only(
     let path = find_kernel(job, at).ok();
     let kernel = path.as_ref().and_then(|path| dc_spool::hash::identify(path).ok());
     // So is a launcher that is not installed here.
-    let launcher = path.as_ref().and_then(|path| mpi::decide(job.mpi, path, at).ok()?.launcher);
-    let gang_job = launcher.as_ref().map(|_| of_gang(job, machine)).transpose()?;
+    let launcher = mpi::decide(job.mpi, &path.clone().unwrap_or_default(), at).unwrap_or_default().launcher;
+    let gang_job = launcher.as_ref().map(|launcher| of_gang(job, launcher, machine)).transpose()?;
     let job = gang_job.as_ref().unwrap_or(job);
     let is_there = kernel.is_some();
     let cwd = rank_directory(job, at)?;
     let merges = merge_targets(job, view, at, path.as_deref(), &cwd)?;
-    let made = make(job, &at.cwd, &mut || machine.topology())?;
+    let nodes = if spreads(job) { job.nodes.wants.nodes_min } else { 0 };
+    let cores = vec![machine.topology()?.cores.len() as u32; nodes as usize];
+    let made = make(job, &at.cwd, &cores, &mut || machine.topology())?;
     if view.verbosity > Verbosity::Quiet {
         made.notes.iter().for_each(|note| words::say(note));
         made.domain.iter().for_each(|found| words::say(&share(&found.domain)));
@@ -236,15 +238,20 @@ pub fn plan_only(
     let learning = is_there.then(|| Learning::look(&record, &found.topology, at));
     let mut spec = JobSpec::of(&record, found.topology.clone());
     fit::fit(&mut spec, &record, machine.is_here())?;
-    if launcher.is_some() {
+    if launcher.is_some() && !spreads(job) {
         spec.options.ranks = mpi::check_gang(&spec)?;
     }
     // On a machine that is only described, there are no other dcruns to look at.
-    if machine.must_be_here().is_ok() {
+    if machine.must_be_here().is_ok() && !spreads(job) {
         claim::look(&mut spec, &record, at);
     }
     let known = learning.as_ref().and_then(|learning| learning.known.as_ref());
-    let plan = predict(&spec, better_split, known);
+    let plan = match spreads(job) {
+        true => {
+            predict_on_nodes(&spec, &job.nodes.wants, known).ok_or(mpi::MpiError::Nodes { nodes, ranks })?
+        }
+        false => predict(&spec, better_split, known),
+    };
     if let Some(trouble) = learning.and_then(|learning| learning.trouble) {
         words::say(&format!("no time is predicted: {trouble}"));
     }
@@ -265,12 +272,25 @@ fn share(domain: &Domain) -> String {
 }
 
 /// A gang has as many ranks as fit beside each other, and a block for each, unless the user says otherwise.
-fn of_gang(job: &NewJob, machine: &mut Machine) -> Result<NewJob, SetupError> {
+fn of_gang(job: &NewJob, launcher: &mpi::Launcher, machine: &mut Machine) -> Result<NewJob, SetupError> {
     let mut job = job.clone();
-    if let (Work::Domain { .. }, None) = (&job.work, job.ranks) {
-        job.ranks = Some((machine.topology()?.cores.len() as u32 / job.options.cores).max(1));
-    }
+    job.options.mpi = Some(launcher.family);
+    let (nodes, each) =
+        if spreads(&job) { (job.nodes.wants.nodes_min, job.nodes.wants.ranks_per_node) } else { (1, 0) };
+    let each = match (&job.work, job.ranks) {
+        (Work::Domain { .. }, None) if each == 0 => {
+            machine.topology()?.cores.len() as u32 / job.options.cores
+        }
+        (Work::Domain { .. } | Work::Plain, None) => each,
+        _ => return Ok(job),
+    };
+    job.ranks = Some(each.max(1).saturating_mul(nodes).min(crate::request::COUNT_MAX));
     Ok(job)
+}
+
+/// Whether it is a gang for several nodes, as a plan may be.
+fn spreads(job: &NewJob) -> bool {
+    job.options.mpi.is_some_and(dc_model::MpiFamily::is_native) && job.nodes.wants.nodes_min > 1
 }
 
 pub(super) fn find_kernel(job: &NewJob, at: &Surroundings) -> Result<PathBuf, SetupError> {
@@ -388,10 +408,16 @@ fn keep_domain(spool: &Spool, piped: Option<&[u8]>) -> Result<(), SetupError> {
 }
 
 /// The user's own number of OpenMP threads, if it differs from the cores of a rank.
-fn openmp_against_cores(environment: &Environment, cores: u32) -> Option<String> {
+fn openmp_against_cores(environment: &Environment, job: &NewJob) -> Option<String> {
     environment.openmp?;
     let (_, threads) = environment.vars.iter().find(|(name, _)| name == "OMP_NUM_THREADS")?;
     let threads = shown(threads).to_string();
+    if job.auto_cores {
+        return Some(format!(
+            "OMP_NUM_THREADS={threads} is left as you set it; unset it to use the cores of -c auto"
+        ));
+    }
+    let cores = job.options.cores;
     (threads != cores.to_string()).then(|| {
         format!(
             "OMP_NUM_THREADS={threads} is left as you set it; a subtask has {} (-c)",

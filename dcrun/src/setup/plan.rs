@@ -2,9 +2,11 @@
 //! Uses the core's own choice of lanes, cores and memory, with run times predicted from costs alone.
 
 use super::learned::Known;
+use dc_model::cluster::NodeWants;
 use dc_model::{CpuSet, SubtaskId};
+use dcsched_core::cluster::plan_gang;
 use dcsched_core::cost::{CostModel, order};
-use dcsched_core::job::{JobSpec, Need};
+use dcsched_core::job::{JobSpec, Member, Need, gang_members};
 use dcsched_core::seats::{Seat, Seats, Work};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +34,8 @@ pub struct Plan {
     /// The subtasks that run, in starting order, with their places.
     pub starts: Vec<(SubtaskId, PlaceId)>,
     pub places: Places,
+    /// The node of each rank of an MPI job, if there are several.
+    pub nodes: Vec<u32>,
 }
 
 /// The index of a place.
@@ -64,6 +68,16 @@ impl Places {
 }
 
 impl Plan {
+    pub fn node_count(&self) -> u32 {
+        self.nodes.iter().max().map_or(1, |last| last + 1)
+    }
+
+    /// A subtask's node, if there are several.
+    pub fn node_of(&self, subtask: SubtaskId) -> Option<u32> {
+        let (rank, _) = (*self.seats.get(subtask.index())?)?;
+        self.nodes.get(rank as usize).copied()
+    }
+
     /// Each subtask's rank and CPUs, by id; none for one that costs nothing.
     pub fn seats(&self) -> impl Iterator<Item = Option<(u32, &CpuSet)>> {
         self.seats.iter().map(|seat| seat.map(|(rank, place)| (rank, &self.places.get(place).1)))
@@ -90,11 +104,29 @@ pub struct Forecast {
 /// Simulates the job in predicted time: in cells, and with the times of earlier runs.
 #[must_use]
 pub fn predict(spec: &JobSpec, better_split: Option<u32>, known: Option<&Known>) -> Plan {
+    let gang = spec.is_gang().then(|| gang_members(spec, &[])).flatten();
+    predict_with(spec, gang.as_deref(), better_split, known)
+}
+
+/// The same for an MPI job on several such machines; `None` if it does not fit.
+#[must_use]
+pub fn predict_on_nodes(spec: &JobSpec, wants: &NodeWants, known: Option<&Known>) -> Option<Plan> {
+    let gang = plan_gang(spec, wants)?;
+    let nodes = gang.iter().map(|member| member.placement.node).collect();
+    Some(Plan { nodes, ..predict_with(spec, Some(&gang), None, known) })
+}
+
+fn predict_with(
+    spec: &JobSpec,
+    gang: Option<&[Member]>,
+    better_split: Option<u32>,
+    known: Option<&Known>,
+) -> Plan {
     let time = |need: Need| need.cells.div_ceil(u64::from(need.cores.max(1)));
-    let mut plan = plan_in_cells(spec, better_split, play(spec, Places::default(), time));
+    let mut plan = plan_in_cells(spec, better_split, play(spec, gang, Places::default(), time));
     if let Some(known) = known {
         let model = &known.model;
-        let mut timed = play(spec, std::mem::take(&mut plan.places), |need| subtask_ns(model, need));
+        let mut timed = play(spec, gang, std::mem::take(&mut plan.places), |need| subtask_ns(model, need));
         let subtask_ns: Vec<u64> = spec.needs.iter().map(|need| subtask_ns(model, *need)).collect();
         let core_ns =
             subtask_ns.iter().zip(&spec.needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
@@ -126,10 +158,15 @@ fn subtask_ns(model: &CostModel, need: Need) -> u64 {
     }
 }
 
-fn play(spec: &JobSpec, places: Places, time: impl Fn(Need) -> u64) -> Play {
+fn play(spec: &JobSpec, gang: Option<&[Member]>, places: Places, time: impl Fn(Need) -> u64) -> Play {
     let order = order(spec.needs.iter().map(|need| (need.cells, need.cores)));
     let mut play = Play::new(spec, places);
-    play.through(Work { order: &order, needs: &spec.needs }, time);
+    match gang {
+        Some(members) => {
+            members.iter().cloned().for_each(|member| play.start_member(member, &spec.needs, &time))
+        }
+        None => play.through(Work { order: &order, needs: &spec.needs }, time),
+    }
     play
 }
 
@@ -144,7 +181,7 @@ fn plan_in_cells(spec: &JobSpec, better_split: Option<u32>, play: Play) -> Plan 
     Plan {
         cores,
         lanes: spec.options.ranks,
-        slots: slots(spec),
+        slots: slots(spec).max(play.most_ranks),
         cells_total,
         balance: if mean > 0.0 { dearest / mean } else { 1.0 },
         makespan,
@@ -158,6 +195,7 @@ fn plan_in_cells(spec: &JobSpec, better_split: Option<u32>, play: Play) -> Plan 
         seats: play.seated,
         starts: play.starts,
         places: play.places,
+        nodes: Vec::new(),
     }
 }
 
@@ -184,6 +222,8 @@ struct Play {
     ranked_cores: u64,
     /// The most cores, counted once a rank, that were taken at a time.
     most_ranked_cores: u64,
+    /// The most ranks that ran at a time.
+    most_ranks: u32,
 }
 
 impl Play {
@@ -198,6 +238,7 @@ impl Play {
             last_end: 0,
             ranked_cores: 0,
             most_ranked_cores: 0,
+            most_ranks: 0,
         }
     }
 
@@ -224,6 +265,19 @@ impl Play {
         }
     }
 
+    /// A rank of an MPI job has its cores from the beginning, for all its subtasks.
+    fn start_member(&mut self, member: Member, needs: &[Need], time: impl Fn(Need) -> u64) {
+        let times = member.subtasks.iter().map(|subtask| time(needs[subtask.index()]));
+        self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));
+        self.most_ranks += 1;
+        self.most_ranked_cores += member.placement.cores.len() as u64;
+        let place = self.places.id((member.placement.cores, member.placement.cpus));
+        for subtask in member.subtasks {
+            self.seated[subtask.index()] = Some((member.rank.0, place));
+            self.starts.push((subtask, place));
+        }
+    }
+
     fn start(&mut self, seat: Seat, time: u64) {
         let end = self.now.saturating_add(time);
         self.last_end = self.last_end.max(end);
@@ -233,6 +287,7 @@ impl Play {
         self.seated[seat.subtask.index()] = Some((seat.rank.0, place));
         self.starts.push((seat.subtask, place));
         self.running.insert((end, seat.subtask.0), seat);
+        self.most_ranks = self.most_ranks.max(self.running.len() as u32);
     }
 
     fn end_next(&mut self) -> bool {

@@ -1,7 +1,7 @@
 //! The program that the kernel is given to run, where the kernel is an interpreter or a wrapper: m.py in `python3 m.py`,
 //! ./ocean in `nice ./ocean`. What a job computes depends on it as much as on the kernel's own file.
 
-use crate::request::{NewJob, Part};
+use crate::request::{NewJob, Part, Work};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
@@ -37,9 +37,13 @@ const INTERPRETERS: &[(&str, u8)] = &[
 /// The first bytes of an executable file: of a script, and of an ELF file.
 const MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
-/// What ranks run besides the kernel: what that is given to run, and the other programs of an MPI job.
+/// What ranks run besides the kernel: what that is given to run, and the other programs of an MPI job with
+/// their domains.
 pub fn others(job: &NewJob, cwd: &Path) -> impl Iterator<Item = PathBuf> {
-    let of_part = |part: &Part| [Some(part.file.clone()), find(&part.kernel, cwd)];
+    let of_part = |part: &Part| {
+        let domain = if let Work::Domain { file, .. } = &part.work { Some(file.clone()) } else { None };
+        [Some(part.file.clone()), find(&part.kernel, cwd), domain]
+    };
     find(&job.kernel, cwd).into_iter().chain(job.parts.iter().flat_map(of_part).flatten())
 }
 

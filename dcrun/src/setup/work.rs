@@ -1,13 +1,12 @@
 //! The subtasks of a new job: plain ones, a list's, or blocks of a domain.
 
-use super::SetupError;
-use crate::request::{COUNT_MAX, Memory, NewJob, Part, Split, Work};
+use super::{SetupError, auto_cores, mpi};
+use crate::request::{COUNT_MAX, Memory, NewJob, Split, Work};
 use crate::signals::let_end;
 use dc_lists::{Format, List, ListError, Wishes};
-use dc_model::args::program_entry;
 use dc_model::domain::{Domain, Meaning, Selection};
 use dc_model::job::{FileIdentity, Subtasks};
-use dc_model::{Args, Bind, Subtask, Topology};
+use dc_model::{Bind, Subtask, Topology};
 use dc_spool::domain_file::{self, DomainFile, DomainFileError};
 use dc_spool::files::shown;
 use dcsched_core::partition::{Piece, Splitter, tiles, tiles_total};
@@ -52,16 +51,22 @@ impl Made {
     }
 }
 
-/// Makes the subtasks. The topology is asked for only where a number depends on it.
+/// Makes the subtasks. The topology is asked for only where a number depends on it. `nodes`: in a cluster the cores
+/// of each node that the job may have, the most first.
 ///
 /// # Errors
 /// When a file cannot be read or used, or too many cores are asked for.
-pub fn make(
-    job: &NewJob,
-    cwd: &Path,
-    topology: &mut dyn FnMut() -> Result<Topology, SetupError>,
-) -> Result<Made, SetupError> {
-    let made = match &job.work {
+pub fn make(job: &NewJob, cwd: &Path, nodes: &[u32], topology: Machine<'_>) -> Result<Made, SetupError> {
+    let mut made = mpi::make_programs(job, |job| of_one_program(job, cwd, topology))?;
+    if auto_cores::is_asked_for(job) {
+        let here = [allowed_cores(job, &topology()?)];
+        auto_cores::give(job, &mut made, if nodes.is_empty() { &here } else { nodes });
+    }
+    Ok(Made { subtasks: with_memory(made.subtasks, job.memory)?, ..made })
+}
+
+fn of_one_program(job: &NewJob, cwd: &Path, topology: Machine<'_>) -> Result<Made, SetupError> {
+    match &job.work {
         Work::Plain => plain(job, topology),
         Work::List { file, columns } => {
             let (path, bytes) = read_list(file, cwd)?;
@@ -105,30 +110,7 @@ pub fn make(
         Work::Domain { file, meaning, selection, split } => {
             cut(job, &cwd.join(file), (*meaning, selection), *split, topology)
         }
-    }?;
-    let subtasks = with_programs(made.subtasks, &job.parts);
-    Ok(Made { subtasks: with_memory(subtasks, job.memory)?, ..made })
-}
-
-/// Gives the last ranks of an MPI job their own programs and cores.
-fn with_programs(subtasks: Subtasks, parts: &[Part]) -> Subtasks {
-    if parts.is_empty() {
-        return subtasks;
     }
-    let own = |(number, part): (u32, &Part)| {
-        let program = program_entry(number, part.file.as_os_str().as_bytes());
-        let words = part.kernel.iter().map(|word| word.as_bytes().to_vec());
-        let args: Args = std::iter::once(program).chain(words).collect();
-        std::iter::repeat_n(Some((part.cores, args)), part.ranks as usize)
-    };
-    let first = subtasks.len() - parts.iter().map(|part| part.ranks).sum::<u32>();
-    let programs = std::iter::repeat_n(None, first as usize).chain((1..).zip(parts).flat_map(own));
-    let changed = subtasks.iter().zip(programs).map(|(subtask, own)| match own {
-        Some((cores, args)) => Subtask { cores, args, ..subtask.clone() },
-        None => subtask.clone(),
-    });
-    // The number of subtasks is unchanged, so it is within the limit.
-    Subtasks::from_list(changed).unwrap_or_default()
 }
 
 /// Gives subtasks without a memory need of their own the one that was given for all.
@@ -250,7 +232,7 @@ fn cut(
     let fitting = (allowed_cores(job, &topology) / job.options.cores).max(1);
     let ranks = job.ranks.unwrap_or(fitting);
     let slots = if job.options.oversubscribe { ranks } else { ranks.min(fitting) };
-    let (pieces, better_split) = pieces(&found.domain, split, job.ranks, slots)?;
+    let (pieces, better_split) = pieces(&found.domain, split, job, slots)?;
     let subtasks = pieces
         .iter()
         .map(|piece| Subtask { block: Some(piece.block), ..Subtask::plain(piece.cells, job.options.cores) });
@@ -262,7 +244,7 @@ fn cut(
 fn pieces(
     domain: &Domain,
     split: Split,
-    ranks: Option<u32>,
+    job: &NewJob,
     slots: u32,
 ) -> Result<(Vec<Piece>, Option<u32>), SetupError> {
     if let Split::Tiles { width, height } = split {
@@ -273,11 +255,13 @@ fn pieces(
         return Ok((tiles(domain, width, height), None));
     }
     let splitter = Splitter::new(domain);
-    let (parts, better_split) = match (split, ranks) {
+    let (parts, better_split) = match (split, job.ranks) {
         (Split::Blocks(parts), _) | (Split::Default, Some(parts)) => (parts, better(&splitter, parts, slots)),
         _ => (splitter.choose_parts(slots).parts, None),
     };
-    Ok((splitter.split(parts), better_split))
+    // Ranks of an MPI job exchange halos, and those with near numbers are placed together.
+    let pieces = if job.options.mpi.is_some() { splitter.split_nested(parts) } else { splitter.split(parts) };
+    Ok((pieces, better_split))
 }
 
 /// A number of blocks with a shorter predicted run time, if the requested one is not good.

@@ -46,13 +46,15 @@ pub fn page(
         writeln!(out, "{}", in_time(forecast))?;
     }
     let is_bound = record.options.bind != Some(Bind::None);
-    for line in std::iter::once(String::new()).chain(map::draw(
-        found,
-        &packages(record, plan, found),
-        is_bound,
-        canvas,
-    )) {
-        writeln!(out, "{line}")?;
+    let nodes = plan.node_count();
+    for node in 0..nodes {
+        writeln!(out)?;
+        let packages = packages(record, plan, node, found);
+        if nodes > 1 {
+            let cells = map::cells(packages.iter().flat_map(map::Package::seats));
+            writeln!(out, "node {node} of {nodes}: {}", counted(cells, "cell", "cells"))?;
+        }
+        map::draw(found, &packages, is_bound, canvas).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     }
     writeln!(
         out,
@@ -69,6 +71,8 @@ pub fn page(
             Some((rank, cpus)) => (rank.to_string(), shown_cpus(cpus)),
             None => ("-".to_owned(), "-".to_owned()),
         };
+        let cpus =
+            plan.node_of(SubtaskId(id as u32)).map_or_else(String::new, |node| format!("{node}:")) + &cpus;
         let block = subtask.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
         let name = subtask.shown(SubtaskId(id as u32));
         let seconds = predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", seconds(ns)));
@@ -135,14 +139,16 @@ pub fn all_events<'a>(
 
 /// The plan's events as lines without times: the machine follows the plan.
 pub fn events(record: &JobRecord, plan: &Plan, found: &Found, out: &mut dyn Write) -> io::Result<()> {
-    let packages = packages(record, plan, found);
+    let nodes: Vec<_> = (0..plan.node_count()).map(|node| packages(record, plan, node, found)).collect();
     let mut all = all_events(record, plan, &found.topology.host);
-    let head = all.next().into_iter().chain([map::event(found, &packages)]);
+    let head = all.next().into_iter().chain(nodes.iter().map(|packages| map::event(found, packages)));
     head.chain(all).try_for_each(|event| out.write_all(&events::line(&event, None)))
 }
 
-fn packages<'a>(record: &JobRecord, plan: &Plan, found: &'a Found) -> Vec<map::Package<'a>> {
-    map::packages(found, plan, |subtask| record.subtasks.get(subtask).map_or(0, |subtask| subtask.cells))
+fn packages<'a>(record: &JobRecord, plan: &Plan, node: u32, found: &'a Found) -> Vec<map::Package<'a>> {
+    map::packages(found, plan, node, |subtask| {
+        record.subtasks.get(subtask).map_or(0, |subtask| subtask.cells)
+    })
 }
 
 /// The prediction from earlier runs, and what it is based on.

@@ -1,6 +1,6 @@
 //! Builds a starter's first message from the job record.
 
-use super::{DomainKind, JobOptions, JobRecord, OutputTo, RunInputs, Source};
+use super::{JobOptions, JobRecord, OutputTo, RunInputs, Source};
 use crate::Bind;
 use crate::pattern::Pattern;
 use crate::wire::{Hello, OpenMp, Sink, StreamPlan};
@@ -56,16 +56,8 @@ fn environment(record: &JobRecord) -> Vec<Vec<u8>> {
     set("DC_JOB_NAME", record.name.as_bytes());
     set("DC_SUBTASKS_TOTAL", record.subtasks.len().to_string().as_bytes());
     if let Some(domain) = &record.domain {
-        set("DC_DOMAIN", domain.file.path.as_os_str().as_bytes());
-        let kind = if domain.kind == DomainKind::Mask { "mask" } else { "weights" };
-        set("DC_DOMAIN_KIND", kind.as_bytes());
-        if !domain.selection.is_empty() {
-            set("DC_DOMAIN_SELECTION", domain.selection.as_bytes());
-        }
-        set("DC_GRID", format!("{} {}", domain.nx, domain.ny).as_bytes());
-        if record.options.merges.iter().any(|merge| merge.kind.is_grid()) {
-            set("DC_MERGE", b"grid");
-        }
+        let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
+        domain.variables(merges_grid).iter().for_each(|(name, value)| set(name, value));
     }
     if let Some(seconds) = record.options.failure.subtask_time_s {
         set("DC_SUBTASK_TIME", seconds.to_string().as_bytes());

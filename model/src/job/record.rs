@@ -33,6 +33,12 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
+    /// The number of subtasks that run the kernel and are cut from the domain. They precede those of other programs.
+    #[must_use]
+    pub fn of_first_program(&self) -> usize {
+        self.subtasks.iter().take_while(|subtask| args::program(subtask.args.iter()).0 == 0).count()
+    }
+
     /// The file that a subtask runs.
     #[must_use]
     pub fn program_of(&self, subtask: SubtaskId) -> &Path {
@@ -54,6 +60,23 @@ pub struct DomainIdentity {
     pub selection: String,
     /// Present in jobs that can follow an edit of the domain.
     pub blocks: Option<super::Blocks>,
+}
+
+impl DomainIdentity {
+    /// The environment variables that describe it to ranks.
+    #[must_use]
+    pub fn variables(&self, merges_grid: bool) -> Vec<(&'static str, Vec<u8>)> {
+        let kind = if self.kind == DomainKind::Mask { "mask" } else { "weights" };
+        let mut variables = vec![
+            ("DC_DOMAIN", self.file.path.as_os_str().as_bytes().to_vec()),
+            ("DC_DOMAIN_KIND", kind.into()),
+            ("DC_DOMAIN_SELECTION", self.selection.clone().into()),
+            ("DC_GRID", format!("{} {}", self.nx, self.ny).into()),
+            ("DC_MERGE", if merges_grid { "grid" } else { "" }.into()),
+        ];
+        variables.retain(|(_, value)| !value.is_empty());
+        variables
+    }
 }
 
 /// The meaning of a domain's values.

@@ -193,7 +193,7 @@ fn a_gang_of_more_subtasks_than_ranks_has_lists() {
         let done = done.run().ends_with(0);
         let mut lines: Vec<_> = done.out().lines().map(str::to_owned).collect();
         lines.sort();
-        assert_eq!(lines, ["0\t5", "2\t3", "rank 0 1", "rank 1 0"], "{}", mpi.name);
+        assert_eq!(lines, ["0\t5", "2\t3", "rank 0 0", "rank 1 1"], "{}", mpi.name);
     }
 }
 
@@ -263,6 +263,67 @@ fn several_programs_are_one_job() {
         let changed = place.dcrun(&format!("--resume {}", dir.display())).run().ends_with(125);
         changed.says_in_a_line(&["atm has changed", "--force"]);
         place.nothing_runs();
+    }
+}
+
+#[test]
+fn each_program_has_its_own_domain() {
+    let place = Scratch::new();
+    place.write("sea.pbm", "P1 4 1 1 1 1 1\n");
+    place.write("air.pbm", "P1 1 2 1 1\n");
+    place.script(
+        "k",
+        r#"echo "$DC_RANK ${DC_DOMAIN##*/} $(printenv DC_GRID), $DC_BLOCK"
+        [ "$DC_MERGE" != grid ] || printf $DC_RANK$DC_RANK | dcspool result --dtype u1 --layout block"#,
+    );
+    let programs = "-n 2 --domain sea.pbm ./k : -n 2 --domain air.pbm ./k : ./k";
+    let ask = |options: &str| place.dcrun(&format!("--oversubscribe {options} {programs}"));
+    let wanted = [
+        "0 sea.pbm 4 1, 0 0 2 1",
+        "1 sea.pbm 4 1, 2 0 4 1",
+        "2 air.pbm 1 2, 0 0 1 1",
+        "3 air.pbm 1 2, 0 1 1 2",
+        "4  , ",
+    ];
+    for how in ["native", "exec"].into_iter().take(1 + each().len()) {
+        let done = ask(&format!("--mpi={how} --fill 0 --merge grid:{how}.raw")).run().ends_with(0);
+        assert_eq!(done.sorted(), wanted, "{how}");
+        assert_eq!(fs::read(place.path(format!("{how}.raw"))).unwrap(), b"0011");
+    }
+    ask("--mpi=native --split 4").run().ends_with(125).says_in_a_line(&["--split and several programs"]);
+    ask("--mpi=native --spool job").words(": false").run().ends_with(1);
+    place.write("air.pbm", "P1 1 2 1 0\n");
+    place.dcrun("--resume job").run().ends_with(125).says_in_a_line(&["air.pbm has changed"]);
+    ask("--mpi=native").run().ends_with(125).says_in_a_line(&["2 ranks", "only 1 subtask"]);
+}
+
+/// The last columns of a plan's table for two NUMA domains of four cores: rank, CPUs and block.
+fn planned(place: &Scratch, options: &str) -> Vec<String> {
+    let ask = place.dcrun(&format!("--plan --mpi=native {options}"));
+    let out = ask.env("HWLOC_SYNTHETIC", "numa:2 core:4 pu:1").run().ends_with(0).out();
+    let rows = out.lines().skip_while(|line| !line.starts_with(" subtask")).skip(1);
+    let rows = rows.map(|row| row.split_whitespace().collect::<Vec<_>>());
+    rows.map(|row| row[2..row.len() - 1].join(" ")).collect()
+}
+
+#[test]
+fn a_plan_shows_cores_by_cost_and_neighbours_together() {
+    let place = Scratch::new();
+    place.write("weights", "40\n20\n10\n10\n");
+    assert_eq!(planned(&place, "-c auto --weights weights"), ["0 0-3 -", "1 4,5 -", "2 6 -", "3 7 -"]);
+    assert_eq!(planned(&place, "-c 4 true : -n 2 -c auto true"), ["0 0-3 -", "1 4,5 -", "2 6,7 -"]);
+    place.write("weights", "9\n9\n1\n1\n");
+    assert_eq!(planned(&place, "-N 2 --weights weights"), ["0 1:0 -", "1 0:0 -", "2 0:1 -", "3 1:1 -"]);
+    place
+        .dcrun("--plan --mpi=native -N 2 -n 99999")
+        .run()
+        .ends_with(125)
+        .says_in_a_line(&["-N 2", "do not fit"]);
+    place.write("sea.pbm", format!("P1 8 4 {}", "1 ".repeat(32)));
+    // Each domain has a square half of the grid.
+    for row in planned(&place, "-n 8 --split 16 --domain sea.pbm") {
+        let numbers: Vec<u32> = row.split(' ').map(|word| word.parse().unwrap()).collect();
+        assert!(numbers[0] == numbers[1] && numbers[1] / 4 == numbers[2] / 4, "{row}");
     }
 }
 

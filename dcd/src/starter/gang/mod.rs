@@ -27,7 +27,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Pid, write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// How long the launcher may take to exit after its ranks.
 const LINGER: Duration = Duration::from_secs(5);
@@ -90,6 +90,9 @@ pub struct Gang {
     /// The launcher failed, so that its output is shown.
     failed: bool,
     directory: Option<PathBuf>,
+    begun: SystemTime,
+    /// Ranks that have ended with status 0, and so have removed their shared memory.
+    succeeded: usize,
 }
 
 impl Gang {
@@ -159,6 +162,8 @@ impl Starter {
             chatter: Vec::new(),
             failed: false,
             directory: None,
+            begun: SystemTime::now(),
+            succeeded: 0,
         });
         let keys = self.gang_keys();
         for key in &keys {
@@ -305,6 +310,7 @@ impl Starter {
         let Some(seat) = gang.seats.iter_mut().find(|seat| seat.keys.first() == Some(&lead)) else { return };
         seat.is_over = true;
         seat.list = None;
+        gang.succeeded += usize::from(report.outcome.success());
         for rider in seat.keys.clone().into_iter().skip(1) {
             if let Some(entry) = self.table.get_mut(rider) {
                 entry.report = Some(Report { ran_ns: report.ran_ns, ..Report::bare(report.outcome) });
@@ -405,8 +411,8 @@ impl Starter {
                 self.control.notice(format!("MPI launcher: {}", line.escape_debug()));
             }
         }
-        if let Some(native) = gang.native.filter(|native| !native.is_whole()) {
-            Self::remove_shared_memory(native.begun);
+        if gang.succeeded < gang.seats.len() {
+            Self::remove_shared_memory(gang.begun);
         }
         if let Some(directory) = gang.directory {
             let _ = std::fs::remove_dir_all(directory); // A later gang of the job tries again.

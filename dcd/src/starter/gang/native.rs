@@ -47,8 +47,6 @@ pub struct Native {
     pending: BTreeMap<u64, Fence>,
     /// The sets of checkpoints on this node, until the other nodes have sent theirs.
     sets: Option<Vec<PickedSet>>,
-    /// When its ranks were launched.
-    pub(super) begun: SystemTime,
     /// Whether the pending exchange is for the PMIx server.
     pub(super) is_pmix_waiting: bool,
     /// The number of each group's last exchange.
@@ -72,16 +70,9 @@ impl Native {
             pmix: None,
             pending: BTreeMap::new(),
             sets: None,
-            begun: SystemTime::now(),
             is_pmix_waiting: false,
             fences: BTreeMap::new(),
         }
-    }
-
-    /// Whether all ranks of this node have called MPI_Finalize.
-    #[must_use]
-    pub fn is_whole(&self) -> bool {
-        (0..self.sockets.len()).all(|seat| self.server.phase(seat) == Phase::Finalized)
     }
 
     fn variables(&self, seat: usize) -> Vec<Vec<u8>> {

@@ -4,6 +4,7 @@
 mod elf;
 mod launcher;
 mod libraries;
+mod programs;
 mod recognise;
 mod room;
 mod wrapped;
@@ -13,9 +14,10 @@ use crate::error::Error;
 use crate::request::{Mpi, NewJob, Part, Work, split_parts};
 use crate::show::amount::{count, counted};
 use dc_model::{MpiFamily, exit, size};
+pub use programs::make as make_programs;
 use recognise::{Kind, recognise};
 pub use room::check_gang;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use thiserror::Error;
@@ -83,6 +85,12 @@ pub enum MpiError {
         other: String,
         families: [MpiFamily; 2],
     },
+    #[error("--domain {path}: the domain of a program after `:` must be a regular file; write it into one")]
+    LaterDomain { path: String },
+    #[error(
+        "-N {nodes}: {ranks} ranks do not fit on so many nodes like this machine, with work for each; change -N or -n"
+    )]
+    Nodes { nodes: u32, ranks: u32 },
     /// The memory of all ranks together.
     #[error(
         "the {ranks} ranks of an MPI job run at once, and do not find {} of memory beside each other on a node that has {}; \
@@ -196,6 +204,13 @@ pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<
     }
     split_parts(job)?;
     for part in &mut job.parts {
+        if let Work::Domain { file, .. } = &mut part.work {
+            *file = at.cwd.join(&file);
+            if file.metadata().is_ok_and(|meta| !meta.is_file()) {
+                let path = file.to_string_lossy().escape_debug().to_string();
+                return Err(SetupError::from(MpiError::LaterDomain { path }).into());
+            }
+        }
         let name = &part.kernel[0];
         kernel::check_arguments(&part.kernel[1..]).map_err(SetupError::from)?;
         part.file = match find(name) {
@@ -279,7 +294,12 @@ pub fn again(family: MpiFamily, program: &Path, at: &Surroundings) -> Result<Lau
 }
 
 fn timeout(at: &Surroundings) -> Result<Duration, MpiError> {
-    let Some(given) = at.var("DC_MPI_TIMEOUT").filter(|given| !given.is_empty()) else { return Ok(TIMEOUT) };
+    timeout_of(at.var("DC_MPI_TIMEOUT"))
+}
+
+/// The time that a value of `DC_MPI_TIMEOUT` stands for.
+pub fn timeout_of(given: Option<&OsStr>) -> Result<Duration, MpiError> {
+    let Some(given) = given.filter(|given| !given.is_empty()) else { return Ok(TIMEOUT) };
     let seconds = given.to_str().and_then(|text| text.parse().ok());
     match seconds.filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds)) {
         Some(seconds) => Ok(Duration::from_secs(seconds)),

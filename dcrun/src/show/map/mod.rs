@@ -65,10 +65,15 @@ pub fn cells<'a, 'b: 'a>(seats: impl Iterator<Item = &'a Seat<'b>>) -> u64 {
 
 /// The packages of a machine with the load of their cores; `cells_of` gives a subtask's cells.
 #[must_use]
-pub fn packages<'a>(found: &'a Found, plan: &Plan, cells_of: impl Fn(SubtaskId) -> u64) -> Vec<Package<'a>> {
+pub fn packages<'a>(
+    found: &'a Found,
+    plan: &Plan,
+    node: u32,
+    cells_of: impl Fn(SubtaskId) -> u64,
+) -> Vec<Package<'a>> {
     let topology = &found.topology;
     let mut loads = vec![Load::default(); topology.cores.len()];
-    for (subtask, cores) in plan.starts() {
+    for (subtask, cores) in plan.starts().filter(|(subtask, _)| plan.node_of(*subtask).unwrap_or(0) == node) {
         let cells = cells_of(subtask);
         let count = cores.len().max(1) as u64;
         for (i, core) in (0..).zip(cores) {

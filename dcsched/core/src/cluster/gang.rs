@@ -5,7 +5,8 @@ use super::allocate::Served;
 use super::keep::Whole;
 use super::room::Offer;
 use super::{Action, Cluster, JobId, NodeId};
-use crate::job::{Appetite, Spread};
+use crate::auto_cores::ranks_on_node;
+use crate::job::{Appetite, Event as JobEvent, Spread};
 use dc_model::Tick;
 use dc_model::cluster::NodeWants;
 
@@ -60,9 +61,15 @@ impl Cluster {
             let Some(pool) = self.pool(id, node) else { continue };
             let cores = pool.pick(if wants.exclusive { pool.free() } else { cores });
             let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
-            events.extend(
-                self.take_part(now, id, node, &cores, memory_bytes).map(|part| part.1).into_iter().flatten(),
-            );
+            for mut event in
+                self.take_part(now, id, node, &cores, memory_bytes).into_iter().flat_map(|part| part.1)
+            {
+                if let JobEvent::PartJoined(part) = &mut event {
+                    // A whole node may have room for the ranks of the others too.
+                    part.ranks_max = Some(ranks);
+                }
+                events.push(event);
+            }
         }
         self.step_job_all(now, id, events, out);
         Served::Some
@@ -89,13 +96,7 @@ impl Cluster {
         }
         let mut seats = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
-            // Evenly over as many nodes as are asked for.
-            let others = (wants.nodes_min as usize).saturating_sub(at + 1) as u32;
-            let mut ranks_max =
-                if wants.nodes_min > 1 { left.count().div_ceil(others + 1) } else { u32::MAX };
-            if wants.ranks_per_node > 0 {
-                ranks_max = ranks_max.min(wants.ranks_per_node);
-            }
+            let mut ranks_max = ranks_on_node(wants, at, left.count());
             let Some(pool) = self.pool(id, *node) else { continue };
             if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
                 ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));

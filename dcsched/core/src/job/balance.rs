@@ -1,17 +1,23 @@
-//! Gives each node its share of a gang's cells: ranks of unequal cost change places between nodes.
+//! Gives each node, or each NUMA domain, its share of a gang's cells: ranks are seated in the order of their numbers,
+//! and then some of unequal cost change places.
 
 use super::Need;
+use crate::place::Placement;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Swaps tried for each node.
-const SWAPS_PER_NODE: usize = 8;
-/// Nodes whose loads differ by less than this share of the mean are left as they are.
-const UNEVEN: u64 = 50;
+/// How many of the least loaded shares are tried for a swap.
+const PARTNERS: usize = 8;
+/// The most swaps in one decision.
+const SWAPS_MAX: usize = 4096;
+/// Loads that differ by less than one part in this many are left as they are.
+const UNEVEN: u128 = 50;
 
-/// A node's ranks, and how fast it is.
+/// The ranks of a node or domain.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Share {
-    pub ranks: Vec<usize>,
-    pub speed_permille: u32,
+struct Share {
+    ranks: Vec<usize>,
+    /// Its cores times their speed; at least 1.
+    strength: u128,
 }
 
 impl Share {
@@ -19,43 +25,72 @@ impl Share {
         self.ranks.iter().map(|rank| u128::from(needs[*rank].cells)).sum()
     }
 
-    /// Its cells by its speed.
     fn load(&self, needs: &[Need]) -> u128 {
-        self.cells(needs) * 1000 / u128::from(self.speed_permille.max(1))
+        (self.cells(needs) << 32) / self.strength
     }
 }
 
-/// Evens out the nodes' loads. Each node keeps its number of ranks, and as many of its ranks as possible: ranks
-/// with near numbers are neighbours. Returns whether anything has changed.
-pub(super) fn balance(needs: &[Need], shares: &mut [Share]) -> bool {
-    let mut has_changed = false;
-    for _ in 0..shares.len() * SWAPS_PER_NODE {
-        let loads = || shares.iter().map(|share| share.load(needs)).enumerate();
-        let (Some((most, high)), Some((least, low))) =
-            (loads().max_by_key(|(_, load)| *load), loads().min_by_key(|(_, load)| *load))
-        else {
-            break;
-        };
-        let mean = loads().map(|(_, load)| load).sum::<u128>() / shares.len() as u128;
-        if (high - low) * u128::from(UNEVEN) < mean {
-            break;
-        }
-        let (from, to) =
-            (u128::from(shares[most].speed_permille.max(1)), u128::from(shares[least].speed_permille.max(1)));
-        // Cells that make both loads equal when they move.
-        let wanted = (high - low) * from * to / (from + to) / 1000;
-        let Some((one, other)) = pair(needs, &shares[most].ranks, &shares[least].ranks, wanted) else {
-            break;
-        };
-        let dear = shares[most].ranks[one];
-        shares[most].ranks[one] = std::mem::replace(&mut shares[least].ranks[other], dear);
-        has_changed = true;
-    }
-    has_changed
+/// Exchanges seats among those of `ranks` that need the same cores and memory. `home` gives the number and the strength
+/// of a seat's node or domain. Returns the ranks of each of these.
+pub(super) fn arrange(
+    needs: &[Need],
+    seats: &mut [Placement],
+    ranks: Vec<usize>,
+    home: impl Fn(&Placement) -> (u32, u64),
+) -> Vec<Vec<usize>> {
+    in_order(needs, seats, &ranks);
+    let mut homes: BTreeMap<(u32, u64), Vec<usize>> = BTreeMap::new();
+    ranks.into_iter().for_each(|rank| homes.entry(home(&seats[rank])).or_default().push(rank));
+    let share = |((_, strength), ranks): ((u32, u64), _)| Share { ranks, strength: strength.max(1).into() };
+    let mut shares: Vec<Share> = homes.into_iter().map(share).collect();
+    balance(needs, &mut shares, |one, other| seats.swap(one, other));
+    shares.into_iter().map(|share| share.ranks).inspect(|ranks| in_order(needs, seats, ranks)).collect()
 }
 
-/// The ranks, by position, whose difference in cells is nearest to `wanted` and less than twice that.
-fn pair(needs: &[Need], dear: &[usize], cheap: &[usize], wanted: u128) -> Option<(usize, usize)> {
+/// Lower ranks get the lower cores.
+fn in_order(needs: &[Need], seats: &mut [Placement], ranks: &[usize]) {
+    let size = |rank: &usize| (needs[*rank].cores, needs[*rank].mem_bytes);
+    let mut sorted: Vec<_> = ranks.iter().map(|rank| (size(rank), seats[*rank].clone())).collect();
+    sorted.sort_by_key(|(size, seat)| (*size, seat.part, seat.cores.first().copied()));
+    let mut ranks = ranks.to_vec();
+    ranks.sort_unstable_by_key(|rank| (size(rank), *rank));
+    ranks.into_iter().zip(sorted).for_each(|(rank, (_, seat))| seats[rank] = seat);
+}
+
+/// Lowers the highest load by swaps of two ranks, as long as one helps.
+fn balance(needs: &[Need], shares: &mut [Share], mut on_swap: impl FnMut(usize, usize)) {
+    let mut loads: BTreeSet<(u128, usize)> = shares.iter().map(|share| share.load(needs)).zip(0..).collect();
+    for _ in 0..SWAPS_MAX {
+        let Some((high, most)) = loads.pop_last() else { return };
+        let mut partners = loads.iter().take(PARTNERS).filter(|(low, _)| high - low > high / UNEVEN);
+        let swap = partners.find_map(|(low, least)| {
+            let (from, to) = (&shares[most], &shares[*least]);
+            let excess = from
+                .cells(needs)
+                .saturating_mul(to.strength)
+                .saturating_sub(to.cells(needs).saturating_mul(from.strength));
+            // Cells that make both loads equal when they move, and that make the lower one as high as the higher was.
+            let (wanted, limit) = (excess / (from.strength + to.strength), excess.div_ceil(from.strength));
+            Some((*low, *least, pair(needs, &from.ranks, &to.ranks, wanted, limit)?))
+        });
+        let Some((low, least, (one, other))) = swap else { return };
+        let (dear, cheap) = (shares[most].ranks[one], shares[least].ranks[other]);
+        (shares[most].ranks[one], shares[least].ranks[other]) = (cheap, dear);
+        on_swap(dear, cheap);
+        loads.remove(&(low, least));
+        loads.extend([most, least].map(|at| (shares[at].load(needs), at)));
+    }
+}
+
+/// The ranks, by position, whose difference in cells is nearest to `wanted` and below `limit`. Ranks of nearly
+/// the same cost stay with their neighbours.
+fn pair(
+    needs: &[Need],
+    dear: &[usize],
+    cheap: &[usize],
+    wanted: u128,
+    limit: u128,
+) -> Option<(usize, usize)> {
     let size = |rank: usize| (needs[rank].cores, needs[rank].mem_bytes);
     let mut by_size: Vec<_> = cheap
         .iter()
@@ -73,7 +108,11 @@ fn pair(needs: &[Need], dear: &[usize], cheap: &[usize], wanted: u128) -> Option
         {
             let moved = cells.saturating_sub(*other_cells);
             let off = moved.abs_diff(wanted);
-            if *other_size == size && moved > 0 && off < wanted && best.is_none_or(|best| off < best.0) {
+            if *other_size == size
+                && moved > cells / UNEVEN
+                && moved < limit
+                && best.is_none_or(|best| off < best.0)
+            {
                 best = Some((off, at, *other));
             }
         }
@@ -94,10 +133,10 @@ mod tests {
         let each = cells.len() / speeds.len();
         let share = |(node, speed): (usize, &u32)| Share {
             ranks: (node * each..(node + 1) * each).collect(),
-            speed_permille: *speed,
+            strength: u128::from(*speed),
         };
         let mut shares: Vec<_> = speeds.iter().enumerate().map(share).collect();
-        balance(&needs(cells), &mut shares);
+        balance(&needs(cells), &mut shares, |_, _| {});
         shares.into_iter().map(|share| share.ranks).collect()
     }
 

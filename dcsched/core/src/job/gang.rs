@@ -2,21 +2,19 @@
 //! subtask of an attempt is committed, or none is. Each rank has a fixed list of subtasks. How one rank's end
 //! affects the others is decided here; plain jobs do not use this module.
 
-use super::balance::{Share, balance};
 use super::durable::JobPhase;
 use super::event::{Action, Member};
+use super::gang_lists::{lists, needs_of};
 use super::on::End;
 use super::parts::Spread;
 use super::spec::{JobSpec, Need};
 use super::{Entry, Job, Running, restart};
-use crate::cost::order;
 use crate::place::Placement;
-use crate::seats::{Seats, Work};
+use crate::seats::{PartSpec, Seats};
 use dc_model::{
-    Attempt, Distribution, GiveUp, Outcome, Rank, Record, Restart, StopReason, SubtaskId, Topology,
+    Attempt, Bind, Distribution, GiveUp, Outcome, Rank, Record, Restart, StopReason, SubtaskId, Topology,
 };
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
@@ -29,15 +27,17 @@ pub(super) struct Gang {
     pub(super) needs: Vec<Need>,
     /// The fewest and the most ranks of an attempt. They differ where the user allows it.
     pub(super) ranks_min: u32,
-    ranks_max: u32,
+    pub(super) ranks_max: u32,
     /// A part without cores, as others are made from.
     pub(super) no_part: Seats,
     /// The parts, each with a lane for every rank.
     pub(super) parts: BTreeMap<u32, Seats>,
     /// Ranks may be in several parts; else all are in one of them.
     pub(super) may_spread: bool,
-    /// Nodes get shares of the cells by their speed.
-    is_by_cost: bool,
+    /// Nodes and NUMA domains get shares of the cells by their cores and speed.
+    pub(super) is_by_cost: bool,
+    /// Attempts may divide the subtasks differently.
+    pub(super) lists_vary: bool,
     /// On a cluster: the present parts cannot hold all ranks.
     pub(super) is_homeless: bool,
     pub(super) flight: Option<Flight>,
@@ -78,47 +78,28 @@ impl Flight {
     }
 }
 
-/// Assigns subtasks to ranks. With as many ranks as subtasks rank i computes subtask i; else the longest come
-/// first, each to the rank with the fewest cells so far. Subtasks without cells are assigned to no rank.
-#[must_use]
-pub fn lists(needs: &[Need], ranks: u32) -> Vec<Vec<SubtaskId>> {
-    let live = |id: &SubtaskId| needs[id.index()].cells > 0;
-    if ranks as usize == needs.len() && needs.iter().all(|need| need.cells > 0) {
-        return (0..ranks).map(|rank| vec![SubtaskId(rank)]).collect();
-    }
-    let mut lists = vec![Vec::new(); ranks as usize];
-    let mut loads: std::collections::BTreeSet<(u128, u32)> = (0..ranks).map(|rank| (0, rank)).collect();
-    for subtask in order(needs.iter().map(|need| (need.cells, need.cores))).into_iter().filter(live) {
-        let Some((load, rank)) = loads.pop_first() else { break };
-        lists[rank as usize].push(subtask);
-        loads.insert((load + u128::from(needs[subtask.index()].cells), rank));
-    }
-    lists
-}
-
-/// What each rank needs for its subtasks.
-pub(super) fn needs_of(lists: &[Vec<SubtaskId>], subtasks: &[Need]) -> Vec<Need> {
-    let of_rank = |list: &Vec<SubtaskId>| {
-        list.iter().map(|id| subtasks[id.index()]).fold(
-            Need { cells: 0, cores: 1, mem_bytes: 0 },
-            |sum, need| Need {
-                cells: sum.cells.saturating_add(need.cells),
-                cores: sum.cores.max(need.cores),
-                mem_bytes: sum.mem_bytes.saturating_add(need.mem_bytes),
-            },
-        )
-    };
-    lists.iter().map(of_rank).collect()
-}
-
 /// How many ranks of a gang run at once on the idle node, with cores and memory, each with something to do.
 /// `None`: too few for the job.
 #[must_use]
 pub fn gang_ranks(spec: &JobSpec) -> Option<u32> {
+    gang_members(spec, &[]).map(|members| members.len() as u32)
+}
+
+/// The subtasks and cores of each of those ranks. `parts`: those of a job that has no machine of its own.
+#[must_use]
+pub fn gang_members(spec: &JobSpec, parts: &[PartSpec]) -> Option<Vec<Member>> {
     let mut gang = Gang::new(spec);
-    let all_work = gang.lists.iter().all(|list| !list.is_empty());
-    let seats = if all_work { gang.try_seats(&spec.needs) } else { None };
-    seats.map(|seats| seats.len() as u32)
+    if gang.lists.iter().any(Vec::is_empty) {
+        return None;
+    }
+    parts.iter().for_each(|part| gang.join(part));
+    let seats = (0..).map(Rank).zip(gang.try_seats(&spec.needs)?);
+    Some(
+        seats
+            .zip(gang.lists)
+            .map(|((rank, placement), subtasks)| Member { rank, placement, subtasks })
+            .collect(),
+    )
 }
 
 /// What the fewest ranks of a gang need, if they may be on several nodes.
@@ -150,7 +131,9 @@ impl Gang {
             no_part: Seats::new(&JobSpec { topology: no_cores, ..ranks }),
             parts,
             may_spread: spec.may_spread(),
-            is_by_cost: spec.options.distribution == Distribution::Cost,
+            is_by_cost: spec.options.distribution == Distribution::Cost
+                && !matches!(spec.bind(), Bind::Fixed(_)),
+            lists_vary: live > ranks_min,
             is_homeless: false,
             flight: None,
         }
@@ -162,126 +145,15 @@ impl Gang {
     }
 
     /// Divides the subtasks among so many ranks.
-    fn divide(&mut self, subtasks: &[Need], ranks: u32) {
-        if self.is_elastic() {
+    pub(super) fn divide(&mut self, subtasks: &[Need], ranks: u32) {
+        if self.lists_vary {
             self.lists = lists(subtasks, ranks);
             self.needs = needs_of(&self.lists, subtasks);
         }
     }
 
-    fn subtasks(&self) -> usize {
+    pub(super) fn subtasks(&self) -> usize {
         self.lists.iter().map(Vec::len).sum()
-    }
-
-    /// Cores for as many ranks as fit, and may be; `None` if there are too few.
-    fn try_seats(&mut self, subtasks: &[Need]) -> Option<Vec<Placement>> {
-        loop {
-            match self.try_all() {
-                Ok(seats) => return Some(seats),
-                // Fewer ranks have more subtasks each, which may need more memory.
-                Err(fitting) if fitting >= self.ranks_min => self.divide(subtasks, fitting),
-                Err(_) => break,
-            }
-        }
-        self.divide(subtasks, self.ranks_max);
-        None
-    }
-
-    /// Cores for every rank, in the first part that has enough for all, else in several parts; or how many of
-    /// them fit.
-    fn try_all(&mut self) -> Result<Vec<Placement>, u32> {
-        // Ranks with the most cells first.
-        let order = order(self.needs.iter().map(|need| (need.cells, need.cores)));
-        let work = Work { order: &order, needs: &self.needs };
-        let mut most = 0;
-        for part in self.parts.values_mut() {
-            let mut seats = vec![None; self.needs.len()];
-            fill(part, work, &mut seats);
-            if seats.iter().all(Option::is_some) {
-                return Ok(seats.into_iter().flatten().collect());
-            }
-            give_back(part, &seats);
-            most = most.max(seats.iter().flatten().count() as u32);
-        }
-        if !self.may_spread {
-            return Err(most);
-        }
-        let seats = self.consecutive()?;
-        if self.is_by_cost { self.balanced(seats) } else { Ok(seats) }
-    }
-
-    /// Seats in several parts: consecutive ranks are neighbours, and as many as possible are in the same part.
-    fn consecutive(&mut self) -> Result<Vec<Placement>, u32> {
-        let order: Vec<SubtaskId> = (0..self.needs.len() as u32).map(SubtaskId).collect();
-        let work = Work { order: &order, needs: &self.needs };
-        let mut seats = vec![None; self.needs.len()];
-        self.parts.values_mut().for_each(|part| fill(part, work, &mut seats));
-        if seats.iter().any(Option::is_none) {
-            self.give_back_all(&seats);
-            return Err(seats.iter().flatten().count() as u32);
-        }
-        Ok(seats.into_iter().flatten().collect())
-    }
-
-    /// Moves ranks between nodes so that each node has its share of the cells.
-    fn balanced(&mut self, seats: Vec<Placement>) -> Result<Vec<Placement>, u32> {
-        let of_part = |(number, part): (&u32, &Seats)| Share {
-            ranks: (0..seats.len()).filter(|rank| seats[*rank].part == *number).collect(),
-            speed_permille: part.speed_permille(*number),
-        };
-        let mut shares: Vec<Share> = self.parts.iter().map(of_part).collect();
-        shares.retain(|share| !share.ranks.is_empty());
-        if !balance(&self.needs, &mut shares) {
-            return Ok(seats);
-        }
-        let numbers: BTreeSet<u32> = seats.iter().map(|seat| seat.part).collect();
-        let before: Vec<_> = seats.iter().cloned().map(Some).collect();
-        self.give_back_all(&before);
-        let mut moved = vec![None; seats.len()];
-        for (number, share) in numbers.into_iter().zip(&mut shares) {
-            // The dearest ranks choose their cores first.
-            share.ranks.sort_by_key(|rank| (Reverse(self.needs[*rank].cells), *rank));
-            let order: Vec<SubtaskId> = share.ranks.iter().map(|rank| SubtaskId(*rank as u32)).collect();
-            let work = Work { order: &order, needs: &self.needs };
-            self.parts.get_mut(&number).into_iter().for_each(|part| fill(part, work, &mut moved));
-        }
-        if moved.iter().any(Option::is_none) {
-            self.give_back_all(&moved);
-            return self.consecutive();
-        }
-        Ok(moved.into_iter().flatten().collect())
-    }
-
-    fn give_back_all(&mut self, seats: &[Option<Placement>]) {
-        for (rank, seat) in (0..).map(Rank).zip(seats) {
-            if let Some((seat, part)) =
-                seat.as_ref().and_then(|seat| Some((seat, self.parts.get_mut(&seat.part)?)))
-            {
-                part.give_back(rank, seat);
-            }
-        }
-    }
-}
-
-/// Seats ranks without a seat in a part, as far as it has room.
-fn fill(part: &mut Seats, work: Work<'_>, seats: &mut [Option<Placement>]) {
-    let mut ready = part.ready();
-    let class = |rank: &SubtaskId| part.class(*rank, work.needs[rank.index()]);
-    let classes: Vec<u32> = work.order.iter().map(class).collect();
-    for ((place, class), rank) in (0..).zip(&classes).zip(work.order) {
-        if seats[rank.index()].is_none() {
-            ready.insert(place, *class);
-        }
-    }
-    while let Some(seat) = part.try_seat(&ready, work) {
-        ready.remove(seat.place, classes[seat.place as usize]);
-        seats[seat.subtask.index()] = Some(seat.placement);
-    }
-}
-
-fn give_back(part: &mut Seats, seats: &[Option<Placement>]) {
-    for (rank, seat) in (0..).map(Rank).zip(seats) {
-        seat.iter().for_each(|seat| part.give_back(rank, seat));
     }
 }
 
@@ -404,7 +276,8 @@ impl Job {
             return self.on_gang_over(out);
         }
         if was_well && flight.is_stopped() {
-            self.stop_gang(SIGTERM, out);
+            // Without one rank no set of checkpoints can be completed: a grace period would only keep the cores busy.
+            self.stop_gang(if is_running { SIGKILL } else { SIGTERM }, out);
         }
     }
 

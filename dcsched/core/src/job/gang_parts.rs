@@ -2,7 +2,8 @@
 
 use super::durable::JobPhase;
 use super::event::Action;
-use super::gang::{Flight, Gang, lists, needs_of};
+use super::gang::{Flight, Gang};
+use super::gang_lists::{lists, needs_of};
 use super::on::{End, stop_signal};
 use super::parts::Spread;
 use super::spec::Need;
@@ -13,7 +14,6 @@ use dc_model::{GiveUp, Outcome, Rank, Record, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
-const SIGTERM: u8 = 15;
 
 impl Gang {
     pub fn join(&mut self, part: &PartSpec) {
@@ -87,11 +87,11 @@ impl Gang {
         self.parts.get(&part).and_then(|seats| seats.node_of(part))
     }
 
-    /// Takes over which rank has which subtask: how many ranks an attempt has is not in the journal.
+    /// Takes over which rank has which subtask: the number of ranks and their speeds are not in the journal.
     fn take_over(&mut self, launched: impl Iterator<Item = (SubtaskId, Rank)>, subtasks: &[Need]) {
         let ranks: BTreeMap<SubtaskId, Rank> =
             launched.filter(|(_, rank)| rank.0 < self.lists.len() as u32).collect();
-        if !self.is_elastic() || ranks.is_empty() {
+        if !self.lists_vary || ranks.is_empty() {
             return;
         }
         self.lists.iter_mut().for_each(|list| list.retain(|subtask| !ranks.contains_key(subtask)));
@@ -180,7 +180,7 @@ impl Job {
         self.live.on_launched(Running { subtask, attempt, rank, placement, number, behind, follower });
         let signal = match self.durable.phase {
             JobPhase::Stopping(reason) => Some(stop_signal(reason)),
-            _ => is_stopped.then_some(SIGTERM),
+            _ => is_stopped.then_some(SIGKILL),
         };
         if let Some(signal) = signal {
             out.push(Action::Stop { subtask, attempt, part, signal });

@@ -3,6 +3,7 @@
 use super::super::Event;
 use super::*;
 use dc_model::MpiFamily;
+use std::collections::BTreeSet;
 
 fn needs(cells: &[u64]) -> Vec<Need> {
     cells.iter().map(|cells| Need { cells: *cells, cores: 1, mem_bytes: 0 }).collect()
@@ -47,6 +48,62 @@ fn as_many_ranks_as_subtasks_have_their_own() {
 
 #[test]
 fn fewer_ranks_share_by_cells() {
-    assert_eq!(lists(&needs(&[1, 9, 5, 4, 0]), 2), [ids(&[1, 0]), ids(&[2, 3])]);
+    assert_eq!(lists(&needs(&[1, 9, 5, 4, 0]), 2), [ids(&[0, 1]), ids(&[2, 3])]);
     assert_eq!(lists(&needs(&[7, 0]), 2), [ids(&[0]), ids(&[])], "too few for two ranks");
+}
+
+fn native(cells: &[u64], ranks: u32) -> JobSpec {
+    JobSpec::plain(needs(cells), ranks).with(|options| options.mpi = Some(MpiFamily::Pmi))
+}
+
+#[test]
+fn numa_domains_have_neighbours_and_equal_shares() {
+    let cores = |cells: &[u64], each: u32| -> Vec<u32> {
+        let topology = Topology::uniform(2 * each, each, each);
+        let members = gang_members(&JobSpec { topology, ..native(cells, cells.len() as u32) }, &[]).unwrap();
+        members.iter().map(|member| member.placement.cores[0]).collect()
+    };
+    assert_eq!(cores(&[100, 101, 99, 100], 2), [0, 1, 2, 3]);
+    assert_eq!(cores(&[5; 4], 4), [0, 1, 4, 5], "both domains are used");
+    assert_eq!(cores(&[1, 1, 1, 9], 4), [4, 5, 6, 0], "the dear rank has a domain to itself");
+    let rising: Vec<u64> = (1..=128).collect();
+    let first: u64 =
+        cores(&rising, 64).iter().zip(&rising).filter(|(core, _)| **core < 64).map(|one| one.1).sum();
+    assert!(first.abs_diff(4128) <= 42, "{first} of 8,256 cells");
+}
+
+/// The cells on nodes of these cores and speeds, with a rank on each core.
+fn cells_of_nodes(cells: &[u64], nodes: &[(u32, u32)]) -> Vec<u64> {
+    let mut spec = native(cells, nodes.iter().map(|(cores, _)| cores).sum());
+    spec.topology.cores.clear();
+    let mut gang = Gang::new(&spec);
+    for (part, (cores, speed_permille)) in (0..).zip(nodes.iter().copied()) {
+        let machine = PartSpec::machine(&Topology::uniform(cores, cores, cores), None);
+        gang.join(&PartSpec { part, node: part, speed_permille, ..machine });
+    }
+    let mut sums = vec![0; nodes.len()];
+    let seats = gang.try_seats(&spec.needs).unwrap();
+    seats.iter().zip(&gang.needs).for_each(|(seat, need)| sums[seat.node as usize] += need.cells);
+    sums
+}
+
+#[test]
+fn a_nodes_share_follows_its_cores_and_its_speed() {
+    assert_eq!(cells_of_nodes(&[9, 9, 9, 1, 1, 1], &[(4, 1000), (2, 1000)]), [20, 10]);
+    assert_eq!(cells_of_nodes(&[6, 6, 3, 3], &[(2, 500), (2, 1000)]), [6, 12]);
+    assert_eq!(cells_of_nodes(&[10; 16], &[(2, 500), (2, 1500)]), [40, 120], "blocks move between ranks");
+}
+
+proptest::proptest! {
+    #[test]
+    fn cores_by_cost_are_always_seated(cells in proptest::collection::vec(1u64..100, 3..20)) {
+        use crate::auto_cores::{Claim, divide};
+        let wants = dc_model::cluster::NodeWants { nodes_min: 3, ..Default::default() };
+        let claims: Vec<_> = cells.iter().map(|cells| Claim { cells: *cells, cores: 1, may_grow: true }).collect();
+        let mut spec = JobSpec { topology: Topology::uniform(12, 3, 6), ..native(&cells, cells.len() as u32) };
+        spec.needs.iter_mut().zip(divide(&claims, &[12; 3], &wants)).for_each(|(need, cores)| need.cores = cores);
+        let members = crate::cluster::plan_gang(&spec, &wants).unwrap();
+        let cores = members.iter().flat_map(|one| one.placement.cores.iter().map(|core| (one.placement.node, core)));
+        assert_eq!(cores.collect::<BTreeSet<_>>().len() as u32, spec.needs.iter().map(|need| need.cores).sum::<u32>());
+    }
 }

@@ -68,10 +68,15 @@ impl<'a> Splitter<'a> {
 
     #[must_use]
     pub fn split(&self, parts: u32) -> Vec<Piece> {
-        let regions = search::split(&self.sums, parts);
-        let piece = |r: region::Region| Piece { block: r.block, cells: r.cost, effective: r.count };
-        let mut pieces: Vec<Piece> = regions.into_iter().map(piece).collect();
+        let mut pieces = self.split_nested(parts);
         pieces.sort_unstable_by_key(|piece| (piece.block.y0, piece.block.x0));
         pieces
+    }
+
+    /// The same pieces in the order of the cuts: consecutive ones form compact regions.
+    #[must_use]
+    pub fn split_nested(&self, parts: u32) -> Vec<Piece> {
+        let piece = |r: region::Region| Piece { block: r.block, cells: r.cost, effective: r.count };
+        search::split(&self.sums, parts).into_iter().map(piece).collect()
     }
 }

@@ -264,6 +264,12 @@ impl CorePool {
         (self.memory.capacity_bytes(domain), self.domains[domain as usize].share.units)
     }
 
+    /// The domain of a placement's first core.
+    #[must_use]
+    pub fn domain_of(&self, placement: &Placement) -> u32 {
+        placement.cores.first().map_or(0, |index| self.units[*index as usize].domain as u32)
+    }
+
     /// How many of a placement's cores are in a domain.
     #[must_use]
     pub fn cores_in(&self, placement: &Placement, domain: u32) -> u32 {

@@ -154,6 +154,15 @@ impl Seats {
         self.parts.get(part).map_or(1000, |part| part.speed_permille)
     }
 
+    /// The NUMA domain of a placement's first core, and the cores that its part has there.
+    #[must_use]
+    pub fn numa_of(&self, placement: &Placement) -> (u32, u64) {
+        self.parts.get(placement.part).map_or((0, 1), |part| {
+            let domain = part.pool.domain_of(placement);
+            (domain, part.pool.capacity(domain).1.into())
+        })
+    }
+
     /// Whether there is any part.
     #[must_use]
     pub fn has_parts(&self) -> bool {
@@ -254,6 +263,11 @@ impl Seats {
             Err(lack) => lack,
         };
         self.try_overtake(head, lack, ready, work)
+    }
+
+    /// Seats a rank of a gang, whatever else waits.
+    pub fn try_rank(&mut self, rank: Rank, need: Need) -> Option<Placement> {
+        self.parts.take(rank.0, self.lanes.entry(rank.0), need, None).ok()
     }
 
     /// A seat for the first subtask: anywhere, or in the part that is reserved for it.

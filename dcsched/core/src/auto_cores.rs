@@ -1,0 +1,86 @@
+//! `-c auto`: divides the cores among ranks by their cost.
+
+use crate::job::Spread;
+use dc_model::cluster::NodeWants;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// A rank and its cores so far.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    pub cells: u64,
+    pub cores: u32,
+    pub may_grow: bool,
+}
+
+/// The cores of each rank. The rank with the most cells for each core gets one more, as long as that shortens the run
+/// and all ranks fit on the nodes at once. `nodes`: the cores of each, the most first.
+#[must_use]
+pub fn divide(claims: &[Claim], nodes: &[u32], wants: &NodeWants) -> Vec<u32> {
+    let start: Vec<u32> = claims.iter().map(|claim| claim.cores.max(1)).collect();
+    let sum = |cores: &[u32]| cores.iter().map(|cores| u64::from(*cores)).sum::<u64>();
+    let load = |rank: usize, cores: u32| {
+        ((u128::from(claims[rank].cells) << 32) / u128::from(cores), Reverse(rank), cores)
+    };
+    let growing = (0..claims.len()).filter(|rank| claims[*rank].may_grow);
+    let mut loads: BinaryHeap<_> = growing.map(|rank| load(rank, start[rank])).collect();
+    // The rank that gets each further core, and the numbers of such cores at which the highest load falls.
+    let (mut grants, mut useful) = (Vec::new(), Vec::new());
+    for _ in sum(&start)..sum(nodes) {
+        let Some((high, Reverse(rank), cores)) = loads.pop() else { break };
+        loads.push(load(rank, cores + 1));
+        grants.push(rank);
+        if loads.peek().is_some_and(|next| next.0 < high) {
+            useful.push(grants.len());
+        }
+    }
+    let after = |count: &usize| {
+        let mut cores = start.clone();
+        grants[..*count].iter().for_each(|rank| cores[*rank] += 1);
+        cores
+    };
+    let fitting = useful.partition_point(|count| fit(&after(count), nodes, wants));
+    useful[..fitting].iter().rev().map(after).find(|cores| fit(cores, nodes, wants)).unwrap_or(start)
+}
+
+/// Whether the scheduler finds room for ranks of these cores on the idle nodes.
+fn fit(ranks: &[u32], nodes: &[u32], wants: &NodeWants) -> bool {
+    let ranks = ranks.chunk_by(u32::eq).map(|equal| (equal.len() as u32, equal[0])).collect();
+    let mut left = Spread { ranks, mem_bytes: 0 };
+    for (at, cores) in nodes.iter().enumerate() {
+        left.seat(*cores, ranks_on_node(wants, at, left.count()));
+    }
+    left.ranks.is_empty()
+}
+
+/// The most ranks for a gang's node with this index, if `left` have no seat yet: they are spread evenly over as many nodes
+/// as are asked for.
+pub(crate) fn ranks_on_node(wants: &NodeWants, at: usize, left: u32) -> u32 {
+    let even = left.div_ceil(wants.nodes_min.saturating_sub(at as u32).max(1));
+    if wants.ranks_per_node > 0 { even.min(wants.ranks_per_node) } else { even }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cores(cells: &[u64], nodes: &[u32], nodes_min: u32) -> Vec<u32> {
+        let claims: Vec<_> =
+            cells.iter().map(|cells| Claim { cells: *cells, cores: 1, may_grow: true }).collect();
+        divide(&claims, nodes, &NodeWants { nodes_min, ..NodeWants::default() })
+    }
+
+    #[test]
+    fn dear_ranks_get_more_cores() {
+        assert_eq!(cores(&[40, 20, 10, 10], &[8], 0), [4, 2, 1, 1]);
+        assert_eq!(cores(&[1, 1, 1], &[8], 0), [2, 2, 2], "two more cores would gain nothing");
+        assert_eq!(cores(&[9, 1, 1], &[2], 0), [1, 1, 1]);
+    }
+
+    #[test]
+    fn all_ranks_fit_on_the_nodes() {
+        assert_eq!(cores(&[100, 1], &[4, 4], 0), [4, 1]);
+        assert_eq!(cores(&[1, 1, 1], &[5, 5], 0), [2, 2, 2]);
+        assert_eq!(cores(&[9, 1, 1, 1], &[4, 4], 2), [3, 1, 1, 1], "two ranks on each");
+    }
+}
