@@ -15,6 +15,7 @@ use mpi::traits::*;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 
 /// Small enough that a chunk is checksummed while it is still in the cache.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -78,12 +79,22 @@ impl Gathering<'_> {
         if root == NOBODY {
             return Err(format!("no node sees {}", self.directory.display()));
         }
+        let began = Instant::now();
         let wanted = self.tell_wanted(root, text.filter(|_| me == root))?;
         let heads: Vec<u64> = wanted.iter().map(|one| self.head(one).unwrap_or(0)).collect();
         let has = |head: &u64| if *head > 0 { me } else { NOBODY };
         let owners = self.reduced(&heads.iter().map(has).collect::<Vec<_>>(), SystemOperation::min());
         let heads = self.reduced(&heads, SystemOperation::max());
-        if me == root { self.receive(&wanted, &heads, &owners) } else { self.send(&wanted, &owners, root) }
+        if me != root {
+            return self.send(&wanted, &owners, root);
+        }
+        self.receive(&wanted, &heads, &owners)?;
+        if let Some(at) = owners.iter().position(|owner| *owner == NOBODY) {
+            return Err(format!("no node has the result of subtask {}", wanted[at].subtask));
+        }
+        let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
+        println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
+        Ok(())
     }
 
     fn reduced<T: Equivalence + Default + Clone>(&self, values: &[T], operation: SystemOperation) -> Vec<T> {
@@ -177,7 +188,9 @@ impl Gathering<'_> {
         let mut left = 0;
         for (at, owner) in owners.iter().enumerate().filter(|(_, owner)| **owner != NOBODY) {
             let one = &wanted[at];
-            if *owner == self.world.rank() || one.meta.len == 0 {
+            if one.meta.len == 0 {
+                end(at, begin(at)?)?;
+            } else if *owner == self.world.rank() {
                 let mut writer = begin(at)?;
                 self.read(one, &mut bytes, |piece| {
                     writer.append(piece).map_err(|error| failed(one, &error))
