@@ -29,7 +29,9 @@ pub fn include() -> PathBuf {
 #[must_use]
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
     let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
-    is_there.then(|| compile_by(mpicc, name, &format!("{name}-{mpicc}"), &[built("libdcspool.a")]))
+    // A path is PREFIX/bin/mpicc.
+    let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);
+    is_there.then(|| compile_by(mpicc, name, &format!("{name}-{mpi}"), &[built("libdcspool.a")]))
 }
 
 fn compile(name: &str, libraries: &[PathBuf]) -> PathBuf {

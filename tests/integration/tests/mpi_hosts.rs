@@ -1,53 +1,43 @@
-//! MPI jobs over several hosts, with both MPIs: ranks on all nodes communicate, a failure of one ends all.
+//! MPI jobs over several hosts, with both MPIs: placement, several programs, a lost host, a long queue.
 
-use dc_integration::commands::directory;
+#[path = "mpi_hosts/gather.rs"]
+mod gather;
+#[path = "mpi_hosts/programs.rs"]
+mod programs;
+
 use dc_integration::hosts::Ended;
+use dc_integration::random::count;
 use dc_integration::wait::until;
 use dc_integration::{Cluster, Plan, mpi_fixture};
 use std::path::{Path, PathBuf};
 
 const MPICC: [&str; 2] = ["mpicc.mpich", "mpicc.openmpi"];
 
-/// The name of each rank's process, as truncated by the kernel to 15 characters.
-const RANK: &str = "mpi_ring-mpicc.";
+/// The directory of `tools/mpi-wheels`, if its MPIs are to be tested too.
+fn wheels() -> Option<PathBuf> {
+    std::env::var_os("DC_MPI_WHEELS").map(PathBuf::from)
+}
 
-fn kernels() -> Vec<(&'static str, PathBuf)> {
-    let found = MPICC.iter().filter_map(|mpicc| Some((*mpicc, mpi_fixture("mpi_ring", mpicc)?)));
-    let found: Vec<_> = found.collect();
+/// A fixture for each MPI.
+fn built(fixture: &str) -> Vec<(&'static str, PathBuf)> {
+    let mut found: Vec<_> =
+        MPICC.iter().filter_map(|mpicc| Some((*mpicc, mpi_fixture(fixture, mpicc)?))).collect();
     if found.len() < MPICC.len() {
         println!("skipped: an MPI that is not installed; there are {found:?}");
+    }
+    for mpi in ["mpich5", "openmpi5"] {
+        let mpicc = wheels().map(|wheels| format!("{}/{mpi}/bin/mpicc", wheels.display()));
+        found.extend(mpicc.map(|mpicc| (mpi, mpi_fixture(fixture, &mpicc).expect("the wheel's mpicc"))));
     }
     found
 }
 
-fn total(ended: &Ended) -> String {
-    ended.out.lines().find(|line| line.contains("total")).unwrap_or_default().to_owned()
+fn kernels() -> Vec<(&'static str, PathBuf)> {
+    built("mpi_ring")
 }
 
-#[test]
-fn ranks_of_all_hosts_are_one_job() {
-    let Some(cluster) = Cluster::start("MPI over hosts", Plan::new(4, 1).lease_ms(20_000)) else { return };
-    for (mpicc, kernel) in kernels() {
-        let run = |options: &str, name: &str, value: &str| {
-            let ask =
-                cluster.ask(0, "dcrun").words(options).arg(&kernel).env(name, value).env("DC_GRACE", "1");
-            ask.run()
-        };
-        let ended = run("-n 4", "A", "1").ends_with(0);
-        assert!(total(&ended).ends_with(" of 4"), "{mpicc}: {}", ended.out);
-        let ended = run("-n 4 --restarts 0", "EXITS", "1:2:5:7").ends_with(7);
-        assert!(ended.err.contains("rank 2 "), "{mpicc}: {}", ended.err);
-        // A rank exits with 0 while the others still wait for it.
-        let ended = run("-n 4 --restarts 0", "EXITS", "1:1:5:0").ends_with(1);
-        assert!(ended.err.contains("rank 1 has ended without MPI_Finalize"), "{mpicc}: {}", ended.err);
-        for index in 0..4 {
-            until("the ranks' end", || (cluster.host(index).called(RANK).is_empty()).then_some(()));
-            let left =
-                cluster.host(index).sh("ls /dev/shm $TMPDIR | grep -E 'dc-mpi|ompi|pmix' || true").run();
-            assert_eq!(left.out, "", "{mpicc}");
-        }
-    }
-    cluster.ends_clean();
+fn total(ended: &Ended) -> String {
+    ended.out.lines().find(|line| line.contains("total")).unwrap_or_default().to_owned()
 }
 
 /// Each node gets its share of the cost: dear and cheap ranks are together, whatever their numbers.
@@ -124,7 +114,9 @@ fn a_host_that_is_lost_takes_the_job_back_to_its_checkpoints() {
             .start();
         let noted = || std::fs::read_to_string(&notes).unwrap_or_default();
         until("all ranks to start", || (noted().lines().count() == 3).then_some(()));
-        let has_rank = |index: &usize| !cluster.host(*index).called(RANK).is_empty();
+        let has_rank = |index: &usize| {
+            cluster.host(*index).processes().iter().any(|one| one.name.starts_with("mpi_ring"))
+        };
         let victim = (1..4).find(has_rank).expect("a host with a rank");
         until("a checkpoint of each rank", || (checkpoints(&shared, 6) >= 3).then_some(()));
         cluster.host(victim).power_off();
@@ -139,42 +131,54 @@ fn a_host_that_is_lost_takes_the_job_back_to_its_checkpoints() {
     cluster.ends_clean();
 }
 
-/// `dcrun --gather=mpi`, with the dcgather that `make gather` has built for each MPI.
 #[test]
-fn results_come_home_by_mpi() {
-    let release = directory().join("../release");
-    let programs = ["mpich", "openmpi"].map(|mpi| release.join(format!("dcgather-{mpi}")));
-    if programs.iter().any(|program| !program.exists()) {
-        println!("skipped: results by MPI: make gather builds dcgather");
-        return;
-    }
-    let what = "results that come by MPI";
-    let Some(cluster) = Cluster::start(what, Plan::new(2, 1).on_cpus(&[0, 1]).lease_ms(20_000)) else {
-        return;
-    };
-    let merged = cluster.net.shared().join("merged");
-    let run = |program: &Path, spool: &str| {
-        let spool = cluster.net.shared().join(spool);
-        let _ = std::fs::remove_file(&merged);
-        let options = format!("-n 6 --gather=mpi --result=stdout --spool {}", spool.display());
-        let ask =
-            cluster.ask(0, "dcrun").words(&options).words(&format!("--merge concat:{}", merged.display()));
-        let ask = ask.env("DC_GATHER", program).words("-- sh -c").arg("yes $DC_SUBTASK | head -c 3000000");
-        let ended = ask.run().ends_with(0);
-        let lines = std::fs::read_to_string(&merged).unwrap();
-        assert_eq!(lines.len(), 18_000_000);
-        assert!(
-            (0..6)
-                .all(|subtask| lines[subtask * 3_000_000..].starts_with(&format!("{subtask}\n{subtask}\n")))
-        );
-        ended.err
-    };
-    for (program, spool) in programs.iter().zip(["a", "b"]) {
-        let said = run(program, spool);
-        assert!(!said.contains("do not come by MPI"), "{said}");
-    }
-    // If the gather program fails, the results arrive all the same.
-    let said = run(Path::new("/bin/false"), "c");
-    assert!(said.contains("results do not come by MPI, and are fetched from their nodes"), "{said}");
+fn cores_by_cost_fit_the_nodes_and_a_faster_node_gets_more_subtasks() {
+    let tables = "[[nodes]]\nname = \"n2\"\nspeed = 3\n".to_owned();
+    let plan = Plan { tables, ..Plan::new(2, 4).lease_ms(20_000) };
+    let Some(mut cluster) = Cluster::start("-c auto over hosts", plan) else { return };
+    let write = |name: &str, text: &str| std::fs::write(cluster.net.shared().join(name), text).unwrap();
+    write("weights", "30\n30\n10\n10\n");
+    write("list", &(0..8).map(|number| format!("s{number} 5\n")).collect::<String>());
+    let ask = |options: &str| cluster.ask(0, "dcrun").words(&format!("--mpi=native {options} sh -c"));
+    let ended = ask("-c auto --weights weights").arg("echo $DC_RANK $OMP_NUM_THREADS").run().ends_with(0);
+    assert_eq!(sorted(&ended), ["0 3", "1 3", "2 1", "3 1"]);
+    let script =
+        "echo $(hostname) $(wc -l <$DC_SUBTASK_FILE) $DC_ATTEMPT; until [ -e go ]; do sleep 0.05; done";
+    let running = ask("-n 2 -N 2 --exclusive --subtasks list").arg(script).start();
+    until("both ranks", || (running.out().lines().count() == 2).then_some(()));
+    // A new scheduler learns which rank has which subtasks.
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    cluster.until_up(&[0, 1]);
+    std::fs::write(cluster.net.shared().join("go"), "").unwrap();
+    assert_eq!(sorted(&running.finish().ends_with(0)), ["n1 2 1", "n2 6 1"]);
+    cluster.ends_clean();
+}
+
+fn sorted(ended: &Ended) -> Vec<&str> {
+    let mut lines: Vec<&str> = ended.out.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+/// `DC_JOBS` small jobs are submitted before the gang, and some after it that would keep their cores until it has run.
+#[test]
+fn a_gang_of_all_cores_runs_behind_many_small_jobs() {
+    let Some((_, kernel)) = kernels().pop() else { return };
+    let Some(cluster) = Cluster::start("a gang in a queue", Plan::new(4, 1).lease_ms(20_000)) else { return };
+    let jobs = count("DC_JOBS", 20);
+    let script = format!(
+        "dcctl drain 'n[1-4]'
+         for i in $(seq {jobs}); do dcrun --detach -o none -e none true; done
+         NOTES=gang dcrun --detach -n 4 {}
+         for i in 1 2 3 4; do dcrun --detach sh -c 'until [ -e gang ]; do sleep 0.05; done'; done
+         dcctl resume 'n[1-4]'",
+        kernel.display()
+    );
+    let limit = std::time::Duration::from_secs(60 + jobs / 2);
+    cluster.ask(0, "sh").arg("-ec").arg(script).start().finish_within(limit).ends_with(0);
+    let ended = cluster.all_end(jobs as usize + 5, limit);
+    assert!(ended.iter().all(|job| job["status"] == 0), "{ended:?}");
+    println!("trust: a gang of all cores in a queue: {jobs} jobs before it");
     cluster.ends_clean();
 }

@@ -22,12 +22,7 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
             }
             let out = place.path(mpi);
             fs::create_dir_all(&out).unwrap();
-            let set = |name: &str, value: &Path| format!("{name}={}", value.display());
-            let make =
-                place.ask("make").dir(root().join("examples/shallow")).words("-s CFLAGS=-O1 FFLAGS=-O1");
-            let make = make.arg(format!("{variable}={compiler}")).arg(set("OUT", &out));
-            let library = built("libdcspool.a");
-            make.arg(set("DC_LIB", library.parent().unwrap())).arg(out.join(program)).run().ends_with(0);
+            make(place, &format!("{variable}={compiler}"), &out.join(program));
             models.push(out.join(program));
         }
         let in_rust = format!("../gather-{mpi}/release/examples/shallow");
@@ -39,6 +34,13 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
         }
     }
     models
+}
+
+fn make(place: &Scratch, compiler: &str, program: &Path) {
+    let beside = |name: &str, file: &Path| format!("{name}={}", file.parent().unwrap().display());
+    let make = place.ask("make").dir(root().join("examples/shallow")).words("-sB CFLAGS=-O1 FFLAGS=-O1");
+    let make = make.arg(compiler).arg(beside("OUT", program)).arg(beside("DC_LIB", &built("libdcspool.a")));
+    make.arg(program).run().ends_with(0);
 }
 
 /// A grid of cells of 10 degrees; `is_sea` is by column and row.
@@ -160,6 +162,29 @@ fn a_job_goes_on_with_fewer_ranks() {
         let bits = |name| fs::read(place.path(name)).unwrap();
         assert!(bits("calm.npy") == bits("rough.npy"), "{}", model.display());
     }
+}
+
+#[test]
+#[ignore = "needs tools/mpi-wheels; a part of tools/trust"]
+fn every_mpi_gives_the_same_bits_on_one_host_and_on_four() {
+    let wheels = std::env::var("DC_MPI_WHEELS").expect("DC_MPI_WHEELS");
+    let Some(cluster) = Cluster::start("the model on four hosts", Plan::new(4, 1).lease_ms(20_000)) else {
+        return;
+    };
+    let (place, shared) = (Scratch::new(), cluster.net.shared());
+    let mask = mask(&place, "mask.pbm", (36, 18), is_sea);
+    let mut fields = BTreeSet::new();
+    let compilers = |mpi| [format!("mpicc.{mpi}"), format!("{wheels}/{mpi}5/bin/mpicc")];
+    for mpicc in ["mpich", "openmpi"].into_iter().flat_map(compilers) {
+        make(&place, &format!("MPICC={mpicc}"), &shared.join("shallow"));
+        for layout in ["--local --oversubscribe -n 2", "-n 4"] {
+            let ask = cluster.ask(0, "dcrun").words(layout).arg("--domain").arg(&mask);
+            ask.words("--merge grid:h.npy ./shallow 2").run().ends_with(0);
+            fields.insert(fs::read(shared.join("h.npy")).unwrap());
+        }
+    }
+    assert_eq!(fields.len(), 1);
+    cluster.ends_clean();
 }
 
 /// A node is lost, and the others take over its block.

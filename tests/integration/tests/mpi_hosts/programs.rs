@@ -1,0 +1,165 @@
+//! What MPI programs need, and each way in which a rank fails: with every MPI, on one host and on four.
+
+use super::{built, sorted, wheels};
+use dc_integration::wait::{until, within};
+use dc_integration::{Cluster, DEADLINE, Plan};
+use std::fs;
+
+const ONE_HOST: &str = "--local --oversubscribe -n 2";
+const LAYOUTS: [(&str, usize); 2] = [(ONE_HOST, 2), ("-n 4", 4)];
+
+fn four_hosts(what: &str) -> Option<Cluster> {
+    Cluster::start(what, Plan::new(4, 1).lease_ms(20_000))
+}
+
+fn no_file_is_left(cluster: &Cluster, what: &str) {
+    for host in cluster.net.hosts() {
+        let left = || host.sh("ls -A /dev/shm | grep -v ^dc-claims; ls -A $TMPDIR").run().out;
+        assert!(within(DEADLINE, || left().is_empty().then_some(())).is_some(), "{what}: {}", left());
+    }
+}
+
+#[test]
+fn ranks_talk_and_have_input_directory_descriptors_and_binding() {
+    let Some(cluster) = four_hosts("MPI over hosts") else { return };
+    let shared = cluster.net.shared();
+    fs::write(shared.join("input"), "x".repeat(300_000)).unwrap();
+    // Rank 0 has the input also where ranks have several subtasks, of which the first is the cheapest.
+    fs::write(shared.join("list"), "a 1\nb 2\nc 9\nd 9\ne 8\n").unwrap();
+    let kernels = built("mpi_probe");
+    for (mpi, kernel) in &kernels {
+        for (layout, size) in LAYOUTS {
+            let ask = cluster.ask(0, "dcrun").words(layout).words("--subtasks list").arg(kernel).arg("talk");
+            let ended = ask.stdin(shared.join("input")).run().ends_with(0);
+            let lines = sorted(&ended);
+            assert_eq!(lines.len(), size, "{mpi}: {lines:?}");
+            for (rank, line) in lines.into_iter().enumerate() {
+                let (input, ports) =
+                    (if rank == 0 { 300_000 } else { 0 }, if layout == ONE_HOST { "0" } else { "" });
+                let wanted = format!(
+                    "rank {rank} of {size} input {input} files 4 rebound 0 in {} ports {ports}",
+                    shared.display()
+                );
+                assert!(line.starts_with(&wanted), "{mpi}: {line}");
+            }
+        }
+        no_file_is_left(&cluster, mpi);
+    }
+    println!("trust: ring and all-to-all on one host and on four: {} MPIs", kernels.len());
+    cluster.ends_clean();
+}
+
+/// The other ranks ignore SIGTERM, and the grace period is longer than the test's deadline.
+#[test]
+fn a_failure_ends_all_ranks_at_once_and_its_rank_is_named() {
+    let Some(cluster) = four_hosts("failures of MPI ranks") else { return };
+    let mut failures = vec![
+        ("--restarts 0", "kill", 137, "signal 9"),
+        ("", "exit 0", 1, "without MPI_Finalize"),
+        ("", "abort -12", 244, "exit status 244"),
+    ];
+    failures.extend(wheels().map(|_| ("", "exit 255", 255, "exit status 255")));
+    let kernels = built("mpi_probe");
+    for (mpi, kernel) in &kernels {
+        for (layout, size) in LAYOUTS {
+            for (options, how, status, says) in &failures {
+                let ask = cluster.ask(0, "dcrun").words(layout).words(options).env("DC_GRACE", "3600");
+                let ended = ask.arg(kernel).words(how).run();
+                let what = format!("{mpi} {layout} {how}: {}", ended.err);
+                assert_eq!(ended.code, *status, "{what}");
+                let rank = format!("rank {}", size - 1);
+                assert!(ended.err.lines().any(|line| line.contains(&rank) && line.contains(says)), "{what}");
+                assert_eq!(ended.err.lines().filter(|line| *line == "the last words").count(), 1, "{what}");
+            }
+        }
+        no_file_is_left(&cluster, mpi);
+    }
+    println!("trust: failures of a rank: {} runs", kernels.len() * LAYOUTS.len() * failures.len());
+    cluster.ends_clean();
+}
+
+#[test]
+fn two_gangs_share_a_host_and_listen_on_loopback_only() {
+    let Some(cluster) = Cluster::make("two gangs on a host", Plan::new(1, 1)) else { return };
+    for (mpi, kernel) in built("mpi_probe") {
+        let gangs = ["a", "b"].map(|name| {
+            let go = cluster.net.shared().join(format!("{mpi}-{name}"));
+            (cluster.ask(0, "dcrun").words(ONE_HOST).arg(&kernel).arg("talk").arg(&go).start(), go)
+        });
+        until("four ranks", || gangs.iter().all(|(gang, _)| gang.out().lines().count() == 2).then_some(()));
+        let ports = cluster.host(0).sh("ss -Hltn").run().ends_with(0).out;
+        assert!(ports.lines().all(|line| line.contains(" 127.0.0.1:")), "{mpi}: {ports}");
+        // The second goes on talking after the first has removed its files.
+        for (gang, go) in gangs {
+            fs::write(go, "").unwrap();
+            gang.finish().ends_with(0);
+        }
+        no_file_is_left(&cluster, mpi);
+    }
+}
+
+#[test]
+#[ignore = "needs tools/mpi-wheels; a part of tools/trust"]
+fn python_is_a_gang_with_every_mpi() {
+    let wheels = wheels().expect("DC_MPI_WHEELS");
+    let Some(cluster) = four_hosts("mpi4py") else { return };
+    let code = "from mpi4py import MPI; print(MPI.COMM_WORLD.allreduce(1), *MPI.get_vendor())";
+    for (directory, abi, vendor) in [
+        ("mpich", "mpich", "MPICH (4"),
+        ("openmpi", "openmpi", "Open MPI (4"),
+        ("mpich5", "mpich", "MPICH (5"),
+        ("openmpi5", "openmpi", "Open MPI (5"),
+    ] {
+        for (layout, size) in LAYOUTS {
+            let ask = cluster.ask(0, "dcrun").words(layout).env("MPI4PY_MPIABI", abi);
+            let ask = ask.env("LD_LIBRARY_PATH", wheels.join(directory).join("lib")).arg("--mpi=native");
+            let out = ask.arg(wheels.join("python/bin/python")).arg("-c").arg(code).run().ends_with(0).out;
+            assert_eq!(out.matches(&format!("{size} {vendor}")).count(), size, "{out}");
+        }
+    }
+    cluster.ends_clean();
+}
+
+#[test]
+#[ignore = "needs tools/mpi-wheels; a part of tools/trust"]
+fn some_ranks_of_mpich_5_make_a_communicator_without_the_others() {
+    let (_, kernel) =
+        built("mpi_probe").into_iter().find(|(mpi, _)| *mpi == "mpich5").expect("DC_MPI_WHEELS");
+    let Some(cluster) = four_hosts("MPI sessions") else { return };
+    for layout in ["--local --oversubscribe -n 4", "-n 4"] {
+        let ended = cluster.ask(0, "dcrun").words(layout).arg(&kernel).arg("session").run().ends_with(0);
+        assert_eq!(sorted(&ended), ["sum 2", "sum 2", "sum 4", "sum 4"]);
+    }
+    cluster.ends_clean();
+}
+
+#[test]
+#[ignore = "needs tools/mpi-wheels; a part of tools/trust"]
+fn each_mpis_own_launcher_stays_on_this_host_in_jobs_of_other_systems() {
+    let Some(cluster) = Cluster::make("the MPIs' launchers", Plan::new(2, 1)) else { return };
+    let hosts = cluster.net.shared().join("hosts");
+    fs::write(&hosts, "n2\n").unwrap();
+    let hosts = hosts.display();
+    let surroundings = [
+        format!("PBS_JOBID=1.n1 PBS_ENVIRONMENT=PBS_BATCH PBS_NODEFILE={hosts}"),
+        "FLUX_JOB_ID=f1".to_owned(),
+        format!("OMPI_MCA_orte_default_hostfile={hosts} PRTE_MCA_prte_default_hostfile={hosts}"),
+    ];
+    for (mpi, kernel) in built("mpi_probe") {
+        let listed = cluster.ask(0, "dcrun").arg("--mpi=list").arg(&kernel).run().out;
+        assert_eq!(listed.contains(&format!("/{mpi}/bin/mpi")), mpi.ends_with('5'), "{listed}");
+        let ask = |around: &str| {
+            cluster.ask(0, "env").words(around).words("dcrun -v --mpi=exec").words(ONE_HOST).arg(&kernel)
+        };
+        for around in &surroundings {
+            assert_eq!(
+                ask(around).arg("talk").run().ends_with(0).out.matches(" of 2 ").count(),
+                2,
+                "{mpi} {around}"
+            );
+        }
+        let failed = ask("").words("exit 3").run().ends_with(3);
+        assert!(!failed.err.contains("component"), "{mpi}: {}", failed.err);
+        no_file_is_left(&cluster, mpi);
+    }
+}
