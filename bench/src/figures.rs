@@ -4,6 +4,8 @@ pub mod books;
 pub mod cluster;
 pub mod decide;
 pub mod flood;
+pub mod gang;
+pub mod gather;
 pub mod kills;
 pub mod launch;
 pub mod many;

@@ -113,6 +113,10 @@ pub enum Figure {
     Start,
     /// The same of MPI programs, beside both MPIs' launchers
     Mpi,
+    /// Ranks placed by cost beside block and cyclic; checkpoints of the MPI example
+    Gang,
+    /// dcgather beside MPI_Gatherv, and beside dc's own connections
+    Gather,
     /// Balance of the split of the mask, and its time
     Split,
     /// A mask of 933 million cells in 4,096 blocks: time and memory
@@ -201,6 +205,8 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Many => ("many", figures::many::measure(&setting)?),
             Figure::Start => ("start", figures::start::measure(&setting)?),
             Figure::Mpi => ("mpi", figures::mpi::measure(&setting)?),
+            Figure::Gang => ("gang", figures::gang::measure(&setting)?),
+            Figure::Gather => ("gather", figures::gather::measure(&setting)?),
             Figure::Split => ("split", figures::split::measure(&setting)?),
             Figure::Mask => ("mask", figures::mask::measure(&setting)?),
             Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),

@@ -1,65 +1,99 @@
-//! Time from start to exit of an MPI program that does nothing, compared with the launchers of both MPIs.
+//! Time from start to exit of an MPI program that does nothing, and of clients that speak PMI alone, compared with the
+//! launchers of both MPIs.
 
 use super::start::{DCRUN, Peer, compare, find};
 use crate::Setting;
 use crate::error::BenchError;
-use serde_json::Value;
-use std::fs;
+use crate::runner;
+use crate::target::Target;
+use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-const PROGRAM: &str =
-    "#include <mpi.h>\nint main(int c, char **v) { MPI_Init(&c, &v); return MPI_Finalize(); }\n";
-const COUNTS: [usize; 2] = [2, 4];
+pub(super) const DEADLINE: Duration = Duration::from_secs(120);
+const PROGRAM: &str = "program";
 
-/// The program, compiled for an MPI; `None` if that is not installed.
-fn program(mpi: &str, setting: &Setting) -> Option<PathBuf> {
-    let (source, made) = (setting.dir.join("nothing.c"), setting.dir.join(mpi));
-    fs::write(&source, PROGRAM).ok()?;
-    let compiled = Command::new(find(&format!("mpicc.{mpi}"))?).arg("-o").arg(&made).arg(&source).status();
-    compiled.is_ok_and(|status| status.success()).then_some(made)
+const AS_FAST: Target = Target::at_most("of the launcher's time (the worse N)", 1.05);
+const HALF: Target = Target::at_most("of the launcher's time at N = 64", 0.5);
+
+/// Compiles a program of `bench/mpi`, in place of the one before. `libraries` is for a shell.
+pub(super) fn compile(
+    compiler: &str,
+    name: &str,
+    libraries: &str,
+    setting: &Setting,
+) -> Result<PathBuf, BenchError> {
+    let made = setting.dir.join(PROGRAM);
+    let line = format!("{compiler} -O3 -o \"$0\" bench/mpi/{name}.c {libraries}");
+    runner::took(Command::new("sh").args(["-c", &line]).arg(&made), DEADLINE)?;
+    Ok(made)
 }
 
-fn launch(path: &Path, options: &[&str], n: usize, program: PathBuf) -> Command {
-    let mut command = Command::new(path);
-    command.args(options).args(["-n", &n.to_string()]).arg(program).stdin(Stdio::null());
-    command.env("OMPI_ALLOW_RUN_AS_ROOT", "1").env("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1");
+/// dcrun on this machine.
+pub(super) fn dcrun(setting: &Setting) -> Result<Command, BenchError> {
+    let mut command = Command::new(setting.dcrun()?);
     command
-}
-
-fn dcrun(path: &Path, n: usize, setting: &Setting, mpi: &str) -> Result<Command, BenchError> {
-    let mut command = launch(path, &["-q", "--oversubscribe"], n, setting.dir.join(mpi));
-    command.env("XDG_STATE_HOME", &setting.dir);
+        .args(["-q", "--local", "--oversubscribe", "--mpi=native"])
+        .env("XDG_STATE_HOME", &setting.dir)
+        .stdin(Stdio::null());
     Ok(command)
 }
 
+/// Runs a command, and returns the numbers among the few words that it prints.
+pub(super) fn numbers(command: &mut Command) -> Result<Vec<f64>, BenchError> {
+    let mut running = runner::Running::start(command.stdout(Stdio::piped()))?;
+    let out = running.stdout();
+    running.took(DEADLINE)?;
+    let out = out.and_then(|out| std::io::read_to_string(out).ok()).unwrap_or_default();
+    Ok(out.split_whitespace().filter_map(|word| word.parse().ok()).collect())
+}
+
+fn with_ranks(mut command: Command, n: usize, setting: &Setting) -> Command {
+    command.args(["-n", &n.to_string()]).arg(setting.dir.join(PROGRAM)).stdin(Stdio::null());
+    command
+}
+
+fn launcher(path: &Path, n: usize, setting: &Setting) -> Result<Command, BenchError> {
+    let mut command = Command::new(path);
+    if path.ends_with("mpirun.openmpi") {
+        command.args(["--oversubscribe", "--allow-run-as-root"]);
+    }
+    Ok(with_ranks(command, n, setting))
+}
+
 pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let path = setting.dcrun()?;
-    let (mpich, openmpi) = (program("mpich", setting), program("openmpi", setting));
-    let with = |program: &Option<PathBuf>, path: Option<PathBuf>| program.as_ref().and(path);
-    let peers = [
-        Peer {
-            name: DCRUN,
-            found: with(&mpich, Some(path.clone())),
-            command: |path, n, setting| dcrun(path, n, setting, "mpich"),
-        },
-        Peer {
-            name: "mpiexec.hydra (MPICH)",
-            found: with(&mpich, find("mpiexec.hydra")),
-            command: |path, n, setting| Ok(launch(path, &[], n, setting.dir.join("mpich"))),
-        },
-        Peer {
-            name: "dcrun -n N, Open MPI",
-            found: with(&openmpi, Some(path)),
-            command: |path, n, setting| dcrun(path, n, setting, "openmpi"),
-        },
-        Peer {
-            name: "mpirun (Open MPI)",
-            found: with(&openmpi, find("mpirun.openmpi")),
-            command: |path, n, setting| {
-                Ok(launch(path, &["--oversubscribe"], n, setting.dir.join("openmpi")))
+    let mut all = Map::new();
+    for (source, mpi, name, libraries, counts) in [
+        ("hello", "mpich", "mpiexec.hydra", "", [2, 4]),
+        ("hello", "openmpi", "mpirun.openmpi", "", [2, 4]),
+        // By these functions dcrun knows a program of MPICH's family, for which it starts no PMIx server.
+        ("pmi", "mpich", "mpiexec.hydra", "-Wl,--defsym=MPI_Init=main,--defsym=MPID_Init=main", [16, 64]),
+        ("pmix", "openmpi", "mpirun.openmpi", "$(pkg-config --cflags --libs pmix)", [16, 64]),
+    ] {
+        let mpicc = format!("mpicc.{mpi}");
+        if find(&mpicc).is_none() {
+            println!("{source}.c: {mpicc} is not installed");
+            continue;
+        }
+        compile(if source == "hello" { &mpicc } else { "cc" }, source, libraries, setting)?;
+        let peers = [
+            Peer {
+                name: DCRUN,
+                found: Some(setting.dcrun()?),
+                command: |_, n, setting| Ok(with_ranks(dcrun(setting)?, n, setting)),
             },
-        },
-    ];
-    compare(&peers, &COUNTS, "an MPI program of N ranks that does nothing", setting)
+            Peer { name, found: find(name), command: launcher },
+        ];
+        let mut value = compare(&peers, &counts, &format!("N ranks of {source}.c"), setting)?;
+        let ms = |peer: &str, n: usize| {
+            value["peers"][peer][n.to_string()]["ms"]["median"].as_f64().unwrap_or(f64::NAN)
+        };
+        let [few, many] = counts.map(|n| ms(DCRUN, n) / ms(name, n));
+        let mut targets = vec![AS_FAST.judge(std::cmp::max_by(few, many, f64::total_cmp), 2)];
+        targets.extend((source == "pmix").then(|| HALF.judge(many, 2)));
+        value["targets"] = json!(targets);
+        all.insert(format!("{source}-{mpi}"), value);
+    }
+    Ok(Value::Object(all))
 }

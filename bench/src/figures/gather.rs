@@ -1,0 +1,123 @@
+//! dcgather beside one MPI_Gatherv in C, and a job whose results come by MPI beside one whose results come directly.
+
+use super::gang::in_turns;
+use super::mpi::{compile, dcrun, numbers};
+use crate::daemon::Cluster;
+use crate::error::BenchError;
+use crate::statistics::Sample;
+use crate::target::Target;
+use crate::{Setting, table};
+use dc_model::{Attempt, JobUuid, SubtaskId};
+use dc_spool::files::Dir;
+use dc_spool::layout;
+use dc_spool::result::{Dtype, Layout, Results};
+use serde_json::{Map, Value, json};
+use std::error::Error;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+/// Of each of two processes.
+const BYTES: usize = 128 << 20;
+const JOB: JobUuid = JobUuid([1; 16]);
+/// The two nodes are on this machine, and their MPI uses TCP all the same.
+const BY_TCP: [(&str, &str); 5] = [
+    ("UCX_TLS", "tcp,self"),
+    ("UCX_NET_DEVICES", "lo"),
+    ("OMPI_MCA_pml", "ob1"),
+    ("OMPI_MCA_btl", "tcp,self"),
+    ("OMPI_MCA_btl_tcp_if_include", "lo"),
+];
+
+const ONE_NODE: Target =
+    Target::at_least("on one node, of the rate of MPI_Gatherv from files to a file", 0.85);
+const TWO_NODES: Target =
+    Target::at_least("on two nodes, of the rate of MPI_Gatherv from files to a file", 1.3);
+const AUTO: Target = Target::at_most("direct, which is the default, of the time by MPI", 1.0);
+
+pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+    let dir = setting.dir.join("gather");
+    make_results(&dir).map_err(io::Error::other).map_err(BenchError::io("write results in", &dir))?;
+    let cluster = Cluster::start(setting, 2, 1, 60)?;
+    let on_two = |options: &[&str]| {
+        let mut command = cluster.command("dcrun")?;
+        command.args(["-q", "-N", "2"]).args(options).envs(BY_TCP).stdin(Stdio::null());
+        Ok(command)
+    };
+    let mut all = Map::new();
+    for mpi in ["mpich", "openmpi"] {
+        let dcgather = setting.bin.join(format!("dcgather-{mpi}"));
+        if !dcgather.is_file() {
+            println!("{} is not there: make gather builds it", dcgather.display());
+            continue;
+        }
+        let programs = [&*dcgather, &compile(&format!("mpicc.{mpi}"), "gatherv", "", setting)?];
+        println!("{mpi}, two processes of {} MiB each:", BYTES >> 20);
+        let one = rates(setting, &dir, programs, ONE_NODE, || dcrun(setting))?;
+        let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["--mpi=native"]))?;
+        println!("a whole job with such results, by --gather:");
+        let [direct, by_mpi] = in_turns(["direct", "mpi"], setting.repeats(3), |how| {
+            let mut command = on_two(&["--gather", how, "--result=stdout", "--merge=exec:true"])?;
+            command.args(["head", "-c", &BYTES.to_string(), "/dev/zero"]).env("DC_GATHER", &dcgather);
+            Ok(command)
+        })?;
+        let job = json!({ "targets": [AUTO.judge(direct / by_mpi, 2)], "direct_s": direct, "mpi_s": by_mpi });
+        all.insert(mpi.to_owned(), json!({ "one_node": one, "two_nodes": two, "job": job }));
+    }
+    Ok(Value::Object(all))
+}
+
+/// A node's directory with a result for each process, the list of these, and a plain file of that size.
+fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (bytes, mut wanted) = (vec![7; BYTES], String::new());
+    for rank in 0..2 {
+        let spool = dir.join(format!("{rank}/{JOB}"));
+        fs::create_dir_all(spool.join(layout::RESULT))?;
+        let results = Results::open(&Dir::open(&spool)?, JOB)?;
+        let mut writer = results.writer(SubtaskId(rank), Attempt(1), Dtype::U1, Layout::Bytes, 1)?;
+        writer.append(&bytes)?;
+        wanted += &format!("{rank} 1 {BYTES} {}\n", writer.meta().crc);
+        writer.finish()?;
+    }
+    fs::write(dir.join("plain"), bytes)?;
+    Ok(fs::write(dir.join("wanted"), wanted)?)
+}
+
+/// Each program tells its own time, without its launch.
+fn rates(
+    setting: &Setting,
+    dir: &Path,
+    [dcgather, gatherv]: [&Path; 2],
+    target: Target,
+    dcrun: impl Fn() -> Result<Command, BenchError>,
+) -> Result<Value, BenchError> {
+    let into = dir.join(layout::RESULT);
+    let run = |program: &Path, script: &str| {
+        fs::create_dir(&into).map_err(BenchError::io("make", &into))?;
+        let said = numbers(dcrun()?.args(["-n", "2", "sh", "-c", script]).arg(program).current_dir(dir));
+        fs::remove_dir_all(&into).map_err(BenchError::io("remove", &into))?;
+        said
+    };
+    let mut rates = [const { Vec::new() }; 3];
+    for _ in 0..setting.repeats(3) {
+        let own = run(dcgather, &format!("DC_SPOOL=$DC_RANK/own exec \"$0\" . {JOB}"))?;
+        let peer = run(gatherv, &format!("exec \"$0\" {BYTES} plain {}/all", layout::RESULT))?;
+        for (rates, seconds) in rates.iter_mut().zip(own.last().into_iter().chain(&peer)) {
+            rates.push(2.0 * BYTES as f64 / seconds / 1e9);
+        }
+    }
+    let [own, files, memory] = rates.map(Sample::new);
+    let rows = [
+        ("dcgather, files to files", &own),
+        ("MPI_Gatherv, files to a file", &files),
+        ("MPI_Gatherv, memory to memory", &memory),
+    ];
+    table::print(
+        &["", "GB/s, median (range)"],
+        &rows.map(|(name, rates)| vec![name.to_owned(), rates.shown(2)]),
+    );
+    let targets = [target.judge(own.median() / files.median(), 2)];
+    Ok(
+        json!({ "targets": targets, "dcgather_gb_s": own.to_json(), "gatherv_gb_s": files.to_json(), "in_memory_gb_s": memory.to_json() }),
+    )
+}
