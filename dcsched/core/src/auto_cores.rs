@@ -64,10 +64,10 @@ pub(crate) fn ranks_on_node(wants: &NodeWants, at: usize, left: u32) -> u32 {
 mod tests {
     use super::*;
 
-    fn cores(cells: &[u64], nodes: &[u32], nodes_min: u32) -> Vec<u32> {
+    fn cores(cells: &[u64], nodes: &[u32], ranks_per_node: u32) -> Vec<u32> {
         let claims: Vec<_> =
             cells.iter().map(|cells| Claim { cells: *cells, cores: 1, may_grow: true }).collect();
-        divide(&claims, nodes, &NodeWants { nodes_min, ..NodeWants::default() })
+        divide(&claims, nodes, &NodeWants { ranks_per_node, ..NodeWants::default() })
     }
 
     #[test]
