@@ -166,9 +166,15 @@ fn what_is_shown_can_be_read() {
 
 #[test]
 fn every_key_is_read_and_its_default_accepted() {
-    for key in keys::ALL {
+    for key in keys::ALL.iter().chain(keys::LISTED) {
         let default = key.default();
         let (table, name) = (key.table(), key.name());
+        if ["provider", "queues", "accounts", "maintenance"].contains(&table) {
+            // These tables need several keys to be valid; the error shows that this one is read.
+            let error = parse_at("/p", &format!("[[{table}]]\n{name} = true\n")).unwrap_err().to_string();
+            assert!(error.contains(&format!("{table}.{name}: wanted")), "{error}");
+            continue;
+        }
         // If the default is described in words, use some valid value.
         let value = match name {
             _ if default.starts_with('"') || default.parse::<f64>().is_ok() => {
