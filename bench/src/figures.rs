@@ -3,6 +3,7 @@
 pub mod books;
 pub mod cluster;
 pub mod decide;
+pub mod enforce;
 pub mod flood;
 pub mod gang;
 pub mod gather;

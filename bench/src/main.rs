@@ -107,6 +107,8 @@ enum Kernel {
 pub enum Figure {
     /// Launches a second, beside a bare posix_spawn and wait loop
     Launch,
+    /// The same with control groups for ranks, beside without
+    Enforce,
     /// 100,000 subtasks: time, CPU time and memory of each
     Many,
     /// From start to exit, beside xargs, GNU parallel and mpiexec
@@ -202,6 +204,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
         println!();
         let (name, value): (&str, Value) = match figure {
             Figure::Launch => ("launch", figures::launch::measure(&setting)?),
+            Figure::Enforce => ("enforce", figures::enforce::measure(&setting)?),
             Figure::Many => ("many", figures::many::measure(&setting)?),
             Figure::Start => ("start", figures::start::measure(&setting)?),
             Figure::Mpi => ("mpi", figures::mpi::measure(&setting)?),

@@ -43,6 +43,10 @@ impl Choice for Kill {
     ];
 }
 
+impl Choice for dc_model::wire::Enforced {
+    const ALL: &'static [(&'static str, Self)] = &Self::WORDS;
+}
+
 /// Where checkpoints are kept; this decides whether a lost node's subtasks can resume elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {

@@ -4,10 +4,12 @@ use crate::choices::{Keep, Kill, Partner, Relay, Topology, Users};
 use crate::key::{AnyKey, Key};
 use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
-    RelayOf, SchedulerPlace, Size, Time, Told, TopologyOf,
+    RelayOf, Resources, SchedulerPlace, Size, Time, Told, TopologyOf,
 };
 use crate::order::keys as order;
 use crate::provider::{Arguments, ProviderKind};
+use dc_model::Counts;
+use dc_model::wire::Enforced;
 use std::marker::PhantomData;
 
 pub use order::LISTED;
@@ -50,6 +52,11 @@ const fn live_path(table: &'static str, name: &'static str, follows: &'static st
 /// As [`path`], for a node.
 const fn node_path(name: &'static str, follows: &'static str) -> Key<NodeFile> {
     Key { table: "node", name, kind: NodeFile, initial: None, follows: Some(follows), is_live: false }
+}
+
+/// A program that a node runs; a reload applies changes.
+const fn hook(name: &'static str) -> Key<NodeFile> {
+    Key { table: "node", name, kind: NodeFile, initial: None, follows: Some("none"), is_live: true }
 }
 
 const fn words<T: crate::choices::Choice>() -> OneOf<T> {
@@ -150,12 +157,20 @@ pub static NODE_TOPOLOGY: Key<TopologyOf> = fixed("node", "topology", TopologyOf
 pub static NODE_CPUS: Key<Cpus> = fixed("node", "cpus", Cpus, None);
 pub static NODE_MEMORY: Key<AllOrSize> =
     live("node", "memory", AllOrSize(Size { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }), None);
+pub static NODE_RESOURCES: Key<Resources> = fixed("node", "resources", Resources, Counts::NONE);
+pub static NODE_ENFORCE: Key<OneOf<Enforced>> = fixed("node", "enforce", words(), Enforced::ALL);
 pub static NODE_SPEED: Key<Factor> = live("node", "speed", Factor, 0);
 pub static NODE_KILL: Key<OneOf<Kill>> = fixed("node", "kill", words(), Kill::Auto);
 pub static NODE_EXEC: Key<NodeFile> = node_path("exec", "none: all jobs belong to dcd's user");
 pub static NODE_PARTNER: Key<PartnerOf> = live("node", "partner", PartnerOf, Partner::Auto);
 pub static NODE_RETRY_MAX: Key<Time> =
     live("node", "retry_max", Time { min_ms: 100, max_ms: 10 * M }, 10 * S);
+pub static NODE_PROLOG: Key<NodeFile> = hook("prolog");
+pub static NODE_EPILOG: Key<NodeFile> = hook("epilog");
+pub static NODE_HEALTH: Key<NodeFile> = hook("health");
+pub static NODE_HEALTH_INTERVAL: Key<Time> =
+    live("node", "health_interval", Time { min_ms: 100, max_ms: D }, 5 * M);
+pub static NODE_HOOK_TIMEOUT: Key<Time> = live("node", "hook_timeout", Time { min_ms: 100, max_ms: H }, M);
 
 pub static CHECKPOINTS_KEEP: Key<OneOf<Keep>> = live("checkpoints", "keep", words(), Keep::Local);
 pub static SHARED_DIR: Key<File> = live_path("checkpoints", "shared_dir", "none");
@@ -248,11 +263,18 @@ pub static ALL: &[&dyn AnyKey] = &[
     &NODE_TOPOLOGY,
     &NODE_CPUS,
     &NODE_MEMORY,
+    &NODE_RESOURCES,
+    &NODE_ENFORCE,
     &NODE_SPEED,
     &NODE_KILL,
     &NODE_EXEC,
     &NODE_PARTNER,
     &NODE_RETRY_MAX,
+    &NODE_PROLOG,
+    &NODE_EPILOG,
+    &NODE_HEALTH,
+    &NODE_HEALTH_INTERVAL,
+    &NODE_HOOK_TIMEOUT,
     &PROVIDER_KIND,
     &PROVIDER_NAME,
     &PROVIDER_CORES,

@@ -6,7 +6,7 @@ use crate::near::nearest;
 use crate::pattern;
 use crate::place::{HostPort, Place, read_host};
 use dc_link::Name;
-use dc_model::{CpuSet, size};
+use dc_model::{Counts, CpuSet, resources, size};
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -320,6 +320,31 @@ impl Kind for NodeFile {
 
     fn show(&self, value: &Option<PathBuf>) -> String {
         File.show(value)
+    }
+}
+
+/// The counted resources of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct Resources;
+
+impl Kind for Resources {
+    type Value = Counts;
+
+    fn says(&self) -> String {
+        format!("a text with {}", resources::FORM)
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Counts, String> {
+        let found = text(self, value)?;
+        if found == "auto" {
+            Ok(Counts::NONE)
+        } else {
+            Counts::parse(found).filter(|counts| !counts.is_empty()).ok_or_else(|| not(self, found))
+        }
+    }
+
+    fn show(&self, counts: &Counts) -> String {
+        if counts.is_empty() { written("auto") } else { written(&counts.to_string()) }
     }
 }
 

@@ -33,7 +33,7 @@ pub use diff::{Diff, diff};
 pub use error::{ConfigError, Mistake};
 pub use find::{CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_FILE, find, load, read};
 pub use key::{AnyKey, Key};
-pub use node::{NODES_MAX, Node};
+pub use node::{Hooks, NODES_MAX, Node};
 pub use place::{BadPlace, HostPort, Place, SCHEDULER_VARIABLE};
 pub use provider::Provider;
 pub use surroundings::Surroundings;

@@ -10,7 +10,8 @@ use crate::place::{HostPort, Place};
 use crate::reader::Section;
 use crate::{Config, ConfigError, Key};
 use dc_link::Name;
-use dc_model::CpuSet;
+use dc_model::wire::Enforced;
+use dc_model::{Counts, CpuSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,11 +34,18 @@ pub(crate) struct Part {
     topology: Option<Topology>,
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
+    resources: Option<Counts>,
+    enforce: Option<Enforced>,
     speed: Option<u32>,
     kill: Option<crate::Kill>,
     exec: Option<Option<PathBuf>>,
     pub(crate) partner: Option<Partner>,
     retry_max: Option<u64>,
+    prolog: Option<Option<PathBuf>>,
+    epilog: Option<Option<PathBuf>>,
+    health: Option<Option<PathBuf>>,
+    health_interval: Option<u64>,
+    hook_timeout: Option<u64>,
 }
 
 impl Part {
@@ -54,10 +62,17 @@ impl Part {
             topology: section.take(&keys::NODE_TOPOLOGY),
             cpus: section.take(&keys::NODE_CPUS),
             memory: section.take(&keys::NODE_MEMORY),
+            resources: section.take(&keys::NODE_RESOURCES),
+            enforce: section.take(&keys::NODE_ENFORCE),
             speed: section.take(&keys::NODE_SPEED),
             kill: section.take(&keys::NODE_KILL),
             exec: section.take(&keys::NODE_EXEC),
             retry_max: section.take(&keys::NODE_RETRY_MAX),
+            prolog: section.take(&keys::NODE_PROLOG),
+            epilog: section.take(&keys::NODE_EPILOG),
+            health: section.take(&keys::NODE_HEALTH),
+            health_interval: section.take(&keys::NODE_HEALTH_INTERVAL),
+            hook_timeout: section.take(&keys::NODE_HOOK_TIMEOUT),
             // Must be last: the caller asks for its position in the file.
             partner: section.take(&keys::NODE_PARTNER),
         }
@@ -85,13 +100,30 @@ impl Part {
         one(&mut out, &keys::NODE_TOPOLOGY, self.topology.as_ref());
         one(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
         one(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
+        one(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
+        one(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
         one(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
         one(&mut out, &keys::NODE_KILL, self.kill.as_ref());
         one(&mut out, &keys::NODE_EXEC, self.exec.as_ref());
         one(&mut out, &keys::NODE_PARTNER, self.partner.as_ref());
         one(&mut out, &keys::NODE_RETRY_MAX, self.retry_max.as_ref());
+        one(&mut out, &keys::NODE_PROLOG, self.prolog.as_ref());
+        one(&mut out, &keys::NODE_EPILOG, self.epilog.as_ref());
+        one(&mut out, &keys::NODE_HEALTH, self.health.as_ref());
+        one(&mut out, &keys::NODE_HEALTH_INTERVAL, self.health_interval.as_ref());
+        one(&mut out, &keys::NODE_HOOK_TIMEOUT, self.hook_timeout.as_ref());
         out
     }
+}
+
+/// The operator's programs that a node runs before a job, after it, and at intervals.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Hooks {
+    pub prolog: Option<PathBuf>,
+    pub epilog: Option<PathBuf>,
+    pub health: Option<PathBuf>,
+    pub health_interval_ms: u64,
+    pub timeout_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -116,6 +148,8 @@ pub struct Node {
     pub cpus: Option<CpuSet>,
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
+    pub resources: Counts,
+    pub enforce: Enforced,
     /// Its speed, in thousandths of a usual node's; 0: to be measured.
     pub speed_permille: u32,
     pub kill: Kill,
@@ -126,6 +160,7 @@ pub struct Node {
     pub partner: Partner,
     /// The longest pause between two attempts to reach the scheduler.
     pub retry_max: Duration,
+    pub hooks: Hooks,
     /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::diff`].
     pub entries: Vec<Entry>,
 }
@@ -169,11 +204,20 @@ impl Config {
             topology: said!(topology).unwrap_or_else(|| keys::NODE_TOPOLOGY.initial.clone()),
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
+            resources: said!(resources).unwrap_or_default(),
+            enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.initial),
             speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.initial),
             kill: said!(kill).unwrap_or(keys::NODE_KILL.initial),
             exec: said!(exec).flatten().map(fill),
             partner: said!(partner).unwrap_or_else(|| keys::NODE_PARTNER.initial.clone()),
             retry_max: Duration::from_millis(said!(retry_max).unwrap_or(keys::NODE_RETRY_MAX.initial)),
+            hooks: Hooks {
+                prolog: said!(prolog).flatten().map(fill),
+                epilog: said!(epilog).flatten().map(fill),
+                health: said!(health).flatten().map(fill),
+                health_interval_ms: said!(health_interval).unwrap_or(keys::NODE_HEALTH_INTERVAL.initial),
+                timeout_ms: said!(hook_timeout).unwrap_or(keys::NODE_HOOK_TIMEOUT.initial),
+            },
             name: name.clone(),
             listen,
             state,
@@ -205,11 +249,18 @@ fn entries(node: &Node) -> Vec<Entry> {
         topology: Some(node.topology.clone()),
         cpus: Some(node.cpus.clone()),
         memory: Some(node.memory_bytes),
+        resources: Some(node.resources.clone()),
+        enforce: Some(node.enforce),
         speed: Some(node.speed_permille),
         kill: Some(node.kill),
         exec: Some(node.exec.clone()),
         partner: Some(node.partner.clone()),
         retry_max: Some(u64::try_from(node.retry_max.as_millis()).unwrap_or(u64::MAX)),
+        prolog: Some(node.hooks.prolog.clone()),
+        epilog: Some(node.hooks.epilog.clone()),
+        health: Some(node.hooks.health.clone()),
+        health_interval: Some(node.hooks.health_interval_ms),
+        hook_timeout: Some(node.hooks.timeout_ms),
     };
     part.written().into_iter().map(|(key, value)| Entry { key, value, line: None }).collect()
 }

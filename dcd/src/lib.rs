@@ -5,6 +5,7 @@ pub mod abilities;
 pub mod cgroup;
 pub mod claims;
 pub mod daemon;
+pub mod devices;
 pub mod doctor;
 pub mod draw;
 pub mod label;

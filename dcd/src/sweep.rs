@@ -167,7 +167,7 @@ pub fn kill_groups(job: JobUuid) -> io::Result<usize> {
     let kin = lineage();
     // A group that contains this process belongs to an outer run, in which this process is a rank.
     let others = Group::of_job(job).into_iter().filter(|group| !kin.iter().any(|pid| group.has(*pid)));
-    others.map(|group| group.kill()).sum()
+    others.map(|group| group.kill()).chain([crate::cgroup::ranks::kill_left(job, None)]).sum()
 }
 
 /// This process and all its ancestors.

@@ -113,6 +113,20 @@ pub struct Cli {
     #[arg(long, value_name = "SIZE", allow_negative_numbers = true, help_heading = "Placement")]
     pub mem_per_cpu: Option<String>,
 
+    /// GPUs of each rank
+    #[arg(
+        long,
+        alias = "gpus-per-task",
+        value_name = "COUNT",
+        allow_negative_numbers = true,
+        help_heading = "Placement"
+    )]
+    pub gpus: Option<String>,
+
+    /// Counted resources of each rank
+    #[arg(long, value_name = "NAME:COUNT,...", help_heading = "Placement")]
+    pub gres: Option<String>,
+
     /// Run more ranks at a time than there are cores
     #[arg(long, help_heading = "Placement")]
     pub oversubscribe: bool,
@@ -267,6 +281,20 @@ pub struct Cli {
     /// Time limit of an attempt, which has then failed
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, help_heading = "Failures")]
     pub subtask_time: Option<String>,
+
+    /// After --subtask-time try again with this many times the time [default: 1.5]
+    #[arg(
+        long,
+        value_name = "FACTOR",
+        requires = "subtask_time",
+        allow_negative_numbers = true,
+        help_heading = "Failures"
+    )]
+    pub retry_time: Option<String>,
+
+    /// Out of memory: try again with this many times the --mem
+    #[arg(long, value_name = "FACTOR", allow_negative_numbers = true, help_heading = "Failures")]
+    pub retry_mem: Option<String>,
 
     /// Stop the job when the process that started dcrun ends
     #[arg(long, help_heading = "Failures")]

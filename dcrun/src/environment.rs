@@ -87,6 +87,8 @@ const STRIPPED: &[&str] = &[
     "DC_RESTART_FROM",
     "DC_RESTART_FROM_OLDER",
     "DC_CPUS",
+    "DC_MEM",
+    "DC_GRES_*",
     "DC_SPOOL",
     "DC_BCAST_DIR",
     "DC_BCAST_FILES",

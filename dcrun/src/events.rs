@@ -202,6 +202,8 @@ pub enum Event<'a> {
         unmeasured: u64,
         /// Attempts that were started again after a failure.
         restarts: u64,
+        /// How requests for memory and time have changed.
+        resized: Option<crate::report::Resized>,
         /// The subtask that took longest.
         slowest: Option<SlowestObject>,
     },

@@ -155,6 +155,7 @@ fn a_node_that_comes_back_with_what_it_runs_keeps_it() {
         cpus: launch.cpus.clone(),
         ended,
         from: None,
+        devices: Vec::new(),
     };
     let running = [(job.uuid, 1, vec![held(&launches[0], false), held(&launches[1], true)])];
     let mut register = registration("a", 2, 2);

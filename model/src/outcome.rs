@@ -66,6 +66,7 @@ stages! {
     Launcher = 15, "get all ranks from the MPI launcher";
     /// Ending within the subtask's time limit. The attempt ran; the errno is the limit, in seconds.
     Time = 16, "end in time";
+    Limits = 17, "enter its control group";
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,7 @@
 //! The decisions of the core, one record each. The journal keeps them; replaying them rebuilds the state.
 //! dc-spool encodes them (docs/spool-format.md).
 
+use crate::codec::{DecodeError, Reader, Writer};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// Why an attempt was given up without counting as a restart.
@@ -31,6 +32,28 @@ pub enum StopReason {
     BrokenPipe,
     /// An error outside the job, such as a full disk or a starter that cannot start: dcrun reports which.
     Error,
+}
+
+/// How subtasks' requests differ from the user's; 0 stands for no change.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Adjustment {
+    /// Their memory, in thousandths of what was asked for.
+    pub mem_permille: u32,
+    /// The memory of the largest node, which no request is raised above.
+    pub mem_max_bytes: u64,
+    pub time_s: u32,
+}
+
+impl Adjustment {
+    pub fn encode(self, w: &mut Writer) {
+        w.u32(self.mem_permille);
+        w.u64(self.mem_max_bytes);
+        w.u32(self.time_s);
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { mem_permille: r.u32()?, mem_max_bytes: r.u64()?, time_s: r.u32()? })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,6 +128,10 @@ pub enum Record {
         /// ns.
         kept_ns: u64,
     },
+    /// The subtask's next attempts get this much memory, or time; the other one is 0. Precedes the failure.
+    Raised { subtask: SubtaskId, mem_bytes: u64, time_s: u32 },
+    /// The requests of later subtasks follow what earlier ones took.
+    Adjusted(Adjustment),
     /// Nothing new starts for the rest of this epoch.
     Stopping { reason: StopReason },
     /// All subtasks are computed; their results are being merged.
@@ -130,6 +157,8 @@ impl Record {
             | Self::GivenUp { subtask, .. } => Some(*subtask),
             Self::Epoch { .. }
             | Self::Node { .. }
+            | Self::Raised { .. }
+            | Self::Adjusted(_)
             | Self::Stopping { .. }
             | Self::Merging
             | Self::Merged

@@ -11,6 +11,7 @@
 mod fence;
 mod frames;
 mod from_starter;
+mod given;
 mod output;
 mod place;
 mod serve;
@@ -21,6 +22,7 @@ mod values;
 pub use fence::Fence;
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
 pub use from_starter::{FromStarter, Usage};
+pub use given::{Enforced, Given, Gpu, Host};
 pub use output::{LINE_BYTES_MAX, Output};
 pub use place::Place;
 pub use serve::{Known, KnownPhase, Opening, OutputAt, StarterState};

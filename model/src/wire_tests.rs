@@ -32,6 +32,11 @@ fn hello() -> ToStarter {
         },
         limits: Some(Limits { umask: 0o027, list: vec![Limit { resource: 7, soft: 64, hard: u64::MAX }] }),
         place: Some(Place { job: 7, host: b"n2".to_vec(), node: 1, ranks_max: 2 }),
+        host: Host {
+            gpus: vec![Gpu { id: "GPU-a".into(), file: Some((195, 1)) }],
+            hides_gpus: true,
+            ..Host::default()
+        },
     }))
 }
 
@@ -48,6 +53,12 @@ fn to_starter() -> Vec<ToStarter> {
         args: vec![b"--fast".to_vec()],
         before: Some(Restart { attempt: Attempt(1), step: 10 }),
         after: Some((SubtaskId(3), Attempt(1))),
+        given: Given {
+            within: CpuSet::from_iter([2]),
+            mem_bytes: 1 << 33,
+            time_s: Some(9),
+            devices: vec![crate::Device { kind: "gpu".into(), index: 1, numa: Some(0) }],
+        },
     };
     let stop = ToStarter::Stop { subtask: SubtaskId(4), attempt: Attempt(2), signal: 15 };
     let input = |bytes: &[u8], then| ToStarter::Input {
@@ -114,8 +125,15 @@ fn from_starter() -> Vec<FromStarter> {
         memory_short: true,
         usage: Usage { cpu_us: 1, peak_bytes: 2, kept_ns: 3 },
     };
-    let known =
-        |phase, from| Known { subtask, attempt, rank: Rank(1), cpus: CpuSet::from_iter([2]), phase, from };
+    let known = |phase, from| Known {
+        subtask,
+        attempt,
+        rank: Rank(1),
+        cpus: CpuSet::from_iter([2]),
+        phase,
+        from,
+        devices: Vec::new(),
+    };
     let state = StarterState {
         starter_inc: 0x0123_4567_89ab_cdef,
         pid: 77,

@@ -55,6 +55,7 @@ pub(crate) fn full() -> JobRecord {
             label: true,
             keep: true,
             time_limit_ms: Some(u64::MAX),
+            resources: dc_model::Counts::parse("gpu:2,fpga").unwrap(),
             merges: vec![
                 MergeTarget::concat("/a"),
                 MergeTarget { fill: Some("-1e20".to_owned()), ..MergeTarget::new(MergeKind::Grid, "/b.npy") },
@@ -72,6 +73,7 @@ pub(crate) fn full() -> JobRecord {
                 restart_on: RestartOn::NONE,
                 warning: Some(Warning { signal: 10, leaders_only: true, before_ms: 60_000 }),
                 subtask_time_s: Some(90),
+                growth: dc_model::job::Growth { mem_permille: 1500, time_permille: 1000 },
                 ..FailurePolicy::default()
             },
             ..small().options

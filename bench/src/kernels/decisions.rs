@@ -151,6 +151,7 @@ impl World {
                 topology: Topology::uniform(CORES, 16, 64),
                 speed_permille: 0,
                 memory_max_bytes: 0,
+                devices: Vec::new(),
             })));
             self.step(Event::Settled { node: number });
             if number % 10 == 0 {

@@ -11,6 +11,7 @@ fn says(job: u8, cpus: &[u32]) -> Says {
         name: format!("job{job}"),
         within: Vec::new(),
         cpus: cpus.iter().copied().collect(),
+        gpus: Vec::new(),
     }
 }
 

@@ -22,6 +22,8 @@ pub struct Says {
     pub within: Vec<JobUuid>,
     /// The CPUs in use, by the host's numbers; empty if the ranks are not bound.
     pub cpus: CpuSet,
+    /// The names of the GPUs in use.
+    pub gpus: Vec<String>,
 }
 
 pub(super) fn show(says: &Says) -> String {
@@ -32,7 +34,8 @@ pub(super) fn show(says: &Says) -> String {
         end -= 1;
     }
     let name = name[..end].replace('\n', " ");
-    format!("{HEADING}\npid {pid}\njob {job}\nname {name}\nwithin {}\ncpus {cpus}\n", within.join(","))
+    let gpus = if says.gpus.is_empty() { String::new() } else { format!("gpus {}\n", says.gpus.join(",")) };
+    format!("{HEADING}\npid {pid}\njob {job}\nname {name}\nwithin {}\ncpus {cpus}\n{gpus}", within.join(","))
 }
 
 /// Reads what [`show`] writes; `None` for anything else.
@@ -49,6 +52,10 @@ pub(super) fn parse(text: &str) -> Option<Says> {
     let within = within.split(',').filter(|uuid| !uuid.is_empty());
     let within = within.take(WITHIN_MAX + 1).map(JobUuid::parse).collect::<Option<Vec<_>>>()?;
     let cpus = CpuSet::parse(field("cpus")?)?;
+    let gpus = match lines.next() {
+        Some(line) => line.strip_prefix("gpus ")?.split(',').map(str::to_owned).collect(),
+        None => Vec::new(),
+    };
     let is_whole = lines.next().is_none() && within.len() <= WITHIN_MAX;
-    is_whole.then_some(Says { pid, job, name, within, cpus })
+    is_whole.then_some(Says { pid, job, name, within, cpus, gpus })
 }

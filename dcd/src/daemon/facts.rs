@@ -5,9 +5,11 @@ use super::clock::boottime_ns;
 use super::settings::Settings;
 use super::state_dir::StateDir;
 use crate::abilities::Abilities;
+use crate::cgroup::homes;
+use crate::devices::{self, Inventory};
 use crate::topology::Found;
 use dc_model::CpuSet;
-use dc_model::cluster::node::{Incarnation, Register};
+use dc_model::cluster::node::{Incarnation, LimitModes, Register};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -17,6 +19,7 @@ pub struct Facts {
     found: Found,
     incarnation: Incarnation,
     abilities: Abilities,
+    pub inventory: Inventory,
 }
 
 /// The kernel's boot ID cannot be read.
@@ -28,8 +31,11 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 impl Facts {
     /// Collects the facts of this host.
-    pub fn look(found: Found, state: &StateDir) -> Result<Self, NoBootId> {
+    pub fn look(found: Found, state: &StateDir, settings: &Settings) -> Result<Self, NoBootId> {
+        let mut inventory = devices::find(&settings.resources);
+        inventory.host.enforced = homes::of_node(settings.enforce, settings.exec.is_some());
         Ok(Self {
+            inventory,
             found,
             incarnation: Incarnation { boot: boot_id()?, start: state.start(), home: state.home() },
             abilities: Abilities::detect(),
@@ -57,6 +63,7 @@ impl Facts {
         let threads_a_core = topology.cores.iter().map(|core| core.cpus.len()).max().unwrap_or(1).max(1);
         let packages: BTreeSet<u32> = topology.cores.iter().map(|core| core.package).collect();
         let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let enforced = self.inventory.host.enforced;
         Register {
             name: settings.name.clone(),
             incarnation: self.incarnation,
@@ -73,7 +80,8 @@ impl Facts {
             memory_max_bytes: settings.memory_max_bytes,
             // Its availability was checked at the start.
             kill: self.abilities.choose(settings.kill).unwrap_or(self.abilities.kill),
-            limits: self.abilities.limits,
+            limits: LimitModes { memory: enforced.memory, pids: false, cpuset: enforced.cores },
+            devices: self.inventory.devices.clone(),
             load_centi: load_centi(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             keys: [0; 32],

@@ -43,6 +43,7 @@ impl Daemon {
         if hello.env.iter().any(|var| var.starts_with(super::RESUMED_VARIABLE.as_bytes())) {
             self.waiting.resumed.insert(uuid);
         }
+        hello.host = self.facts.inventory.host.clone();
         let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if named.is_none() {
             let dir = self.state.job(uuid);
@@ -56,7 +57,7 @@ impl Daemon {
                 return self.send(&cannot(why, false), now);
             }
         };
-        let open = Open { uid, record, named, hello, files, orders: Vec::new() };
+        let open = Open { id, uid, record, named, hello, files, orders: Vec::new() };
         match self.jobs.get(&uuid) {
             None => {
                 info!(job = %uuid, id, "opens");
@@ -68,6 +69,9 @@ impl Daemon {
     }
 
     pub(super) fn open(&mut self, uuid: JobUuid, open: Open, now: u64) {
+        if self.hooks.is_in_epilog(uuid) {
+            return drop(self.reopen.insert(uuid, open));
+        }
         let number = self.next_number();
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
@@ -87,7 +91,7 @@ impl Daemon {
         }
         self.jobs.insert(uuid, Job::opening(site, number, open.hello));
         let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
-        self.works.start(move || {
+        self.after_prolog(uuid, open.id, open.uid, move || {
             let opened = acts::open(&opening, &files);
             if opened.is_ok() && opening.site.is_others() {
                 copies.on_job(&opening.site);
@@ -174,6 +178,7 @@ impl Daemon {
         if self.jobs.get(&uuid).is_some_and(Job::is_gone) {
             self.jobs.remove(&uuid);
             debug!(job = %uuid, "is not here any more");
+            self.run_epilog(uuid);
             if let Some(open) = self.reopen.remove(&uuid) {
                 self.open(uuid, open, now);
             }

@@ -10,6 +10,8 @@ pub(crate) mod clock;
 mod copies;
 mod error;
 mod facts;
+mod hook;
+mod hooks;
 mod job;
 mod job_files;
 mod jobs;
@@ -78,6 +80,8 @@ enum Answer {
         reached: Result<OwnedFd, ConnectError>,
     },
     Peer(PeerAsk),
+    /// A hook has ended; an error is the reason to drain the node.
+    Hooked(hooks::Purpose, Result<(), String>),
     /// The search for checkpoints on other nodes has finished.
     Brought {
         job: JobUuid,
@@ -89,6 +93,7 @@ enum Answer {
 /// An order to open a job.
 #[derive(Debug)]
 struct Open {
+    id: u64,
     uid: u32,
     record: Vec<u8>,
     /// The job's own directory for checkpoints and results, if it has one.
@@ -133,6 +138,7 @@ pub struct Daemon {
     /// directories can be removed.
     left: BTreeSet<JobUuid>,
     works: Works<Answer>,
+    hooks: hooks::State,
     configured: Option<reload::Configured>,
     streams: Streams,
     copies: Copies,
@@ -176,7 +182,7 @@ impl Daemon {
             true => None,
             false => Some(Identities::read(&settings.key, &settings.peers)?),
         };
-        let facts = Facts::look(found, &state)?;
+        let facts = Facts::look(found, &state, &settings)?;
         let mut mask: SigSet = SIGNALS.into_iter().collect();
         // In a Slurm job that is cancelled, dcd stays while the ranks save.
         if crate::process::ignored_signals().contains(Signal::SIGTERM) {
@@ -210,6 +216,7 @@ impl Daemon {
             reopen: BTreeMap::new(),
             left: BTreeSet::new(),
             works,
+            hooks: hooks::State::default(),
             configured: None,
             streams: Streams::default(),
             copies,
@@ -223,6 +230,7 @@ impl Daemon {
         };
         daemon.address = daemon.open_port()?;
         daemon.find_starters()?;
+        daemon.run_missed_epilogs();
         Ok(daemon)
     }
 

@@ -61,6 +61,7 @@ impl Daemon {
         self.settings.memory_max_bytes = new.memory_max_bytes;
         self.settings.retry_max = new.retry_max;
         self.uplink.set_retry_max(new.retry_max);
+        self.settings.hooks = new.hooks;
         if is_told {
             self.lose("begun anew, to tell what has changed of this node".to_owned(), now);
         }

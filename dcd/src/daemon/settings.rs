@@ -1,6 +1,8 @@
 //! dcd's settings, from the node part of dc.toml.
 
-use dc_config::{Checkpoints, HostPort, Keep, Kill, Node, Partner, Place};
+use dc_config::{Checkpoints, Hooks, HostPort, Keep, Kill, Node, Partner, Place};
+use dc_model::Counts;
+use dc_model::wire::Enforced;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -48,6 +50,8 @@ pub struct Settings {
     pub speed_permille: u32,
     /// Memory limit for all ranks together, in bytes; 0: all of the node's.
     pub memory_max_bytes: u64,
+    pub resources: Counts,
+    pub enforce: Enforced,
     /// How ranks are to be killed.
     pub kill: Kill,
     pub keep: Keep,
@@ -63,6 +67,7 @@ pub struct Settings {
     pub starter: Option<PathBuf>,
     /// The longest delay before redialling dcsched.
     pub retry_max: Duration,
+    pub hooks: Hooks,
     /// How long the output of an ended job is kept while no command is attached to fetch it.
     pub close_wait: Duration,
 }
@@ -82,6 +87,8 @@ impl Settings {
             synthetic: false,
             speed_permille: 0,
             memory_max_bytes: 0,
+            resources: Counts::NONE,
+            enforce: Enforced::default(),
             kill: Kill::Auto,
             keep: Keep::Local,
             shared_dir: None,
@@ -90,6 +97,7 @@ impl Settings {
             exec: None,
             starter: None,
             retry_max: Duration::from_secs(5),
+            hooks: Hooks::default(),
             close_wait: Duration::from_secs(3600),
         }
     }
@@ -115,10 +123,13 @@ impl Settings {
             synthetic: is_synthetic,
             speed_permille: node.speed_permille,
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
+            resources: node.resources.clone(),
+            enforce: Enforced { cores: node.enforce.cores && !is_synthetic, ..node.enforce },
             kill: node.kill,
             partner: node.partner.clone(),
             exec: node.exec.clone(),
             retry_max: node.retry_max,
+            hooks: node.hooks.clone(),
             ..Self::new(node.name.as_str(), node.state.clone(), scheduler)
         }
     }

@@ -36,6 +36,7 @@ impl Daemon {
             done: self.done,
             memory_free_bytes: facts::memory_free_bytes(),
         };
+        self.tell_unfit(number, now);
         self.send(&heartbeat, now);
         self.tell_progress(now);
     }
@@ -54,7 +55,10 @@ impl Daemon {
     /// Tells dcsched, once per connection, that every job on this node has been reported.
     pub(super) fn maybe_settle(&mut self, now: u64) {
         let Talk::Welcome { is_settled, settle_by_ns, .. } = &mut self.talk else { return };
-        if *is_settled || *settle_by_ns > now && self.jobs.values().any(Job::is_untold) {
+        if *is_settled
+            || self.hooks.awaits_first_check()
+            || *settle_by_ns > now && self.jobs.values().any(Job::is_untold)
+        {
             return;
         }
         *is_settled = true;
@@ -130,6 +134,7 @@ impl Daemon {
         match message {
             ToNode::Welcome { .. } => {}
             ToNode::Lease { number } => {
+                self.hooks.on_answered(number);
                 if let Some(until) = self.lease.on_granted(number) {
                     self.jobs.values_mut().for_each(|job| job.on_lease(until));
                 }

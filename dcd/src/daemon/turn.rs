@@ -81,8 +81,9 @@ impl Daemon {
         if let Talk::Welcome { next_heartbeat_ns, is_settled, settle_by_ns, .. } = self.talk {
             sooner(Some(next_heartbeat_ns));
             sooner(Some(self.lease.silent_ns()));
-            sooner((!is_settled).then_some(settle_by_ns));
+            sooner((!is_settled && !self.hooks.awaits_first_check()).then_some(settle_by_ns));
         }
+        sooner(self.health_due_ns());
         let mut who = vec![Who::Signals, Who::Bell];
         let mut fds = vec![
             PollFd::new(std::os::fd::AsFd::as_fd(&self.signals), PollFlags::POLLIN),
@@ -141,6 +142,7 @@ impl Daemon {
                 });
             }
         }
+        self.maybe_check_health(now);
         self.maybe_settle(now);
     }
 
@@ -172,6 +174,7 @@ impl Daemon {
                     self.with_job(job, now, |job, wants| job.on_reached(reached, now, until, wants));
                 }
                 Answer::Peer(ask) => self.on_peer(ask),
+                Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
                 Answer::LookedUp(found) => {
                     let mut events = Vec::new();
                     self.uplink.on_looked_up(found, self.identities.as_ref(), now, &mut events);

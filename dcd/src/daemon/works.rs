@@ -114,6 +114,17 @@ impl<T: Send + 'static> Works<T> {
         }
     }
 
+    /// Like [`Works::start`], for a task that may take minutes: it gets a thread outside of the pool.
+    pub fn start_long(&self, act: impl FnOnce() -> T + Send + 'static) {
+        let (give, take) = channel::<Act<T>>();
+        let sends = self.sends();
+        let run = move || take.into_iter().for_each(|act| sends.send(act()));
+        match std::thread::Builder::new().name("long work".to_owned()).spawn(run) {
+            Ok(_) => drop(give.send(Box::new(act))),
+            Err(_) => self.start(act),
+        }
+    }
+
     /// Clears the eventfd; then take all results with [`Works::next`].
     pub fn on_bell(&self) {
         let _ = self.sends.bell.read();

@@ -45,6 +45,7 @@ pub struct Orders {
     pub envp: *const *const c_char,
     /// Null: the parent's own directory.
     pub cwd: *const c_char,
+    pub groups: Vec<std::ffi::CString>,
     /// Empty: not bound.
     pub cpus: Vec<u64>,
     pub nodes: Option<[c_ulong; NODE_WORDS]>,
@@ -173,6 +174,10 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
             // The starter died before PR_SET_PDEATHSIG took effect.
             return Err((LaunchStage::DeathSignal, Errno::ESRCH));
         }
+        // Before the binding, which a cpuset would reset.
+        for group in &orders.groups {
+            enter(group).map_err(at(LaunchStage::Limits))?;
+        }
         if !orders.cpus.is_empty() {
             let cpus = &orders.cpus[..];
             let set = [0, size_of_val(cpus), cpus.as_ptr() as usize];
@@ -240,6 +245,21 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
             result = call(libc::SYS_execve, [SHELL.as_ptr() as usize, orders.argv as usize, envp]);
         }
         Err((LaunchStage::Exec, result.err().unwrap_or(Errno::UnknownErrno)))
+    }
+}
+
+/// Enters a control group by its list of processes.
+///
+/// # Safety
+/// As [`become_rank`].
+unsafe fn enter(list: &std::ffi::CStr) -> Result<(), Errno> {
+    // SAFETY: a terminated path, and one byte of a constant.
+    unsafe {
+        let flags = (libc::O_WRONLY | libc::O_CLOEXEC) as usize;
+        let fd = call(libc::SYS_openat, [libc::AT_FDCWD as usize, list.as_ptr() as usize, flags, 0])?;
+        let written = call(libc::SYS_write, [fd, c"0".as_ptr() as usize, 1]);
+        let _ = call(libc::SYS_close, [fd]);
+        written.map(drop)
     }
 }
 

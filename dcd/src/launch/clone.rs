@@ -119,6 +119,7 @@ impl Room {
             argv: std::ptr::null_mut(),
             envp: null(),
             cwd: null(),
+            groups: Vec::new(),
             cpus: Vec::new(),
             nodes: None,
             stdin: None,
@@ -162,6 +163,7 @@ impl Room {
         orders.argv = self.argv.as_mut_ptr();
         orders.envp = self.envp.as_ptr();
         orders.cwd = plan.cwd.map_or(null(), |cwd| cwd.as_ptr());
+        plan.groups.clone_into(&mut orders.groups);
         orders.cpus.clear();
         orders.cpus.extend_from_slice(plan.cpus.words());
         orders.stdin = plan.stdin.map(|stdin| stdin.as_raw_fd());

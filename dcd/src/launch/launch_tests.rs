@@ -33,6 +33,7 @@ impl Words {
             mask: &self.mask,
             files_max: None,
             pmi: None,
+            groups: &[],
         }
     }
 }

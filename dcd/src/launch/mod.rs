@@ -25,6 +25,8 @@ pub struct Plan<'a> {
     pub env: [&'a [CString]; 2],
     /// The working directory; `None`: the launcher's own.
     pub cwd: Option<&'a CStr>,
+    /// The files by which the process enters its control groups.
+    pub groups: &'a [CString],
     /// CPUs to bind the process to; empty: not bound.
     pub cpus: &'a CpuSet,
     /// The NUMA node to prefer memory from.

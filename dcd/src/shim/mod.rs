@@ -190,6 +190,7 @@ fn launch(orders: &Orders, streams: Vec<OwnedFd>, mask: &SigSet) -> Result<crate
         argv: [&argv, &[]],
         env: [&inherited, &own],
         cwd: cwd.as_deref(),
+        groups: &strings(&orders.groups)?,
         cpus: &orders.cpus,
         numa: orders.numa,
         stdin: Some(streams.get(2).unwrap_or(&null).as_fd()),

@@ -50,6 +50,8 @@ pub struct Orders {
     pub cpus: CpuSet,
     /// The NUMA node to prefer memory from.
     pub numa: Option<u32>,
+    /// The files by which it enters its control groups.
+    pub groups: Vec<Vec<u8>>,
     /// The initial limits of open files.
     pub files_max: Option<(u64, u64)>,
 }
@@ -131,7 +133,7 @@ impl Orders {
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
         w.bytes(&self.program);
-        for list in [&self.argv, &self.env] {
+        for list in [&self.argv, &self.env, &self.groups] {
             w.u32(list.len() as u32);
             list.iter().for_each(|item| w.bytes(item));
         }
@@ -154,7 +156,7 @@ impl Orders {
         let mut list = || -> Result<Vec<Vec<u8>>, DecodeError> {
             (0..r.count(4)?).map(|_| r.bytes().map(<[u8]>::to_vec)).collect()
         };
-        let (argv, env) = (list()?, list()?);
+        let (argv, env, groups) = (list()?, list()?, list()?);
         let (has_cwd, cwd) = (r.bool()?, r.bytes()?.to_vec());
         let cpus = CpuSet::decode(r)?;
         let (has_numa, numa) = (r.bool()?, r.u32()?);
@@ -167,6 +169,7 @@ impl Orders {
             cwd: has_cwd.then_some(cwd),
             cpus,
             numa: has_numa.then_some(numa),
+            groups,
             files_max: has_files.then_some((soft, hard)),
         })
     }
@@ -206,6 +209,7 @@ mod tests {
             cwd: Some(b"/".to_vec()),
             cpus: CpuSet::from_iter([3]),
             numa: Some(1),
+            groups: vec![b"/g/tasks".to_vec()],
             files_max: Some((1, 2)),
         };
         assert_eq!(Orders::decode(&orders.encode()), Ok(orders));

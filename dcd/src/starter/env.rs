@@ -4,7 +4,9 @@
 use super::compat;
 use super::here::Here;
 use super::python;
-use dc_model::wire::{Hello, Launch, OpenMp};
+use crate::devices::selector;
+use dc_model::resources::GPU;
+use dc_model::wire::{Given, Hello, Host, Launch, OpenMp};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -28,6 +30,8 @@ const OWN: &[&str] = &[
     "DC_RESTART_FROM",
     "DC_RESTART_FROM_OLDER",
     "DC_CPUS",
+    "DC_MEM",
+    "DC_SUBTASK_TIME",
     "DC_SPOOL",
     "DC_PROGRESS",
 ];
@@ -54,6 +58,9 @@ pub struct Environment {
     openmp: OpenMp,
     /// Whether other launchers' variables are set too.
     compat: bool,
+    host: Host,
+    /// The user's own selection of GPUs, for ranks that are given none.
+    selection: Option<CString>,
 }
 
 impl Environment {
@@ -96,7 +103,12 @@ impl Environment {
                 shared.push(CString::new(format!("{name}={value}"))?);
             }
         }
-        Ok(Self { shared, here, allowed, openmp, compat })
+        let selects = format!("{}=", selector(hello.host.are_gpus_amd));
+        let at = shared
+            .iter()
+            .position(|var| !hello.host.gpus.is_empty() && var.to_bytes().starts_with(selects.as_bytes()));
+        let selection = at.map(|at| shared.remove(at));
+        Ok(Self { host: hello.host.clone(), selection, shared, here, allowed, openmp, compat })
     }
 
     /// Lets ranks find Python modules in this directory too.
@@ -133,6 +145,29 @@ impl Environment {
         &self.shared
     }
 
+    /// Adds the variables about memory, time and devices.
+    fn add_given(&self, given: &Given, own: &mut Vec<CString>) -> Result<(), NulError> {
+        let mut set = |text: String| CString::new(text).map(|var| own.push(var));
+        if given.mem_bytes > 0 {
+            set(format!("DC_MEM={}", given.mem_bytes >> 20))?;
+        }
+        if let Some(seconds) = given.time_s {
+            set(format!("DC_SUBTASK_TIME={seconds}"))?;
+        }
+        for same in given.devices.chunk_by(|a, b| a.kind == b.kind) {
+            let indices: Vec<String> = same.iter().map(|device| device.index.to_string()).collect();
+            set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
+        }
+        let gpus = given.devices.iter().filter(|device| device.kind == GPU);
+        let ids: Vec<&str> =
+            gpus.filter_map(|gpu| Some(&*self.host.gpus.get(gpu.index as usize)?.id)).collect();
+        if self.host.hides_gpus || !ids.is_empty() {
+            return set(format!("{}={}", selector(self.host.are_gpus_amd), ids.join(",")));
+        }
+        own.extend(self.selection.clone());
+        Ok(())
+    }
+
     /// The part of one launch; `local` is the number of its lane on this node.
     ///
     /// # Errors
@@ -148,6 +183,7 @@ impl Environment {
         let local = self.here.local(launch.rank, local);
         let mut own = Vec::with_capacity(18);
         own.extend(self.here.list().cloned());
+        self.add_given(&launch.given, &mut own)?;
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         set(format!("DC_RANK={}", launch.rank))?;
         set(format!("DC_LOCALID={local}"))?;

@@ -17,6 +17,7 @@ fn hello(env: &[&str], openmp: OpenMp) -> Hello {
         streams: dc_model::wire::StreamPlan::default(),
         limits: None,
         place: None,
+        host: Default::default(),
     }
 }
 
@@ -33,6 +34,7 @@ fn launch(cpus: &str, cores: u32) -> Launch {
         args: Vec::new(),
         before: None,
         after: None,
+        given: Default::default(),
     }
 }
 

@@ -19,6 +19,10 @@ const LOOKS_MAX: usize = 64;
 impl Starter {
     /// The job is known: schedules the creation of its group.
     pub(super) fn want_group(&mut self) {
+        // A process is in one group of a hierarchy: the ranks' own groups take the place of this one.
+        if self.confinement.as_ref().is_some_and(|confinement| confinement.groups.is_v2()) {
+            return;
+        }
         match std::env::var_os(VARIABLE).as_deref().and_then(|value| value.to_str()) {
             Some("0") => {}
             Some("1") => self.enter_group(),

@@ -31,6 +31,9 @@ impl Starter {
         }
         let subtask = self.table.get(key).map(|entry| entry.launch.subtask);
         let has_no_files = |subtask| self.job.as_ref().is_some_and(|job| job.files.are_none_for(subtask));
+        if self.has_memory_limit(key) {
+            return false;
+        }
         if !subtask.is_some_and(has_no_files) {
             // An attempt's files are opened only when the previous attempt has ended.
             return false;

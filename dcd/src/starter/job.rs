@@ -3,7 +3,6 @@
 use super::env::Environment;
 use super::files::{Files, shows_all};
 use super::keeper::Keeper;
-use super::late::subtask_time;
 use super::lookups::Answers;
 use super::python;
 use crate::launch::Refused;
@@ -36,8 +35,6 @@ pub struct Job {
     pub env: Environment,
     /// The time between a signal and SIGKILL.
     pub grace: Duration,
-    /// How long an attempt may run.
-    pub subtask_time: Option<Duration>,
     /// The limits on open files for ranks, if the starter's own were raised for its pipes.
     pub files_max: Option<(u64, u64)>,
     /// How many ranks the limit on open files allows at once; those of a gang run all the same.
@@ -85,7 +82,6 @@ impl Job {
             cwd: (!entered).then_some(cwd),
             env,
             grace: Duration::from_millis(hello.grace_ms),
-            subtask_time: subtask_time(hello),
             files_max,
             ranks_at_once_max: ranks_at_once_max(&hello.streams),
             results_waiting_max: results_waiting_max(hello.ranks, &hello.streams),

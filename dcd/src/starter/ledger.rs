@@ -136,7 +136,15 @@ mod tests {
 
     fn known(subtask: u32) -> Known {
         let (subtask, attempt) = (SubtaskId(subtask), Attempt(1));
-        Known { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), phase: KnownPhase::Ended, from: None }
+        Known {
+            subtask,
+            attempt,
+            rank: Rank(0),
+            cpus: CpuSet::new(),
+            phase: KnownPhase::Ended,
+            from: None,
+            devices: Vec::new(),
+        }
     }
 
     fn numbers<'a>(frames: impl Iterator<Item = &'a [u8]>) -> Vec<u64> {

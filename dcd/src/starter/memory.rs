@@ -4,6 +4,7 @@
 //! send.
 
 use crate::cgroup::own::{Hierarchy, directory};
+use crate::cgroup::ranks::oom_kills;
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
@@ -165,12 +166,6 @@ fn group_file() -> Option<PathBuf> {
     let (group, top) = directory(Hierarchy::V2)?;
     let groups = group.ancestors().take_while(|group| group.starts_with(&top));
     groups.map(|group| group.join("memory.events")).find(|path| path.exists())
-}
-
-/// Reads the line `oom_kill N` of such a file.
-fn oom_kills(path: &std::path::Path) -> Option<u64> {
-    let text = std::fs::read_to_string(path).ok()?;
-    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
 #[cfg(test)]

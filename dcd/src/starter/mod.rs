@@ -7,6 +7,7 @@ mod admit;
 mod attempt;
 mod bindings;
 pub mod compat;
+mod confine;
 mod connect;
 mod control;
 mod drains;
@@ -114,6 +115,7 @@ struct Starter {
     memory: Option<Memory>,
     /// The control group of everything the starter launches, once it is created.
     group: Option<Group>,
+    confinement: Option<confine::Confinement>,
     /// The ranks of an MPI job, and their launcher.
     gang: Option<gang::Gang>,
     gangs: u64,
@@ -185,6 +187,7 @@ impl Starter {
             job: None,
             memory: None,
             group: None,
+            confinement: None,
             gang: None,
             gangs: 0,
             bye: false,
@@ -214,6 +217,7 @@ impl Starter {
             }
         };
         let is_all_gone = self.kill_all();
+        self.confinement.take().into_iter().for_each(|confinement| confinement.groups.remove());
         match ending {
             Ending::Served => {
                 if let Some(job) = self.job.take() {

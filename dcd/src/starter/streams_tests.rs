@@ -35,6 +35,7 @@ impl Fixture {
             args: Vec::new(),
             before: None,
             after: None,
+            given: Default::default(),
         };
         self.streams.open(&launch, false).unwrap()
     }

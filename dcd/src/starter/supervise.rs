@@ -162,6 +162,7 @@ impl Starter {
             }
         }
         let ends = self.connect(key)?;
+        self.confine(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(gone) };
         let launch = &entry.launch;
         let unbound = CpuSet::new();
@@ -170,6 +171,7 @@ impl Starter {
             argv: [if program.is_some() { &[] } else { &job.argv }, &args],
             env: [job.env.shared(), &own],
             cwd: job.cwd.as_deref(),
+            groups: entry.group.as_ref().map_or(&[], |group| &group.entrances),
             cpus: if self.binds { &launch.cpus } else { &unbound },
             numa: launch.numa.filter(|_| job.prefers_memory && self.binds),
             stdin: ends.stdin(),
@@ -275,6 +277,7 @@ impl Starter {
             self.launcher.forget(process.pid);
         }
         self.table.forget_group(process.pid, key);
+        self.release_group(key);
         self.free_follower(key);
         self.orphans.want_look();
         let now = Instant::now();
@@ -375,7 +378,7 @@ impl Starter {
         if self.settle_held(key) == Settled::Over {
             return;
         }
-        let late = self.late_outcome();
+        let late = self.late_outcome(key);
         let exited = match end {
             End::Exited(status) => Outcome::Exited(status),
             End::Signalled(signal) => Outcome::Signalled(signal),
@@ -385,6 +388,9 @@ impl Starter {
             let is_free = !entry.state.is_stopped_by_dc();
             let memory = self.memory.as_mut().filter(|_| is_free);
             let (outcome, memory_short) = outcome(end, entry.process, memory);
+            let has_run_out =
+                is_free && !outcome.success() && entry.group.as_ref().is_some_and(|it| it.has_run_out());
+            let outcome = if has_run_out { Outcome::OutOfMemory } else { outcome };
             let outcome = if entry.is_late { late } else { in_gang.filter(|_| is_free).unwrap_or(outcome) };
             let ran = entry.process.map(|process| process.since.elapsed()).unwrap_or_default();
             let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);

@@ -79,6 +79,7 @@ pub struct Entry {
     /// The checkpoint it goes on from.
     pub origin: Option<Origin>,
     pub process: Option<Process>,
+    pub group: Option<crate::cgroup::ranks::RankGroup>,
     /// Whether dcrun was told that it runs.
     pub told_started: bool,
     /// The signal by which dcrun wants it stopped.
@@ -159,6 +160,7 @@ impl Table {
             serial: self.serial,
             origin: None,
             process: None,
+            group: None,
             told_started: false,
             signal: 0,
             is_late: false,

@@ -35,6 +35,7 @@ pub fn bury(job: JobUuid, dir: &Path) -> io::Result<usize> {
         true => Group::at(group).kill()?,
         false => sweep_job_in(job, dir)?,
     };
+    let killed = killed + crate::cgroup::ranks::kill_left(job, Some(dir))?;
     for name in [SOCKET, LOCK] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

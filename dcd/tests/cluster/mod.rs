@@ -407,6 +407,7 @@ impl TestJob {
             streams: self.streams.clone(),
             limits: None,
             place: None,
+            host: Default::default(),
         }
     }
 
@@ -432,6 +433,7 @@ pub fn shell(subtask: u32, attempt: u32, script: &str) -> ToStarter {
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
         before: None,
         after: None,
+        given: Default::default(),
     }))
 }
 

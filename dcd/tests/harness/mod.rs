@@ -72,6 +72,7 @@ impl Job {
             streams: dc_model::wire::StreamPlan::default(),
             limits: None,
             place: None,
+            host: Default::default(),
         };
         change(&mut hello);
         let progress: OwnedFd =
@@ -328,5 +329,6 @@ pub fn shell(subtask: u32, script: &str) -> Launch {
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
         before: None,
         after: None,
+        given: Default::default(),
     }
 }

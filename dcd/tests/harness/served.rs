@@ -66,6 +66,7 @@ pub fn hello(uuid: JobUuid, dir: &Path) -> Hello {
         streams: StreamPlan::default(),
         limits: None,
         place: None,
+        host: Default::default(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::setup::plan::Plan;
 use crate::show::amount::plural;
 use crate::show::failure::{self, Failure, Then};
 use crate::show::{self, amount, state};
-use dc_model::{Cause, Outcome, Record, Restart, StopReason, exit};
+use dc_model::{Cause, LaunchStage, Outcome, Record, Restart, StopReason, exit, size};
 use dc_spool::files::shown;
 use dcsched_core::job::{JobPhase, NextStart, is_worthwhile};
 
@@ -184,9 +184,16 @@ impl Front {
             then,
             stops_others: !retry && !spec.options.failure.keep_going && !job.all_running().is_empty(),
         };
+        let (restarts, raise) = (matches!(then, Then::Restart(_)), durable.sizes.raise(subtask));
         match outcome {
             // The same file is missing for each of them.
             Outcome::NotLaunched { stage, .. } if !stage.may_pass() => self.say_once(failure::line(&failure)),
+            Outcome::OutOfMemory if restarts && raise.mem_bytes > 0 => {
+                self.say(format!("{} with {}", failure::line(&failure), size::shown(raise.mem_bytes)));
+            }
+            Outcome::NotLaunched { stage: LaunchStage::Time, .. } if restarts && raise.time_s > 0 => {
+                self.say(format!("{} with {} s", failure::line(&failure), raise.time_s));
+            }
             _ => self.say(failure::line(&failure)),
         }
         if let (false, Outcome::Exited(status)) = (retry, outcome) {
@@ -332,6 +339,9 @@ impl Front {
             Verbosity::Normal => self.has_costs,
             Verbosity::Verbose => true,
         };
+        if !wants_lines {
+            self.account.resized.lines().for_each(|line| self.say_if_not_quiet(line));
+        }
         if !wants_lines && !self.console.has_events() {
             return;
         }

@@ -148,6 +148,7 @@ pub fn run(
             mask: &SigSet::empty(),
             files_max: around.files_max,
             pmi: None,
+            groups: &[],
         };
         let launched = launcher.launch(&plan).map_err(|refused| {
             let error = io::Error::from_raw_os_error(refused.errno);

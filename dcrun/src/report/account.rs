@@ -1,8 +1,8 @@
 //! Adds up a job's figures, record by record.
 
-use super::Report;
 use super::slowest::{Place, Times, slowest};
 use super::standing::{Fate, Standing};
+use super::{Report, Resized};
 use dc_model::job::Subtasks;
 use dc_model::{Record, SubtaskId};
 
@@ -47,6 +47,7 @@ pub struct Account {
     attempts_lost: u64,
     unmeasured: u64,
     fate: Fate,
+    pub resized: Resized,
 }
 
 impl Account {
@@ -71,12 +72,14 @@ impl Account {
             attempts_lost: 0,
             unmeasured: 0,
             fate: Fate::default(),
+            resized: Resized::default(),
         }
     }
 
     /// Adds a record. One about a subtask that the job does not have is ignored.
     pub fn on_record(&mut self, record: &Record) {
         self.fate.on_record(record);
+        self.resized.on_record(record);
         match record {
             Record::Epoch { .. } => {
                 self.capacity_before_ns += self.capacity_ns();
@@ -175,6 +178,7 @@ impl Account {
             efficiency: if capacity_ns == 0 { 0.0 } else { self.core_ns as f64 / capacity_ns as f64 },
             core_ns: self.core_ns,
             lost_ns: self.lost_ns,
+            resized: self.resized,
             slowest: slowest(&self.times()),
         })
     }

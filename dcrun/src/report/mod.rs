@@ -2,10 +2,12 @@
 //! from the records of its decisions, by the run as they are made, and by `--report` from the journal.
 
 mod account;
+mod resized;
 mod slowest;
 mod standing;
 
 pub use account::Account;
+pub use resized::Resized;
 pub use slowest::{Place, Slowest, Why};
 pub use standing::{Standing, State};
 
@@ -42,6 +44,7 @@ pub struct Report {
     pub core_ns: u64,
     /// The wasted part of that: of attempts that are not done, the time after their newest checkpoint.
     pub lost_ns: u64,
+    pub resized: Resized,
     /// The subtask that took longest.
     pub slowest: Option<Slowest>,
 }

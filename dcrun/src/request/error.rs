@@ -7,6 +7,12 @@ use thiserror::Error;
 /// Why a command line is refused. The status is always 125.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RequestError {
+    #[error("{0}")]
+    Resources(String),
+    #[error("{option} {}: wanted a factor from 1.1 to 100 without a unit, such as 1.5; or 1 for none", given.escape_debug())]
+    Factor { option: &'static str, given: String },
+    #[error("--retry-mem needs an amount to begin with: add --mem")]
+    RetryWithoutMemory,
     #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
     NoKernel,
     #[error("--pty {0}")]

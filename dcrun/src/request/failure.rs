@@ -3,7 +3,7 @@
 use super::RequestError;
 use crate::cli::Cli;
 use dc_model::RestartOn;
-use dc_model::job::Warning;
+use dc_model::job::{Growth, Warning};
 use std::ffi::OsStr;
 use std::time::Duration;
 
@@ -18,6 +18,24 @@ pub fn restart_on(given: Option<&str>) -> Result<RestartOn, RequestError> {
     let Some(given) = given else { return Ok(RestartOn::default()) };
     RestartOn::parse(given)
         .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
+}
+
+/// The values of `--retry-mem` and `--retry-time`.
+pub fn growth(cli: &Cli) -> Result<Growth, RequestError> {
+    let factor = |option, given: &Option<String>, default| {
+        let Some(given) = given.clone() else { return Ok(default) };
+        let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
+        Growth::is_factor(permille).then_some(permille).ok_or(RequestError::Factor { option, given })
+    };
+    let growth = Growth {
+        mem_permille: factor("--retry-mem", &cli.retry_mem, Growth::default().mem_permille)?,
+        time_permille: factor("--retry-time", &cli.retry_time, Growth::default().time_permille)?,
+    };
+    // A list may have the amounts.
+    if growth.of_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
+        return Err(RequestError::RetryWithoutMemory);
+    }
+    Ok(growth)
 }
 
 /// Whether the others go on after a final failure: `--keep-going`, `--partial`, or `-K0` as srun has it.

@@ -439,12 +439,16 @@ fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
         ("-D", cli.chdir.is_some()),
         ("--restarts", cli.restarts.is_some()),
         ("--restart-on", cli.restart_on.is_some()),
+        ("--retry-mem", cli.retry_mem.is_some()),
+        ("--retry-time", cli.retry_time.is_some()),
         ("--keep-going", cli.keep_going),
         ("-K", cli.kill_on_bad_exit.is_some()),
         ("--bind", cli.bind.is_some()),
         ("-m", cli.distribution.is_some()),
         ("--mem", cli.mem.is_some()),
         ("--mem-per-cpu", cli.mem_per_cpu.is_some()),
+        ("--gpus", cli.gpus.is_some()),
+        ("--gres", cli.gres.is_some()),
         ("--oversubscribe", cli.oversubscribe),
         ("--compat-env", cli.compat_env),
         ("--mpi", cli.mpi.is_some()),
@@ -517,6 +521,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
     let merges = merges(&cli)?;
     let streams = streams::streams(&cli, &merges)?;
     let keep_going = failure::keep_going(&cli)?;
+    let growth = failure::growth(&cli)?;
     let nodes = nodes::nodes(&cli)?;
     let work = match (cli.domain, cli.subtasks) {
         _ if cli.commands.is_some() => Work::Commands { file: cli.commands.unwrap_or_default() },
@@ -542,11 +547,14 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         bind_verbose,
         distribution: placement::distribution(cli.distribution.as_deref())?,
         oversubscribe: cli.oversubscribe,
+        resources: dc_model::Counts::of_options(cli.gpus.as_deref(), cli.gres.as_deref())
+            .map_err(RequestError::Resources)?,
         merges,
         streams,
         failure: FailurePolicy {
             restarts: restarts(cli.restarts.as_deref())?,
             restart_on: failure::restart_on(cli.restart_on.as_deref())?,
+            growth,
             keep_going,
             ..FailurePolicy::default()
         },

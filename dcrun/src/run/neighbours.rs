@@ -74,6 +74,7 @@ mod tests {
             name: "wa\u{1b}ve".to_owned(),
             within: Vec::new(),
             cpus: CpuSet::from_iter([0, 1]),
+            gpus: Vec::new(),
         };
         let other = Neighbour { uid: 0, says };
         let one = (&other, CpuSet::from_iter([1]));

@@ -136,11 +136,15 @@ impl Run {
                 checkpoint,
                 progress_cells,
                 result,
+                usage,
                 ..
             } => {
                 self.front.on_report(0, &message);
                 self.on_input_ended(Some(subtask));
                 self.measure(subtask, attempt, outcome, ran_ns, stopped);
+                if outcome.success() && !stopped {
+                    self.events.push_back(Event::Peak { subtask, attempt, bytes: usage.peak_bytes });
+                }
                 self.events.push_back(Event::Ended {
                     subtask,
                     attempt,

@@ -4,7 +4,9 @@
 
 use super::Surroundings;
 use dc_model::job::JobRecord;
-use dc_model::{CpuSet, JobUuid, SubtaskId};
+use dc_model::resources::GPU;
+use dc_model::wire::Gpu;
+use dc_model::{CpuSet, Device, JobUuid, SubtaskId};
 use dcd::claims::{Claim, Claims, NAME_BYTES_MAX, Neighbour, Says, crowd};
 use dcsched_core::job::{JobSpec, gang_ranks};
 use dcsched_core::place::Bind;
@@ -24,16 +26,16 @@ pub struct Claimed {
     _claim: Option<Claim>,
 }
 
-pub fn claim(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings) -> Claimed {
-    settle(spec, record, at, true)
+pub fn claim(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surroundings) -> Claimed {
+    settle(spec, record, gpus, at, true)
 }
 
 /// Chooses as [`claim`] would, and claims nothing.
-pub fn look(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings) -> Claimed {
-    settle(spec, record, at, false)
+pub fn look(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surroundings) -> Claimed {
+    settle(spec, record, gpus, at, false)
 }
 
-fn settle(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings, keeps: bool) -> Claimed {
+fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surroundings, keeps: bool) -> Claimed {
     let outer = at.var("DC_JOB_UUID").and_then(|uuid| JobUuid::parse(uuid.to_str()?));
     let mut claimed = Claimed {
         says: Says {
@@ -42,6 +44,7 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings, keeps: bool
             name: record.name.chars().take(NAME_BYTES_MAX).collect(),
             within: outer.into_iter().collect(),
             cpus: CpuSet::new(),
+            gpus: Vec::new(),
         },
         neighbours: Vec::new(),
         shared_cores: 0,
@@ -74,10 +77,11 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings, keeps: bool
     if let Some(around) = claimed.neighbours.iter().find(|other| Some(other.says.job) == outer) {
         claimed.says.within.extend(&around.says.within);
     }
+    claimed.choose_gpus(spec, gpus);
     claimed.choose(spec);
     // An unbound job claims no CPUs; inside of another job it is still recorded, for jobs inside of it to
     // find.
-    if keeps && (is_bound || outer.is_some()) {
+    if keeps && (is_bound || outer.is_some() || !claimed.says.gpus.is_empty()) {
         let cpus = if is_bound { claimed.says.cpus.clone() } else { CpuSet::new() };
         match claims.claim(&Says { cpus, ..claimed.says.clone() }) {
             Ok(claim) => claimed._claim = Some(claim),
@@ -88,6 +92,29 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, at: &Surroundings, keeps: bool
 }
 
 impl Claimed {
+    /// Leaves the job as many GPUs as its ranks can use: free ones, and those of others only as far as it could
+    /// not run without them.
+    fn choose_gpus(&mut self, spec: &mut JobSpec, gpus: &[Gpu]) {
+        let Some(each) = spec.options.resources.get(GPU) else { return };
+        let id = |gpu: &Device| &gpus[gpu.index as usize].id;
+        let others = || self.neighbours.iter().filter(|other| !self.says.within.contains(&other.says.job));
+        let users = |gpu: &Device| others().filter(|other| other.says.gpus.contains(id(gpu))).count();
+        let mut own: Vec<Device> = spec.devices.extract_if(.., |device| device.kind == GPU).collect();
+        own.sort_by_key(users);
+        let free = own.iter().filter(|gpu| users(gpu) == 0).count() as u32;
+        let ranks = free.checked_div(each).unwrap_or(0).min(spec.options.ranks).max(if spec.is_gang() {
+            spec.ranks_min()
+        } else {
+            1
+        });
+        own.truncate(ranks as usize * each as usize);
+        if own.len() > free as usize {
+            self.details.push("too few GPUs are free: some are shared with other dcruns".to_owned());
+        }
+        self.says.gpus = own.iter().map(id).cloned().collect();
+        spec.devices.extend(own);
+    }
+
     /// Tells the core which cores to avoid, and finds the CPUs that the job will use.
     fn choose(&mut self, spec: &mut JobSpec) {
         self.choose_cores(spec);

@@ -11,7 +11,10 @@ fn spec(cores: &[u32], ranks: u32, bind: Bind) -> JobSpec {
 fn neighbour(job: u8, cpus: &str) -> Neighbour {
     let name = format!("job{job}");
     let cpus = CpuSet::parse(cpus).unwrap();
-    Neighbour { uid: 0, says: Says { pid: 1, job: JobUuid([job; 16]), name, within: Vec::new(), cpus } }
+    Neighbour {
+        uid: 0,
+        says: Says { pid: 1, job: JobUuid([job; 16]), name, within: Vec::new(), cpus, gpus: Vec::new() },
+    }
 }
 
 /// What is claimed, how crowded the cores are for the core's choice, and how many are shared.

@@ -2,7 +2,9 @@
 //! anything is made, and again at a resume, perhaps on another machine.
 
 use dc_model::job::JobRecord;
-use dc_model::{Bind, CpuSet, Rank, Subtask, SubtaskId, size};
+use dc_model::wire::{Enforced, Host};
+use dc_model::{Bind, Counts, CpuSet, Rank, Subtask, SubtaskId, resources, size};
+use dcd::devices::Inventory;
 use dcsched_core::job::JobSpec;
 use dcsched_core::seats::{Misfit, check};
 use thiserror::Error;
@@ -25,6 +27,10 @@ pub enum FitError {
         /// It has so much, in bytes.
         node: u64,
     },
+    #[error("{what} {wanted}, and this process may use {found}; see GPUS in dcrun(1)")]
+    Resources { what: String, wanted: Counts, found: Counts },
+    #[error("{name}={}: wanted {wanted}", given.escape_debug())]
+    Variable { name: &'static str, given: String, wanted: &'static str },
     /// A CPU that is not there.
     #[error("--bind: entry {entry} names CPU {cpu}, and this process may use CPUs {allowed}")]
     Cpu {
@@ -61,6 +67,41 @@ fn needs_memory(record: &JobRecord) -> bool {
 pub fn memory_max_bytes(record: &JobRecord, is_here: bool) -> Option<u64> {
     let least = || dcd::memory_limit::own_bytes().into_iter().chain(crate::slurm::memory_bytes()).min();
     (is_here && needs_memory(record)).then(least).flatten()
+}
+
+fn variable<T: Default>(
+    name: &'static str,
+    wanted: &'static str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<T, FitError> {
+    let given = std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
+    if given.is_empty() {
+        Ok(T::default())
+    } else {
+        parse(&given).ok_or(FitError::Variable { name, given, wanted })
+    }
+}
+
+/// This machine's counted resources, if the job asks for any, and what is enforced here.
+///
+/// # Errors
+/// When there are too few.
+pub fn inventory(record: &JobRecord) -> Result<Inventory, FitError> {
+    let (options, wanted) = (&record.options, &record.options.resources);
+    let of_word = |given: &str| Enforced::WORDS.iter().find(|(word, _)| *word == given).map(|(_, it)| *it);
+    let mut enforced = variable("DC_ENFORCE", "all, cores, memory or none", of_word)?;
+    enforced.memory |= options.failure.growth.of_memory();
+    let Inventory { devices, host } = match wanted.is_empty() {
+        true => Inventory::default(),
+        false => dcd::devices::find(&variable("DC_RESOURCES", resources::FORM, Counts::parse)?),
+    };
+    let ranks = if options.mpi.is_some() { options.ranks_min.unwrap_or(options.ranks) } else { 1 };
+    if wanted.times_in(&devices) < ranks {
+        let what =
+            if ranks > 1 { format!("each of {ranks} MPI ranks needs") } else { "a rank needs".to_owned() };
+        return Err(FitError::Resources { what, wanted: wanted.clone(), found: Counts::of(&devices) });
+    }
+    Ok(Inventory { devices, host: Host { enforced, ..host } })
 }
 
 /// Sets the core's memory limit, and checks all needs against the idle machine.

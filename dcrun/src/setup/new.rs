@@ -107,6 +107,7 @@ impl Settled<'_> {
                 .map(|found| super::edited::identity(found, &made.subtasks, job, view)),
             subtasks: made.subtasks,
         };
+        let inventory = fit::inventory(&record)?;
         if fit::is_asked_for(&record) {
             fit::fit(&mut JobSpec::of(&record, machine.topology()?), &record, machine.is_here())?;
         }
@@ -115,6 +116,7 @@ impl Settled<'_> {
         if mpi.launcher.is_some() {
             let mut spec = JobSpec::of(&record, machine.topology()?);
             spec.memory_max_bytes = fit::memory_max_bytes(&record, machine.is_here());
+            spec.devices.clone_from(&inventory.devices);
             mpi::check_gang(&spec)?;
         }
         let path = match directory {
@@ -139,7 +141,8 @@ impl Settled<'_> {
         let learning = Learning::look(&record, &topology, at);
         let mut spec = JobSpec::of(&record, topology);
         spec.memory_max_bytes = fit::memory_max_bytes(&record, machine.is_here());
-        let mut claimed = claim::claim(&mut spec, &record, at);
+        spec.devices.clone_from(&inventory.devices);
+        let mut claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
         claimed.details.extend(inherited(&environment, &spec.topology));
         let known = learning.known.as_ref();
         let plan = (view.json.is_some() || has_costs).then(|| predict(&spec, made.better_split, known));
@@ -153,6 +156,7 @@ impl Settled<'_> {
             hello: {
                 let mut hello = Hello::of(&record, spool.path(), &inputs);
                 hello.streams.fresh = true;
+                hello.host = inventory.host;
                 hello
             },
             account: Account::new(&record.subtasks),
@@ -238,12 +242,14 @@ pub fn plan_only(
     let learning = is_there.then(|| Learning::look(&record, &found.topology, at));
     let mut spec = JobSpec::of(&record, found.topology.clone());
     fit::fit(&mut spec, &record, machine.is_here())?;
+    let inventory = fit::inventory(&record)?;
+    spec.devices = inventory.devices;
     if launcher.is_some() && !spreads(job) {
         spec.options.ranks = mpi::check_gang(&spec)?;
     }
     // On a machine that is only described, there are no other dcruns to look at.
     if machine.must_be_here().is_ok() && !spreads(job) {
-        claim::look(&mut spec, &record, at);
+        claim::look(&mut spec, &record, &inventory.host.gpus, at);
     }
     let known = learning.as_ref().and_then(|learning| learning.known.as_ref());
     let plan = match spreads(job) {

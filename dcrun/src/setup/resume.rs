@@ -43,7 +43,9 @@ pub fn resume(
     let Resumed { spool, job: mut record, replay } = find(directory, merges, view, at)?;
     let mut spec = JobSpec::of(&record, machine.topology()?);
     fit::fit(&mut spec, &record, machine.is_here())?;
-    let claimed = claim::claim(&mut spec, &record, at);
+    let inventory = fit::inventory(&record)?;
+    spec.devices = inventory.devices;
+    let claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
     let job = replayed(spec, &record, &replay, &spool)?;
     // Results that were kept can be merged later.
     if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && merges.is_empty() {
@@ -61,6 +63,7 @@ pub fn resume(
     let writer = spool.next_epoch(&replay)?;
     let inputs = inputs(&record, view, launcher.as_ref(), input);
     let mut hello = Hello::of(&record, spool.path(), &inputs);
+    hello.host = inventory.host;
     // If they equal the present limits, the starter has them already.
     hello.limits = record.limits.clone().filter(|limits| *limits != at.limits);
     let mut account = Account::new(&record.subtasks);

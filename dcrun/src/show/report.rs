@@ -2,7 +2,7 @@
 
 use super::amount::{count, measured, plural};
 use crate::events::{Event, SlowestObject};
-use crate::report::{Place, Report, Slowest, Standing, State, Why};
+use crate::report::{Place, Report, Resized, Slowest, Standing, State, Why};
 use dc_model::job::Subtasks;
 
 /// The lines; `host` names a cluster's node.
@@ -10,6 +10,7 @@ use dc_model::job::Subtasks;
 pub fn lines(subtasks: &Subtasks, report: &Report, host: &dyn Fn(u32) -> String) -> Vec<String> {
     let mut lines = vec![first(report), second(report)];
     lines.extend(report.slowest.as_ref().map(|slowest| of_slowest(subtasks, slowest, host)));
+    lines.extend(report.resized.lines());
     lines
 }
 
@@ -147,6 +148,7 @@ pub fn event<'a>(subtasks: &Subtasks, report: &'a Report) -> Event<'a> {
         attempts_lost: report.attempts_lost,
         unmeasured: report.unmeasured,
         restarts: report.restarts,
+        resized: Some(report.resized).filter(|resized| *resized != Resized::default()),
         slowest: report.slowest.map(|slowest| SlowestObject {
             subtask: slowest.subtask.0,
             name: subtasks.get(slowest.subtask).map(|subtask| subtask.shown(slowest.subtask)),
@@ -182,6 +184,7 @@ mod tests {
             efficiency: 0.9712,
             core_ns: 573_000_000_000,
             lost_ns: 0,
+            resized: Resized::default(),
             slowest: None,
         }
     }

@@ -5,9 +5,11 @@ use super::times::{decimal, memory, span};
 use super::{Failed, ListArgs, NOT_ALL, Said, SchedArgs, filter, table, watch};
 use clap::Parser;
 use dc_model::cluster::{NodeRow, NodeState};
+use dc_model::resources::{Counts, GPU};
+use dc_model::wire::Enforced;
 use dc_spool::files::shown;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const STATES: [NodeState; 7] = [
     NodeState::Up,
@@ -63,6 +65,15 @@ const COLUMNS: &[Column<NodeRow>] = &[
     Column::number("speed", |n| format!("{:.2}", decimal(n.speed_permille, 1000))),
     Column::number("silent", |n| span(Some(n.silent_ms))),
     Column::number("number", |n| n.number.to_string()),
+    Column::word("enforced", |n| n.enforced.map_or("", Enforced::word).to_owned()),
+    Column::word("resources", |n| {
+        let used = |kind| n.resources_used.get(kind).unwrap_or(0);
+        n.resources
+            .iter()
+            .map(|(kind, all)| format!("{kind}:{}/{all}", used(kind)))
+            .collect::<Vec<_>>()
+            .join(",")
+    }),
     Column::word("reason", |n| n.reason.clone()),
     Column::word("fingerprint", |n| n.fingerprint.clone()),
 ];
@@ -93,6 +104,9 @@ struct Node<'a> {
     silent_ms: u64,
     load: f64,
     speed: f64,
+    enforced: Option<&'static str>,
+    resources: BTreeMap<&'a str, u32>,
+    resources_used: BTreeMap<&'a str, u32>,
 }
 
 impl<'a> Node<'a> {
@@ -113,6 +127,9 @@ impl<'a> Node<'a> {
             silent_ms: row.silent_ms,
             load: decimal(row.load_centi, 100),
             speed: decimal(row.speed_permille, 1000),
+            enforced: row.enforced.map(Enforced::word),
+            resources: row.resources.iter().collect(),
+            resources_used: row.resources_used.iter().collect(),
         }
     }
 }
@@ -167,7 +184,22 @@ fn sum(nodes: &[NodeRow]) -> String {
             (cores + u64::from(node.cores), used + u64::from(node.cores_used))
         });
     let ranks: u64 = nodes.iter().map(|node| u64::from(node.ranks)).sum();
-    format!("{}; {used} of {cores} cores used, {ranks} ranks run\n", super::sum("node", nodes.len(), &states))
+    let mut line = format!(
+        "{}; {used} of {cores} cores used, {ranks} ranks run",
+        super::sum("node", nodes.len(), &states)
+    );
+    let gpus = |of: fn(&NodeRow) -> &Counts| {
+        nodes.iter().filter_map(|node| of(node).get(GPU)).map(u64::from).sum::<u64>()
+    };
+    if let all @ 1.. = gpus(|node| &node.resources) {
+        line += &format!("; {} of {all} GPUs used", gpus(|node| &node.resources_used));
+    }
+    if let loose @ 1.. =
+        nodes.iter().filter(|node| node.enforced.is_some_and(|it| it != Enforced::ALL)).count()
+    {
+        line += &format!("; cores or memory not enforced on {loose} (-o name,enforced)");
+    }
+    line + "\n"
 }
 
 #[cfg(test)]

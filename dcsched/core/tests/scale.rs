@@ -28,6 +28,7 @@ fn part(number: u32) -> PartSpec {
         memory_max_bytes: None,
         speed_permille: 900 + number % 7 * 30,
         ranks_max: None,
+        devices: Vec::new(),
     }
 }
 

@@ -90,6 +90,8 @@ fn spec(words: &[&str]) -> JobSpec {
         crowd: Vec::new(),
         releases: is_cluster,
         before: None,
+        asked_bytes: Vec::new(),
+        devices: Vec::new(),
     }
 }
 
@@ -113,6 +115,7 @@ fn part(words: &[&str]) -> PartSpec {
         memory_max_bytes: None,
         speed_permille: number(words, "speed", 1000) as u32,
         ranks_max: value(words, "ranks-max").map(|most| most.parse().unwrap()),
+        devices: Vec::new(),
     }
 }
 

@@ -6,7 +6,7 @@ use super::{Daemon, Failed, clock};
 use dc_link::Name;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::node::{FromNode, KillMode, Register};
-use dc_model::wire::{FrameBuffer, FromStarter};
+use dc_model::wire::{Enforced, FrameBuffer, FromStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_spool::files::shown;
 use dcsched_core::cluster::{Event, JobId, NodeId, Registration, Twin};
@@ -26,6 +26,7 @@ pub struct NodeFacts {
     pub ranks: u32,
     /// Hardware threads of its allowed cores.
     pub threads: u32,
+    pub enforced: Option<Enforced>,
     /// State directories of dcds that were turned away for having its name, and that were logged.
     pub twins: BTreeSet<[u8; 16]>,
 }
@@ -64,6 +65,14 @@ impl Daemon {
                 return self.on_report(node, job, starter, seq, frame);
             }
             FromNode::Progress { job, said } => self.on_progress(node, job, said),
+            // A drained node keeps its first reason, which may be an operator's.
+            FromNode::Unfit { reason } => {
+                if self.core.node(node).is_some_and(|view| view.drained().is_none()) {
+                    let reason = super::clients::one_line(&reason);
+                    warn!(node = self.node_name(node), reason, "drain");
+                    self.step(Event::Drain { node, drain: true, reason })?;
+                }
+            }
             FromNode::Closed { job, asked } => {
                 self.forget_starter(node, job);
                 self.step(Event::StarterClosed { node, job, asked })?;
@@ -195,6 +204,7 @@ impl Daemon {
             topology: register.topology,
             speed_permille: register.speed_permille,
             memory_max_bytes: register.memory_max_bytes,
+            devices: register.devices,
         };
         let side = NodeLink { name: name.clone(), incarnation, keys };
         if let Some(twin) = self.core.twin(&registration, clock::now()) {
@@ -206,7 +216,16 @@ impl Daemon {
         if let Some(old) = self.older_connection(&name) {
             self.close(old, Some("the node has registered anew".to_owned()))?;
         }
-        let facts = NodeFacts { address, fingerprint, load_centi, ranks: 0, threads, twins: BTreeSet::new() };
+        let enforced = Some(Enforced { cores: register.limits.cpuset, memory: register.limits.memory });
+        let facts = NodeFacts {
+            enforced,
+            address,
+            fingerprint,
+            load_centi,
+            ranks: 0,
+            threads,
+            twins: BTreeSet::new(),
+        };
         if let Some(it) = self.links.get_mut(link) {
             it.side = Side::Registering(side);
         }

@@ -5,7 +5,7 @@ use dc_model::cluster::{
     After, AllocationWants, Change, ClusterRecord, Consumed, NODE_NAME_BYTES_MAX, Wants,
 };
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{CpuSet, JobUuid};
+use dc_model::{Counts, CpuSet, Device, JobUuid};
 use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescribed};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -142,10 +142,11 @@ fn put(record: &ClusterRecord, w: &mut Writer) -> u16 {
             wants.encode(w);
             ALLOCATION
         }
-        ClusterRecord::AllocationHolds { allocation, node, cpus } => {
+        ClusterRecord::AllocationHolds { allocation, node, cpus, devices } => {
             w.u64(*allocation);
             w.u32(*node);
             cpus.encode(w);
+            Device::encode_all(w, devices);
             ALLOCATION_HOLDS
         }
         ClusterRecord::AllocationBegan { allocation, at } => {
@@ -250,9 +251,12 @@ pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
             uid: r.u32()?,
             wants: Box::new(AllocationWants::decode(r)?),
         },
-        ALLOCATION_HOLDS => {
-            ClusterRecord::AllocationHolds { allocation: r.u64()?, node: r.u32()?, cpus: CpuSet::decode(r)? }
-        }
+        ALLOCATION_HOLDS => ClusterRecord::AllocationHolds {
+            allocation: r.u64()?,
+            node: r.u32()?,
+            cpus: CpuSet::decode(r)?,
+            devices: Device::decode_all(r)?,
+        },
         ALLOCATION_BEGAN => ClusterRecord::AllocationBegan { allocation: r.u64()?, at: r.u64()? },
         ALLOCATION_FREED => ClusterRecord::AllocationFreed { allocation: r.u64()? },
         ALLOCATION_ENDED => ClusterRecord::AllocationEnded { allocation: r.u64()? },
@@ -390,11 +394,16 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             let of = vec![("allocation", json!(allocation)), ("uid", json!(uid))];
             named("allocation", of.into_iter().chain(fields).collect())
         }
-        Ok(ClusterRecord::AllocationHolds { allocation, node, cpus }) => {
+        Ok(ClusterRecord::AllocationHolds { allocation, node, cpus, devices }) => {
             let cpus = json!(cpus.to_string());
             named(
                 "allocation-holds",
-                vec![("allocation", json!(allocation)), ("node", json!(node)), ("cpus", cpus)],
+                vec![
+                    ("allocation", json!(allocation)),
+                    ("node", json!(node)),
+                    ("cpus", cpus),
+                    ("resources", json!(Counts::of(&devices).to_string())),
+                ],
             )
         }
         Ok(ClusterRecord::AllocationBegan { allocation, at }) => {

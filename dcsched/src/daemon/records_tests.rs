@@ -58,7 +58,12 @@ fn all() -> Vec<ClusterRecord> {
                 ..AllocationWants::default()
             }),
         },
-        ClusterRecord::AllocationHolds { allocation: 8, node: 2, cpus: CpuSet::from_iter([0, 65]) },
+        ClusterRecord::AllocationHolds {
+            allocation: 8,
+            node: 2,
+            cpus: CpuSet::from_iter([0, 65]),
+            devices: Vec::new(),
+        },
         ClusterRecord::AllocationBegan { allocation: 8, at: 9 },
         ClusterRecord::AllocationFreed { allocation: 8 },
         ClusterRecord::AllocationEnded { allocation: 8 },

@@ -52,6 +52,7 @@ impl Daemon {
         let facts = self.facts.get(&view.id).cloned().unwrap_or_default();
         let (cores, cores_used) = view.cores();
         let (heartbeats, heard) = view.heartbeats();
+        let (resources, resources_used) = view.resources();
         NodeRow {
             number: view.id,
             name: view.name().to_owned(),
@@ -68,6 +69,9 @@ impl Daemon {
             silent_ms: heard.map_or(0, |heard| ms(clock::now().saturating_sub(heard))),
             load_centi: facts.load_centi,
             speed_permille: view.speed_permille(),
+            enforced: facts.enforced,
+            resources,
+            resources_used,
         }
     }
 

@@ -58,6 +58,8 @@ pub(super) fn any_spec(random: &mut Random) -> JobSpec {
         topology,
         releases: false,
         before: None,
+        devices: Vec::new(),
+        asked_bytes: Vec::new(),
     };
     if check(&spec).is_err() {
         // A map that is too small for a subtask, or memory above the limit.

@@ -420,6 +420,7 @@ pub fn registration(name: &str, start: u64, cores: u32) -> Register {
         load_centi: 0,
         version: "test".to_owned(),
         keys: [0; 32],
+        devices: Vec::new(),
     }
 }
 

@@ -15,7 +15,7 @@ use super::lists::{put_list, put_option, put_restart, put_text, put_texts, put_t
 use super::said::{Said, get_said, put_said};
 use super::{Kind, NODE_NAME_BYTES_MAX};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::{Attempt, CpuSet, JobUuid, Rank, Restart, SubtaskId, Topology};
+use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId, Topology};
 
 pub const FROM_NODE: &[Kind] = &[
     (0x10, "register", 4 << 20),
@@ -26,6 +26,7 @@ pub const FROM_NODE: &[Kind] = &[
     (0x15, "closed", 64),
     (0x16, "cannot open", 8 << 10),
     (0x17, "progress", 512 << 10),
+    (0x1c, "unfit", 8 << 10),
 ];
 
 /// What dcsched may send to dcd.
@@ -97,7 +98,9 @@ pub struct Register {
     pub speed_permille: u32,
     /// Memory that all ranks together may use, in bytes; 0: all memory of its domains.
     pub memory_max_bytes: u64,
+    pub devices: Vec<Device>,
     pub kill: KillMode,
+    /// What it enforces.
     pub limits: LimitModes,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
@@ -114,6 +117,7 @@ pub struct Held {
     pub rank: Rank,
     /// Its CPUs; empty: not bound.
     pub cpus: CpuSet,
+    pub devices: Vec<Device>,
     /// Whether it has ended; its report follows.
     pub ended: bool,
     /// The checkpoint it resumed from, once it was started.
@@ -163,6 +167,10 @@ pub enum FromNode {
         why: String,
         /// Whether the job's user is not allowed: other nodes will say the same.
         of_user: bool,
+    },
+    /// A prolog, epilog or health check has failed: the node is to be drained.
+    Unfit {
+        reason: String,
     },
     /// Progress reported by ranks of a job, only for ranks with news: a hint, sent with heartbeats.
     Progress {
@@ -226,6 +234,7 @@ pub enum ToNode {
 fn put_held(w: &mut Writer, held: &Held) {
     [held.subtask.0, held.attempt.0, held.rank.0].into_iter().for_each(|v| w.u32(v));
     held.cpus.encode(w);
+    Device::encode_all(w, &held.devices);
     w.u8(u8::from(held.ended));
     put_option(w, held.from, put_restart);
 }
@@ -236,6 +245,7 @@ fn get_held(r: &mut Reader<'_>) -> Result<Held, DecodeError> {
         attempt: Attempt(r.u32()?),
         rank: Rank(r.u32()?),
         cpus: CpuSet::decode(r)?,
+        devices: Device::decode_all(r)?,
         ended: r.bool()?,
         from: get_option(r, super::lists::get_restart)?,
     })
@@ -255,6 +265,7 @@ impl Register {
         w.u8(u8::from(self.synthetic));
         w.u32(self.speed_permille);
         w.u64(self.memory_max_bytes);
+        Device::encode_all(w, &self.devices);
         w.u8(self.kill as u8);
         let LimitModes { memory, pids, cpuset } = self.limits;
         w.u8(u8::from(memory) | u8::from(pids) << 1 | u8::from(cpuset) << 2);
@@ -277,6 +288,7 @@ impl Register {
             synthetic: r.bool()?,
             speed_permille: r.u32()?,
             memory_max_bytes: r.u64()?,
+            devices: Device::decode_all(r)?,
             kill: match r.u8()? {
                 1 => KillMode::Subreaper,
                 2 => KillMode::Cgroup1,
@@ -308,6 +320,7 @@ impl FromNode {
             Self::Closed { .. } => 0x15,
             Self::CannotOpen { .. } => 0x16,
             Self::Progress { .. } => 0x17,
+            Self::Unfit { .. } => 0x1c,
         }
     }
 
@@ -322,6 +335,7 @@ impl FromNode {
                 put_list(w, held, put_held);
             }
             Self::Settled => {}
+            Self::Unfit { reason } => put_text(w, reason),
             Self::Heartbeat { number, load_centi, ranks, done, memory_free_bytes } => {
                 w.u64(*number);
                 w.u32(*load_centi);
@@ -380,6 +394,7 @@ impl FromNode {
                 Self::CannotOpen { job: JobUuid(r.array()?), why: get_text(r, 4096)?, of_user: r.bool()? }
             }
             0x17 => Self::Progress { job: JobUuid(r.array()?), said: get_said(r)? },
+            0x1c => Self::Unfit { reason: get_text(r, 4096)? },
             _ => return Err(DecodeError::Unknown("message")),
         };
         Ok(message)

@@ -68,7 +68,7 @@ pub enum ClusterRecord {
         wants: Box<AllocationWants>,
     },
     /// An allocation holds these CPUs of a node.
-    AllocationHolds { allocation: u64, node: u32, cpus: CpuSet },
+    AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::Device> },
     /// An allocation holds everything it requested: its time limit counts from here.
     AllocationBegan {
         allocation: u64,

@@ -3,7 +3,8 @@
 use super::NODE_NAME_BYTES_MAX;
 use super::lists::{get_option, get_text, put_option, put_text};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::{Attempt, JobUuid, Rank, SubtaskId};
+use crate::wire::Enforced;
+use crate::{Attempt, Counts, JobUuid, Rank, SubtaskId};
 
 /// The state of a node, as shown to users.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -79,6 +80,11 @@ pub struct NodeRow {
     pub load_centi: u32,
     /// Measured speed, in thousandths of the mean.
     pub speed_permille: u32,
+    /// `None` until it registers.
+    pub enforced: Option<Enforced>,
+    pub resources: Counts,
+    /// Those given to jobs.
+    pub resources_used: Counts,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -139,6 +145,9 @@ impl NodeRow {
         [self.cores, self.cores_used, self.ranks].into_iter().for_each(|v| w.u32(v));
         [self.memory_bytes, self.done, self.heartbeats, self.silent_ms].into_iter().for_each(|v| w.u64(v));
         [self.load_centi, self.speed_permille].into_iter().for_each(|v| w.u32(v));
+        put_option(w, self.enforced, |w, enforced| enforced.encode(w));
+        self.resources.encode(w);
+        self.resources_used.encode(w);
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -164,6 +173,9 @@ impl NodeRow {
             silent_ms,
             load_centi: r.u32()?,
             speed_permille: r.u32()?,
+            enforced: get_option(r, Enforced::decode)?,
+            resources: Counts::decode(r)?,
+            resources_used: Counts::decode(r)?,
         })
     }
 }

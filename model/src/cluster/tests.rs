@@ -31,6 +31,7 @@ fn wants() -> Box<Wants> {
             nodes: NodeWants { nodes_min: 2, ..NodeWants::default() },
             cores: 3,
             time_limit_ns: Some(6),
+            resources: Default::default(),
         })),
         waits: Waits {
             after: vec![After { when: When::AfterOk, job: 7 }],
@@ -66,6 +67,7 @@ fn from_node() -> Vec<FromNode> {
         load_centi: 12,
         version: "0.1.0".into(),
         keys: [6; 32],
+        devices: Vec::new(),
     };
     let held = Held {
         subtask: SubtaskId(5),
@@ -74,6 +76,7 @@ fn from_node() -> Vec<FromNode> {
         cpus: CpuSet::from_iter([1, 70]),
         ended: true,
         from: Some(Restart { attempt: Attempt(1), step: 8 }),
+        devices: Vec::new(),
     };
     vec![
         FromNode::Register(Box::new(register)),
@@ -83,6 +86,7 @@ fn from_node() -> Vec<FromNode> {
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
         FromNode::Closed { job: JOB, asked: true },
         FromNode::CannotOpen { job: JOB, why: "no".into(), of_user: true },
+        FromNode::Unfit { reason: "prolog".into() },
         FromNode::Progress { job: JOB, said: said() },
     ]
 }

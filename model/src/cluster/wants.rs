@@ -2,6 +2,7 @@
 
 use super::lists::{get_option, get_texts, put_option, put_texts};
 use super::{NODE_NAME_BYTES_MAX, Ticket, Waits};
+use crate::Counts;
 use crate::codec::{DecodeError, Reader, Writer};
 
 /// No allocation has this number.
@@ -55,6 +56,8 @@ pub struct AllocationWants {
     pub nodes: NodeWants,
     /// Cores on each of them; 0: whole nodes.
     pub cores: u32,
+    /// Counted resources on each of them; whole nodes come with all of theirs.
+    pub resources: Counts,
     /// It ends this long after it got its cores, in ns.
     pub time_limit_ns: Option<u64>,
 }
@@ -83,11 +86,17 @@ impl AllocationWants {
     pub fn encode(&self, w: &mut Writer) {
         self.nodes.encode(w);
         w.u32(self.cores);
+        self.resources.encode(w);
         put_option(w, self.time_limit_ns, |w, ns| w.u64(ns));
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { nodes: NodeWants::decode(r)?, cores: r.u32()?, time_limit_ns: get_option(r, Reader::u64)? })
+        Ok(Self {
+            nodes: NodeWants::decode(r)?,
+            cores: r.u32()?,
+            resources: Counts::decode(r)?,
+            time_limit_ns: get_option(r, Reader::u64)?,
+        })
     }
 }
 

@@ -4,17 +4,18 @@ use super::Array;
 use super::binding::{self, BIND, DISTRIBUTION};
 use super::blocks::{BLOCKS, Blocks};
 use super::failure::{
-    LIMITS, RESTART_ON, SUBTASK_TIME, WARNING, get_restart_on, get_subtask_time, get_warning, put_warning,
+    GROWTH, LIMITS, RESTART_ON, SUBTASK_TIME, WARNING, get_growth, get_restart_on, get_subtask_time,
+    get_warning, put_warning,
 };
 use super::identity::{ContentHash, FileIdentity};
 use super::memory;
-use super::options::{FailurePolicy, JobOptions, MergeKind, MergeTarget, Warning};
+use super::options::{FailurePolicy, Growth, JobOptions, MergeKind, MergeTarget, Warning};
 use super::record::{DomainIdentity, DomainKind, JobRecord};
 use super::section;
 use super::streams::StreamOptions;
 use super::subtasks::Subtasks;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::{Args, Binding, Block, Distribution, JobUuid, Limits, MpiFamily, RestartOn, Subtask};
+use crate::{Args, Binding, Block, Counts, Distribution, JobUuid, Limits, MpiFamily, RestartOn, Subtask};
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -35,9 +36,11 @@ pub const SECTIONS: &[(u16, &str)] = &[
     (WARNING, "warning"),
     (LIMITS, "limits"),
     (SUBTASK_TIME, "subtask-time"),
+    (GROWTH, "growth"),
     (MEMORY, "memory"),
     (BIND, "bind"),
     (DISTRIBUTION, "distribution"),
+    (RESOURCES, "resources"),
     (DOMAIN_SELECTION, "domain-selection"),
     (BLOCKS, "blocks"),
     (OUTPUTS, "outputs"),
@@ -61,6 +64,7 @@ const STREAMS: u16 = 0x10;
 const MPI: u16 = 0x70;
 const RANKS_MIN: u16 = 0x78;
 const MEMORY: u16 = 0x30;
+const RESOURCES: u16 = 0x34;
 const DOMAIN_SELECTION: u16 = 0x58;
 const OUTPUTS: u16 = 0x60;
 const ARRAY: u16 = 0x80;
@@ -130,7 +134,7 @@ fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     if job.options.streams != StreamOptions::default() {
         section::put(w, STREAMS, |w| job.options.streams.encode(w));
     }
-    let FailurePolicy { restarts: _, restart_on, keep_going: _, warning, subtask_time_s } =
+    let FailurePolicy { restarts: _, restart_on, keep_going: _, warning, subtask_time_s, growth } =
         job.options.failure;
     if restart_on != RestartOn::default() {
         section::put(w, RESTART_ON, |w| w.u8(restart_on.bits()));
@@ -144,10 +148,18 @@ fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     if let Some(seconds) = subtask_time_s {
         section::put(w, SUBTASK_TIME, |w| w.u32(seconds));
     }
+    if growth != Growth::default() {
+        section::put(w, GROWTH, |w| {
+            [growth.mem_permille, growth.time_permille].into_iter().for_each(|v| w.u32(v))
+        });
+    }
     if memory::is_needed(&job.subtasks) {
         section::put(w, MEMORY, |w| memory::put(w, &job.subtasks));
     }
     binding::put(w, &job.options);
+    if !job.options.resources.is_empty() {
+        section::put(w, RESOURCES, |w| job.options.resources.encode(w));
+    }
     if let Some(domain) = job.domain.as_ref().filter(|domain| !domain.selection.is_empty()) {
         section::put(w, DOMAIN_SELECTION, |w| w.raw(domain.selection.as_bytes()));
     }
@@ -192,6 +204,7 @@ struct Parts {
     restart_on: RestartOn,
     warning: Option<Warning>,
     subtask_time_s: Option<u32>,
+    growth: Growth,
     limits: Option<Limits>,
     mpi: Option<MpiFamily>,
     ranks_min: Option<u32>,
@@ -199,6 +212,7 @@ struct Parts {
     parameters: Vec<Vec<u8>>,
     bind: Option<Binding>,
     distribution: Distribution,
+    resources: Counts,
 }
 
 fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, DecodeError> {
@@ -229,6 +243,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
             WARNING => parts.warning = Some(get_warning(r)?),
             LIMITS => parts.limits = Some(Limits::decode(r)?),
             SUBTASK_TIME => parts.subtask_time_s = Some(get_subtask_time(r)?),
+            GROWTH => parts.growth = get_growth(r)?,
             MEMORY => parts.memory = Some(memory::get(r)?),
             PARAMETERS => {
                 parts.parameters = get_list(r)?;
@@ -238,6 +253,10 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
             }
             BIND => parts.bind = Some(binding::get_bind(r)?),
             DISTRIBUTION => parts.distribution = binding::get_distribution(r)?,
+            RESOURCES => {
+                let counts = Some(Counts::decode(r)?).filter(|counts| !counts.is_empty());
+                parts.resources = counts.ok_or(DecodeError::Impossible("list of resources"))?;
+            }
             DOMAIN_SELECTION => {
                 let domain =
                     parts.domain.as_mut().ok_or(DecodeError::Impossible("selection without a domain"))?;
@@ -266,6 +285,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     if let Some(options) = &mut parts.options {
         binding::apply(options, parts.bind.take())?;
         options.distribution = parts.distribution;
+        options.resources = parts.resources;
     }
     if lists != Lists::All {
         (parts.argv, parts.env) = (Some(Vec::new()), Some(Vec::new()));
@@ -300,6 +320,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
                 restart_on: parts.restart_on,
                 warning: parts.warning,
                 subtask_time_s: parts.subtask_time_s,
+                growth: parts.growth,
                 ..options.failure
             },
             mpi: parts.mpi,

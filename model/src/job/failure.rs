@@ -1,7 +1,7 @@
 //! The sections of a job record about failures and limits. Each is written only if it differs from the
 //! default.
 
-use super::options::Warning;
+use super::options::{Growth, Warning};
 use crate::RestartOn;
 use crate::codec::{DecodeError, Reader, Writer};
 
@@ -9,6 +9,13 @@ pub(super) const RESTART_ON: u16 = 0x20;
 pub(super) const WARNING: u16 = 0x21;
 pub(super) const SUBTASK_TIME: u16 = 0x23;
 pub(super) const LIMITS: u16 = 0x22;
+pub(super) const GROWTH: u16 = 0x24;
+
+pub(super) fn get_growth(r: &mut Reader<'_>) -> Result<Growth, DecodeError> {
+    let growth = Growth { mem_permille: r.u32()?, time_permille: r.u32()? };
+    let is_proper = Growth::is_factor(growth.mem_permille) && Growth::is_factor(growth.time_permille);
+    (is_proper && growth != Growth::default()).then_some(growth).ok_or(DecodeError::Impossible("factor"))
+}
 
 pub(super) fn get_restart_on(r: &mut Reader<'_>) -> Result<RestartOn, DecodeError> {
     let restart_on = RestartOn::from_bits(r.u8()?).ok_or(DecodeError::Unknown("cause of a restart"))?;

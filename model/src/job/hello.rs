@@ -3,7 +3,7 @@
 use super::{JobOptions, JobRecord, OutputTo, RunInputs, Source};
 use crate::Bind;
 use crate::pattern::Pattern;
-use crate::wire::{Hello, OpenMp, Sink, StreamPlan};
+use crate::wire::{Hello, Host, OpenMp, Sink, StreamPlan};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -45,6 +45,7 @@ impl Hello {
             },
             limits: None,
             place: None,
+            host: Host::default(),
         }
     }
 }
@@ -58,9 +59,6 @@ fn environment(record: &JobRecord) -> Vec<Vec<u8>> {
     if let Some(domain) = &record.domain {
         let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
         domain.variables(merges_grid).iter().for_each(|(name, value)| set(name, value));
-    }
-    if let Some(seconds) = record.options.failure.subtask_time_s {
-        set("DC_SUBTASK_TIME", seconds.to_string().as_bytes());
     }
     env
 }

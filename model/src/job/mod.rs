@@ -25,7 +25,7 @@ pub use codec::{Lists, SECTIONS};
 pub use hello::OPENMP;
 pub use identity::{ContentHash, FileIdentity};
 pub use inputs::{GangLauncher, RunInputs};
-pub use options::{FailurePolicy, JobOptions, MergeKind, MergeTarget, Warning};
+pub use options::{FailurePolicy, Growth, JobOptions, MergeKind, MergeTarget, Warning};
 pub use record::{DomainIdentity, DomainKind, JobRecord};
 pub use source::Source;
 pub use streams::{Found, InputFrom, OutputTo, StreamOptions};

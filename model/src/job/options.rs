@@ -2,7 +2,7 @@
 
 use super::Array;
 use super::streams::StreamOptions;
-use crate::{Bind, Distribution, MpiFamily, RestartOn};
+use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn};
 use std::path::PathBuf;
 
 /// The options of a job. The defaults are those of dcrun, for one rank.
@@ -15,6 +15,8 @@ pub struct JobOptions {
     pub array: Option<Array>,
     /// Cores of a subtask, unless its line in the list sets another number.
     pub cores: u32,
+    /// Counted resources of each rank.
+    pub resources: Counts,
     /// What ranks are bound to, if the user set it.
     pub bind: Option<Bind>,
     /// Whether each rank's CPUs are printed at its launch.
@@ -47,6 +49,7 @@ impl Default for JobOptions {
             ranks_min: None,
             array: None,
             cores: 1,
+            resources: Counts::NONE,
             bind: None,
             bind_verbose: false,
             distribution: Distribution::Cost,
@@ -76,6 +79,7 @@ pub struct FailurePolicy {
     pub warning: Option<Warning>,
     /// The time limit of an attempt, in seconds.
     pub subtask_time_s: Option<u32>,
+    pub growth: Growth,
 }
 
 impl Default for FailurePolicy {
@@ -86,7 +90,34 @@ impl Default for FailurePolicy {
             keep_going: false,
             warning: None,
             subtask_time_s: None,
+            growth: Growth::default(),
         }
+    }
+}
+
+/// The factors by which memory and time grow after they were too little, in thousandths.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Growth {
+    pub mem_permille: u32,
+    pub time_permille: u32,
+}
+
+impl Growth {
+    /// Whether it is 1, or large enough to reach a node's memory in few attempts.
+    #[must_use]
+    pub fn is_factor(permille: u32) -> bool {
+        matches!(permille, 1000 | 1100..=100_000)
+    }
+
+    #[must_use]
+    pub fn of_memory(self) -> bool {
+        self.mem_permille > 1000
+    }
+}
+
+impl Default for Growth {
+    fn default() -> Self {
+        Self { mem_permille: 1000, time_permille: 1500 }
     }
 }
 

@@ -5,7 +5,7 @@ use super::frame;
 use super::values::{get_option, get_restart, put_option, put_restart};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::versions::VERSIONS;
-use crate::{Attempt, CpuSet, JobUuid, Rank, Restart, SubtaskId};
+use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId};
 
 /// The least encoded size of an attempt, in bytes.
 const KNOWN_BYTES_MIN: usize = 18;
@@ -55,6 +55,7 @@ pub struct Known {
     pub rank: Rank,
     /// CPUs it is bound to; empty: not bound.
     pub cpus: CpuSet,
+    pub devices: Vec<Device>,
     pub phase: KnownPhase,
     /// The checkpoint it was told to resume from.
     pub from: Option<Restart>,
@@ -125,6 +126,7 @@ impl Known {
         w.u32(self.attempt.0);
         w.u32(self.rank.0);
         self.cpus.encode(w);
+        Device::encode_all(w, &self.devices);
         w.u8(self.phase as u8);
         put_option(w, self.from, put_restart);
     }
@@ -135,6 +137,7 @@ impl Known {
             attempt: Attempt(r.u32()?),
             rank: Rank(r.u32()?),
             cpus: CpuSet::decode(r)?,
+            devices: Device::decode_all(r)?,
             phase: match r.u8()? {
                 0 => KnownPhase::Waiting,
                 1 => KnownPhase::Running,

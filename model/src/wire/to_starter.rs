@@ -1,7 +1,7 @@
 //! Messages to a starter: the job, launches, stops.
 
 use super::values::{get_list, get_option, get_restart, put_list, put_option, put_restart};
-use super::{Fence, InputThen, Opening, Place, StreamPlan, frame};
+use super::{Fence, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::versions::VERSIONS;
 use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
@@ -35,6 +35,7 @@ pub struct Hello {
     pub limits: Option<Limits>,
     /// Its place in a cluster; `None`: on a single machine.
     pub place: Option<Place>,
+    pub host: Host,
 }
 
 /// How a rank's OpenMP runtime is configured for its CPUs.
@@ -62,6 +63,7 @@ pub struct Launch {
     pub cores: u32,
     /// The OS's NUMA node to prefer memory from.
     pub numa: Option<u32>,
+    pub given: Given,
     pub cells: u64,
     pub block: Option<Block>,
     /// Arguments after the kernel's own.
@@ -168,6 +170,7 @@ fn put_launch(w: &mut Writer, launch: &Launch) {
     launch.cpus.encode(w);
     w.u32(launch.cores);
     put_option(w, launch.numa, |w, node| w.u32(node));
+    launch.given.encode(w);
     w.u64(launch.cells);
     put_option(w, launch.block, |w, b| [b.x0, b.y0, b.x1, b.y1].into_iter().for_each(|v| w.u32(v)));
     put_list(w, &launch.args);
@@ -186,6 +189,7 @@ fn get_launch(r: &mut Reader<'_>) -> Result<Launch, DecodeError> {
         cpus: CpuSet::decode(r)?,
         cores: r.u32()?,
         numa: get_option(r, Reader::u32)?,
+        given: Given::decode(r)?,
         cells: r.u64()?,
         block: get_option(r, |r| Ok(Block { x0: r.u32()?, y0: r.u32()?, x1: r.u32()?, y1: r.u32()? }))?,
         args: get_list(r)?,
@@ -211,6 +215,7 @@ impl ToStarter {
                 hello.streams.encode(w);
                 put_option(w, hello.limits.as_ref(), |w, limits| limits.encode(w));
                 put_option(w, hello.place.as_ref(), |w, place| place.encode(w));
+                hello.host.encode(w);
             }),
             Self::Launch(launch) => frame(out, 2, |w| put_launch(w, launch)),
             Self::Stop { subtask, attempt, signal } => frame(out, 3, |w| {
@@ -286,6 +291,7 @@ impl ToStarter {
                     streams: StreamPlan::decode(r)?,
                     limits: get_option(r, Limits::decode)?,
                     place: get_option(r, Place::decode)?,
+                    host: Host::decode(r)?,
                 }))
             }
             2 => Self::Launch(Box::new(get_launch(r)?)),

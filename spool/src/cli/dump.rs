@@ -107,6 +107,12 @@ fn words(record: &Record) -> String {
         Record::Stopping { reason } => format!("stopping: {}", stop_reason(*reason)),
         Record::Merging => "merging".to_owned(),
         Record::Merged => "merged".to_owned(),
+        Record::Raised { subtask, mem_bytes: 0, time_s } => format!("subtask {subtask} gets {time_s} s"),
+        Record::Raised { subtask, mem_bytes, .. } => format!("subtask {subtask} gets {mem_bytes} bytes"),
+        Record::Adjusted(it) => format!(
+            "later subtasks get {}/1000 of their memory and {} s (0: as asked)",
+            it.mem_permille, it.time_s
+        ),
         Record::Ended { status } => format!("ended, status {status}"),
         Record::Node { host, cores, usable, predicted_ns } => {
             let predicted = predicted_ns.map_or(String::new(), |ns| format!(", predicted {} s", seconds(ns)));
@@ -164,6 +170,10 @@ fn object(seq: u64, record: &Record) -> Value {
         Record::Stopping { reason } => ("stopping", json!({ "reason": stop_reason(*reason) })),
         Record::Merging => ("merging", json!({})),
         Record::Merged => ("merged", json!({})),
+        Record::Raised { subtask, mem_bytes, time_s } => {
+            ("raised", json!({ "subtask": subtask.0, "mem_bytes": mem_bytes, "time_s": time_s }))
+        }
+        Record::Adjusted(it) => ("adjusted", json!({ "mem_permille": it.mem_permille, "time_s": it.time_s })),
         Record::Ended { status } => ("ended", json!({ "status": status })),
         Record::Node { host, cores, usable, predicted_ns } => {
             ("node", json!({ "host": host, "cores": cores, "usable": usable, "predicted_ns": predicted_ns }))

@@ -125,7 +125,7 @@ impl States {
             }
             Record::Ended { status } => self.job = JobState::Ended(status),
             // Only `dcrun --report` uses these.
-            Record::Node { .. } | Record::Measured { .. } => {}
+            Record::Node { .. } | Record::Measured { .. } | Record::Raised { .. } | Record::Adjusted(_) => {}
         }
     }
 

@@ -3,11 +3,12 @@
 
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{
-    Attempt, CpuSet, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId,
+    Adjustment, Attempt, CpuSet, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, ResultMeta, StopReason,
+    SubtaskId,
 };
 
 /// The type numbers of records and their names, as `docs/spool-format.md` lists them.
-pub const TYPES: [(u16, &str); 15] = [
+pub const TYPES: [(u16, &str); 17] = [
     (EPOCH, "Epoch"),
     (GRANTED, "Granted"),
     (LAUNCHED, "Launched"),
@@ -21,6 +22,8 @@ pub const TYPES: [(u16, &str); 15] = [
     (ENDED, "Ended"),
     (NODE, "Node"),
     (MEASURED, "Measured"),
+    (RAISED, "Raised"),
+    (ADJUSTED, "Adjusted"),
     (LAUNCHED_ON, "LaunchedOn"),
     (RESULT_LOST, "ResultLost"),
 ];
@@ -38,6 +41,8 @@ const MERGED: u16 = 10;
 const ENDED: u16 = 11;
 const NODE: u16 = 80;
 const MEASURED: u16 = 81;
+const RAISED: u16 = 96;
+const ADJUSTED: u16 = 97;
 /// A launch on a node of a cluster; on one machine it is [`LAUNCHED`].
 const LAUNCHED_ON: u16 = 128;
 const RESULT_LOST: u16 = 129;
@@ -59,6 +64,8 @@ pub(super) fn number(record: &Record) -> u16 {
         Record::Ended { .. } => ENDED,
         Record::Node { .. } => NODE,
         Record::Measured { .. } => MEASURED,
+        Record::Raised { .. } => RAISED,
+        Record::Adjusted(_) => ADJUSTED,
         Record::ResultLost { .. } => RESULT_LOST,
     }
 }
@@ -118,6 +125,12 @@ pub(super) fn encode(record: &Record, w: &mut Writer) {
             w.u8(kind);
             w.u8(signal);
         }
+        Record::Raised { subtask, mem_bytes, time_s } => {
+            w.u32(subtask.0);
+            w.u64(*mem_bytes);
+            w.u32(*time_s);
+        }
+        Record::Adjusted(adjustment) => adjustment.encode(w),
         Record::Merging | Record::Merged => {}
         Record::Ended { status } => w.u8(*status),
         Record::Node { host, cores, usable, predicted_ns } => {
@@ -196,6 +209,8 @@ pub(super) fn decode(number: u16, payload: &[u8]) -> Result<Record, DecodeError>
             },
         },
         RESULT_LOST => Record::ResultLost { subtask: SubtaskId(r.u32()?), attempt: Attempt(r.u32()?) },
+        RAISED => Record::Raised { subtask: SubtaskId(r.u32()?), mem_bytes: r.u64()?, time_s: r.u32()? },
+        ADJUSTED => Record::Adjusted(Adjustment::decode(r)?),
         MERGING => Record::Merging,
         MERGED => Record::Merged,
         ENDED => Record::Ended { status: r.u8()? },

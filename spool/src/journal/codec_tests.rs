@@ -40,7 +40,7 @@ fn what_is_read_is_written_again_the_same() {
 fn the_table_of_types_is_whole() {
     let mut seen = std::collections::BTreeSet::new();
     for record in records() {
-        let mut name = format!("{record:?}").split([' ', '{']).next().unwrap().to_owned();
+        let mut name = format!("{record:?}").split([' ', '{', '(']).next().unwrap().to_owned();
         if matches!(record, Record::Launched { node: 1.., .. }) {
             name.push_str("On");
         }

@@ -53,5 +53,11 @@ pub fn records() -> Vec<Record> {
     records.push(Record::Launched { subtask, attempt, rank: Rank(3), cpus, node: 17 });
     records.push(Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost });
     records.push(Record::ResultLost { subtask, attempt });
+    records.push(Record::Raised { subtask, mem_bytes: 1 << 40, time_s: 90 });
+    records.push(Record::Adjusted(dc_model::Adjustment {
+        mem_permille: 1250,
+        mem_max_bytes: 1 << 40,
+        time_s: 9,
+    }));
     records
 }

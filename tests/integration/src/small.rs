@@ -13,6 +13,8 @@ use tempfile::TempDir;
 pub struct Small {
     dir: TempDir,
     daemons: Vec<(String, Child)>,
+    /// Variables for all commands and daemons that are started later.
+    pub env: Vec<(&'static str, PathBuf)>,
 }
 
 impl Small {
@@ -27,7 +29,7 @@ impl Small {
 
     pub fn without_nodes() -> Self {
         let dir = tempfile::Builder::new().prefix("dc-test-").tempdir().unwrap();
-        let mut small = Self { dir, daemons: Vec::new() };
+        let mut small = Self { dir, daemons: Vec::new(), env: Vec::new() };
         small.configure("lease = \"6s\"");
         small.start_dcsched();
         small
@@ -41,10 +43,15 @@ impl Small {
 
     /// Kills dcsched; nodes and ranks continue.
     pub fn kill_dcsched(&mut self) {
-        let at = self.daemons.iter().position(|(name, _)| name == "dcsched").unwrap();
-        let (_, mut dcsched) = self.daemons.remove(at);
-        dcsched.kill().unwrap();
-        dcsched.wait().unwrap();
+        self.kill("dcsched");
+    }
+
+    /// Kills the first daemon of this program.
+    pub fn kill(&mut self, program: &str) {
+        let at = self.daemons.iter().position(|(name, _)| name == program).unwrap();
+        let (_, mut daemon) = self.daemons.remove(at);
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
     }
 
     /// Writes dc.toml, with these lines in `[scheduler]`.
@@ -69,6 +76,7 @@ impl Small {
             command.env_remove(name);
         }
         command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
+        command.envs(self.env.iter().cloned());
         command.env("DC_CONFIG", self.path("dc.toml")).env("XDG_STATE_HOME", self.path("state"));
         command
     }

@@ -55,7 +55,7 @@ fn nodes_jobs_and_subtasks_as_they_are() {
     });
     let (_, out, _) = small.said("dcinfo", &[]);
     assert!(out.starts_with("NAME  STATE  ADDRESS"), "{out}");
-    assert!(out.ends_with("2 nodes: 2 up; 2 of 4 cores used, 2 ranks run\n"), "{out}");
+    assert!(out.contains("2 nodes: 2 up; 2 of 4 cores used, 2 ranks run"), "{out}");
 
     let (status, out, err) = small.said("dcqueue", &["-s", "77"]);
     assert!(status == 1 && out.ends_with("0 subtasks\n") && err.contains("77"), "{out}{err}");

@@ -294,6 +294,7 @@ fn variables_of_a_rank() {
         command.env_remove(name);
     }
     command
+        .args(["--mem", "100M"])
         .args(["-n", "1", "--compat-env", "--subtask-time", "1h", "--merge"])
         .arg(format!("grid:{}", dir.path().join("out.npy").display()))
         .arg("--domain")
@@ -316,7 +317,8 @@ fn variables_of_a_rank() {
     let others: Words =
         of_user(&page).union(&of_merge).chain(&of_mpi).chain(&of_files).chain(&of_tables).cloned().collect();
     let of_clusters = variables_in_items(&section(&page, "Ss", "Set in some jobs of a cluster"));
-    let set = listed.difference(&(&others | &of_clusters)).cloned().collect();
+    let of_resources = variables_in_items(&section(&page, "Ss", "Set with --gpus or --gres"));
+    let set = listed.difference(&(&(&others | &of_clusters) | &of_resources)).cloned().collect();
     assert_same("variables", ("a rank's environment", &found), ("dc-kernel(7)", &set));
 }
 

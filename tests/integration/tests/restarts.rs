@@ -296,7 +296,8 @@ fn a_subtask_that_hangs_is_tried_again() {
         if [ $DC_SUBTASK.$DC_ATTEMPT = 1.1 ]; then trap 'exit 0' TERM; sleep 1000 & wait; fi; echo "$DC_SUBTASK of $DC_SUBTASK_TIME""#;
     let done = place.dcrun("-n 3 --subtask-time 2s").script(script).run().ends_with(0);
     let done = done.says_in_a_line(&["subtask 1, attempt 1", "after 2 s (--subtask-time)", "starts again"]);
-    assert_eq!(done.sorted(), ["0 of 2", "1 of 2", "2 of 2"]);
+    assert_eq!(done.sorted(), ["0 of 2", "1 of 3", "2 of 2"]);
+    done.says(&["beginning with 3 s", "time: 1 retry got more, up to 3 s"]);
     assert_eq!(place.noted("start").len(), 4);
     let hangs = place.dcrun("-n 1 --restarts 0 --spool job --subtask-time 1s").words("sleep 1000").run();
     hangs.ends_with(124).says(&["--subtask-time", "not started again"]);

@@ -147,6 +147,7 @@ impl Job {
                 attempt: known.attempt,
                 rank: known.rank,
                 cpus: known.cpus.clone(),
+                devices: known.devices.clone(),
                 ended: known.phase == KnownPhase::Ended,
                 from: known.from,
             });

@@ -58,6 +58,7 @@ impl Starter {
             argv: [&argv, &[]],
             env: [&others, &env],
             cwd: job.cwd.as_deref(),
+            groups: &[],
             cpus: &CpuSet::new(),
             numa: None,
             stdin: None,

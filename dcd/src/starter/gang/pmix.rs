@@ -60,6 +60,7 @@ impl Starter {
             argv: [&argv, &[]],
             env: [job.env.shared(), &[]],
             cwd: None,
+            groups: &[],
             cpus: &CpuSet::new(),
             numa: None,
             stdin: None,

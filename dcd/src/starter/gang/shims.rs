@@ -77,6 +77,7 @@ impl Starter {
                 cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
                 cpus: plan.cpus.clone(),
                 numa: plan.numa,
+                groups: bytes(&[plan.groups, &[]]),
                 files_max: plan.files_max,
             });
             for stream in [Some(plan.stdout), Some(plan.stderr), plan.stdin].into_iter().flatten() {

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 /// The additional state of a serving starter.
 #[derive(Debug)]
 pub(super) struct Serve {
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     door: Door,
     lease: Lease,
     pub(super) starter_inc: u64,

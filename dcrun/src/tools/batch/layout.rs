@@ -4,6 +4,7 @@
 use super::array::Tasks;
 use super::options::Options;
 use dc_model::cluster::{AllocationWants, NODE_NAME_BYTES_MAX, NodeRow, NodeWants, Wants};
+use dc_model::resources::Counts;
 use dc_model::{hostlist, size, timespec};
 
 /// The most tasks, cores or nodes of a script.
@@ -16,6 +17,8 @@ const HOSTS_MAX: usize = 1 << 16;
 pub struct Layout {
     pub wants: AllocationWants,
     pub tasks: u32,
+    /// The memory on each node; 0: no limit.
+    pub mem_bytes: u64,
     /// The number of nodes that are large enough.
     nodes_fit: u32,
 }
@@ -45,6 +48,20 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
         Some(name) => Err(wrong(format!("no node is called {}: dcinfo lists them", name.escape_debug()))),
         None => Ok(names),
     }
+}
+
+/// The counted resources on each of `nodes` nodes with `tasks` tasks each.
+fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
+    let gpus = |option, given: &Option<String>| count(option, given.as_deref().filter(|given| *given != "0"));
+    let most = gpus("--gpus-per-node", &options.gpus_per_node)?
+        .max(gpus("--gpus", &options.gpus)?.map(|all| all.div_ceil(nodes)))
+        .max(gpus("--gpus-per-task", &options.gpus_per_task)?.map(|each| each.saturating_mul(tasks)));
+    Counts::of_options(most.map(|most| most.to_string()).as_deref(), options.gres.as_deref())
+}
+
+/// The end of a message about a request.
+fn with(resources: &Counts) -> String {
+    if resources.is_empty() { String::new() } else { format!(" and {resources}") }
 }
 
 impl Layout {
@@ -88,7 +105,11 @@ impl Layout {
             0 => "all cores".to_owned(),
             cores => count(cores, "core"),
         };
-        format!("{} would get {nodes} with {cores} each", count(self.tasks, "task"))
+        format!(
+            "{} would get {nodes} with {cores}{} each",
+            count(self.tasks, "task"),
+            with(&self.wants.resources)
+        )
     }
 
     /// What the options ask for, on these nodes; without any the scheduler lets the script wait.
@@ -128,7 +149,7 @@ impl Layout {
         sizes.sort_unstable_by(|a, b| b.cmp(a));
         except.extend(small.into_iter().map(|node| node.name.clone()));
         let (min, max) = range.unwrap_or((1, (sizes.len() as u32).max(tasks.unwrap_or(1).min(COUNT_MAX))));
-        let wants = |nodes_min: u32, cores: u32| AllocationWants {
+        let wants = |nodes_min: u32, cores: u32, resources| AllocationWants {
             nodes: NodeWants {
                 nodes_min,
                 only: only.clone(),
@@ -136,23 +157,28 @@ impl Layout {
                 ..NodeWants::default()
             },
             cores: if is_whole { 0 } else { cores },
+            resources,
             time_limit_ns: time.map(|time| time.ms.saturating_mul(1_000_000)),
         };
         for count in min..=max {
             let all = tasks.unwrap_or_else(|| count.saturating_mul(per_node.unwrap_or(1)));
             let each = all.div_ceil(count);
             let needs = each.saturating_mul(cores).max(for_mem);
+            let resources = resources(options, count, each)?;
+            let has = |node: &NodeRow| {
+                resources.iter().all(|(kind, count)| node.resources.get(kind) >= Some(count))
+            };
+            let nodes_fit = large.iter().filter(|node| node.cores >= needs && has(node)).count() as u32;
             // Without any node the largest is unknown.
-            let fits = sizes.is_empty() || sizes.get(count as usize - 1).is_some_and(|size| *size >= needs);
-            if fits && per_node.is_none_or(|most| each <= most) {
-                let nodes_fit = sizes.iter().filter(|size| **size >= needs).count() as u32;
-                return Ok(Self { wants: wants(count, needs), tasks: all, nodes_fit });
+            if (sizes.is_empty() || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
+                return Ok(Self { wants: wants(count, needs, resources), tasks: all, mem_bytes, nodes_fit });
             }
         }
         let all = tasks.unwrap_or_else(|| min.saturating_mul(per_node.unwrap_or(1)));
         let most = sizes.first().copied().unwrap_or(0);
         Err(format!(
-            "{all} tasks of {cores} cores do not fit: there are {} nodes for it, the largest with {most} cores",
+            "{all} tasks of {cores} cores{} do not fit: there are {} nodes for it, the largest with {most} cores",
+            with(&resources(options, min, all.div_ceil(min))?),
             sizes.len()
         ))
     }
@@ -202,6 +228,10 @@ mod tests {
             ("-N 4", "3 nodes"),
             ("-N 2 -n 12", "do not fit"),
             ("-n 0", "-n 0"),
+            ("--gres gpu:1", "and gpu:1 do not fit"),
+            ("-N 2 -G 3", "and gpu:2 do not fit"),
+            ("-n 2 --gpus-per-task 2", "and gpu:4 do not fit"),
+            ("--gpus-per-node a100:1", "wanted a number"),
             ("-N 3-2", "-N 3-2"),
             ("-t soon", "-t soon"),
             ("--mem 9G", "no node with 9"),

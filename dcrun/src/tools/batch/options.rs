@@ -54,6 +54,18 @@ pub struct Options {
     /// Memory on each node, for the script and its jobs together
     #[arg(long, value_name = "SIZE")]
     pub mem: Option<String>,
+    /// GPUs in all, equally many on each node
+    #[arg(short = 'G', long, value_name = "COUNT")]
+    pub gpus: Option<String>,
+    /// GPUs on each node
+    #[arg(long, value_name = "COUNT")]
+    pub gpus_per_node: Option<String>,
+    /// GPUs for each task
+    #[arg(long, value_name = "COUNT")]
+    pub gpus_per_task: Option<String>,
+    /// Counted resources on each node: gpu:2,fpga:1
+    #[arg(long, value_name = "LIST")]
+    pub gres: Option<String>,
     /// Run the script once for each index or line: 1-100, 0-30:5, 1,4,7-9, @FILE; then %N for N at a time
     #[arg(short, long, value_name = "TASKS")]
     pub array: Option<String>,
@@ -84,6 +96,10 @@ const SLURMS: &[(&str, &str)] = &[
     ("--nodelist", "-w"),
     ("--exclude", "-x"),
     ("--mem", ""),
+    ("--gpus", "-G"),
+    ("--gpus-per-node", ""),
+    ("--gpus-per-task", ""),
+    ("--gres", ""),
     ("--array", "-a"),
     ("--dependency", "-d"),
     ("--begin", "-b"),
@@ -116,6 +132,10 @@ impl Options {
             exclude: self.exclude.or(others.exclude),
             exclusive: self.exclusive || others.exclusive,
             mem: self.mem.or(others.mem),
+            gpus: self.gpus.or(others.gpus),
+            gpus_per_node: self.gpus_per_node.or(others.gpus_per_node),
+            gpus_per_task: self.gpus_per_task.or(others.gpus_per_task),
+            gres: self.gres.or(others.gres),
             array: self.array.or(others.array),
             dependency: self.dependency.or(others.dependency),
             begin: self.begin.or(others.begin),

@@ -12,6 +12,7 @@ use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, OPENMP, OutputTo, RunInputs, StreamOptions, Subtasks,
 };
 use dc_model::pattern::Pattern;
+use dc_model::resources::Counts;
 use dc_model::{Bind, JobUuid, RestartOn, Subtask};
 use dc_spool::files::{TMP_PREFIX, shown};
 use nix::unistd::{User, getuid};
@@ -154,7 +155,7 @@ pub fn make(
     let shell = Path::new(SHELL);
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     let argv = [b"sh".to_vec(), b"-c".to_vec(), text, script.name.clone().into_bytes()];
-    let each = Subtask::plain(1, layout.wants.cores.max(1));
+    let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::plain(1, layout.wants.cores.max(1)) };
     let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
     let record = JobRecord {
         uuid: JobUuid(uuid),
@@ -169,6 +170,7 @@ pub fn make(
             ranks: array.map_or(1, |array| layout.at_once(array)),
             array: array.map(|array| array.indices.clone()),
             bind: whole.then_some(Bind::None),
+            resources: if layout.holds(array) { Counts::NONE } else { layout.wants.resources.clone() },
             cores: layout.wants.cores.max(1),
             streams: StreamOptions {
                 stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),

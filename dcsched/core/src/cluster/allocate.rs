@@ -37,6 +37,7 @@ impl Cluster {
             && self.is_in_queue(id, node)
             && !self.cannot_run(node, id)
             && self.outlasts(node, id)
+            && self.is_equipped(id, node)
     }
 
     pub(super) fn may_use(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {
@@ -144,6 +145,7 @@ impl Cluster {
         if let Some(fitting) = cores.memory_free_bytes().checked_div(appetite.piece_mem_bytes) {
             slots = slots.min(u32::try_from(fitting).unwrap_or(u32::MAX));
         }
+        slots = slots.min(self.ranks_equipped(id, cores) / self.ranks_of_piece(id, appetite));
         slots.saturating_mul(piece)
     }
 
@@ -161,12 +163,12 @@ impl Cluster {
     ) -> u32 {
         let room =
             self.room(id, wants, node, appetite).min(cores_max.next_multiple_of(appetite.piece.max(1)));
+        if self.counting(id).is_some() && !wants.exclusive {
+            self.give_pieces(now, id, node, room, appetite, out);
+            return room;
+        }
         let Some(pool) = self.pool(id, node) else { return 0 };
         let count = if wants.exclusive { pool.free() } else { room };
-        let cores = pool.pick(count);
-        if cores.is_empty() {
-            return 0;
-        }
         let slots = u64::from(room / appetite.piece.max(1));
         let mem_bytes_max = appetite.piece_mem_bytes;
         let memory_bytes = if wants.exclusive && mem_bytes_max > 0 {
@@ -174,6 +176,10 @@ impl Cluster {
         } else {
             slots.saturating_mul(mem_bytes_max).min(pool.memory_free_bytes())
         };
+        let cores = self.pick_part(id, node, count, slots as u32 * self.ranks_of_piece(id, appetite));
+        if cores.is_empty() {
+            return 0;
+        }
         self.join(now, id, node, &cores, memory_bytes, |_| Vec::new(), out);
         if wants.exclusive { room.max(1) } else { cores.len() as u32 }
     }
@@ -210,6 +216,7 @@ impl Cluster {
         let pool = self.pool_mut(id, node_id)?;
         let topology = pool.part(cores)?;
         pool.take(cores, memory_bytes);
+        let devices = pool.stock.tied_to(cores);
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
         let ranks_per_node = self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.nodes.ranks_per_node);
         node.jobs.insert(id);
@@ -219,6 +226,7 @@ impl Cluster {
             node: node_id,
             topology,
             memory_max_bytes: (memory_bytes > 0).then_some(memory_bytes),
+            devices,
             speed_permille: node.speed(),
             ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),
         };

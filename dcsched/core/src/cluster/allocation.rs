@@ -132,6 +132,7 @@ impl Cluster {
     ) -> bool {
         let Some(allocation) = self.durable.allocations.get(&id) else { return true };
         let (wants, cores) = (allocation.wants.nodes.clone(), allocation.wants.cores);
+        let resources = allocation.wants.resources.clone();
         let (count, has_begun) = (allocation.missing(), allocation.began.is_some());
         if count == 0 {
             self.note_served(id);
@@ -144,6 +145,7 @@ impl Cluster {
             let needed = of.filter(|_| cores == 0).map_or(cores, Cores::all);
             u64::from(needed) <= cores_max
                 && self.free_for(id, *node) >= needed
+                && of.is_some_and(|of| self.ranks_equipped(id, of) > 0)
                 && self.may_use(id, &wants, *node)
         };
         let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= cores && self.rooms.len() >= count);
@@ -156,8 +158,12 @@ impl Cluster {
         }
         for node in free {
             let Some(of) = self.nodes.get(&node).map(|node| &node.cores) else { continue };
-            let cpus = of.cpus(&of.pick(if cores == 0 { of.free() } else { cores }));
-            self.commit(ClusterRecord::AllocationHolds { allocation: id, node, cpus }, out);
+            let (picked, devices) = match cores {
+                0 => (of.pick(of.free()), of.stock.free.clone()),
+                _ => of.pick_with(cores, &resources, 1),
+            };
+            let cpus = of.cpus(&picked);
+            self.commit(ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices }, out);
             self.hold(id, node);
         }
         self.note_served(id);
@@ -192,9 +198,13 @@ impl Cluster {
         if cores.is_empty() {
             return;
         }
+        let devices =
+            self.durable.allocations.get(&id).and_then(|allocation| allocation.devices.get(&node_id));
+        node.cores.stock.tie(&cores, devices.cloned().unwrap_or_default());
         let carved = node.cores.carve(&cores);
         if self.durable.jobs.contains_key(&id) {
-            live.own.insert(node_id, carved.clone());
+            // The script's memory is a limit, and is not counted a second time.
+            live.own.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
         }
         live.cores.insert(node_id, carved);
         node.jobs.insert(id);

@@ -13,7 +13,12 @@ fn nodes(count: u32) -> NodeWants {
 /// Requests an allocation of `count` nodes with `cores` cores each; returns its number.
 fn allocate(world: &mut World, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
     let time_limit_ns = time_limit_s.map(|s| s * SECOND);
-    let wants = Box::new(AllocationWants { nodes: nodes(count), cores, time_limit_ns });
+    let wants = Box::new(AllocationWants {
+        nodes: nodes(count),
+        cores,
+        time_limit_ns,
+        resources: Default::default(),
+    });
     let allocation = Box::new(AllocationRequest { key: [key; 16], uid: 1000, wants });
     world.step(Event::Allocate { request: u64::from(key), allocation });
     world.sync();
@@ -136,7 +141,12 @@ fn it_survives_a_restart_of_the_scheduler_and_the_loss_of_a_node() {
 /// Submits a job of one core that begins and ends with an allocation.
 fn submit_script(world: &mut World, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
     let time_limit_ns = time_limit_s.map(|s| s * SECOND);
-    let holds = Some(Box::new(AllocationWants { nodes: nodes(count), cores, time_limit_ns }));
+    let holds = Some(Box::new(AllocationWants {
+        nodes: nodes(count),
+        cores,
+        time_limit_ns,
+        resources: Default::default(),
+    }));
     world.submit_with(key, &[1], Wants { holds, detached: true, ..Wants::default() })
 }
 

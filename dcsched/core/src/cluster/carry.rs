@@ -30,6 +30,8 @@ impl Cluster {
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch);
         job.step_all(now.saturating_sub(live.began.unwrap_or(now)), events, &mut actions);
+        let most = job.most().mem_bytes;
+        self.is_dirty |= std::mem::replace(&mut live.mem_bytes_max, most) != most;
         for action in actions.drain(..) {
             self.carry_out(now, id, action, out);
         }
@@ -66,11 +68,13 @@ impl Cluster {
                 self.pending.push_back((self.seq, id, job_seq));
             }
             JobAction::Sync => self.ask_sync(out),
-            JobAction::Launch { subtask, attempt, rank, placement, before, after } => {
+            JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
+                self.share_allocation(id, &mut placement);
                 let Some(node) = self.on_launching(now, id, placement.part, out) else { return };
                 out.push(Action::Launch { node, job: id, subtask, attempt, rank, placement, before, after });
             }
-            JobAction::LaunchGang { attempt, members, nodes, before } => {
+            JobAction::LaunchGang { attempt, mut members, nodes, before } => {
+                members.iter_mut().for_each(|member| self.share_allocation(id, &mut member.placement));
                 let part = members.first().map_or(0, |member| member.placement.part);
                 let Some(node) = self.on_launching(now, id, part, out) else { return };
                 out.push(Action::LaunchGang { node, job: id, attempt, members, nodes, before });

@@ -11,7 +11,15 @@ fn plain() -> Wants {
 
 fn script() -> Wants {
     let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
-    Wants { holds: Some(Box::new(AllocationWants { nodes, cores: 1, time_limit_ns: None })), ..plain() }
+    Wants {
+        holds: Some(Box::new(AllocationWants {
+            nodes,
+            cores: 1,
+            time_limit_ns: None,
+            resources: Default::default(),
+        })),
+        ..plain()
+    }
 }
 
 /// Returns whether the change is accepted.

@@ -1,5 +1,6 @@
 //! The cores and the memory of a node, and which of them are free to be given to jobs.
 
+use super::stock::Stock;
 use dc_model::{CpuSet, Topology};
 
 #[derive(Clone, Default, Debug)]
@@ -14,6 +15,7 @@ pub(super) struct Cores {
     memory_free_bytes: u64,
     /// For a pool made by `carve`: its cores.
     carved: Vec<u32>,
+    pub stock: Stock,
 }
 
 impl Cores {
@@ -81,6 +83,16 @@ impl Cores {
         (0..).zip(&topology.cores).filter(|(_, core)| has(&core.cpus)).map(|(index, _)| index).collect()
     }
 
+    /// The OS's number of a core's NUMA node.
+    pub fn numa_of(&self, core: u32) -> Option<u32> {
+        Some(self.topology.as_ref()?.numa.get(*self.domains.get(core as usize)? as usize)?.os_index)
+    }
+
+    /// The same pool with this much memory, all of it free.
+    pub fn with_memory(&self, memory_bytes: u64) -> Self {
+        Self { memory_bytes, memory_free_bytes: memory_bytes, ..self.clone() }
+    }
+
     /// The CPUs of these cores.
     pub fn cpus(&self, cores: &[u32]) -> CpuSet {
         let all = self.topology.as_ref().map_or(&[][..], |topology| &topology.cores);
@@ -102,6 +114,7 @@ impl Cores {
             memory_bytes,
             memory_free_bytes: 0,
             carved: cores.to_vec(),
+            stock: Stock::new(self.stock.tied_to(cores)),
             ..self.clone()
         };
         carved.give_back(cores, memory_bytes);
@@ -158,6 +171,7 @@ impl Cores {
             self.free_of_domains[self.domains[*core as usize] as usize] += 1;
         }
         self.free += cores.len() as u32;
+        self.stock.on_given_back(cores);
         self.memory_free_bytes = (self.memory_free_bytes.saturating_add(memory_bytes)).min(self.memory_bytes);
     }
 }

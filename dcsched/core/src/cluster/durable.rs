@@ -50,11 +50,21 @@ pub(super) struct Allocation {
     pub is_freed: bool,
     /// The CPUs that it holds, by node.
     pub holds: BTreeMap<NodeId, CpuSet>,
+    /// The devices that it holds, on those nodes where it has any.
+    pub devices: BTreeMap<NodeId, Vec<dc_model::Device>>,
 }
 
 impl Allocation {
     pub fn new(key: [u8; 16], uid: u32, wants: Box<AllocationWants>) -> Self {
-        Self { key, uid, wants, began: None, is_freed: false, holds: BTreeMap::new() }
+        Self {
+            key,
+            uid,
+            wants,
+            began: None,
+            is_freed: false,
+            holds: BTreeMap::new(),
+            devices: BTreeMap::new(),
+        }
     }
 
     /// When its time limit ends.
@@ -197,7 +207,10 @@ impl Durable {
                 self.last_job = *allocation;
                 self.allocations.insert(*allocation, Allocation::new(*key, *uid, wants.clone()));
             }
-            ClusterRecord::AllocationHolds { allocation, node, cpus } => {
+            ClusterRecord::AllocationHolds { allocation, node, cpus, devices } => {
+                if !devices.is_empty() {
+                    self.allocation(*allocation)?.devices.insert(*node, devices.clone());
+                }
                 self.allocation(*allocation)?.holds.insert(*node, cpus.clone());
             }
             ClusterRecord::AllocationBegan { allocation, at } => {
@@ -225,6 +238,7 @@ impl Durable {
                 seen.map(|seen| self.by_name.remove(&seen.name));
                 self.allocations.values_mut().for_each(|allocation| {
                     allocation.holds.remove(node);
+                    allocation.devices.remove(node);
                 });
             }
             ClusterRecord::LeaseTold { lease_ns } => self.lease_ns = *lease_ns,

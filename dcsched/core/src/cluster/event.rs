@@ -25,6 +25,7 @@ pub struct Registration {
     pub speed_permille: u32,
     /// The most memory that all ranks together may have, in bytes; 0: all memory of its domains.
     pub memory_max_bytes: u64,
+    pub devices: Vec<dc_model::Device>,
 }
 
 /// A job as it is submitted.

@@ -68,6 +68,9 @@ impl Cluster {
         {
             return format!("{} cannot run it: {why}", self.name_of(*node));
         }
+        if let Some(reason) = self.lacks_resources(id, &mine) {
+            return reason;
+        }
         let has_room =
             |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free() >= appetite.piece);
         let free = mine.iter().filter(has_room).count();

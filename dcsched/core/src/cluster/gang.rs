@@ -59,7 +59,7 @@ impl Cluster {
         let mut events = Vec::new();
         for (node, ranks, cores) in nodes {
             let Some(pool) = self.pool(id, node) else { continue };
-            let cores = pool.pick(if wants.exclusive { pool.free() } else { cores });
+            let cores = self.pick_part(id, node, if wants.exclusive { pool.free() } else { cores }, ranks);
             let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
             for mut event in
                 self.take_part(now, id, node, &cores, memory_bytes).into_iter().flat_map(|part| part.1)
@@ -101,7 +101,8 @@ impl Cluster {
             if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
                 ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
             }
-            let (ranks, cores) = left.seat(self.free_for(id, *node), ranks_max);
+            let (ranks, cores) =
+                left.seat(self.free_for(id, *node), ranks_max.min(self.ranks_equipped(id, pool)));
             if ranks > 0 {
                 seats.push((*node, ranks, cores));
             }

@@ -99,6 +99,7 @@ impl LiveNode {
     pub fn register(&mut self, now: Tick, registration: &Registration, lease_ns: u64) {
         self.incarnation = registration.incarnation;
         self.cores.set_topology(&registration.topology, registration.memory_max_bytes);
+        self.cores.stock.set_all(&registration.devices);
         if registration.speed_permille > 0 {
             self.speed_permille = registration.speed_permille;
         }

@@ -132,7 +132,15 @@ impl Cluster {
                 out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
             }
         }
-        self.adopt(now, id, node, uuid, adoptable, out);
+        if self.counting(id).is_some_and(|job| !job.spec().is_gang()) {
+            // A part for each rank, which then has exactly the devices that the rank uses.
+            adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
+            for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
+                self.adopt(now, id, node, uuid, rank.to_vec(), out);
+            }
+        } else {
+            self.adopt(now, id, node, uuid, adoptable, out);
+        }
         let Some(live) = self.nodes.get_mut(&node) else { return };
         if !owed.is_empty() {
             live.outstanding.insert(id, Outstanding { of: owed });
@@ -198,6 +206,11 @@ impl Cluster {
         };
         if !of_each.is_empty() {
             self.note_begun(now, id, out);
+        }
+        if self.counting(id).is_some()
+            && let Some(pool) = self.pool_mut(id, node)
+        {
+            pool.stock.tie(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
         }
         self.join(now, id, node, &all, memory_bytes, adopted, out);
     }

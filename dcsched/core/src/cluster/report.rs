@@ -73,6 +73,7 @@ impl Cluster {
                 if checkpoint.is_some() {
                     self.jobs.entry(id).and_modify(|live| live.has_checkpoints = true);
                 }
+                self.tell_node_memory(now, id, outcome, out);
                 let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
                 let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns: usage.kept_ns };
                 let ended = JobEvent::Ended {
@@ -85,11 +86,16 @@ impl Cluster {
                     progress_cells,
                     result,
                 };
+                let peak = (outcome.success() && !stopped).then_some(JobEvent::Peak {
+                    subtask,
+                    attempt,
+                    bytes: usage.peak_bytes,
+                });
                 let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
                 self.step_job_all(
                     now,
                     id,
-                    was_launched.then_some(measured).into_iter().chain([ended, yields]),
+                    was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
                     out,
                 );
                 self.on_paid(now, node, id, subtask, out);
@@ -101,6 +107,26 @@ impl Cluster {
             }
             _ => {}
         }
+    }
+
+    /// Tells a job how far its requests for memory can grow: to the largest node that it may use, or for a gang
+    /// to the smallest that it is on.
+    fn tell_node_memory(&mut self, now: Tick, id: JobId, outcome: dc_model::Outcome, out: &mut Vec<Action>) {
+        let Some(live) = self.jobs.get(&id) else { return };
+        let Some(job) = live.job.as_ref().filter(|job| job.wants_node_memory(outcome)) else { return };
+        let Some(kept) = self.durable.jobs.get(&id) else { return };
+        let memory = |node: NodeId| {
+            self.pool(id, node).filter(|pool| pool.all() >= job.most().cores).map(|pool| pool.memory_bytes())
+        };
+        let may_use = |node: &NodeId| {
+            live.parts.cores_on(*node) > 0
+                || self.is_usable(*node) && self.is_asked_for(id, &kept.wants.nodes, *node)
+        };
+        let bytes = match job.spec().is_gang() {
+            true => live.parts.iter().filter_map(|(_, part)| memory(part.node)).min(),
+            false => self.nodes.keys().copied().filter(may_use).filter_map(memory).max(),
+        };
+        self.step_job_all(now, id, bytes.map(|bytes| JobEvent::NodeMemory { bytes }), out);
     }
 
     /// Measures a node's speed by an attempt's run time, if the job's other attempts give an expected time.

@@ -6,7 +6,7 @@ use super::{Cluster, Config, JobId};
 use crate::job::{self, JobSpec};
 use dc_model::cluster::{AllocationWants, Wants};
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{CpuSet, JobUuid, Pieces, Tick};
+use dc_model::{CpuSet, Device, JobUuid, Pieces, Tick};
 use std::fmt::Write as _;
 
 const VERSION: u16 = 2;
@@ -176,6 +176,11 @@ fn put_allocation(w: &mut Writer, id: JobId, allocation: &Allocation) {
         w.u32(*node);
         cpus.encode(w);
     }
+    w.u32(allocation.devices.len() as u32);
+    for (node, devices) in &allocation.devices {
+        w.u32(*node);
+        Device::encode_all(w, devices);
+    }
 }
 
 fn get_allocation(r: &mut Reader<'_>) -> Result<(JobId, Allocation), DecodeError> {
@@ -185,8 +190,10 @@ fn get_allocation(r: &mut Reader<'_>) -> Result<(JobId, Allocation), DecodeError
         return Err(DecodeError::Impossible("allocation"));
     }
     let holds = (0..r.count(8)?).map(|_| Ok((r.u32()?, CpuSet::decode(r)?))).collect::<Result<_, _>>()?;
+    let devices =
+        (0..r.count(8)?).map(|_| Ok((r.u32()?, Device::decode_all(r)?))).collect::<Result<_, _>>()?;
     let began = (bits & 1 != 0).then_some(at);
-    Ok((id, Allocation { key, uid, wants, began, is_freed: bits & 2 != 0, holds }))
+    Ok((id, Allocation { key, uid, wants, began, is_freed: bits & 2 != 0, holds, devices }))
 }
 
 /// When a job began and ended, and why.

@@ -100,6 +100,7 @@ impl World {
             topology: Topology::uniform(cores, cores, cores),
             speed_permille: 0,
             memory_max_bytes: 0,
+            devices: Vec::new(),
         })));
         self.seen[before..].iter().any(|action| matches!(action, Action::Welcome { .. }))
     }
@@ -398,6 +399,7 @@ pub(super) fn held(subtask: u32, attempt: u32, cpus: &[u32], rank: u32) -> Held 
         cpus: cpus.iter().copied().collect(),
         ended: false,
         from: None,
+        devices: Vec::new(),
     }
 }
 

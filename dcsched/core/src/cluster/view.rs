@@ -8,7 +8,7 @@ use crate::job::{Job, JobPhase, Past};
 use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{NodeState, Wants};
 use dc_model::codec::Writer;
-use dc_model::{CpuSet, JobUuid, Tick};
+use dc_model::{Counts, CpuSet, JobUuid, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -166,6 +166,13 @@ impl<'a> NodeView<'a> {
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.live.map_or(0, |node| node.cores.memory_bytes())
+    }
+
+    /// Its counted resources, and those given to jobs.
+    #[must_use]
+    pub fn resources(&self) -> (Counts, Counts) {
+        let stock = self.live.map(|node| &node.cores.stock);
+        stock.map(|stock| (Counts::of(&stock.all), Counts::of(stock.used()))).unwrap_or_default()
     }
 
     /// Subtasks done there since this scheduler started.

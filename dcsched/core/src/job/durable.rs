@@ -1,6 +1,7 @@
 //! The job's durable state: what replaying the journal rebuilds, and nothing else.
 
 use super::entry::{Entry, Phase, Refused};
+use super::sizes::Sizes;
 use super::spec::{JobSpec, Need};
 use dc_model::{Record, StopReason};
 use std::fmt::Write as _;
@@ -63,6 +64,7 @@ pub struct Durable {
     /// What the ranks of a gang share: its failures, and the set of checkpoints it restarted from. Its phase
     /// is in `entries`.
     pub gang: Option<Entry>,
+    pub sizes: Sizes,
 }
 
 impl Durable {
@@ -75,6 +77,7 @@ impl Durable {
             entries: needs.iter().map(|need| Entry::new(need.cells)).collect(),
             nodes: Vec::new(),
             gang: None,
+            sizes: Sizes::default(),
         }
     }
 
@@ -137,6 +140,7 @@ impl Durable {
         if let Some(shared) = &mut self.gang {
             shared.share(record);
         }
+        self.sizes.update(record);
         self.phase = phase;
         self.seq += 1;
         Ok(())
@@ -172,6 +176,9 @@ impl Durable {
         }
         if let Some(shared) = &self.gang {
             let _ = writeln!(text, "gang {shared:?}");
+        }
+        if self.sizes != Sizes::default() {
+            let _ = writeln!(text, "{:?}", self.sizes);
         }
         text
     }

@@ -5,6 +5,7 @@
 use super::durable::{Durable, JobPhase};
 use super::entry::Entry;
 use super::entry_bytes::{ENTRY_BYTES_MIN, get_entry, put_entry};
+use super::sizes::Sizes;
 use dc_model::StopReason;
 use dc_model::codec::{DecodeError, Reader, Writer};
 
@@ -31,7 +32,11 @@ impl Durable {
         [phase, value, signal].into_iter().for_each(|byte| w.u8(byte));
         w.u64(self.epoch);
         w.u64(self.seq);
-        w.u8(u8::from(self.gang.is_some()));
+        let has_sizes = self.sizes != Sizes::default();
+        w.u8(u8::from(self.gang.is_some()) | u8::from(has_sizes) << 1);
+        if has_sizes {
+            self.sizes.encode(w);
+        }
         self.gang.iter().for_each(|entry| put_entry(w, entry));
         w.u32(self.entries.len() as u32);
         self.entries.iter().for_each(|entry| put_entry(w, entry));
@@ -62,11 +67,13 @@ impl Durable {
             _ => return Err(DecodeError::Unknown("state of a job")),
         };
         let (epoch, seq) = (r.u64()?, r.u64()?);
-        let gang = if r.bool()? { Some(get_entry(r)?) } else { None };
+        let has = Some(r.u8()?).filter(|has| *has < 4).ok_or(DecodeError::Impossible("state of a job"))?;
+        let sizes = if has & 2 != 0 { Sizes::decode(r)? } else { Sizes::default() };
+        let gang = if has & 1 != 0 { Some(get_entry(r)?) } else { None };
         let entries: Vec<Entry> =
             (0..r.count(ENTRY_BYTES_MIN)?).map(|_| get_entry(r)).collect::<Result<_, _>>()?;
         let nodes = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { phase, epoch, seq, entries, nodes, gang })
+        Ok(Self { phase, epoch, seq, entries, nodes, gang, sizes })
     }
 }
 
@@ -89,7 +96,15 @@ mod tests {
             ..Entry::new(1)
         };
         let entries = vec![done, Entry::new(1)];
-        Durable { phase: JobPhase::Ended(7), epoch: 1, seq: 9, entries, nodes: vec![3], gang: None }
+        Durable {
+            phase: JobPhase::Ended(7),
+            epoch: 1,
+            seq: 9,
+            entries,
+            nodes: vec![3],
+            gang: None,
+            sizes: Sizes::default(),
+        }
     }
 
     #[test]

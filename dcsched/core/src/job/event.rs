@@ -68,6 +68,16 @@ pub enum Event {
     Horizon {
         left_ns: u64,
     },
+    /// The most memory that a successful attempt used. Comes before the event of its end, if at all.
+    Peak {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        bytes: u64,
+    },
+    /// The most memory that the job can get on a node of a cluster.
+    NodeMemory {
+        bytes: u64,
+    },
     /// The starter died, and with it all it ran.
     StarterLost,
     /// Cores on a node that the job may use from now on.

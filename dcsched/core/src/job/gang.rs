@@ -8,7 +8,7 @@ use super::gang_lists::{lists, needs_of};
 use super::on::End;
 use super::parts::Spread;
 use super::spec::{JobSpec, Need};
-use super::{Entry, Job, Running, restart};
+use super::{Entry, Job, Running};
 use crate::place::Placement;
 use crate::seats::{PartSpec, Seats};
 use dc_model::{
@@ -235,7 +235,9 @@ impl Job {
                     Running { subtask, attempt, rank, placement, number, behind: None, follower: None };
                 self.live.on_launched(running);
             }
-            let member = Member { rank, placement: placement.clone(), subtasks: list };
+            let time_s = list.first().map_or(0, |subtask| self.durable.sizes.time_s(*subtask));
+            let member =
+                Member { rank, placement: Placement { time_s, ..placement.clone() }, subtasks: list };
             match members.iter_mut().find(|(node, _)| *node == placement.node) {
                 Some((_, members)) => members.push(member),
                 None => members.push((placement.node, vec![member])),
@@ -321,8 +323,7 @@ impl Job {
                 Outcome::Exited(_) if flight.culprit.is_none() => Outcome::Signalled(SIGKILL),
                 outcome => outcome,
             };
-            let policy = &self.spec.options.failure;
-            let retry = restart::is_tried_again(policy, outcome, advanced, failures);
+            let retry = self.decide_retry(failed, outcome, advanced, failures, out);
             may_go_on = retry;
             let subtask = failed;
             self.commit(

@@ -97,6 +97,11 @@ impl Live {
         self.none_fits = false;
     }
 
+    pub(super) fn on_needs_changed(&mut self) {
+        self.seats.forget_reservation();
+        self.none_fits = false;
+    }
+
     /// The lanes, and the parts' cores.
     pub(super) fn seats(&mut self) -> &mut Seats {
         &mut self.seats

@@ -25,8 +25,10 @@ mod parts;
 mod past;
 mod pause;
 mod queue;
+mod resize;
 mod restart;
 mod running;
+mod sizes;
 mod spec;
 mod take_up;
 mod unknown;
@@ -92,6 +94,7 @@ pub struct Job {
     /// See [`Event::Yield`].
     yields: bool,
     most: Most,
+    observed: resize::Observed,
 }
 
 impl Job {
@@ -161,8 +164,10 @@ impl Job {
             finished: false,
             is_paused: false,
             yields: false,
+            observed: resize::Observed::default(),
         };
         job.count();
+        job.apply_all_sizes();
         job
     }
 
@@ -202,6 +207,7 @@ impl Job {
                 let is_it = self.is_heard(subtask, attempt, out);
                 if is_it && outcome.success() && !stopped && self.gang.is_none() {
                     self.observe(subtask, ran_ns);
+                    self.follow_time(ran_ns, out);
                 }
                 let end = on::End { outcome, stopped, checkpoint, progress_cells, result };
                 self.on_ended(subtask, attempt, &end, out);
@@ -219,6 +225,12 @@ impl Job {
                 }
             }
             Event::Horizon { left_ns } => self.live.horizon_ns = Some(left_ns),
+            Event::Peak { subtask, attempt, bytes } => {
+                if self.is_heard(subtask, attempt, out) {
+                    self.follow_memory(subtask, bytes, out);
+                }
+            }
+            Event::NodeMemory { bytes } => self.observed.node_bytes = Some(bytes),
             Event::StarterLost => self.on_starter_lost(out),
             Event::Stop { reason } => self.on_stop(reason, out),
             Event::MergeEnded { status } => self.on_merge_ended(status, out),

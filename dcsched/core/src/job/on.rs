@@ -2,7 +2,7 @@
 
 use super::durable::JobPhase;
 use super::event::Action;
-use super::{Job, Running, restart};
+use super::{Job, Running};
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, ResultMeta, StopReason, SubtaskId, exit};
 
 /// Starters that may be lost in a row, without a successful subtask in between, before the job stops.
@@ -83,24 +83,26 @@ impl Job {
         if self.gang.is_some() {
             return self.on_gang_ended(subtask, end.clone(), out);
         }
-        self.live.on_ended(subtask);
         let further = self.live.on_reached(subtask, end.progress_cells);
         if end.stopped {
-            self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::Stopped }, out);
-            self.live.wait(&self.spec, subtask);
-            return;
+            return self.give_up(subtask, attempt, GiveUp::Stopped, out);
         }
         if end.outcome.success() {
+            let was_raised = self.durable.sizes.raised.contains_key(&subtask);
+            self.live.on_ended(subtask);
             self.live.starter_losses = 0;
             self.commit(Record::Done { subtask, attempt, result: end.result }, out);
             self.live.on_done(subtask, self.durable.seq);
+            if was_raised {
+                self.apply_sizes([subtask]);
+            }
             return;
         }
         let checkpoint = end.checkpoint.filter(|left| left.attempt == attempt);
         let advanced = checkpoint.is_some() || further;
         let failures = self.durable.entries[subtask.index()].failures.saturating_add(1);
-        let policy = &self.spec.options.failure;
-        let retry = restart::is_tried_again(policy, end.outcome, advanced, failures);
+        let retry = self.decide_retry(subtask, end.outcome, advanced, failures, out);
+        self.live.on_ended(subtask);
         let outcome = end.outcome;
         self.commit(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
         if retry {

@@ -74,6 +74,12 @@ impl Job {
         self.gang.as_ref()?.least_spread(&self.spec.needs)
     }
 
+    /// The number of ranks, if it is a gang.
+    #[must_use]
+    pub fn gang_size(&self) -> Option<u32> {
+        self.gang.as_ref().map(|gang| gang.needs.len() as u32)
+    }
+
     /// How much more it could use now. Looks at a few numbers only.
     #[must_use]
     pub fn appetite(&self) -> Appetite {

@@ -4,7 +4,7 @@ use super::Durable;
 use crate::place::count_units;
 use dc_model::codec::{DecodeError, Reader};
 use dc_model::job::{JobOptions, JobRecord};
-use dc_model::{Bind, Subtask, Topology};
+use dc_model::{Bind, Device, Subtask, Topology};
 use std::sync::Arc;
 
 /// What one subtask costs and needs.
@@ -41,6 +41,8 @@ impl Most {
 #[derive(Clone, Debug)]
 pub struct JobSpec {
     pub needs: Vec<Need>,
+    /// The memory that the user asked for, by subtask, if `needs` may differ from that; else empty.
+    pub asked_bytes: Vec<u64>,
     pub options: JobOptions,
     /// The machine: part 0 on node 0. Without cores: parts join later.
     pub topology: Topology,
@@ -48,6 +50,8 @@ pub struct JobSpec {
     pub ranks_per_core: u32,
     /// The most memory that all ranks together may have, in bytes, where that is less than the node's.
     pub memory_max_bytes: Option<u64>,
+    /// The machine's counted resources.
+    pub devices: Vec<Device>,
     /// How much other jobs of the host use each core of the node: cores with a higher value are avoided. By
     /// index; 0 where none is given.
     pub crowd: Vec<u32>,
@@ -70,8 +74,10 @@ impl JobSpec {
         let mut spec = Self {
             needs: record.subtasks.iter().map(need).collect(),
             options: record.options.clone(),
+            asked_bytes: Vec::new(),
             ranks_per_core: 1,
             memory_max_bytes: None,
+            devices: Vec::new(),
             crowd: Vec::new(),
             releases: topology.cores.is_empty(),
             topology,
@@ -90,8 +96,10 @@ impl JobSpec {
             needs,
             options: JobOptions { ranks, ..JobOptions::default() },
             topology: Topology::uniform(2, 2, 2),
+            asked_bytes: Vec::new(),
             ranks_per_core: 1,
             memory_max_bytes: None,
+            devices: Vec::new(),
             crowd: Vec::new(),
             releases: false,
             before: None,

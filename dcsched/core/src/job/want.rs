@@ -77,6 +77,7 @@ impl Job {
     ) {
         let entry = &self.durable.entries[subtask.index()];
         let (attempt, before) = (entry.attempt, entry.before());
+        let placement = Placement { time_s: self.durable.sizes.time_s(subtask), ..placement };
         let cpus = placement.cpus.clone();
         let node = placement.node;
         self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);

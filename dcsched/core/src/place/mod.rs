@@ -8,6 +8,7 @@
 
 mod choose;
 mod coming;
+mod devices;
 mod memory;
 mod placement;
 mod units;
@@ -66,6 +67,7 @@ pub struct CorePool {
     /// All CPUs of each package, where ranks are bound to those.
     packages: BTreeMap<u32, CpuSet>,
     memory: Memory,
+    devices: Option<Box<devices::Devices>>,
     /// Free places for ranks.
     free: u64,
     /// Units that take one more rank.
@@ -157,6 +159,7 @@ impl CorePool {
             packages,
             memory,
             free,
+            devices: None,
             open: present,
             present,
             cells: 0,
@@ -207,7 +210,7 @@ impl CorePool {
         } else {
             self.memory.count(need.mem_bytes)
         };
-        u32::try_from(by_cores.min(by_memory)).unwrap_or(u32::MAX)
+        u32::try_from(by_cores.min(by_memory)).unwrap_or(u32::MAX).min(self.device_slots())
     }
 
     /// Places for ranks that are free: a core counts once for each rank it may still take.
@@ -284,6 +287,11 @@ impl CorePool {
 
     /// Cores and memory for a subtask. 0 cores count as 1.
     pub fn take(&mut self, need: Need, wish: &Wish<'_>) -> Result<Placement, Lack> {
+        if !self.has_devices() {
+            return Err(Lack::Cores);
+        }
+        let near = self.domains_by_devices();
+        let wish = &Wish { domains: if wish.domains.is_empty() { &near } else { wish.domains }, ..*wish };
         let (units, memory) = match wish.units {
             Some(units) => self.take_these(units, need)?,
             None => self.choose(need, wish)?,
@@ -315,7 +323,7 @@ impl CorePool {
         self.cells += u128::from(need.cells);
         self.memory.take(&memory);
         self.ticket += 1;
-        self.placement(units, need, memory)
+        Placement { devices: self.take_devices(&units), ..self.placement(units, need, memory) }
     }
 
     /// The launch has ended: its cores and its memory are free again.
@@ -336,6 +344,7 @@ impl CorePool {
         }
         self.cells -= u128::from(placement.cells);
         self.memory.give_back(&placement.memory);
+        self.give_back_devices(&placement.devices);
     }
 
     /// The units that are asked for by number.

@@ -3,7 +3,7 @@
 use super::CorePool;
 use super::units::Unit;
 use crate::job::Need;
-use dc_model::{Bind, CpuSet};
+use dc_model::{Bind, CpuSet, Device};
 
 /// What a launch was given.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +17,11 @@ pub struct Placement {
     pub cores: Vec<u32>,
     /// The CPUs it is bound to, by the OS's numbers; empty when it is not bound.
     pub cpus: CpuSet,
+    /// The CPUs of its part, if it is not bound.
+    pub within: CpuSet,
+    pub devices: Vec<Device>,
+    /// Its time limit in seconds, where that is longer than the user's.
+    pub time_s: u32,
     /// Threads that have a core each; or, bound to hardware threads, a hardware thread each.
     pub threads: u32,
     /// The OS's number of the NUMA node its memory should come from: where the node has several, and it is bound
@@ -76,6 +81,23 @@ impl CorePool {
             _ => units.len() as u32,
         };
         let (part, node, cells, ticket) = (0, 0, need.cells, self.ticket);
-        Placement { part, node, cores: units, cpus, threads, numa, cells, memory, ticket }
+        let within = match self.bind {
+            Bind::None => all(&mut self.units.iter().filter(|unit| !unit.is_gone).map(|unit| &unit.cpus)),
+            _ => CpuSet::new(),
+        };
+        Placement {
+            part,
+            node,
+            cores: units,
+            cpus,
+            within,
+            devices: Vec::new(),
+            time_s: 0,
+            threads,
+            numa,
+            cells,
+            memory,
+            ticket,
+        }
     }
 }

@@ -11,6 +11,7 @@ pub(super) struct Manner {
     pub distribution: Distribution,
     pub bind: Bind,
     pub ranks_per_core: u32,
+    pub resources: dc_model::Counts,
     /// Lanes of the job; `None` if parts come and go, as it is unknown how many lanes a part will have.
     lanes: Option<u32>,
     /// The fewest cores that a subtask needs: ranks are laid out for these.
@@ -28,6 +29,7 @@ impl Manner {
             } else {
                 spec.bind().clone()
             },
+            resources: spec.options.resources.clone(),
             ranks_per_core: spec.ranks_per_core.max(1),
             lanes: (!spec.releases).then_some(spec.options.ranks),
             cores_min: needs.map(|need| need.cores.max(1)).min().unwrap_or(1),

@@ -94,7 +94,8 @@ impl Seats {
     pub fn new(spec: &JobSpec) -> Self {
         let lanes = Lanes::new(spec);
         let mut parts = Parts::new(spec, lanes.entries_used().unwrap_or(0) as usize);
-        parts.join(&PartSpec::machine(&spec.topology, spec.memory_max_bytes), &spec.crowd);
+        let machine = PartSpec::machine(&spec.topology, spec.memory_max_bytes);
+        parts.join(&PartSpec { devices: spec.devices.clone(), ..machine }, &spec.crowd);
         Self {
             lanes,
             parts,
@@ -121,6 +122,18 @@ impl Seats {
     /// Closes a node to new work, or opens it again.
     pub fn withdraw(&mut self, node: u32, is_withdrawn: bool) {
         self.parts.withdraw(node, is_withdrawn);
+    }
+
+    /// The needs that the reservation was made for have changed.
+    pub fn forget_reservation(&mut self) {
+        (self.reserved, self.homeless) = (None, None);
+    }
+
+    /// In a cluster, closes all present parts to new work: their memory was measured out for other needs.
+    pub fn retire_parts(&mut self) {
+        if self.is_elastic {
+            self.parts.retire();
+        }
     }
 
     /// Whether a node is closed to new work.

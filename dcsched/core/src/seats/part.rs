@@ -2,7 +2,7 @@
 
 use super::layout::{Layout, Manner};
 use crate::place::{CorePool, units_of_cpus};
-use dc_model::{CpuSet, Topology};
+use dc_model::{CpuSet, Device, Topology};
 
 /// Cores of a node that the job may use from now on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +15,7 @@ pub struct PartSpec {
     pub topology: Topology,
     /// The most memory that its ranks together may have, in bytes, where that is less than its domains'.
     pub memory_max_bytes: Option<u64>,
+    pub devices: Vec<Device>,
     /// How fast its cores are: 1000 is as fast as the mean.
     pub speed_permille: u32,
     /// The most ranks of the job that run on the node at once, over all parts there; of several limits the least.
@@ -30,6 +31,7 @@ impl PartSpec {
             node: 0,
             topology: topology.clone(),
             memory_max_bytes,
+            devices: Vec::new(),
             speed_permille: 1000,
             ranks_max: None,
         }
@@ -59,7 +61,7 @@ impl Part {
         let layout = if entries.is_empty() { Layout::of(manner, topology) } else { None };
         Self {
             node: spec.node,
-            pool: pool.crowded(crowd),
+            pool: pool.crowded(crowd).with_devices(&spec.devices, &manner.resources),
             speed_permille: spec.speed_permille.max(1),
             ranks_max: spec.ranks_max,
             ranks: 0,

@@ -53,6 +53,8 @@ pub(super) struct Parts {
     on_nodes: BTreeSet<(u32, u32)>,
     /// Nodes that are closed to new work.
     withdrawn: BTreeSet<u32>,
+    /// Parts up to this number are closed to new work.
+    retired: Option<u32>,
     /// The nodes in their order, for cyclic distribution.
     ring: Vec<u32>,
     room: Room,
@@ -77,6 +79,7 @@ impl Parts {
             nodes: BTreeMap::new(),
             on_nodes: BTreeSet::new(),
             withdrawn: BTreeSet::new(),
+            retired: None,
             ring: Vec::new(),
             room: Room::new(spec.options.distribution, has_memory, entries),
             open: BTreeSet::new(),
@@ -141,6 +144,15 @@ impl Parts {
         self.on_node(node);
     }
 
+    pub fn retire(&mut self) {
+        self.retired = self.all.keys().next_back().copied();
+        self.all.keys().for_each(|number| self.room.remove(*number));
+    }
+
+    fn is_retired(&self, number: u32) -> bool {
+        Some(number) <= self.retired
+    }
+
     pub fn is_withdrawn(&self, node: u32) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.is_withdrawn)
     }
@@ -179,7 +191,10 @@ impl Parts {
         if self.open.insert(number) {
             self.open_cores += u64::from(part.pool.open());
         }
-        if self.nodes.get(&part.node).is_some_and(|node| !node.is_full()) {
+        if part.pool.has_devices()
+            && !self.is_retired(number)
+            && self.nodes.get(&part.node).is_some_and(|node| !node.is_full())
+        {
             self.room.insert(number, part);
         }
     }
@@ -298,20 +313,25 @@ impl Parts {
     /// Releases all free cores, and parts that have no others; returns the parts' numbers, and indices into
     /// their topologies' cores. `idle`: only of parts where nothing runs.
     pub fn release(&mut self, idle: bool, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        self.release_of(kept, |part| !idle || part.ranks == 0)
+        self.release_of(kept, |_, part| !idle || part.ranks == 0)
     }
 
     /// The same on nodes that are closed to new work.
     pub fn release_withdrawn(&mut self, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        if self.withdrawn.is_empty() {
+        if self.withdrawn.is_empty() && self.open.first().is_none_or(|first| !self.is_retired(*first)) {
             return Vec::new();
         }
-        let withdrawn = self.withdrawn.clone();
-        self.release_of(kept, |part| withdrawn.contains(&part.node))
+        let (withdrawn, retired) = (self.withdrawn.clone(), self.retired);
+        self.release_of(kept, |number, part| Some(number) <= retired || withdrawn.contains(&part.node))
     }
 
-    fn release_of(&mut self, kept: &BTreeSet<u32>, is_meant: impl Fn(&Part) -> bool) -> Vec<(u32, Vec<u32>)> {
-        let is_meant = |part: &u32| !kept.contains(part) && self.get(*part).is_some_and(&is_meant);
+    fn release_of(
+        &mut self,
+        kept: &BTreeSet<u32>,
+        is_meant: impl Fn(u32, &Part) -> bool,
+    ) -> Vec<(u32, Vec<u32>)> {
+        let is_meant =
+            |part: &u32| !kept.contains(part) && self.get(*part).is_some_and(|it| is_meant(*part, it));
         let open: Vec<u32> = self.open.iter().copied().filter(is_meant).collect();
         let mut released = Vec::new();
         for number in open {
@@ -338,6 +358,6 @@ impl Parts {
 
     /// The parts that may be reserved for a subtask, those with the most free cores first.
     pub fn homes(&self, most: usize) -> impl Iterator<Item = u32> {
-        self.room.emptiest(most).chain(self.all.keys().copied())
+        self.room.emptiest(most).chain(self.all.keys().copied().filter(|part| !self.is_retired(*part)))
     }
 }

@@ -222,7 +222,7 @@ impl Nodes {
         self.parts.insert(self.next_part, Part { node, cores, mem_bytes });
         let (part, ranks_max) = (self.next_part, self.ranks_max);
         let speed_permille = 500 + random.below(1000) as u32;
-        PartSpec { part, node, topology, memory_max_bytes, speed_permille, ranks_max }
+        PartSpec { part, node, topology, memory_max_bytes, speed_permille, ranks_max, devices: Vec::new() }
     }
 
     /// Some free cores, no fewer than a piece.

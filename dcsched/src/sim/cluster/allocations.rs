@@ -34,7 +34,12 @@ pub(super) fn any_allocations(
     let least = cores[count as usize - 1];
     let of_each = if random.chance(200) { 0 } else { random.between(1, least) };
     let nodes = NodeWants { nodes_min: count as u32, ..NodeWants::default() };
-    let wants = AllocationWants { nodes, cores: of_each as u32, time_limit_ns: None };
+    let wants = AllocationWants {
+        resources: dc_model::Counts::NONE,
+        nodes,
+        cores: of_each as u32,
+        time_limit_ns: None,
+    };
     // A job with wide subtasks might never fit.
     let is_narrow = |job: &Wanted| job.most_cores() == 1;
     let inside = |(at, job): (usize, &mut Wanted)| {

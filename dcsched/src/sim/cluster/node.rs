@@ -38,6 +38,7 @@ impl Starter {
     /// What it reports of itself at a registration.
     pub fn held(&self) -> Vec<Held> {
         let of = |(subtask, process): (&SubtaskId, &Process)| Held {
+            devices: Vec::new(),
             subtask: *subtask,
             attempt: process.attempt,
             rank: process.rank,
@@ -50,6 +51,7 @@ impl Starter {
             if let FromStarter::Ended { subtask, attempt, .. } = report {
                 let (subtask, attempt) = (*subtask, *attempt);
                 held.push(Held {
+                    devices: Vec::new(),
                     subtask,
                     attempt,
                     rank: Rank(0),

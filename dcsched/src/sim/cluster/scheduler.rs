@@ -107,7 +107,7 @@ impl Disk {
         let mut held = CpuSet::new();
         for record in &self.records {
             match record {
-                ClusterRecord::AllocationHolds { allocation: of, node: on, cpus }
+                ClusterRecord::AllocationHolds { allocation: of, node: on, cpus, .. }
                     if (*of, *on) == (allocation, node) =>
                 {
                     held = cpus.clone();
@@ -353,6 +353,7 @@ impl World {
             let node = &self.nodes[at];
             let home = if self.plant == Plant::TwinTaken { 0 } else { u128::from(node.home) }.to_le_bytes();
             let registration = Registration {
+                devices: Vec::new(),
                 name: node.called.clone(),
                 incarnation: Incarnation { boot: [node.boot; 16], start: node.start, home },
                 up_ns: self.queue.now - node.booted,

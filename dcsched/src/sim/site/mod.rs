@@ -139,6 +139,7 @@ impl Site {
                 topology: Topology::uniform(cores, cores, cores),
                 speed_permille: 0,
                 memory_max_bytes: 0,
+                devices: Vec::new(),
             })));
             self.step(Event::Settled { node });
         }

@@ -21,6 +21,7 @@ pub fn claims() -> Vec<Vec<u8>> {
         name: "ocean".to_owned(),
         within: vec![JobUuid([8; 16]), JobUuid([9; 16])],
         cpus: CpuSet::from_iter([0, 1, 70]),
+        gpus: Vec::new(),
     };
     let alone = says::Says { within: Vec::new(), cpus: CpuSet::new(), ..claim.clone() };
     [claim, alone].iter().map(|claim| says::show(claim).into_bytes()).collect()

@@ -1,0 +1,179 @@
+//! When the prolog, the epilog and the health check run, and how a failure reaches dcsched, which drains the
+//! node. docs/node-states.md has the table.
+
+use super::hook::Hook;
+use super::{Answer, Daemon};
+use dc_model::JobUuid;
+use dc_model::cluster::node::FromNode;
+use dc_spool::files::{Dir, FileError};
+use dc_spool::layout::{DIR_MODE, FILE_MODE};
+use nix::unistd::User;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tracing::warn;
+
+/// The directory with a file for each job whose epilog is still to run; it holds the job's variables.
+const EPILOGS: &str = "epilogs";
+
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose {
+    Prolog(JobUuid),
+    Epilog(JobUuid),
+    Health,
+}
+
+#[derive(Debug, Default)]
+pub struct State {
+    is_checking: bool,
+    /// When the last health check ended.
+    checked_ns: Option<u64>,
+    epilogs: BTreeSet<JobUuid>,
+    /// A failure that dcsched may not have received, and the heartbeat that was last sent behind it.
+    failure: Option<(String, Option<u64>)>,
+}
+
+impl State {
+    pub fn awaits_first_check(&self) -> bool {
+        self.is_checking && self.checked_ns.is_none()
+    }
+
+    pub fn is_in_epilog(&self, job: JobUuid) -> bool {
+        self.epilogs.contains(&job)
+    }
+
+    /// dcsched has answered a heartbeat, so it has read everything before it.
+    pub fn on_answered(&mut self, heartbeat: u64) {
+        self.failure.take_if(|(_, behind)| *behind == Some(heartbeat));
+    }
+}
+
+impl Daemon {
+    fn hook(&self, name: String, program: Option<&PathBuf>) -> Option<Hook> {
+        Some(Hook {
+            name,
+            program: program?.clone(),
+            env: vec![format!("DC_NODELIST={}", self.settings.name)],
+            timeout: Duration::from_millis(self.settings.hooks.timeout_ms),
+        })
+    }
+
+    /// Runs the prolog outside the loop, and `open` if it succeeds.
+    pub(super) fn after_prolog(
+        &self,
+        job: JobUuid,
+        id: u64,
+        uid: u32,
+        open: impl FnOnce() -> Answer + Send + 'static,
+    ) {
+        let prolog = self.hook(format!("prolog of job {id}"), self.settings.hooks.prolog.as_ref());
+        let state = self.settings.hooks.epilog.is_some().then(|| self.state.path().to_owned());
+        if prolog.is_none() && state.is_none() {
+            return self.works.start(open);
+        }
+        self.works.start_long(move || {
+            let env = variables(id, uid);
+            let noted = state.map_or(Ok(()), |state| note_epilog(&state, job, &env));
+            let noted = noted.map_err(|error| format!("epilog of job {id}: {error}"));
+            match noted.and_then(|()| prolog.map_or(Ok(()), |prolog| run_with(prolog, &env))) {
+                Ok(()) => open(),
+                failed => Answer::Hooked(Purpose::Prolog(job), failed),
+            }
+        });
+    }
+
+    /// No process of the job is left on this node.
+    pub(super) fn run_epilog(&mut self, job: JobUuid) {
+        let Some(mut epilog) = self.hook("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
+        else {
+            return;
+        };
+        if !self.hooks.epilogs.insert(job) {
+            return;
+        }
+        let note = self.state.path().join(EPILOGS).join(job.to_string());
+        self.works.start_long(move || {
+            let ended = fs::read_to_string(&note).map_or(Ok(()), |env| {
+                epilog.name.extend(env.lines().find_map(|line| line.strip_prefix("DC_JOB_ID=")));
+                run_with(epilog, &env)
+            });
+            let _ = fs::remove_file(note);
+            Answer::Hooked(Purpose::Epilog(job), ended)
+        });
+    }
+
+    /// Runs the epilogs of jobs that ended while no dcd ran.
+    pub(super) fn run_missed_epilogs(&mut self) {
+        for note in fs::read_dir(self.state.path().join(EPILOGS)).into_iter().flatten().flatten() {
+            let job = note.file_name().to_str().and_then(JobUuid::parse);
+            if let Some(job) = job.filter(|job| !self.jobs.contains_key(job)) {
+                self.run_epilog(job);
+            }
+        }
+    }
+
+    pub(super) fn health_due_ns(&self) -> Option<u64> {
+        let hooks = &self.settings.hooks;
+        let due = self.hooks.checked_ns.map_or(0, |last| last + hooks.health_interval_ms * 1_000_000);
+        (hooks.health.is_some() && !self.hooks.is_checking).then_some(due)
+    }
+
+    pub(super) fn maybe_check_health(&mut self, now: u64) {
+        if self.health_due_ns().is_some_and(|due| due <= now)
+            && let Some(check) = self.hook("health check".to_owned(), self.settings.hooks.health.as_ref())
+        {
+            self.hooks.is_checking = true;
+            self.works.start_long(move || Answer::Hooked(Purpose::Health, check.run()));
+        }
+    }
+
+    pub(super) fn on_hooked(&mut self, purpose: Purpose, ended: Result<(), String>, now: u64) {
+        if let Err(reason) = &ended {
+            warn!("{reason}");
+            self.hooks.failure.get_or_insert((reason.clone(), None));
+            self.beat(now);
+        }
+        match (purpose, ended) {
+            (Purpose::Prolog(_), Ok(())) => {}
+            (Purpose::Prolog(job), Err(reason)) => {
+                self.with_job(job, now, |job, wants| job.on_opened(Err(reason.into()), now, wants));
+            }
+            (Purpose::Epilog(job), _) => {
+                self.hooks.epilogs.remove(&job);
+                if !self.jobs.contains_key(&job)
+                    && let Some(open) = self.reopen.remove(&job)
+                {
+                    self.open(job, open, now);
+                }
+            }
+            (Purpose::Health, _) => (self.hooks.is_checking, self.hooks.checked_ns) = (false, Some(now)),
+        }
+    }
+
+    /// Sends an unconfirmed failure ahead of this heartbeat.
+    pub(super) fn tell_unfit(&mut self, heartbeat: u64, now: u64) {
+        if let Some((reason, behind)) = &mut self.hooks.failure {
+            *behind = Some(heartbeat);
+            let message = FromNode::Unfit { reason: reason.clone() };
+            self.send(&message, now);
+        }
+    }
+}
+
+/// A job's variables, one a line. The job's user has chosen none of their values.
+fn variables(id: u64, uid: u32) -> String {
+    let user = User::from_uid(uid.into()).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
+    format!("DC_JOB_ID={id}\nDC_JOB_UID={uid}\nDC_JOB_USER={user}\n")
+}
+
+fn run_with(mut hook: Hook, variables: &str) -> Result<(), String> {
+    hook.env.extend(variables.lines().map(str::to_owned));
+    hook.run()
+}
+
+fn note_epilog(state: &Path, job: JobUuid, variables: &str) -> Result<(), FileError> {
+    let mut file = Dir::open(state)?.subdir_or_make(EPILOGS, DIR_MODE)?.new_file(FILE_MODE)?;
+    file.append(variables.as_bytes())?;
+    file.commit(job.to_string())
+}

@@ -1,0 +1,124 @@
+//! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
+//! only declared.
+
+use dc_model::resources::GPU;
+use dc_model::wire::{Gpu, Host};
+use dc_model::{Counts, Device};
+use nix::sys::stat::{major, minor};
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// The variable that names another directory than / to look for proc, sys and dev in.
+const ROOT_VARIABLE: &str = "DC_GPU_ROOT";
+const AMD_VENDOR: &str = "0x1002";
+
+/// The resources of a host, for the core and for starters.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Inventory {
+    pub devices: Vec<Device>,
+    pub host: Host,
+}
+
+/// A GPU and its NUMA node.
+type Card = (Gpu, Option<u32>);
+
+/// The variable by which the GPUs' runtime selects them.
+#[must_use]
+pub fn selector(are_amd: bool) -> &'static str {
+    if are_amd { "ROCR_VISIBLE_DEVICES" } else { "CUDA_VISIBLE_DEVICES" }
+}
+
+/// The GPUs that this process may use, and the declared resources.
+#[must_use]
+pub fn find(declared: &Counts) -> Inventory {
+    let root = PathBuf::from(std::env::var_os(ROOT_VARIABLE).unwrap_or_else(|| "/".into()));
+    let (nvidia, amd) = (nvidia(&root), amd(&root));
+    let are_gpus_amd = nvidia.is_empty() && !amd.is_empty();
+    let mut cards = if are_gpus_amd { amd } else { nvidia };
+    if let Ok(visible) = std::env::var(selector(are_gpus_amd)) {
+        cards = selected(&cards, &visible);
+    } else if cards.is_empty() {
+        cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| unseen(&index.to_string())));
+    }
+    let used = (0..declared.get(GPU).unwrap_or(u32::MAX)).zip(&cards);
+    let mut devices: Vec<_> =
+        used.map(|(index, (_, numa))| Device { kind: GPU.to_owned(), index, numa: *numa }).collect();
+    for (kind, count) in declared.iter().filter(|(kind, _)| *kind != GPU) {
+        devices.extend((0..count).map(|index| Device { kind: kind.to_owned(), index, numa: None }));
+    }
+    let gpus = cards.into_iter().map(|(gpu, _)| gpu).collect();
+    Inventory {
+        devices,
+        host: Host { gpus, are_gpus_amd, hides_gpus: declared.get(GPU).is_some(), ..Host::default() },
+    }
+}
+
+fn unseen(id: &str) -> Card {
+    (Gpu { id: id.to_owned(), file: None }, None)
+}
+
+/// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed
+/// on unchanged, because the runtime may count in another order than the bus.
+fn selected(cards: &[Card], visible: &str) -> Vec<Card> {
+    let card = |id: &str| match id.parse::<usize>() {
+        Ok(index) => Some((unseen(id).0, cards.get(index).and_then(|(_, numa)| *numa))),
+        Err(_) if id.starts_with("GPU-") || id.starts_with("MIG-") => {
+            Some(cards.iter().find(|(gpu, _)| gpu.id.starts_with(id)).cloned().unwrap_or_else(|| unseen(id)))
+        }
+        Err(_) => None,
+    };
+    visible.split(',').map(str::trim).map_while(card).collect()
+}
+
+fn nvidia(root: &Path) -> Vec<Card> {
+    let mut cards = Vec::new();
+    let driver = root.join("proc/driver/nvidia/gpus");
+    for address in names(&driver) {
+        let information = text(&driver.join(&address).join("information"));
+        let field = |name| information.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let Some(number) = field("Device Minor:").filter(|_| field("GPU Excluded:") != Some("Yes")) else {
+            continue;
+        };
+        // The UUID has question marks until the driver has initialised the card.
+        let uuid = field("GPU UUID:").filter(|uuid| !uuid.contains('?')).map(str::to_owned);
+        let (file, pci) =
+            (root.join(format!("dev/nvidia{number}")), root.join("sys/bus/pci/devices").join(address));
+        // A container has the control file, and the files of its own cards. A host may have none before their first use.
+        if file.exists() || !root.join("dev/nvidiactl").exists() {
+            cards.push(card(uuid, cards.len(), &file, &pci));
+        }
+    }
+    cards
+}
+
+fn amd(root: &Path) -> Vec<Card> {
+    let mut cards = Vec::new();
+    let drm = root.join("sys/class/drm");
+    for name in names(&drm).into_iter().filter(|name| name.starts_with("renderD")) {
+        let (file, pci) = (root.join("dev/dri").join(&name), drm.join(&name).join("device"));
+        if text(&pci.join("vendor")) == AMD_VENDOR && file.exists() {
+            let uuid = Some(text(&pci.join("unique_id"))).filter(|id| !id.is_empty());
+            cards.push(card(uuid.map(|id| format!("GPU-{id}")), cards.len(), &file, &pci));
+        }
+    }
+    cards
+}
+
+/// A card without a UUID keeps no device file: denying one would change the numbers of the others.
+fn card(uuid: Option<String>, index: usize, file: &Path, pci: &Path) -> Card {
+    let file = fs::metadata(file).ok().filter(|file| file.file_type().is_char_device() && uuid.is_some());
+    let file = file.map(|file| (major(file.rdev()) as u32, minor(file.rdev()) as u32));
+    (Gpu { id: uuid.unwrap_or_else(|| index.to_string()), file }, text(&pci.join("numa_node")).parse().ok())
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.sort();
+    names
+}
+
+fn text(file: &Path) -> String {
+    fs::read_to_string(file).unwrap_or_default().trim().to_owned()
+}

@@ -1,0 +1,84 @@
+//! Gives each attempt a control group with its limits, where the host enforces them.
+
+use super::Starter;
+use super::table::AttemptKey;
+use crate::cgroup::homes::{self, DEVICES};
+use crate::cgroup::ranks::{Limits, RankGroups};
+use dc_model::resources::GPU;
+use dc_model::wire::{Enforced, Hello, Host, Launch};
+
+#[derive(Debug)]
+pub struct Confinement {
+    pub groups: RankGroups,
+    host: Host,
+    has_failed: bool,
+}
+
+impl Confinement {
+    fn limits(&self, launch: &Launch) -> Limits {
+        let (given, host) = (&launch.given, &self.host);
+        let own: Vec<u32> = given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index).collect();
+        let hides = (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.file.is_some());
+        let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));
+        Limits {
+            cpus: launch.cpus.or(&given.within),
+            mem_bytes: given.mem_bytes,
+            denied: others.filter_map(|(_, gpu)| gpu.file).collect(),
+        }
+    }
+}
+
+impl Starter {
+    /// The job is known: finds out where its ranks' groups can be made.
+    pub(super) fn begin_confinement(&mut self, hello: &Hello) {
+        let wanted = hello.host.enforced;
+        if wanted == Enforced::default() {
+            return;
+        }
+        let mut controllers = homes::controllers(wanted);
+        controllers.extend(hello.host.gpus.first().map(|_| DEVICES));
+        let homes = homes::prepare(&controllers, self.serve.is_none().then(nix::unistd::getppid));
+        let had = homes::enforced(&homes);
+        for (what, _) in [("cores", had.cores != wanted.cores), ("memory", had.memory != wanted.memory)]
+            .iter()
+            .filter(|it| it.1)
+        {
+            self.control.notice(format!("ranks are not held to their {what}: no control group can be made for that; see ENFORCEMENT in dcrun(1)"));
+        }
+        let groups = RankGroups::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
+        self.confinement = Some(Confinement { groups, host: hello.host.clone(), has_failed: false });
+    }
+
+    /// Gets the group that the attempt's process is to enter. If there is none, it runs without.
+    pub(super) fn confine(&mut self, key: AttemptKey) {
+        let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
+            return;
+        };
+        let group = confinement.groups.take(confinement.limits(&entry.launch));
+        if let Err(error) = &group
+            && !std::mem::replace(&mut confinement.has_failed, true)
+        {
+            self.control.notice(format!("rank {} runs without a control group: {error}", entry.launch.rank));
+        }
+        entry.group = group.ok();
+    }
+
+    /// The attempt's processes have ended.
+    pub(super) fn release_group(&mut self, key: AttemptKey) {
+        let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
+            return;
+        };
+        if let Some(group) =
+            entry.group.take().filter(|_| entry.report.is_some_and(|it| it.outcome.success()))
+        {
+            confinement.groups.give_back(group);
+        }
+    }
+
+    /// Whether the attempt's process must not be made ahead. Until its exec it shares the starter's memory, so an
+    /// OOM kill in its group would kill the starter too.
+    pub(super) fn has_memory_limit(&self, key: AttemptKey) -> bool {
+        self.confinement.as_ref().is_some_and(|it| it.host.enforced.memory)
+            && self.table.get(key).is_some_and(|entry| entry.launch.given.mem_bytes > 0)
+    }
+}

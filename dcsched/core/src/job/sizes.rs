@@ -1,0 +1,87 @@
+//! The durable part of requests that differ from the user's; `resize.rs` decides on them.
+
+use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::{Adjustment, Record, SubtaskId};
+use std::collections::BTreeMap;
+
+const MIB: u64 = 1 << 20;
+/// No request is lowered below this.
+const LOWERED_BYTES_MIN: u64 = 32 * MIB;
+
+/// What a subtask gets after it had too little; 0: no more than others.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Raise {
+    pub mem_bytes: u64,
+    pub time_s: u32,
+    /// Its failures in this run that led to more memory. They do not use up restarts.
+    pub excused: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Sizes {
+    /// Only of subtasks that are not done.
+    pub(super) raised: BTreeMap<SubtaskId, Raise>,
+    pub(super) later: Adjustment,
+}
+
+/// So many thousandths of an amount.
+pub(super) fn scaled(amount: u64, permille: u32) -> u64 {
+    u64::try_from((u128::from(amount) * u128::from(permille)).div_ceil(1000)).unwrap_or(u64::MAX)
+}
+
+/// The same, rounded up to whole MiB.
+pub(super) fn scaled_bytes(bytes: u64, permille: u32) -> u64 {
+    scaled(bytes, permille).div_ceil(MIB).saturating_mul(MIB)
+}
+
+impl Sizes {
+    pub(super) fn update(&mut self, record: &Record) {
+        match record {
+            Record::Raised { subtask, mem_bytes, time_s } => {
+                let raise = self.raised.entry(*subtask).or_default();
+                raise.mem_bytes = raise.mem_bytes.max(*mem_bytes);
+                raise.time_s = raise.time_s.max(*time_s);
+                raise.excused = raise.excused.saturating_add(u32::from(*mem_bytes > 0));
+            }
+            Record::Adjusted(later) => self.later = *later,
+            Record::Done { subtask, .. } => drop(self.raised.remove(subtask)),
+            Record::Epoch { .. } => self.raised.values_mut().for_each(|raise| raise.excused = 0),
+            _ => {}
+        }
+    }
+
+    #[must_use]
+    pub fn raise(&self, subtask: SubtaskId) -> Raise {
+        self.raised.get(&subtask).copied().unwrap_or_default()
+    }
+
+    /// The memory of a subtask that asked for so much, and has not been raised.
+    pub(super) fn adjusted_bytes(&self, asked: u64) -> u64 {
+        match self.later.mem_permille {
+            0 => asked,
+            permille => scaled_bytes(asked, permille)
+                .clamp(asked.min(LOWERED_BYTES_MIN), asked.max(self.later.mem_max_bytes)),
+        }
+    }
+
+    /// The time limit of a subtask, where that is longer than the user's.
+    pub(super) fn time_s(&self, subtask: SubtaskId) -> u32 {
+        self.raise(subtask).time_s.max(self.later.time_s)
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        self.later.encode(w);
+        w.u32(self.raised.len() as u32);
+        for (subtask, raise) in &self.raised {
+            [subtask.0, raise.time_s, raise.excused].into_iter().for_each(|v| w.u32(v));
+            w.u64(raise.mem_bytes);
+        }
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (later, count) = (Adjustment::decode(r)?, r.count(20)?);
+        let one =
+            |_| Ok((SubtaskId(r.u32()?), Raise { time_s: r.u32()?, excused: r.u32()?, mem_bytes: r.u64()? }));
+        Ok(Self { later, raised: (0..count).map(one).collect::<Result<_, _>>()? })
+    }
+}

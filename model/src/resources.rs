@@ -1,0 +1,193 @@
+//! Counted resources of a node besides cores and memory, such as GPUs.
+
+use crate::codec::{DecodeError, Reader, Writer};
+use std::fmt;
+
+pub const GPU: &str = "gpu";
+/// The most devices of one kind on a node.
+const COUNT_MAX: u32 = 1024;
+const KINDS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 32;
+/// The text form, for messages.
+pub const FORM: &str =
+    "up to 16 of NAME:COUNT with commas between, such as gpu:2,fpga:1, with counts up to 1024";
+
+/// A count for each kind of resource, in the order of their names.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Counts(Vec<(String, u32)>);
+
+/// One unit of a resource on a node.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Device {
+    pub kind: String,
+    /// Its number among those of its kind on the node, from 0.
+    pub index: u32,
+    /// The OS's number of the NUMA node that it is attached to.
+    pub numa: Option<u32>,
+}
+
+/// A name becomes part of a variable's name.
+fn is_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+}
+
+impl Counts {
+    pub const NONE: Self = Self(Vec::new());
+
+    /// Reads [`FORM`], or `none`. A name alone counts 1.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut counts = Self::NONE;
+        for item in text.split(',').filter(|_| text != "none") {
+            let (name, count) = item.split_once(':').unwrap_or((item, "1"));
+            let count = count.parse().ok().filter(|count| *count <= COUNT_MAX)?;
+            if !is_name(name) || counts.get(name).is_some() || counts.0.len() == KINDS_MAX {
+                return None;
+            }
+            counts.0.push((name.to_owned(), count));
+        }
+        counts.0.sort();
+        Some(counts)
+    }
+
+    /// A request by the options `--gpus` and `--gres`.
+    ///
+    /// # Errors
+    /// One line for the user.
+    pub fn of_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, String> {
+        let gres = gres.unwrap_or("none");
+        let mut counts =
+            Self::parse(gres).ok_or_else(|| format!("--gres {}: wanted {FORM}", gres.escape_debug()))?;
+        if let Some(gpus) = gpus {
+            let count = gpus.parse().ok().filter(|count| *count <= COUNT_MAX);
+            let wrong = || format!("--gpus {}: wanted a number up to {COUNT_MAX}", gpus.escape_debug());
+            counts.0.push((GPU.to_owned(), count.ok_or_else(wrong)?));
+            counts = Self::parse(&counts.to_string())
+                .ok_or("--gpus does not go with this --gres: name GPUs in one of them")?;
+        }
+        counts.0.retain(|(_, count)| *count > 0);
+        Ok(counts)
+    }
+
+    /// How many of each kind these are.
+    #[must_use]
+    pub fn of<'a>(devices: impl IntoIterator<Item = &'a Device>) -> Self {
+        let mut kinds: Vec<&String> = devices.into_iter().map(|device| &device.kind).collect();
+        kinds.sort();
+        Self(kinds.chunk_by(|a, b| a == b).map(|same| (same[0].clone(), same.len() as u32)).collect())
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[must_use]
+    pub fn get(&self, kind: &str) -> Option<u32> {
+        self.iter().find(|(name, _)| *name == kind).map(|(_, count)| count)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.0.iter().map(|(name, count)| (name.as_str(), *count))
+    }
+
+    /// How many times this request fits into these devices.
+    #[must_use]
+    pub fn times_in(&self, devices: &[Device]) -> u32 {
+        let there = |kind| devices.iter().filter(|device| device.kind == kind).count() as u32;
+        self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
+    }
+
+    /// Removes devices for this request from `free`, those that are near first.
+    pub fn take(&self, free: &mut Vec<Device>, is_near: impl Fn(&Device) -> bool) -> Vec<Device> {
+        let mut taken = Vec::new();
+        for (kind, count) in self.iter() {
+            let mut of_kind: Vec<&Device> = free.iter().filter(|device| device.kind == kind).collect();
+            of_kind.sort_by_key(|device| (!is_near(device), device.index));
+            taken.extend(of_kind.into_iter().take(count as usize).cloned());
+        }
+        taken.sort();
+        free.retain(|device| taken.binary_search(device).is_err());
+        taken
+    }
+
+    /// The NUMA nodes with devices for this request, those with the most first.
+    #[must_use]
+    pub fn homes(&self, free: &[Device]) -> Vec<u32> {
+        let wanted = free.iter().filter(|device| self.get(&device.kind).is_some());
+        let mut nodes: Vec<u32> = wanted.filter_map(|device| device.numa).collect();
+        nodes.sort_unstable();
+        let mut runs: Vec<&[u32]> = nodes.chunk_by(|a, b| a == b).collect();
+        runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
+        runs.into_iter().map(|run| run[0]).collect()
+    }
+
+    pub fn encode(&self, w: &mut Writer) {
+        w.u32(self.0.len() as u32);
+        for (name, count) in self.iter() {
+            w.bytes(name.as_bytes());
+            w.u32(count);
+        }
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let counts: Vec<_> =
+            (0..r.count(9)?).map(|_| Ok((get_name(r)?, r.u32()?))).collect::<Result<_, _>>()?;
+        // A node's GPUs may be found in addition to the kinds that are configured.
+        let is_proper = counts.len() <= KINDS_MAX + 1 && counts.is_sorted_by(|a, b| a.0 < b.0);
+        is_proper.then_some(Self(counts)).ok_or(DecodeError::Impossible("list of resources"))
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let items: Vec<String> = self.iter().map(|(name, count)| format!("{name}:{count}")).collect();
+        if items.is_empty() { f.write_str("none") } else { f.write_str(&items.join(",")) }
+    }
+}
+
+fn get_name(r: &mut Reader<'_>) -> Result<String, DecodeError> {
+    let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| is_name(name));
+    name.map(str::to_owned).ok_or(DecodeError::Impossible("name of a resource"))
+}
+
+impl Device {
+    pub fn encode_all(w: &mut Writer, devices: &[Self]) {
+        w.u32(devices.len() as u32);
+        for device in devices {
+            w.bytes(device.kind.as_bytes());
+            w.u32(device.index);
+            w.u32(device.numa.unwrap_or(u32::MAX));
+        }
+    }
+
+    pub fn decode_all(r: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
+        let count = r.count(13)?;
+        let one = |_| {
+            Ok(Self {
+                kind: get_name(r)?,
+                index: r.u32()?,
+                numa: Some(r.u32()?).filter(|node| *node != u32::MAX),
+            })
+        };
+        (0..count).map(one).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_read_or_refused() {
+        let read = |gpus, gres| Counts::of_options(gpus, gres).map(|counts| counts.to_string());
+        assert_eq!(read(Some("2"), Some("scratch:3,fpga")).unwrap(), "fpga:1,gpu:2,scratch:3");
+        assert_eq!(read(Some("0"), None).unwrap(), "none");
+        for gres in ["", "gpu:", "gpu:a100:1", "GPU", "gpu:1025", "a,a", "a=1", "a:-1"] {
+            assert!(read(None, Some(gres)).is_err(), "{gres}");
+        }
+        assert!(read(Some("1,a"), None).is_err() && read(Some("1"), Some("gpu")).is_err());
+    }
+}

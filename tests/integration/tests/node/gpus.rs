@@ -1,0 +1,127 @@
+//! GPUs and other counted resources. The files of drivers are imitated.
+
+use super::{add_node, can_enforce, dcrun, node_in, read, sorted};
+use dc_integration::{Scratch, Small, until};
+use serde_json::json;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+const WAIT: &str = "until [ -e go ]; do sleep 0.05; done";
+
+fn write(path: PathBuf, text: &str) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Two NVIDIA cards, GPU-a on NUMA node 1 and GPU-b on node 0, whose device files are harmless ones.
+fn nvidia(root: &Path) {
+    write(root.join("dev/nvidiactl"), "");
+    for (minor, (name, numa, file)) in
+        [("a", "1", "/dev/zero"), ("b", "0", "/dev/full")].into_iter().enumerate()
+    {
+        let address = format!("0000:3{name}:00.0");
+        let text = format!("Model: \t\t Card\nGPU UUID: \t GPU-{name}\nDevice Minor: \t {minor}\n");
+        write(root.join(format!("proc/driver/nvidia/gpus/{address}/information")), &text);
+        write(root.join(format!("sys/bus/pci/devices/{address}/numa_node")), numa);
+        symlink(file, root.join(format!("dev/nvidia{minor}"))).unwrap();
+    }
+}
+
+#[test]
+fn ranks_of_one_machine_take_turns_at_its_gpus() {
+    let place = Scratch::new();
+    nvidia(&place.path("host"));
+    let ask =
+        |options, script: &str| place.dcrun(options).script(script).env("DC_GPU_ROOT", place.path("host"));
+    let alone = "mkdir $CUDA_VISIBLE_DEVICES && echo $CUDA_VISIBLE_DEVICES && rmdir $CUDA_VISIBLE_DEVICES";
+    let done = ask("-n 12 --oversubscribe --gpus 1", alone).run().ends_with(0);
+    assert!(done.out().contains("GPU-a\n") && done.out().contains("GPU-b\n"), "{done}");
+    let both = ask("--gpus 2 --gres fpga", "echo $CUDA_VISIBLE_DEVICES $DC_GRES_GPU $DC_GRES_FPGA");
+    assert_eq!(both.env("DC_RESOURCES", "fpga:2").run().ends_with(0).out(), "GPU-a,GPU-b 0,1 0\n");
+    assert_eq!(ask("-n 2 --gpus 1", alone).env("CUDA_VISIBLE_DEVICES", "1").run().out(), "1\n1\n");
+    assert_eq!(ask("-n 1", alone).env("CUDA_VISIBLE_DEVICES", "7").run().out(), "7\n");
+    ask("--gpus 3", alone).run().ends_with(125).says(&["needs gpu:3", "may use gpu:2"]);
+    ask("-n 3 --oversubscribe --mpi=native --gpus 1", alone).run().ends_with(125).says(&["3 MPI ranks"]);
+    // The inner dcrun does not know that it is in a job, and so is a neighbour.
+    let two = format!("{alone}; env -u DC_JOB_UUID -u CUDA_VISIBLE_DEVICES dcrun --gpus 1 sh -c '{alone}'");
+    let neighbours = ask("--gpus 1", &two).env("DC_CLAIMS", place.path("."));
+    assert_eq!(sorted(&neighbours.run().ends_with(0).out()), ["GPU-a", "GPU-b"]);
+    if can_enforce() && !dcd::cgroup::homes::prepare(&["devices"], None).is_empty() {
+        let opens = "for n in 0 1; do head -c 0 host/dev/nvidia$n && echo $n of $DC_GRES_GPU; done; true";
+        let done = ask("-n 2 --oversubscribe --gpus 1", opens).env("DC_ENFORCE", "cores").run();
+        assert_eq!(sorted(&done.out()), ["0 of 0", "1 of 1"]);
+    }
+}
+
+#[test]
+fn cards_of_amd_are_found() {
+    let place = Scratch::new();
+    for (name, vendor) in [("renderD128", "0x8086\n"), ("renderD129", "0x1002\n")] {
+        write(place.path(format!("sys/class/drm/{name}/device/vendor")), vendor);
+        write(place.path(format!("dev/dri/{name}")), "");
+    }
+    write(place.path("sys/class/drm/renderD129/device/unique_id"), "9f00\n");
+    let ask = place.dcrun("-n 2 --gpus 1 printenv ROCR_VISIBLE_DEVICES").env("DC_GPU_ROOT", place.path("."));
+    assert_eq!(ask.run().ends_with(0).out(), "GPU-9f00\nGPU-9f00\n");
+}
+
+/// A node `plain`, and a node `g` with both cards and two domains of two cores.
+fn cluster() -> Small {
+    let mut small = Small::without_nodes();
+    small.env.push(("DC_GPU_ROOT", small.path("host")));
+    add_node(&mut small, "plain", "");
+    node_in(&small, "plain", "up");
+    nvidia(&small.path("host"));
+    add_node(&mut small, "g", "resources = \"gpu:2,fpga:1\"\ntopology = \"synthetic:numa:2 core:2 pu:1\"");
+    assert_eq!(node_in(&small, "g", "up")["resources"], json!({"fpga": 1, "gpu": 2}));
+    small
+}
+
+#[test]
+fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
+    let mut small = cluster();
+    let show = "echo $CUDA_VISIBLE_DEVICES on $((DC_CPUS / 2))";
+    for options in ["-n 2 --gpus 1", "-n 2 --gpus 1 --mpi=native", "-n 2 --gpus 1 --exclusive"] {
+        assert_eq!(sorted(&dcrun(&small, options, show).1), ["GPU-a on 1", "GPU-b on 0"], "{options}");
+    }
+    assert_eq!(dcrun(&small, "-w g", "echo \"[${CUDA_VISIBLE_DEVICES-all}]\"").1, "[]\n");
+    for options in
+        ["--gpus 3", "-w plain --gpus 1", "-N 2 --gpus 1", "-n 3 --gpus 1 --mpi=native", "--gres x"]
+    {
+        let (status, _, err) = dcrun(&small, options, "true");
+        assert!(status == 125 && err.contains("name,resources"), "{options}: {err}");
+    }
+    // The rank on GPU-a ends at once; its job keeps only the other card, also over a restart.
+    let tail = format!("[ $DC_GRES_GPU = 0 ] || {{ {show} >kept; {WAIT}; }}");
+    assert_eq!(dcrun(&small, "--detach -n 2 --gpus 1", &tail).0, 0);
+    until("the rank", || (read(&small, "kept") == "GPU-b on 0\n").then_some(()));
+    assert_eq!(dcrun(&small, "--gpus 1", show).1, "GPU-a on 1\n");
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert_eq!(dcrun(&small, "-n 3 --gpus 1", show).1, "GPU-a on 1\n".repeat(3));
+    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu": 1}));
+    assert_eq!(dcrun(&small, "--detach -J both --gpus 2", "echo $DC_GRES_GPU >both").0, 0);
+    assert_eq!(small.rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"], "waits for resources: gpu:2");
+    fs::write(small.path("go"), "").unwrap();
+    until("both cards", || (read(&small, "both") == "0,1\n").then_some(()));
+}
+
+#[test]
+fn a_script_holds_gpus_for_its_steps() {
+    let mut small = cluster();
+    let show = "printenv CUDA_VISIBLE_DEVICES";
+    let steps = format!("{show}; {WAIT}; dcrun {show}; dcrun -n 2 --mpi=native --gpus 1 {show} | sort");
+    write(small.path("job"), &format!("#!/bin/sh\n#SBATCH -n 2 --gres=gpu:2 --mem=50M -o out\n{steps}\n"));
+    assert_eq!(small.said("dcbatch", &["job"]).0, 0);
+    until("the script", || (!read(&small, "out").is_empty()).then_some(()));
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu": 2}));
+    fs::write(small.path("go"), "").unwrap();
+    let task = "mkdir $DC_GRES_GPU && sleep 0.1 && rmdir $DC_GRES_GPU";
+    let (status, _, err) = small.said("dcbatch", &["--wait", "-a", "1-4", "-G", "1", "--wrap", task]);
+    assert_eq!(status, 0, "{err}");
+    let out = read(&small, "out");
+    assert!(out.ends_with("GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n"), "{out}");
+}
