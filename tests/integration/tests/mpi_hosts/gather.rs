@@ -22,7 +22,8 @@ fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
         println!("skipped: {what}: make gather builds dcgather");
         return None;
     }
-    Some((Cluster::start(what, Plan::new(2, 2).lease_ms(60_000))?, programs))
+    // From a shared directory the receiver would read all results itself.
+    Some((Cluster::start(what, Plan::new(2, 2).keep("local").lease_ms(60_000))?, programs))
 }
 
 fn job<'a>(cluster: &'a Cluster, program: &Path, bytes: usize) -> Order<'a> {
