@@ -2,6 +2,7 @@
 //! spreadsheets, R and pandas write: separated by commas, semicolons or tabs, with titles above the header,
 //! an index column, and empty columns and rows.
 
+use super::decimals::Decimals;
 use super::table::{Row, Table, known};
 use super::{List, ListError, ListProblem, Wishes};
 use csv::ByteRecord;
@@ -40,9 +41,12 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
     table.begin(&names).map_err(at(line))?;
     // Spreadsheets separate fields by semicolons if their numbers have decimal commas.
     let has_commas = delimiter == b';';
+    let mut decimals = Decimals::default();
     for (line, row) in below {
-        let fields: Vec<_> =
-            row.iter().map(|field| if has_commas { with_point(field) } else { field.into() }).collect();
+        let fields: Vec<_> = row
+            .iter()
+            .map(|field| if has_commas { decimals.with_point(line, field) } else { field.into() })
+            .collect();
         let mut values: Vec<&[u8]> = fields.iter().map(|field| &field[..]).collect();
         while values.len() > names.len() && values.last().is_some_and(|value| value.trim_ascii().is_empty()) {
             values.pop();
@@ -52,21 +56,10 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
         }
         table.add(line, Row { values: &values, args: None }).map_err(at(line))?;
     }
-    table.finish()
-}
-
-/// Replaces a number's decimal comma by a point.
-fn with_point(field: &[u8]) -> Cow<'_, [u8]> {
-    let digits = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
-    let number = field.trim_ascii();
-    let number = number.strip_prefix(b"-").unwrap_or(number);
-    let mut parts = number.split(|byte| *byte == b',');
-    match (parts.next(), parts.next(), parts.next()) {
-        (Some(whole), Some(fraction), None) if digits(whole) && digits(fraction) => {
-            field.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect()
-        }
-        _ => Cow::Borrowed(field),
-    }
+    let note = decimals.check()?;
+    let mut list = table.finish()?;
+    list.notes.extend(note);
+    Ok(list)
 }
 
 fn is_blank(row: &ByteRecord) -> bool {

@@ -133,6 +133,10 @@ pub enum ListProblem {
     /// An unclosed quote in arguments.
     #[error("{name}: a quote in its args is not closed")]
     ArgsQuote { name: String },
+    #[error(
+        "{value} is ambiguous in a table with decimal commas: save the table without thousands separators"
+    )]
+    Grouped { value: String },
     /// An invalid value.
     #[error("{name}: \"{value}\" is wrong for {column}: {wanted} is needed")]
     Value { name: String, column: &'static str, value: String, wanted: &'static str },

@@ -4,6 +4,7 @@
 
 mod commands;
 mod csv;
+mod decimals;
 mod error;
 mod jsonl;
 mod plain;

@@ -214,7 +214,20 @@ impl<'a> Table<'a> {
     /// Parses a number of cells in a spreadsheet's format: 40310.0 is a whole number. From the first fraction
     /// on, all cells are counted in parts.
     fn try_cells(&mut self, name: &str, text: &[u8]) -> Result<u64, ListProblem> {
-        let bad = || wrong(name, "cells", text, "a number from 0 to 18446744073709551615");
+        let is_separator = |c: char| ",.'".contains(c) || c.is_whitespace();
+        let bad = || {
+            let is_grouped =
+                String::from_utf8_lossy(text).split_once(is_separator).is_some_and(|(high, low)| {
+                    is_number(high.as_bytes())
+                        && low.split(is_separator).all(|it| it.len() == 3 && is_number(it.as_bytes()))
+                });
+            let wanted = if is_grouped {
+                "a number without thousands separators"
+            } else {
+                "a number from 0 to 18446744073709551615"
+            };
+            wrong(name, "cells", text, wanted)
+        };
         let overflow = || ListProblem::TotalOverflow { name: name.to_owned() };
         if is_number(text) {
             return number(text).ok_or_else(bad)?.checked_mul(self.scale).ok_or_else(overflow);

@@ -225,3 +225,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn thousands_separators_are_never_misread_in_silence() {
+    for table in [
+        "cells;eta\n40.310;0,5\n",
+        "cells;eta\n4;1.200,5\n",
+        "cells,eta\n\"40,310\",1\n",
+        "cells;eta\n40\u{a0}310;1\n",
+    ] {
+        let error = csv(table).unwrap_err();
+        assert!(error.contains("line 2") && error.contains("thousands"), "{table}: {error}");
+    }
+    let warns = |table| list(Format::Csv, table).unwrap().notes.iter().any(|note| note.contains("thousands"));
+    assert!(warns("cells;eta\n40.310;1\n"));
+    assert!(!warns("cells;eta\n4;1.125\n5;0.125\n"));
+}
+
+#[test]
+fn a_decimal_comma_may_have_an_exponent() {
+    assert_eq!(csv("cells;eta\n4,031E+04;-1,5E-03\n").unwrap(), csv("cells,eta\n40310,-1.5E-03\n").unwrap());
+}
