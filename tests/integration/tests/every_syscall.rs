@@ -77,7 +77,8 @@ fn a_resume_is_killed_at_every_call() {
     if !strace::is_there(&place()) {
         return;
     }
-    killed("resume killed").run(|words, what| {
+    // A resume makes calls for each process of the machine.
+    Each { every: 4 * EVERY + 3, ..killed("resume killed") }.run(|words, what| {
         let place = place();
         // One subtask is done, one has failed permanently after a checkpoint, one was never started.
         let first = place

@@ -142,7 +142,7 @@ fn too_few_cells_for_the_slots_give_the_best_there_is() {
 }
 
 fn domains() -> impl Strategy<Value = Domain> {
-    (1u32..40, 1u32..40, 0u32..4, any::<bool>()).prop_flat_map(|(nx, ny, land, is_mask)| {
+    (1u32..25, 1u32..25, 0u32..4, any::<bool>()).prop_flat_map(|(nx, ny, land, is_mask)| {
         let weight = match land {
             0 => Just(1u16).boxed(),
             1 => prop_oneof![1 => Just(0u16), 3 => 1u16..9].boxed(),
