@@ -137,6 +137,7 @@ pub fn submit(asked: Asked<'_>, job: &NewJob, spool: Option<&Path>) -> Result<u8
 pub fn go_on(mut asked: Asked<'_>, directory: &Path, wants: &NodeWants) -> Result<u8, Error> {
     let (mut wire, nodes) = until_nodes(&asked)?;
     enrol_for(&nodes, &mut wire, &asked.target)?;
+    resume::refuse_running(&mut wire, directory, &asked)?;
     match setup::go_on(directory, wants, &mut asked.view, asked.at)? {
         Ok(made) => deliver(asked, made, (false, &Waits::default()), Some(directory), wire, nodes),
         Err(name) => {

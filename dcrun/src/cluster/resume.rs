@@ -8,8 +8,11 @@ use dc_model::cluster::{Ticket, Waits};
 use dc_model::codec::{DecodeError, Reader};
 use dc_model::job::MergeTarget;
 use dc_model::{Topology, exit};
+use dc_spool::files::Dir;
+use dc_spool::lock::Lock;
 use dcd::daemon::RESUMED_VARIABLE;
 use dcsched_core::job::{Durable, Job, JobSpec};
+use std::path::Path;
 
 const LIST: u64 = 4;
 
@@ -74,4 +77,21 @@ pub fn resume(
     }
     made.state = Job::resumed(spec, state).hand_back();
     deliver(asked, made, (detach, &Waits::default()), None, wire, nodes)
+}
+
+/// Refuses a directory whose dcrun was killed while the scheduler still runs its job: its files must not be changed
+/// under its ranks. Any other problem of the directory is reported when it is opened.
+pub(super) fn refuse_running(
+    wire: &mut super::Wire,
+    directory: &Path,
+    asked: &Asked<'_>,
+) -> Result<(), ClusterError> {
+    let dir = Dir::open(&asked.at.cwd.join(directory)).ok().filter(|dir| !Lock::is_held(dir));
+    let Some(record) = dir.and_then(|dir| dc_spool::job::load(&dir).ok()) else { return Ok(()) };
+    let jobs = wire.jobs(LIST, Vec::new(), false, &asked.signals)?;
+    let Some(job) = jobs.iter().find(|job| job.uuid == record.uuid && job.status.is_none()) else {
+        return Ok(());
+    };
+    let text = format!("the same job is still here: dcrun --attach {} follows it", job.id);
+    Err(ClusterError::Refused { status: exit::RUNS_ALREADY, text })
 }

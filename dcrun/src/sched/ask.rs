@@ -2,7 +2,7 @@
 
 use super::{ClusterError, Target, Wire};
 use dc_model::cluster::client::{ALLOCATIONS_SINCE, ToClient, WARNING};
-use dc_model::cluster::{FromClient, Inquiry, NodeRow, Ticket, Wants};
+use dc_model::cluster::{FromClient, Inquiry, JobRow, NodeRow, Ticket, Wants};
 use dc_model::job::{Array, JobRecord, Subtasks};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeSet;
@@ -177,6 +177,30 @@ impl Wire {
 
     pub fn all_nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
         self.rows(&FromClient::ListNodes { request: REQUEST }, signals)
+    }
+
+    /// The jobs with these numbers, or all if there is none; `ended`: ended ones too.
+    pub fn jobs(
+        &mut self,
+        request: u64,
+        ids: Vec<u64>,
+        ended: bool,
+        signals: &impl Interrupt,
+    ) -> Result<Vec<JobRow>, ClusterError> {
+        let mut answer = self.ask(&FromClient::ListJobs { request, ids, ended }, request, signals)?;
+        let mut all = Vec::new();
+        loop {
+            match answer {
+                ToClient::Jobs { jobs, last, .. } => {
+                    all.extend(jobs);
+                    if last {
+                        return Ok(all);
+                    }
+                }
+                _ => return Err(ClusterError::Silent { place: self.place().to_owned() }),
+            }
+            answer = self.answer(request, signals)?;
+        }
     }
 
     fn rows(

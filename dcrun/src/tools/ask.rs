@@ -111,20 +111,7 @@ impl Asker {
     /// These jobs, or all; `ended`: including those that have ended.
     pub fn jobs(&mut self, ids: Vec<u64>, ended: bool) -> Result<Vec<JobRow>, ClusterError> {
         let request = self.number();
-        let mut answer = self.wire.ask(&FromClient::ListJobs { request, ids, ended }, request, &())?;
-        let mut all = Vec::new();
-        loop {
-            match answer {
-                ToClient::Jobs { jobs, last, .. } => {
-                    all.extend(jobs);
-                    if last {
-                        return Ok(all);
-                    }
-                }
-                _ => return self.strange(),
-            }
-            answer = self.wire.answer(request, &())?;
-        }
+        self.wire.jobs(request, ids, ended, &())
     }
 
     /// All subtasks of a job.

@@ -48,7 +48,10 @@ fn a_job_goes_on_from_its_directory() {
     until_more(&ledger);
     killed.signal(Signal::SIGKILL);
     let _ = killed.finish();
+    let files = || std::fs::read_dir(&directory).unwrap().count();
+    let before = files();
     let refused = start("").finish().ends_with(75);
+    assert_eq!(files(), before, "no segment of the journal is begun");
     assert!(refused.err.contains("--attach"), "{refused:?}");
     let _ = cluster.ask(0, "dccancel").words("--me").run().ends_with(0);
     cluster.all_end(1, Duration::from_secs(30));
