@@ -12,6 +12,7 @@ use crate::report::Account;
 use crate::request::{NewJob, Verbosity, View, Work};
 use crate::show::amount::{count, counted, percent};
 use crate::words;
+use dc_model::args::Entry;
 use dc_model::job::FileIdentity;
 use dc_model::job::{JobOptions, JobRecord, MergeTarget, StreamOptions};
 use dc_model::wire::Hello;
@@ -218,6 +219,7 @@ pub fn plan_only(
     let made = make(job, &at.cwd, &cores, &mut || machine.topology())?;
     if view.verbosity > Verbosity::Quiet {
         made.notes.iter().for_each(|note| words::say(note));
+        reading(job, &made).iter().for_each(|line| words::say(line));
         made.domain.iter().for_each(|found| words::say(&share(&found.domain)));
     }
     let argv = made.argv(job);
@@ -262,6 +264,21 @@ pub fn plan_only(
         words::say(&format!("no time is predicted: {trouble}"));
     }
     Ok(Planned { record, plan, found, domain, source: identity.or(list) })
+}
+
+/// How a line of a list with cores was read: a number in the third column may have been meant as an argument.
+fn reading(job: &NewJob, made: &Made) -> Option<String> {
+    let is_list = matches!(job.work, Work::List { .. }) && !job.auto_cores;
+    let mut all = (0..).map(SubtaskId).zip(made.subtasks.iter());
+    let (id, subtask) = all.find(|(_, subtask)| is_list && subtask.cores != job.options.cores)?;
+    let arguments = subtask.args.iter().filter(|entry| matches!((*entry).into(), Entry::Argument(_)));
+    Some(format!(
+        "subtask {} is read as {}, {} and {}; in a plain list an argument that is a number is quoted",
+        subtask.shown(id),
+        counted(subtask.cells, "cell", "cells"),
+        counted(subtask.cores.into(), "core", "cores"),
+        counted(arguments.count() as u64, "argument", "arguments"),
+    ))
 }
 
 /// The share of a grid that is computed: it reveals a mask with land and sea exchanged.

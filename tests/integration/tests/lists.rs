@@ -218,3 +218,11 @@ fn without_a_scheduler_it_is_said_what_to_do() {
         assert!(text.contains("socket") && text.lines().count() == 1, "{text}");
     }
 }
+
+#[test]
+fn a_plan_says_that_a_number_was_taken_for_cores() {
+    let place = dc_integration::Scratch::new();
+    place.write("list", "a 9 '12'\nb 5 12 x\n");
+    let plan = place.dcrun("--plan --subtasks list true").env("HWLOC_SYNTHETIC", "core:16 pu:1");
+    plan.run().ends_with(0).says_in_a_line(&["subtask b", "5 cells", "12 cores", "1 argument"]);
+}
