@@ -24,12 +24,7 @@ $(OUT)/shallow: $(C) scheme.h halo.h $(DC_LIB)/libdcspool.a
 $(OUT)/shallow-fortran: $(FORTRAN) $(DC_INCLUDE)/dcspool.f90 $(DC_LIB)/libdcspool.a
 	$(MPIFC) -ffp-contract=off $(FFLAGS) -J$(OUT) -o $@ $(DC_INCLUDE)/dcspool.f90 $(FORTRAN) $(LIBS)
 
-# In Rust, with the crates that dcgather has: TARGET/gather-mpich/release/examples/shallow, where MPICC is mpicc.mpich.
-rust:
-	MPICC=$(MPICC) CARGO_TARGET_DIR=$(TARGET)/gather-$(MPICC:mpicc.%=%) \
-		cargo build --locked --release --example shallow --manifest-path ../../gather/mpi/Cargo.toml
-
 clean:
 	rm -f $(OUT)/shallow $(OUT)/shallow-fortran $(OUT)/dcspool.mod $(OUT)/scheme.mod $(OUT)/halo.mod
 
-.PHONY: all rust clean
+.PHONY: all clean

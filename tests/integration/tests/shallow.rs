@@ -25,12 +25,12 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
             make(place, &format!("{variable}={compiler}"), &out.join(program));
             models.push(out.join(program));
         }
-        let in_rust = format!("../gather-{mpi}/release/examples/shallow");
+        let in_rust = format!("shallow-{mpi}");
         let in_rust = built("dcrun").with_file_name(in_rust);
         if in_rust.is_file() {
             models.push(in_rust);
         } else {
-            println!("skipped: the model in Rust: make -C examples/shallow rust MPICC=mpicc.{mpi} builds it");
+            println!("skipped: the model in Rust: tools/gather --debug builds it");
         }
     }
     models
@@ -142,6 +142,9 @@ fn are_saved(dir: &Path, subtasks: u32) -> bool {
     found.len() == subtasks as usize
 }
 
+/// Runs its arguments. The first attempt saves at every step and never ends, so a kill cannot come too late.
+const UNTIL_KILLED: &str = r#"[ "$DC_ATTEMPT" = 1 ] || exec "$0" "$@"; DC_CHECKPOINT_INTERVAL=0 "$0" "$@" && exec tail -f /dev/null"#;
+
 /// dcrun is killed, and the job resumed with fewer cores.
 #[test]
 fn a_job_goes_on_with_fewer_ranks() {
@@ -149,16 +152,17 @@ fn a_job_goes_on_with_fewer_ranks() {
     let mask = mask(&place, "mask.pbm", (36, 18), is_sea);
     let cpus = dc_integration::shown::allowed();
     for model in &models(&place, &["mpich"]) {
-        let hours = "3000";
+        let hours = "12";
         let options = "--spool job --merge grid:rough.npy -n 1-3";
-        let running = place.dcrun(options).env("DC_CHECKPOINT_INTERVAL", "0").arg("--domain").arg(&mask);
+        let running =
+            place.dcrun(options).arg("--domain").arg(&mask).words("--mpi=native sh -c").arg(UNTIL_KILLED);
         let said = running.arg(model).arg(hours).start().kill_when(|| {
             until("a checkpoint of each block", || are_saved(&place.path("job"), 3).then_some(()));
         });
         assert!(cpus.len() != 2 || said.contains("runs on 2 ranks"), "{said}");
         let narrow = place.ask("taskset").words(&format!("-c {} dcrun --resume job", cpus[0])).run();
         narrow.ends_with(0).says(&["runs on 1 rank", "goes on from step"]);
-        run(&place, "-n 2", &mask, "calm.npy", model).arg(hours).run().ends_with(0);
+        run(&place, "-n 1", &mask, "calm.npy", model).arg(hours).run().ends_with(0);
         let bits = |name| fs::read(place.path(name)).unwrap();
         assert!(bits("calm.npy") == bits("rough.npy"), "{}", model.display());
     }
@@ -198,15 +202,16 @@ fn a_job_goes_on_with_fewer_nodes() {
     let shared = cluster.net.shared();
     let (here, mask) = (shared.join("mask.pbm"), mask(&place, "mask.pbm", (36, 18), is_sea));
     fs::copy(&mask, &here).unwrap();
-    let hours = "3000";
+    let hours = "12";
     let ask = cluster.ask(0, "dcrun").words("-n 2-3 --domain").arg(&here);
-    let ask = ask.arg("--merge").arg(format!("grid:{}", shared.join("rough.npy").display())).arg(model);
-    let running = ask.arg(hours).env("DC_CHECKPOINT_INTERVAL", "0").env("DC_GRACE", "1").start();
+    let ask = ask.arg("--merge").arg(format!("grid:{}", shared.join("rough.npy").display()));
+    let ask = ask.words("--mpi=native sh -c").arg(UNTIL_KILLED).arg(model);
+    let running = ask.arg(hours).env("DC_GRACE", "1").start();
     until("a checkpoint of each block", || are_saved(&shared.join("checkpoints"), 3).then_some(()));
     cluster.host(2).power_off();
     let ended = running.finish().ends_with(0);
     assert!(ended.err.contains("runs on 2 ranks"), "{}", ended.err);
-    run(&place, "-n 2", &mask, "calm.npy", model).arg(hours).run().ends_with(0);
+    run(&place, "-n 1", &mask, "calm.npy", model).arg(hours).run().ends_with(0);
     assert!(fs::read(place.path("calm.npy")).unwrap() == fs::read(shared.join("rough.npy")).unwrap());
 }
 

@@ -17,9 +17,9 @@ const KERNEL: &str = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? BYTES : 0))"
 const BYTES: usize = 9_000_000;
 
 fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
-    let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("../release/dcgather-{mpi}")));
+    let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("dcgather-{mpi}")));
     if programs.iter().any(|program| !program.exists()) {
-        println!("skipped: {what}: make gather builds dcgather");
+        println!("skipped: {what}: tools/gather --debug builds dcgather");
         return None;
     }
     // From a shared directory the receiver would read all results itself.
