@@ -259,8 +259,10 @@ fn pieces(
         (Split::Blocks(parts), _) | (Split::Default, Some(parts)) => (parts, better(&splitter, parts, slots)),
         _ => (splitter.choose_parts(slots).parts, None),
     };
-    // Ranks of an MPI job exchange halos, and those with near numbers are placed together.
-    let pieces = if job.options.mpi.is_some() { splitter.split_nested(parts) } else { splitter.split(parts) };
+    // Ranks of an MPI job exchange halos, and those with near numbers are placed together. Merges other than
+    // grids show the order of blocks, which must stay row by row.
+    let is_nested = job.options.mpi.is_some() && job.options.merges.iter().all(|merge| merge.kind.is_grid());
+    let pieces = if is_nested { splitter.split_nested(parts) } else { splitter.split(parts) };
     Ok((pieces, better_split))
 }
 

@@ -410,3 +410,18 @@ fn whoever_is_killed_the_result_is_the_same() {
         }
     }
 }
+
+#[test]
+fn concatenated_blocks_of_an_mpi_job_come_row_by_row() {
+    let place = Scratch::new();
+    place.write("sea.pbm", format!("P1\n8 8\n{}", "11111111\n".repeat(8)));
+    let corners = |merge: &str| -> Vec<(u64, u64)> {
+        let plan =
+            place.dcrun(&format!("--plan --json --mpi=native -n 16 --domain sea.pbm --merge {merge} true"));
+        let plan = plan.env("HWLOC_SYNTHETIC", "core:16 pu:1").run().ends_with(0).out();
+        let events = plan.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        events.filter_map(|event| event["block"][1].as_u64().zip(event["block"][0].as_u64())).collect()
+    };
+    assert!(corners("concat:all").is_sorted());
+    assert!(!corners("grid:all.npy").is_sorted());
+}
