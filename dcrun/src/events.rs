@@ -211,7 +211,7 @@ pub enum Event<'a> {
     Message {
         text: &'a str,
     },
-    /// What a rank wrote to standard error, where events go there: a line with its end, or a part of one.
+    /// A rank's standard error, where events go there: a line with its end, or a part of one.
     Output {
         subtask: u32,
         attempt: u32,

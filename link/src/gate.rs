@@ -30,10 +30,10 @@ pub enum TurnedAway {
     #[error("there are {0} connections already")]
     Full(usize),
     /// Too many connections are not yet authenticated.
-    #[error("{0} connections still prove who they are")]
+    #[error("{0} connections are not authenticated yet")]
     Unproved(usize),
     /// Too many connections from this address are not yet authenticated.
-    #[error("{0} connections of {1} still prove who they are")]
+    #[error("{0} connections of {1} are not authenticated yet")]
     AddressUnproved(usize, IpAddr),
     /// The user's limit is reached.
     #[error("{user} has {count} connections from {address} already, and may have no more")]

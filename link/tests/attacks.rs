@@ -431,10 +431,10 @@ fn a_thousand_half_open_connections_take_bounded_descriptors_and_a_node_still_wo
         open.len() == 1000 && daemon.frames == 100
     });
     assert!(daemon.most <= 31);
-    assert!(daemon.errors.iter().any(|error| error.contains("still prove who they are")));
+    assert!(daemon.errors.iter().any(|error| error.contains("are not authenticated yet")));
     // The deadline closes all remaining ones, and then a new node is accepted.
     daemon.run(&cluster, &short, |daemon| daemon.gate.counted() == (1, 0));
-    assert!(daemon.errors.iter().any(|error| error.contains("did not prove in time")));
+    assert!(daemon.errors.iter().any(|error| error.contains("did not authenticate in time")));
     let mut second = node_conn(&cluster, to);
     daemon.run(&cluster, &short, |_| {
         step(&mut second).unwrap();
@@ -461,7 +461,7 @@ fn one_byte_at_a_time_is_over_at_the_deadline() {
         !daemon.errors.is_empty()
     });
     assert!(at > 1);
-    assert_eq!(daemon.errors, ["the other side did not prove in time who it is"]);
+    assert_eq!(daemon.errors, ["the other side did not authenticate in time"]);
     assert!(daemon.began.elapsed() >= Duration::from_secs(1));
     assert!(daemon.conns.is_empty() && daemon.gate.counted() == (0, 0));
     slow.set_nonblocking(false).unwrap();

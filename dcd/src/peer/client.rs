@@ -216,7 +216,8 @@ impl Stream {
                     StreamEvent::From(at)
                 }
                 ToPeer::Output { end, frame } => {
-                    let starter_inc = self.starter_inc.ok_or(DecodeError::Impossible("output of nobody"))?;
+                    let starter_inc =
+                        self.starter_inc.ok_or(DecodeError::Impossible("output before its offset"))?;
                     StreamEvent::Output { frame, at: OutputAt { starter_inc, offset: end } }
                 }
                 ToPeer::WantInput(want) => StreamEvent::WantInput(want),

@@ -30,7 +30,7 @@ const LOOK_AGAIN_MS: u16 = 1000;
 #[derive(Debug, Error)]
 pub enum PortError {
     /// None of the addresses can be listened on.
-    #[error("cannot listen at {at}: {source}; choose another node.listen, or stop who has it")]
+    #[error("cannot listen at {at}: {source}; choose another node.listen, or stop the program that uses it")]
     Listen { at: String, source: io::Error },
     /// The Unix socket failed.
     #[error(transparent)]

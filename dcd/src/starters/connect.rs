@@ -35,7 +35,7 @@ pub enum ConnectError {
         dir: String,
     },
     /// Another user than the directory's owner listens there.
-    #[error("user {uid} listens in {dir}, who is not its owner: who has changed it?")]
+    #[error("user {uid} listens in {dir} and is not its owner: check the directory's owner and mode")]
     Stranger {
         /// The directory, escaped.
         dir: String,

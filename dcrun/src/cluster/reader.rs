@@ -61,7 +61,7 @@ pub struct Reader<F> {
 }
 
 impl<F: Fn(Told)> Reader<F> {
-    /// What ranks write goes into `console`, which never blocks.
+    /// The ranks' output goes into `console`, which never blocks.
     pub fn new(
         reach: Arc<dyn Reach>,
         plan: Plan,

@@ -213,7 +213,7 @@ impl Run {
         if self.stdin_missed {
             let dir = quoted(self.dir.path());
             self.front.say(format!(
-                "the job's standard input was a pipe, which is gone: who reads it finds it empty; give it again with \
+                "the job's standard input was a pipe, which is gone: ranks find it empty; give it again with \
                  dcrun --resume {dir} < FILE"
             ));
         }

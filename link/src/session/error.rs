@@ -46,7 +46,7 @@ pub enum LinkError {
     #[error("the connection failed: {}", io::Error::from(*.0))]
     Io(io::ErrorKind),
     /// The other side did not prove its identity in time.
-    #[error("the other side did not prove in time who it is")]
+    #[error("the other side did not authenticate in time")]
     HandshakeTimeout,
     /// Nothing was received for too long.
     #[error("nothing came from the other side for {} s", .0 / 1_000_000_000)]
