@@ -43,7 +43,8 @@ impl Daemon {
         if hello.env.iter().any(|var| var.starts_with(super::RESUMED_VARIABLE.as_bytes())) {
             self.waiting.resumed.insert(uuid);
         }
-        hello.host = self.facts.inventory.host.clone();
+        let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
+        hello.host.enforced.memory |= asked.enforced.memory;
         let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if named.is_none() {
             let dir = self.state.job(uuid);

@@ -3,7 +3,7 @@
 use super::{JobOptions, JobRecord, OutputTo, RunInputs, Source};
 use crate::Bind;
 use crate::pattern::Pattern;
-use crate::wire::{Hello, Host, OpenMp, Sink, StreamPlan};
+use crate::wire::{Enforced, Hello, Host, OpenMp, Sink, StreamPlan};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -45,7 +45,10 @@ impl Hello {
             },
             limits: None,
             place: None,
-            host: Host::default(),
+            host: Host {
+                enforced: Enforced { cores: false, memory: record.options.failure.growth.of_memory() },
+                ..Host::default()
+            },
         }
     }
 }

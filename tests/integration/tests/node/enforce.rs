@@ -25,7 +25,7 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
         return;
     }
     let mut small = Small::without_nodes();
-    add_node(&mut small, "held", "topology = \"auto\"");
+    add_node(&mut small, "held", "topology = \"auto\"\nenforce = \"all\"");
     add_node(&mut small, "loose", "topology = \"auto\"\nenforce = \"none\"");
     let (held, loose) = (node_in(&small, "held", "up"), node_in(&small, "loose", "up"));
     assert_eq!([&held["enforced"], &loose["enforced"]], ["all", "none"]);
@@ -34,10 +34,16 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
     assert!(is_held(&bound), "{bound}");
     assert_eq!(dcrun(&small, "-w held --bind none", WIDEN).1, bound);
     assert_eq!(is_held(&dcrun(&small, "-w loose", WIDEN).1), loose["cores"] == 1);
+    add_node(&mut small, "usual", "topology = \"auto\"");
+    assert_eq!(node_in(&small, "usual", "up")["enforced"], "cores");
     // The script hides the signal, as a driver of worker processes does.
     let greedy = format!("{TAKE_40M} || exit 1");
-    for (options, status) in [("-w held --mem 20M", 253), ("-w held --mem 60M", 0), ("-w loose --mem 20M", 0)]
-    {
+    for (options, status) in [
+        ("-w held --mem 20M", 253),
+        ("-w held --mem 60M", 0),
+        ("-w loose --mem 20M", 0),
+        ("-w usual --mem 20M", 0),
+    ] {
         let said = dcrun(&small, &format!("{options} --restarts 0"), &greedy);
         assert_eq!(said.0, status, "{options}: {said:?}");
     }
