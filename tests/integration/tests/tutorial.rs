@@ -1,7 +1,7 @@
-//! The tutorial and the manual pages' examples for one machine, typed as shown, with installed commands.
+//! The tutorial and the manual pages' examples, typed as shown, with installed commands.
 
 use dc_integration::installed::{Installed, blocks};
-use dc_integration::until;
+use dc_integration::{Small, built, root, until};
 use nix::sys::signal::Signal;
 use std::fs;
 
@@ -152,4 +152,52 @@ fn the_examples_for_one_machine() {
         "0123".split("").filter(|s| !s.is_empty()).map(|s| format!("subtask {s}\n")).collect::<String>()
     );
     at.place.nothing_runs();
+}
+
+/// A cluster with room for any example, and installed commands that use it.
+fn with_cluster() -> (Small, Installed) {
+    let (mut small, at) = (Small::without_nodes(), Installed::new());
+    let config = fs::read_to_string(small.path("dc.toml")).unwrap().replace("core:2", "core:8");
+    fs::write(small.path("dc.toml"), &config).unwrap();
+    at.write("dc.toml", &config);
+    ["n1", "n2"].iter().for_each(|name| small.spawn("dcd", &["--name", name]));
+    until("two nodes", || (small.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
+    (small, at)
+}
+
+/// All commands of a page's examples, as a script that stops at the first failure.
+fn script_of(page: &str) -> String {
+    let commands = blocks(page, Some("EXAMPLES")).into_iter().flat_map(|block| block.commands());
+    format!("set -e\n{}", commands.collect::<Vec<_>>().join("\n"))
+}
+
+#[test]
+fn the_examples_for_scripts_accounting_and_cron() {
+    let (small, at) = with_cluster();
+    ["job.sh", "next.sh", "kernel"].iter().for_each(|name| at.write(name, "#!/bin/sh\n"));
+    at.types(&script_of("dcbatch.1"));
+    // Four scripts and the dcrun in one of them.
+    until("five jobs", || (small.rows("dcqueue", &["-t", "completed"], "jobs").len() == 5).then_some(()));
+    at.types("for job in 6 7 8 9 10 11 12; do dcrun -q true || exit; done");
+    let books = at.types(&script_of("dcacct.1")).out();
+    assert!(books.lines().any(|line| line.trim_start().starts_with("12 ")), "{books}");
+    at.write("table", &blocks("dccron.1", Some("EXAMPLES"))[0].text);
+    let runs = at.types("dccron table && dcqueue --cron && dccron -r").out();
+    assert!(runs.contains("forecast") && runs.contains("fetch"), "{runs}");
+}
+
+#[test]
+fn the_examples_for_mpi() {
+    let Some(kernel) = dc_integration::mpi_fixture("mpi_parts", "mpicc.openmpi") else {
+        return println!("skipped: Open MPI is not installed");
+    };
+    let (_small, at) = with_cluster();
+    let prepare = r#"ln -s "$1/examples" .; cp "$2" ocean; cp "$2" atm
+        make -sC examples/shallow MPICC=mpicc.openmpi DC_LIB="${3%/*}" OUT="$PWD" "$PWD/shallow""#;
+    at.sh(prepare).arg("sh").arg(root()).arg(kernel).arg(built("libdcspool.a")).run().ends_with(0);
+    // A short time of the model, and the plan for a machine with enough cores.
+    let script = script_of("dc-mpi.7").replace("shallow 12", "shallow 0.1");
+    let script = script.replace("dcrun --plan", "HWLOC_SYNTHETIC='core:8 pu:1' dcrun --plan");
+    at.sh(&script).env("OMPI_MCA_mpi_yield_when_idle", "1").run().ends_with(0);
+    assert_eq!(dc_integration::npy::read(&at.dir.join("h.npy")).values.len(), 360 * 180);
 }
