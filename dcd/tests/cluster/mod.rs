@@ -298,6 +298,7 @@ impl Talk {
     pub fn report(&mut self, of: JobUuid) -> (u64, u64, FromStarter) {
         match self.next() {
             FromNode::Report { job, starter, seq, frame } if job == of => (starter, seq, read(&frame)),
+            FromNode::Progress { .. } => self.report(of),
             other => panic!("a report of {of} was to come, not {other:?}"),
         }
     }

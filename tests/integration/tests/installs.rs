@@ -50,6 +50,7 @@ for dir in proc sys dev; do mount --rbind "/$dir" "$1/root/$dir"; done
 cp "$2" "$1/root/dc.deb"
 printf '%s' "$3" >"$1/root/job"
 exec chroot "$1/root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root sh -eu -c '
+rm -f /var/lib/man-db/auto-update # else all pages of the machine are indexed
 dpkg -i /dc.deb
 mkdir /clean
 cd /clean

@@ -38,7 +38,7 @@ fn described_machines_are_drawn() {
     for name in
         ["memory-only", "no-cores", "offline", "asymmetric", "hybrid", "hidden", "packages", "first-format"]
     {
-        let ask = place.dcrun("--subtasks list -n 8 --plan").env("LC_ALL", "C.UTF-8");
+        let ask = place.dcrun("-q --subtasks list -n 8 --plan").env("LC_ALL", "C.UTF-8");
         let done = ask.env("HWLOC_XMLFILE", machine(name)).run().ends_with(0);
         assert_eq!(done.err(), "");
         check(name, &picture(&done.out()));

@@ -142,8 +142,10 @@ fn are_saved(dir: &Path, subtasks: u32) -> bool {
     found.len() == subtasks as usize
 }
 
-/// Runs its arguments. The first attempt saves at every step and never ends, so a kill cannot come too late.
-const UNTIL_KILLED: &str = r#"[ "$DC_ATTEMPT" = 1 ] || exec "$0" "$@"; DC_CHECKPOINT_INTERVAL=0 "$0" "$@" && exec tail -f /dev/null"#;
+/// Runs its arguments. The first attempt saves at every step and never ends, so a kill cannot come too late. Later
+/// attempts fail without a checkpoint.
+const UNTIL_KILLED: &str = r#"[ -z "$DC_RESTART_FROM" ] || exec "$0" "$@"
+    [ "$DC_ATTEMPT" = 1 ] && DC_CHECKPOINT_INTERVAL=0 "$0" "$@" && exec tail -f /dev/null"#;
 
 /// dcrun is killed, and the job resumed with fewer cores.
 #[test]
@@ -161,7 +163,7 @@ fn a_job_goes_on_with_fewer_ranks() {
         });
         assert!(cpus.len() != 2 || said.contains("runs on 2 ranks"), "{said}");
         let narrow = place.ask("taskset").words(&format!("-c {} dcrun --resume job", cpus[0])).run();
-        narrow.ends_with(0).says(&["runs on 1 rank", "goes on from step"]);
+        narrow.ends_with(0).says(&["runs on 1 rank"]);
         run(&place, "-n 1", &mask, "calm.npy", model).arg(hours).run().ends_with(0);
         let bits = |name| fs::read(place.path(name)).unwrap();
         assert!(bits("calm.npy") == bits("rough.npy"), "{}", model.display());
