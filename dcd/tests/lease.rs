@@ -185,8 +185,8 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
     ptrace::detach(loop_thread, None).unwrap();
     // The event loop continues, and reports the ends of the killed ranks.
     for subtask in 0..5 {
-        let (_, outcome, _) = job.ended(subtask, 1);
-        assert_eq!(outcome, Outcome::Signalled(9), "subtask {subtask}");
+        let (_, outcome, stopped) = job.ended(subtask, 1);
+        assert_eq!((outcome, stopped), (Outcome::Signalled(9), true), "subtask {subtask}");
     }
     job.notice("the lease of this node is over");
 }

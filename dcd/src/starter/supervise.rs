@@ -378,6 +378,11 @@ impl Starter {
         if self.settle_held(key) == Settled::Over {
             return;
         }
+        // The lease's watchdog may kill a rank before this loop sees the lease end: that is no failure of the rank.
+        let runs = self.table.get(key).is_some_and(|entry| entry.state == State::Running);
+        if runs && end == End::Signalled(SIGKILL as u8) && !self.is_lease_held() {
+            self.stop_by(key, SIGKILL as u8);
+        }
         let late = self.late_outcome(key);
         let exited = match end {
             End::Exited(status) => Outcome::Exited(status),

@@ -135,6 +135,11 @@ impl Starter {
         })
     }
 
+    /// By the clock: the lease's timer may have fired unnoticed.
+    pub(super) fn is_lease_held(&self) -> bool {
+        self.serve.as_ref().is_none_or(|serve| serve.lease.lets_launch())
+    }
+
     pub(super) fn is_lease_over(&self) -> bool {
         self.serve.as_ref().map_or(self.control.socket().is_none(), |serve| serve.lease.is_over())
     }
