@@ -231,7 +231,9 @@ fn what_cannot_be_read_ends_one_connection_and_no_other() {
     let id = good.submitted(&record(1, 1));
     let ended = |mut talk: Talk, kind: u8, body: &[u8]| {
         talk.send(kind, body).unwrap();
-        talk.receive(Instant::now() + DEADLINE).unwrap_err()
+        // A node may be sent the waiting job first.
+        let deadline = Instant::now() + DEADLINE;
+        std::iter::repeat_with(|| talk.receive(deadline)).find_map(Result::err).unwrap()
     };
     let talk = || Talk::connect(&daemon.socket()).unwrap();
     // Unknown kinds, and truncated or too long bodies.

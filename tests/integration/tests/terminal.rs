@@ -19,7 +19,8 @@ fn got(place: &Scratch) -> Vec<String> {
 }
 
 /// Ranks that run until the file `go` exists.
-const WAIT: &str = r#"echo "start $$" >>"$NOTES"; until [ -e go ]; do sleep 0.01; done"#;
+// The subshell avoids vfork: a shell whose vforked child is stopped never shows as stopped itself.
+const WAIT: &str = r#"echo "start $$" >>"$NOTES"; until [ -e go ]; do (sleep 0.01); done"#;
 
 #[test]
 fn the_first_ctrl_c_tells_the_state() {
