@@ -139,7 +139,7 @@ pub fn frame(path: &Path, selection: &Selection) -> Result<(File, Frame), Domain
     loop {
         let wanted = PIECE_BYTES.max(begin.len()) as u64;
         if (&mut file).take(wanted).read_to_end(&mut begin)? == 0 {
-            return Err(DomainError::HeaderCut { what: "end" }.into());
+            return Err(DomainError::NetCdfCut.into());
         }
         if let Some(header) = Header::parse(&begin).map_err(DomainError::from)? {
             let frame = Frame::of(header, file.metadata()?.len(), selection)?;

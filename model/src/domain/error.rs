@@ -36,6 +36,8 @@ pub enum DomainError {
     /// The header ends before it is complete.
     #[error("the header ends before its {what}")]
     HeaderCut { what: &'static str },
+    #[error("this NetCDF file is truncated within its header: copy or download it again")]
+    NetCdfCut,
     /// Something in the header that is not a number.
     #[error("byte {at}: the header's {what} should be here, not '{}'", (*found).escape_ascii())]
     HeaderNumber { what: &'static str, at: usize, found: u8 },

@@ -48,7 +48,7 @@ impl Decoder {
         }
         match self.grid {
             Some(grid) => Ok((grid.finish()?, self.selection)),
-            None => Err(DomainError::HeaderCut { what: "end" }),
+            None => Err(DomainError::NetCdfCut),
         }
     }
 

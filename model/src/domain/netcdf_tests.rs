@@ -270,7 +270,7 @@ fn what_is_claimed_but_not_there_is_refused() {
     let whole = File::new(Version::Classic, &YX).variable("v", &[0, 1], Type::Short, &[1.; 6]).bytes();
     let values = whole.len() - 12;
     for cut in 16..values {
-        assert_eq!(message(&whole[..cut], ""), "the header ends before its end", "{cut}");
+        assert!(message(&whole[..cut], "").contains("NetCDF file is truncated"), "{cut}");
     }
     assert!(message(&whole[..whole.len() - 1], "").starts_with("truncated"));
     let mut reader = DomainReader::new(Meaning::AsFound, Selection::default(), whole.len() as u64);
