@@ -11,7 +11,7 @@ const USED: u16 = 57;
 const HOLDS: u16 = 58;
 const CLOSING: u16 = 59;
 const BOOKED: u16 = 60;
-/// Their record types.
+/// Journal record types of the accounting notes.
 pub const KINDS: RangeInclusive<u16> = CLOCK..=BOOKED;
 
 /// Durations are taken from `tick`, which never jumps; dates from `unix_ms`.

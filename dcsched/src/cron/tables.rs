@@ -5,7 +5,7 @@ use dc_model::cluster::cron::{Entry, Overlap, Table};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Record types.
+/// Journal record types of the cron tables.
 pub const INSTALLED: u16 = 61;
 pub const RAN: u16 = 62;
 

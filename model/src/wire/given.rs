@@ -16,7 +16,7 @@ pub struct Given {
     pub devices: Vec<Device>,
 }
 
-/// What control groups enforce.
+/// The resource limits enforced through control groups.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Enforced {
     pub cores: bool,
