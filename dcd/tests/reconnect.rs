@@ -3,7 +3,7 @@
 
 mod harness;
 
-use dc_model::wire::{FromStarter, Output, OutputAt, ToStarter};
+use dc_model::wire::{FromStarter, KnownPhase, Output, OutputAt, Sink, ToStarter};
 use dc_model::{JobUuid, Outcome};
 use dcd::starters::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use harness::served::{EXE, Ends, LONG, Served, hello, job_dir, output_event};
@@ -368,4 +368,19 @@ fn kill_9_of_who_leads_changes_nothing() {
     }
     proc::until("the starter's end", || starters::life(&dir).unwrap() == Life::Absent);
     assert_eq!(starters::bury(uuid, &dir).unwrap(), 0, "nothing was left");
+}
+
+/// Its cores may have gone to later attempts, and a scheduler cannot adopt them all.
+#[test]
+fn an_attempt_that_has_freed_its_cores_is_not_reported_as_running() {
+    let mut job = Served::with(LONG, |hello| hello.streams.stdout = Sink::Result);
+    let go = job.path("go");
+    job.run(0, &format!("until [ -e {} ]; do sleep 0.01; done", go.display()));
+    // An open pipe delays the result.
+    let _pipe = File::options().write(true).open(format!("/proc/{}/fd/1", job.started(0))).unwrap();
+    std::fs::write(go, "").unwrap();
+    job.wait_for(|event| matches!(event, Event::Said(FromStarter::Vacated { .. })).then_some(()));
+    job.leave();
+    job.join();
+    assert_eq!(job.phase(0), Some(KnownPhase::Ended));
 }

@@ -108,7 +108,12 @@ impl Entry {
     /// Its entry in the list of attempts sent to a new connection.
     #[must_use]
     pub fn known(&self) -> Known {
-        let phase = if self.told_started { KnownPhase::Running } else { KnownPhase::Waiting };
+        let phase = match self.state {
+            // Its cores may belong to later attempts already.
+            State::Looking => KnownPhase::Ended,
+            _ if self.told_started => KnownPhase::Running,
+            _ => KnownPhase::Waiting,
+        };
         known(&self.launch, phase, self.origin.as_ref().map(|origin| origin.from))
     }
 }

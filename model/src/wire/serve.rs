@@ -41,9 +41,9 @@ pub struct OutputAt {
 pub enum KnownPhase {
     /// Before its exec.
     Waiting = 0,
-    /// Its exec has succeeded, and its end is not reported yet.
+    /// Its exec has succeeded.
     Running = 1,
-    /// It has ended, and that report is not acknowledged.
+    /// Its process has ended; the report follows, or is not acknowledged.
     Ended = 2,
 }
 

@@ -277,7 +277,7 @@ impl Cluster {
 
     fn lose_starter(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<Action>) {
         self.lose_parts(now, id, node, GiveUp::StarterLost, out);
-        self.step_job(now, id, JobEvent::GiveUpUnknown { node: Some(node) }, out);
+        self.give_up_unknown(now, id, Some(node), out);
     }
 
     /// Takes up a job after replay: one without decisions is queued, an unfinished one goes on, an ended one

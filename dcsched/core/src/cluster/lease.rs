@@ -82,7 +82,6 @@ impl Cluster {
     pub(super) fn on_gone(&mut self, now: Tick, id: NodeId, out: &mut Vec<Action>) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.link = None;
-            node.outstanding.clear();
             self.tell_withdrawn(now, id, out);
         }
     }

@@ -5,7 +5,7 @@ use super::room::Room;
 use super::{Action, Cluster, JobId, NodeId, Registration};
 use dc_model::cluster::NodeState;
 use dc_model::cluster::node::Incarnation;
-use dc_model::{SubtaskId, Tick};
+use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug)]
@@ -15,12 +15,6 @@ pub(super) struct Link {
     pub heartbeats: u64,
     /// What it has reported so far, while it registers.
     pub held: BTreeMap<JobId, BTreeSet<SubtaskId>>,
-}
-
-/// Ended attempts that a job's starter there has yet to report.
-#[derive(Clone, Debug)]
-pub(super) struct Outstanding {
-    pub of: BTreeSet<SubtaskId>,
 }
 
 /// A node that has registered since this scheduler runs, or that may still run something.
@@ -46,7 +40,8 @@ pub(super) struct LiveNode {
     pub jobs: BTreeSet<JobId>,
     /// Jobs that have a starter here, or have asked for one.
     pub opened: BTreeSet<JobId>,
-    pub outstanding: BTreeMap<JobId, Outstanding>,
+    /// Ended attempts that a job's starter has announced and not reported yet.
+    pub outstanding: BTreeMap<JobId, BTreeSet<(SubtaskId, Attempt)>>,
     pub done: u64,
     /// Total run time of its attempts, and their expected time on a usual node, in ns: gives its speed.
     pub measured: (u128, u128),
@@ -106,7 +101,6 @@ impl LiveNode {
         self.link = Some(Link { settled: false, heartbeats: 0, held: BTreeMap::new() });
         self.heard = now;
         self.lease_ns = lease_ns;
-        self.outstanding.clear();
     }
 }
 

@@ -1,12 +1,12 @@
 //! Reconciliation when a node registers: attempts known to both sides go on; those the node does not know are
 //! given up and run again; those the scheduler does not want there are killed.
 
-use super::node::{LiveNode, Outstanding};
+use super::node::LiveNode;
 use super::{Action, Cluster, JobId, NodeId, Registration};
 use crate::job::Event as JobEvent;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::Held;
-use dc_model::{GiveUp, JobUuid, Outcome, SubtaskId, Tick};
+use dc_model::{Attempt, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
 const SIGKILL: u8 = 9;
@@ -29,8 +29,8 @@ impl Cluster {
         }
         self.go_on_freeing(now, out);
         self.take_up_order(out);
-        if self.expected.is_empty() {
-            self.give_up_unknown(now, None, out);
+        for id in self.uncertain.clone() {
+            self.give_up_unknown(now, id, None, out);
         }
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
             if is_here || (held.ended && job.is_unknown(held.subtask, held.attempt)) {
                 known.insert(held.subtask);
                 if held.ended {
-                    owed.insert(held.subtask);
+                    owed.insert((held.subtask, held.attempt));
                 }
             } else if job.is_unknown(held.subtask, held.attempt) {
                 known.insert(held.subtask);
@@ -142,8 +142,10 @@ impl Cluster {
             self.adopt(now, id, node, uuid, adoptable, out);
         }
         let Some(live) = self.nodes.get_mut(&node) else { return };
-        if !owed.is_empty() {
-            live.outstanding.insert(id, Outstanding { of: owed });
+        if owed.is_empty() {
+            live.outstanding.remove(&id);
+        } else {
+            live.outstanding.insert(id, owed);
         }
         if let Some(link) = &mut live.link {
             link.held.insert(id, known);
@@ -221,6 +223,7 @@ impl Cluster {
         let Some(link) = live.link.as_mut().filter(|link| !link.settled) else { return };
         link.settled = true;
         let held = std::mem::take(&mut link.held);
+        live.outstanding.retain(|id, _| held.contains_key(id));
         for id in live.jobs.iter().copied().collect::<Vec<_>>() {
             let none = BTreeSet::new();
             let known = held.get(&id).unwrap_or(&none);
@@ -249,12 +252,7 @@ impl Cluster {
     }
 
     /// Attempts that should run on a node and that it did not report.
-    fn missing(
-        &self,
-        id: JobId,
-        node: NodeId,
-        known: &BTreeSet<SubtaskId>,
-    ) -> Vec<(SubtaskId, dc_model::Attempt)> {
+    fn missing(&self, id: JobId, node: NodeId, known: &BTreeSet<SubtaskId>) -> Vec<(SubtaskId, Attempt)> {
         let Some(live) = self.jobs.get(&id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
         let is_there = |part: u32| live.parts.node_of(part) == Some(node);
@@ -266,48 +264,47 @@ impl Cluster {
     /// After a restart: this node has reported what it runs, or is lost.
     pub(super) fn account_for(&mut self, now: Tick, node: NodeId, out: &mut Vec<Action>) {
         self.expected.remove(&node);
-        self.give_up_unknown(now, Some(node), out);
-        if self.expected.is_empty() {
-            self.give_up_unknown(now, None, out);
+        for id in self.uncertain.clone() {
+            self.give_up_unknown(now, id, Some(node), out);
         }
     }
 
-    /// Gives up attempts that no node runs, unless the report of their end is still owed.
-    fn give_up_unknown(&mut self, now: Tick, node: Option<NodeId>, out: &mut Vec<Action>) {
-        for id in self.uncertain.iter().copied().collect::<Vec<_>>() {
-            let owes = |node: &LiveNode| node.outstanding.contains_key(&id);
-            let is_owed = match node {
-                Some(node) => self.nodes.get(&node).is_some_and(owes),
-                None => self.nodes.values().any(owes),
-            };
-            if is_owed {
-                continue;
-            }
-            if node.is_none() {
-                self.uncertain.remove(&id);
-            }
+    /// Gives up a job's attempts that will never be reported: those of `node`, which has listed what it has
+    /// of this job, and all others once every node has.
+    pub(super) fn give_up_unknown(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: Option<NodeId>,
+        out: &mut Vec<Action>,
+    ) {
+        let owes = |node: &LiveNode| node.outstanding.contains_key(&id);
+        if !self.uncertain.contains(&id) {
+            return;
+        }
+        if self.expected.is_empty() && !self.nodes.values().any(owes) {
+            self.uncertain.remove(&id);
+            self.step_job(now, id, JobEvent::GiveUpUnknown { node: None }, out);
+        } else if node.is_some_and(|node| !self.nodes.get(&node).is_some_and(owes)) {
             self.step_job(now, id, JobEvent::GiveUpUnknown { node }, out);
         }
     }
 
-    /// An owed report has come.
-    pub(super) fn on_paid(
+    /// A node has reported the end of an attempt.
+    pub(super) fn on_end_reported(
         &mut self,
         now: Tick,
         node: NodeId,
         id: JobId,
-        subtask: SubtaskId,
+        attempt: (SubtaskId, Attempt),
         out: &mut Vec<Action>,
     ) {
         let Some(live) = self.nodes.get_mut(&node) else { return };
         let Some(owed) = live.outstanding.get_mut(&id) else { return };
-        owed.of.remove(&subtask);
-        if owed.of.is_empty() {
+        owed.remove(&attempt);
+        if owed.is_empty() {
             live.outstanding.remove(&id);
-            self.give_up_unknown(now, Some(node), out);
-            if self.expected.is_empty() {
-                self.give_up_unknown(now, None, out);
-            }
+            self.give_up_unknown(now, id, Some(node), out);
         }
     }
 }

@@ -98,7 +98,7 @@ impl Cluster {
                     was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
                     out,
                 );
-                self.on_paid(now, node, id, subtask, out);
+                self.on_end_reported(now, node, id, (subtask, attempt), out);
             }
             FromStarter::Notice { text } => {
                 if let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) {

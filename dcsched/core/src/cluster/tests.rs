@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 
 #[path = "ended_tests.rs"]
 mod ended;
+#[path = "reconcile_tests.rs"]
+mod reconcile;
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 

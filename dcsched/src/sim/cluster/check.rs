@@ -1,7 +1,7 @@
 //! The checkers. They see only what happens in the simulated world, never the core's state.
 
 use dc_model::cluster::ClusterRecord;
-use dc_model::{Attempt, CpuSet, JobUuid, Record, SubtaskId};
+use dc_model::{Attempt, CpuSet, GiveUp, JobUuid, Record, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A promise that was broken.
@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum Violation {
     /// Two attempts of one subtask ran at once.
     TwoAttempts(JobUuid, SubtaskId),
+    /// An attempt was given up as lost while it ran.
+    NotLost(JobUuid, SubtaskId, Attempt),
     /// An attempt was started twice.
     StartedTwice(JobUuid, SubtaskId, Attempt),
     /// Two ranks of a node had a CPU at once.
@@ -101,6 +103,17 @@ impl Checker {
         }
         for (key, attempt, cpus) in processes {
             self.running.entry(*key).or_insert_with(|| (*attempt, node.to_owned(), cpus.clone()));
+        }
+    }
+
+    /// The scheduler has decided this.
+    pub fn on_decided(&mut self, record: &ClusterRecord) {
+        if let ClusterRecord::Job { job, record } = record
+            && let Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost } = record
+            && let Some(uuid) = self.uuids.get(job).filter(|uuid| !self.gangs.contains(uuid))
+            && self.running.get(&(*uuid, *subtask)).is_some_and(|(running, ..)| running == attempt)
+        {
+            self.fail(Violation::NotLost(*uuid, *subtask, *attempt));
         }
     }
 

@@ -33,16 +33,19 @@ impl World {
         node.registered = node.clock(now);
         let (starters, link) = (node.starters.clone(), node.links);
         self.send_up(at, Up::Register);
+        // Starters answer independently: the reports of one may overtake the state of the next.
+        let mut late = Vec::new();
         for (job, starter) in &starters {
             let held = if self.plant == Plant::SilentNode { Vec::new() } else { starter.held() };
             self.send_up(at, Up::Held(*job, starter.number, held));
-        }
-        self.send_up(at, Up::Settled);
-        for (job, starter) in &starters {
+            let is_early = self.random.chance(500);
             for (seq, report) in &starter.reports {
-                self.send_up(at, Up::Report(*job, starter.number, *seq, Box::new(report.clone())));
+                let report = Up::Report(*job, starter.number, *seq, Box::new(report.clone()));
+                if is_early { self.send_up(at, report) } else { late.push(report) }
             }
         }
+        self.send_up(at, Up::Settled);
+        late.into_iter().for_each(|report| self.send_up(at, report));
         self.queue.after(HEARTBEAT, What::Beat(at, link));
     }
 

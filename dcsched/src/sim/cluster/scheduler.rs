@@ -190,6 +190,7 @@ impl World {
                         self.numbers.remove(node);
                         self.report.forgotten += 1;
                     }
+                    self.checker.on_decided(&record);
                     self.disk.records.push(record);
                     assert_eq!(seq, self.disk.records.len() as u64, "records are numbered one by one");
                 }
