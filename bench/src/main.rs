@@ -102,7 +102,6 @@ enum Kernel {
     },
 }
 
-/// What is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Figure {
     /// Launches a second, beside a bare posix_spawn and wait loop

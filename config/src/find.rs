@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 /// The variable that names the file; if it is set, no other place is searched.
 pub const CONFIG_VARIABLE: &str = "DC_CONFIG";
 
-/// The system-wide file.
 pub const SYSTEM_FILE: &str = "/etc/dc/dc.toml";
 
 /// The longest file that is read, in bytes.

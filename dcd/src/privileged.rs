@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Why a request failed.
 #[derive(Debug, Error)]
 pub enum PrivilegedError {
     /// dc-exec refused the request, or a system call failed.

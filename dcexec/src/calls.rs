@@ -17,7 +17,6 @@ const SIGSET_BYTES: usize = 8;
 const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
 const KEYCTL_JOIN_SESSION_KEYRING: c_long = 1;
 
-/// Removes all environment variables.
 pub fn clear_environment() -> nix::Result<()> {
     // SAFETY: there is only one thread.
     match unsafe { libc::clearenv() } {

@@ -12,7 +12,6 @@ impl Request {
         Self { verb, uid, signal: 0, job, digest: [0; 32], first_lease_ms: 0, name: String::new() }
     }
 
-    /// Encodes the request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(REQUEST_BYTES + NAME_BYTES_MAX);

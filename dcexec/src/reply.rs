@@ -16,7 +16,6 @@
 use crate::stage::{Refused, Stage};
 use nix::errno::Errno;
 
-/// Bytes of a reply.
 pub const REPLY_BYTES: usize = 256;
 pub(crate) const TEXT_AT: usize = 16;
 pub(crate) const MAGIC: &[u8; 4] = b"DCXA";

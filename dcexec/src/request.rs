@@ -26,7 +26,6 @@ pub(crate) const VERSION: u16 = 1;
 /// Reserved for a MUNGE credential; nothing here can check one yet.
 pub(crate) const PROOF_NONE: u8 = 0;
 
-/// The requested action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Verb {
@@ -64,7 +63,6 @@ impl Verb {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// The requested action.
     pub verb: Verb,
     pub uid: u32,
     /// For kill: SIGTERM, SIGKILL, SIGCONT or SIGSTOP; for sweep: SIGKILL, or 0 to only look; else 0.

@@ -17,7 +17,6 @@ extern "C" fn on_abort(_: libc::c_int) {
     }
 }
 
-/// Installs the handler.
 pub fn tell() {
     let action = SigAction::new(SigHandler::Handler(on_abort), SaFlags::empty(), SigSet::empty());
     // SAFETY: the handler makes only async-signal-safe calls. Without it, an abort ends dcrun as usual.

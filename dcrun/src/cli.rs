@@ -6,7 +6,6 @@ use clap::{ArgAction, Parser, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Raw arguments.
 #[derive(Parser, Debug, Default)]
 #[command(
     name = "dcrun",

@@ -2,7 +2,6 @@
 
 use nix::sys::signal::Signal;
 
-/// The highest signal.
 const SIGNAL_MAX: u8 = 64;
 
 /// A signal by its number, or its name with or without SIG.

@@ -36,7 +36,6 @@ impl Signals {
         self.1.thread_unblock()
     }
 
-    /// The next pending signal.
     #[must_use]
     pub fn next(&self) -> Option<u8> {
         self.0.read_signal().ok().flatten().and_then(|info| u8::try_from(info.ssi_signo).ok())
@@ -95,7 +94,6 @@ pub enum Wish {
     End(u8),
     /// Request a checkpoint of all ranks, then stop the job as SIGTERM does.
     SaveAndEnd,
-    /// Kill everything at once.
     KillNow,
     /// Pass this signal on.
     Pass(u8),

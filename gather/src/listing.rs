@@ -12,7 +12,6 @@ use std::io;
 /// The first line of a listing: the names of its columns, separated by tabs.
 pub const COLUMNS: &str = "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
 
-/// The results to merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
     /// [`COLUMNS`], then a line for each result, in the order of the parts. File names are relative to the

@@ -24,12 +24,7 @@ pub enum EnrolError {
     File(#[from] FileError),
     /// The existing peers file belongs to another cluster.
     #[error("{} is of cluster {found}, and not of {expected}: move it away, or name another file", shown(.path))]
-    Cluster {
-        path: PathBuf,
-        found: ClusterId,
-        /// The expected cluster.
-        expected: ClusterId,
-    },
+    Cluster { path: PathBuf, found: ClusterId, expected: ClusterId },
 }
 
 /// Creates a directory and its missing parents, with mode 0700, durably; existing ones are left as they are.

@@ -138,7 +138,6 @@ impl KeyPair {
         &self.seed
     }
 
-    /// Signs `message`.
     pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
         let mut out = [0; 64];
         out.copy_from_slice(&self.pair.sign(message).as_ref()[..64]);

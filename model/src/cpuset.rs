@@ -14,7 +14,6 @@ pub struct CpuSet {
 }
 
 impl CpuSet {
-    /// The empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -52,7 +52,6 @@ pub struct Descr {
     pub kind: Kind,
     /// Bytes it takes: 1, 2, 4 or 8.
     pub bytes: u8,
-    /// Whether it is big-endian.
     pub big_endian: bool,
 }
 

@@ -136,7 +136,6 @@ pub struct Header {
     pub step: Step,
     /// Length of what follows the header, in bytes.
     pub payload_bytes: u64,
-    /// CRC-32C of the payload.
     pub payload_crc: u32,
 }
 

@@ -10,7 +10,6 @@ const LINE: &[u8; 64] = b"step 0123456789 residual 1.2345678901e-05 time 0.01234
 /// Bytes per write: the capacity of a pipe.
 const WRITE_BYTES: usize = 64 << 10;
 
-/// What it does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Way {
     /// Prints.

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hierarchy<'a> {
-    /// Version 2.
     V2,
     /// Version 1, with this controller.
     V1(&'a str),

@@ -34,7 +34,6 @@ const TURN_PATIENCE: Duration = Duration::from_millis(500);
 /// An unfinished claim of this age that is not locked was left by a killed dcrun.
 const BEGUN_MAX: Duration = Duration::from_secs(60);
 
-/// The claims directory.
 #[derive(Debug)]
 pub struct Claims {
     dir: OwnedFd,

@@ -6,7 +6,6 @@ use dc_spool::files::shown;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The program and its arguments

@@ -13,7 +13,6 @@ use std::io::Write;
 /// Exit status if something required is missing.
 const UNFIT: u8 = 1;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

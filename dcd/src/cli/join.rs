@@ -19,7 +19,6 @@ use std::time::Instant;
 /// Length limit of a token, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]
@@ -33,7 +32,6 @@ pub struct Args {
     token: String,
 }
 
-/// The parsed argument.
 struct Given {
     token: Token,
     /// Not a secret token but the public word of `dcsched trust`: the key is already trusted.

@@ -8,7 +8,6 @@ use dc_spool::files::shown;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

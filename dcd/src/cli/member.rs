@@ -8,7 +8,6 @@ use dc_link::{Name, Role};
 use dc_spool::files::shown;
 use std::path::PathBuf;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct MemberArgs {
     #[command(flatten)]

@@ -21,7 +21,6 @@ use std::process::ExitCode;
 /// The program's name in messages.
 const NAME: &str = "dcd";
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcd",

@@ -28,7 +28,6 @@ impl NodeArgs {
         Ok(config.node(&self.name_of_node()?, &host())?)
     }
 
-    /// This node's name.
     pub fn name_of_node(&self) -> Result<Name, Failed> {
         let host = host();
         match &self.name {
@@ -54,7 +53,6 @@ pub fn load(named: Option<&Path>) -> Result<Config, Failed> {
     }?)
 }
 
-/// The host's name.
 pub fn host() -> String {
     nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }

@@ -6,7 +6,6 @@ use dc_model::exit;
 use dcd::abilities::Abilities;
 use dcd::daemon::{Daemon, Ending, Settings};
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

@@ -214,7 +214,6 @@ pub struct Burial {
     pub site: Site,
     /// Kill the starter if it is alive.
     pub by_force: bool,
-    /// Remove the directory.
     pub remove: bool,
 }
 

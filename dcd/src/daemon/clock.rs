@@ -3,7 +3,6 @@
 
 use nix::time::{ClockId, clock_gettime};
 
-/// Nanoseconds since boot.
 #[must_use]
 pub fn boottime_ns() -> u64 {
     // Linux has had it since 2.6.39; if it fails, 0 is safe, as a lease then ends in the past.

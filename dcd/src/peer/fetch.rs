@@ -45,7 +45,6 @@ pub enum Outcome {
     Lost(String),
 }
 
-/// Why fetching ended early.
 #[derive(Debug, Error)]
 pub enum FetchError {
     #[error(transparent)]

@@ -16,7 +16,6 @@ const AHEAD_MAX: usize = 64;
 /// Keepalive kinds of the dialling and of the accepting side, the same as for streams.
 const ALIVE: [u8; 2] = [0x8f, 0x9f];
 
-/// Why a connection failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LineError {
     #[error(transparent)]

@@ -24,7 +24,6 @@ const RELAY_NS: u64 = 12_000_000_000;
 /// How long the relay is tried first after only it could reach a node, in ns.
 const REMEMBERED_NS: u64 = 60_000_000_000;
 
-/// Why the relay failed.
 #[derive(Debug, Error)]
 pub enum RelayError {
     #[error("it cannot be reached: {0}")]

@@ -16,7 +16,6 @@ pub const GANG_VARIABLE: &str = "DC_GANG";
 pub const OF_PRTE: [&str; 2] = ["PRTE_MCA_prte_tmpdir_base", "PRTE_MCA_prte_default_hostfile"];
 /// The starter's first argument that makes it a shim.
 pub const SHIM_WORD: &str = "rank";
-/// Bytes of a token.
 pub const TOKEN_BYTES: usize = 16;
 
 /// Messages from a shim to its starter.

@@ -318,7 +318,6 @@ impl Table {
         self.entries.values()
     }
 
-    /// Removes all attempts.
     pub fn drain(&mut self) -> Vec<Entry> {
         self.by_pid.clear();
         self.by_left_group.clear();

@@ -96,7 +96,6 @@ impl Site {
         Some(begun.and_then(|starting| self.in_time(exec, *of, starting).wait()))
     }
 
-    /// Connects to the starter.
     pub fn connect(&self) -> Result<OwnedFd, ConnectError> {
         let Some((exec, of)) = &self.by else { return socket_of(&self.dir) };
         let dir = || self.dir.to_string_lossy().escape_debug().to_string();

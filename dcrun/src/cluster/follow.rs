@@ -61,7 +61,6 @@ pub enum Merging {
     Ended(u8),
 }
 
-/// The arguments of [`Follower::new`].
 pub struct Parts {
     pub front: Front,
     /// The first message that a starter of the job would get: a merge command is started with its contents.

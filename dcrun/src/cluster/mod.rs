@@ -76,7 +76,6 @@ pub struct Asked<'a> {
     pub events: Events,
     /// dcrun's own working directory, environment and limits.
     pub at: &'a Surroundings,
-    /// Signals to dcrun.
     pub signals: Signals,
     pub began: Instant,
 }

@@ -14,7 +14,6 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-/// Commands to the thread.
 pub enum Command {
     /// The scheduler's current data of a node, if it is one of the job's.
     Node(NodeRow),

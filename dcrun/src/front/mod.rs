@@ -75,7 +75,6 @@ pub fn warning_ns(view: &View) -> Option<u64> {
     Some(limit_ns.saturating_sub(view.warning?.before_ms.saturating_mul(1_000_000)))
 }
 
-/// The arguments of [`Front::start`].
 #[derive(Debug)]
 pub struct Parts {
     pub record: JobRecord,

@@ -94,7 +94,6 @@ impl Replica {
         self.nodes.get(&number)
     }
 
-    /// All known nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRow> {
         self.nodes.values()
     }

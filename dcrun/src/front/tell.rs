@@ -54,7 +54,6 @@ fn word(reason: StopReason) -> &'static str {
 }
 
 impl Front {
-    /// Reports the job's plan.
     pub fn tell_plan(&self, plan: &Plan, host: &str) {
         if self.console.has_events() {
             for event in show::plan::all_events(&self.record, plan, host) {

@@ -214,7 +214,6 @@ impl Front {
 pub trait Driver {
     fn front(&mut self) -> &mut Front;
 
-    /// Stops the job.
     fn stop(&mut self, reason: StopReason);
 
     /// Kills all ranks at once.

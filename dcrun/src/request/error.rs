@@ -31,16 +31,13 @@ pub enum RequestError {
         "{option} and several programs (`:`) exclude each other: each rank has one subtask, whose cost comes from --domain or --weights"
     )]
     WithParts { option: &'static str },
-    /// `-n 0`.
     #[error("-n 0 asks for no ranks at all; give 1 or more")]
     ZeroRanks,
     /// `-n` with a range that is none.
     #[error("-n {}: not a range of ranks, the fewest first, as in 32-64", given.escape_debug())]
     RankRange { given: String },
-    /// `-c 0`.
     #[error("-c 0 asks for subtasks without a core; give 1 or more")]
     ZeroCores,
-    /// `--split 0`.
     #[error("--split 0 asks for no blocks at all; give 1 or more, or auto")]
     ZeroBlocks,
     /// `--split WxH` in another form.

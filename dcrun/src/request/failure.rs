@@ -11,7 +11,6 @@ use std::time::Duration;
 const WARNING_BEFORE: Duration = Duration::from_secs(60);
 /// The longest such time, in seconds; as in Slurm.
 pub const WARNING_S_MAX: u64 = 65_535;
-/// The largest signal number.
 pub const SIGNAL_MAX: u8 = 64;
 
 pub fn restart_on(given: Option<&str>) -> Result<RestartOn, RequestError> {

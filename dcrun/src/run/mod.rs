@@ -201,7 +201,6 @@ impl Run {
         })
     }
 
-    /// Reports the job's plan.
     pub fn tell_plan(&self, plan: &plan::Plan) {
         self.front.tell_plan(plan, &self.job.spec().topology.host);
     }

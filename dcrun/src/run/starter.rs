@@ -128,13 +128,11 @@ impl Link {
         self.sent = 0;
     }
 
-    /// Bytes that are queued.
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
         self.out.len() - self.sent
     }
 
-    /// Whether anything is queued.
     #[must_use]
     pub fn has_unsent(&self) -> bool {
         !self.out.is_empty()

@@ -11,7 +11,6 @@ use dc_model::job::Array;
 use dc_spool::files::shown;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dccancel",

@@ -8,7 +8,6 @@ use dc_model::cluster::client::REASON_BYTES_MAX;
 use dc_model::cluster::{FromClient, Hold};
 use std::time::Instant;
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcctl",

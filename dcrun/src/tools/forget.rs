@@ -4,7 +4,6 @@ use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, filter};
 use dc_model::cluster::FromClient;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Forget {
     /// Such as n[1-4],n9

@@ -21,7 +21,6 @@ const STATES: [NodeState; 7] = [
     NodeState::OnDemand,
 ];
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcinfo",

@@ -34,7 +34,6 @@ use std::process::ExitCode;
 /// Exit status if something that was named is not there or was not done, but the rest was.
 pub const NOT_ALL: u8 = 1;
 
-/// Which scheduler.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SchedArgs {
     /// The scheduler's address, in the place of what DC_SCHED or dc.toml say

@@ -7,7 +7,6 @@ use dcsched_store::{DumpFormat, Tail};
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Print one JSON object a line

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 /// Something that was acknowledged is damaged.
 const DAMAGED: u8 = 1;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Take away what was never acknowledged, and move damaged snapshots that are not needed aside

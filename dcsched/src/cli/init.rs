@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 /// The most nodes whose keys are made at once.
 const NODES_MAX: usize = 4096;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// Make a cluster of one user: keys of these nodes (such as n[1-4]) and of a client too, all below DIR

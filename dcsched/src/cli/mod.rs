@@ -19,10 +19,8 @@ use std::io::{self, BufWriter};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// What it calls itself.
 const NAME: &str = "dcsched";
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcsched",

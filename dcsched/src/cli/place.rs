@@ -15,7 +15,6 @@ pub struct PlaceArgs {
     state: Option<PathBuf>,
 }
 
-/// The files.
 #[derive(Debug)]
 pub struct Place {
     pub state: PathBuf,

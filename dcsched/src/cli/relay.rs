@@ -5,7 +5,6 @@ use dc_model::exit;
 use dcsched::relay::{self, Options};
 use std::path::PathBuf;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The configuration, instead of the one that is found

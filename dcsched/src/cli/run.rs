@@ -9,7 +9,6 @@ use tracing_subscriber::EnvFilter;
 /// The environment variable with the log filter.
 const LOG_VARIABLE: &str = "DC_LOG";
 
-/// Raw arguments.
 #[derive(clap::Args, Debug, Default)]
 pub struct Args {
     /// The configuration, instead of the one that is found

@@ -6,7 +6,6 @@ use dc_link::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use dc_model::{exit, timespec};
 use std::io::Write;
 
-/// Raw arguments.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     #[command(flatten)]

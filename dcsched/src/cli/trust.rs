@@ -179,12 +179,10 @@ fn wrong(text: &str, why: impl std::fmt::Display) -> Failed {
     Failed::own(format!("{} is {why}", dc_spool::files::shown(text)))
 }
 
-/// Reads a role.
 pub fn role(text: &str) -> Result<Role, Failed> {
     Role::parse(text).ok_or_else(|| wrong(text, "not a role: scheduler, node, client or submit"))
 }
 
-/// Reads a name.
 pub fn name(text: &str) -> Result<Name, Failed> {
     Name::parse(text).map_err(|error| wrong(text, error))
 }

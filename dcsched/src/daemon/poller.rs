@@ -44,7 +44,6 @@ pub struct Poller {
 }
 
 impl Poller {
-    /// An empty one.
     pub fn new() -> Result<Self, Errno> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self { epoll, events: vec![EpollEvent::empty(); EVENTS_MAX] })

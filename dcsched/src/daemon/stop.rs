@@ -12,7 +12,6 @@ use tracing::info;
 
 /// SIGTERM's number, with which a cancelled job ends.
 const SIGTERM: u8 = 15;
-/// The highest signal.
 const SIGNAL_MAX: u8 = 64;
 const SIGSTOP: u8 = 19;
 const SIGCONT: u8 = 18;

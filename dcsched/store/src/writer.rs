@@ -102,7 +102,6 @@ impl Writer {
         self.active.allocated_bytes - self.active.durable_bytes - self.buffer.len() as u64
     }
 
-    /// The current segment's number.
     #[cfg(test)]
     pub fn segment(&self) -> u32 {
         self.active.number

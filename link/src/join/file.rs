@@ -43,7 +43,6 @@ pub struct TokenRecord {
     pub role: Role,
     /// The user whose jobs alone the joiner may run; `None`: all users.
     pub owner: Option<Name>,
-    /// When the token expires.
     pub expires: UnixSeconds,
     /// When the joiner's key will expire.
     pub not_after: Option<UnixSeconds>,

@@ -48,7 +48,6 @@ pub enum ListProblem {
         "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'"
     )]
     Name { name: String },
-    /// A repeated name.
     #[error("{name} is the name of line {first_line} already; names are unique")]
     NameTwice { name: String, first_line: u64 },
     #[error("{name} has no cells; a line is: name cells [cores] [arguments]")]
@@ -80,7 +79,6 @@ pub enum ListProblem {
     /// The total number of cells so far is above 64 bits.
     #[error("with {name} the cells of all subtasks are above {}", u64::MAX)]
     TotalOverflow { name: String },
-    /// 0 cores.
     #[error("{name} (column {column}): it needs at least 1 core (an argument that is a number is quoted)")]
     NoCores {
         name: String,
@@ -119,7 +117,6 @@ pub enum ListProblem {
     /// `--columns` renames a column that does not exist.
     #[error("--columns: the header has no column {column}")]
     NoColumn { column: String },
-    /// A repeated column.
     #[error("the column {column} is there twice")]
     ColumnTwice { column: String },
     /// A row with another number of fields than the header.

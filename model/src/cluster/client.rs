@@ -179,7 +179,6 @@ pub enum FromClient {
         request: u64,
         inquiry: Inquiry,
     },
-    /// Lists jobs.
     ListJobs {
         request: u64,
         /// The jobs' numbers; empty: all jobs.

@@ -53,7 +53,6 @@ pub const TO_DATA: &[Kind] = &[
     (0xb7, "no", 8 << 10),
 ];
 
-/// A requested result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WantedResult {
     pub subtask: SubtaskId,

@@ -74,7 +74,6 @@ pub struct LimitModes {
     pub cpuset: bool,
 }
 
-/// A node's registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Register {
     /// Its name in the cluster.

@@ -124,7 +124,6 @@ impl Default for Growth {
 /// A signal before the time limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Warning {
-    /// The signal's number.
     pub signal: u8,
     /// Only to the ranks' first processes, not to their process groups.
     pub leaders_only: bool,

@@ -13,7 +13,6 @@ pub struct StreamOptions {
     pub stdout: Option<OutputTo>,
     /// Target of standard error; `None`: dcrun's own.
     pub stderr: Option<OutputTo>,
-    /// Source of standard input.
     pub stdin: InputFrom,
     /// The kind of dcrun's own standard input when the job began.
     pub found: Found,

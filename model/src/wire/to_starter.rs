@@ -137,7 +137,6 @@ pub enum ToStarter {
     /// Every node of a gang has sent its [`crate::wire::Fence`] of this number; this contains the bytes of
     /// all of them.
     Fenced(Fence),
-    /// Kill everything at once.
     KillAll,
     /// Nothing more will be launched: the starter ends once all attempts have ended and all output is sent
     /// (and, if it serves, acknowledged).

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Arguments of `dump`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// One JSON object a line

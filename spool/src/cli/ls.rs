@@ -14,7 +14,6 @@ use dc_spool::lock::Lock;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Arguments of `ls`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// One JSON object a line

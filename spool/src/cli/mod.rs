@@ -20,7 +20,6 @@ use std::process::ExitCode;
 /// The program's name in its messages.
 const NAME: &str = "dcspool";
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcspool",

@@ -19,7 +19,6 @@ use std::path::PathBuf;
 /// The status when something is damaged.
 const BAD: u8 = 1;
 
-/// Arguments of `verify`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
     /// The job's directory

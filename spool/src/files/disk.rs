@@ -90,7 +90,6 @@ pub trait Disk: Send + Sync + fmt::Debug {
         nix::unistd::unlinkat(dir, name, UnlinkatFlags::NoRemoveDir)
     }
 
-    /// Removes an empty directory.
     fn remove_dir(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
         nix::unistd::unlinkat(dir, name, UnlinkatFlags::RemoveDir)
     }

@@ -51,7 +51,6 @@ impl ReadFile {
         self.stat.st_size.unsigned_abs()
     }
 
-    /// Its inode number.
     #[must_use]
     pub fn inode(&self) -> u64 {
         self.stat.st_ino

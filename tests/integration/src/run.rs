@@ -105,7 +105,6 @@ impl Running {
         self.child.id() as i32
     }
 
-    /// Sends it a signal.
     pub fn signal(&self, signal: Signal) {
         assert!(process::signal(self.pid(), signal), "{} has ended already\n{}", self.shown, self.said());
     }

@@ -42,7 +42,6 @@ impl Seen {
         self.lanes.remove(&(subtask, attempt));
     }
 
-    /// Forgets all attempts.
     pub fn clear(&mut self) {
         self.lanes.clear();
     }

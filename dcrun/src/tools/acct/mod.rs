@@ -10,7 +10,6 @@ use dc_model::cluster::books::{Entry, NOT_ENDED, Row, Sum};
 use dc_model::shown::plain;
 use serde_json::{Map, Value, json};
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcacct",

@@ -33,7 +33,6 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcbatch",

@@ -32,7 +32,6 @@ const INHERITED: [&str; 9] = [
     "XDG_STATE_HOME",
 ];
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dccron",

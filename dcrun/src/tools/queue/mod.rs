@@ -9,7 +9,6 @@ pub(super) use jobs::{STATES, state};
 use super::{Failed, ListArgs, Said, SchedArgs};
 use clap::Parser;
 
-/// Raw arguments.
 #[derive(Parser, Debug)]
 #[command(
     name = "dcqueue",

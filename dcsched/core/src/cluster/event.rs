@@ -310,7 +310,6 @@ pub enum Action {
         job: JobUuid,
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The signal.
         signal: u8,
     },
     /// A starter's reports up to this number are on disk, or need not be.

@@ -135,7 +135,6 @@ pub enum Event {
         /// The subtasks of those results; at least one.
         subtasks: Vec<SubtaskId>,
     },
-    /// The merge has ended.
     MergeEnded {
         /// 0 when all merged files are in place, else the job's exit status.
         status: u8,
@@ -189,7 +188,6 @@ pub enum Action {
         attempt: Attempt,
         /// The part it is in; 0 on one machine.
         part: u32,
-        /// The signal.
         signal: u8,
     },
     /// The job gives back these cores of a part, because it has no use for them. A part without cores is

@@ -254,7 +254,6 @@ impl Job {
         }
     }
 
-    /// The durable state.
     #[must_use]
     pub fn durable(&self) -> &Durable {
         &self.durable
@@ -265,7 +264,6 @@ impl Job {
         &self.spec
     }
 
-    /// The job's spec, shared.
     #[must_use]
     pub fn shared_spec(&self) -> Arc<JobSpec> {
         Arc::clone(&self.spec)

@@ -38,7 +38,6 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// An empty queue.
     pub fn new(spec: &JobSpec, seats: &Seats) -> Self {
         let order = order(spec.needs.iter().map(|need| (need.cells, need.cores)));
         let mut place_in_order = vec![0; order.len()];

@@ -93,7 +93,6 @@ pub struct Node {
     pub link: Option<Link>,
     /// It was welcomed on this connection.
     pub is_welcome: bool,
-    /// Number of heartbeats sent.
     pub heartbeats: u64,
     pub sent: BTreeMap<u64, Tick>,
     /// The end of its lease, by its clock.

@@ -18,7 +18,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Options of a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
     /// Size of a tmpfs for its own directory, which can fill up; `None`: on the machine's disk.
