@@ -1,4 +1,4 @@
-//! The command line as it is typed: names, values, help. What the values mean together is `request.rs`'s business.
+//! The command line as it is typed: names, values, help. What the values mean together is `request/mod.rs`'s business.
 
 mod hosts;
 
