@@ -166,6 +166,11 @@ impl Follower {
         let Some(lost) = &mut self.connection.lost else { return };
         lost.dialling = false;
         match dialled {
+            // A private scheduler is never restarted.
+            Err(error) if self.target.is_private && error.is_absent() => {
+                let text = "the job's scheduler has ended, and the job with it: it was killed, or the allocation is over";
+                self.finish.get_or_insert(Finish::Left(text.to_owned(), dc_model::exit::DC_ERROR));
+            }
             Err(error) if error.may_pass() => {
                 lost.why = error.to_string();
                 lost.again_ns = now_ns + lost.pause_ns;

@@ -120,6 +120,12 @@ fn hint(is_missing: bool) -> &'static str {
 }
 
 impl ClusterError {
+    /// Whether no process listens at the scheduler's socket.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Local(LocalError::Nobody(_)))
+    }
+
     /// Whether this side has no key, or no peers file.
     pub(super) fn is_without_files(&self) -> bool {
         match self {

@@ -138,6 +138,17 @@ fn a_lost_host_and_a_killed_dcrun_leave_nothing() {
     lab.nothing_is_left();
 }
 
+#[test]
+fn a_private_scheduler_that_has_died_is_not_waited_for() {
+    let Some(lab) = Lab::start("a host file and a killed scheduler") else { return };
+    let running = lab.dcrun("n2:1\n").words("-n 1 -- sh -c").arg("echo began; exec sleep 1000").start();
+    drop(running.prints("began"));
+    lab.net.host(0).kill_called("dcsched");
+    let ended = running.finish().ends_with(125);
+    assert!(ended.err.contains("scheduler has ended") && !ended.err.contains("--attach"), "{}", ended.err);
+    lab.nothing_is_left();
+}
+
 /// Tasks of pbs_tmrsh have no standard input, and write into the job's files.
 #[test]
 fn dcrun_in_a_pbs_job_uses_its_hosts() {
