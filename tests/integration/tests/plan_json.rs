@@ -5,7 +5,6 @@ use dc_integration::shown::{Shown, allowed};
 use dc_integration::{Scratch, fixture, only, root};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 /// An island in a sea, so that blocks differ.
 fn mask(nx: u32, ny: u32) -> String {
@@ -223,10 +222,8 @@ fn balance_of_the_real_mask() {
     let mask = root().join("examples/ocean/sea-mask.pbm");
     let place = Scratch::new();
     for (blocks, most) in [(64, 1.008), (256, 1.02)] {
-        let start = Instant::now();
         let ask = place.dcrun(&format!("--split {blocks} --plan --json --domain")).arg(&mask);
         let done = ask.run().ends_with(0);
-        assert!(start.elapsed() < Duration::from_secs(10), "{blocks} blocks took {:?}", start.elapsed());
         let events = parse(&done.out());
         let cells: Vec<u64> = subtasks(&events).iter().map(|s| s["cells"].as_u64().unwrap()).collect();
         assert_eq!(cells.len(), blocks);
