@@ -46,6 +46,7 @@ impl Daemon {
                 let id = self.core.job_by_uuid(job);
                 if let Some(id) = id {
                     self.opened.entry(id).or_default().insert(node);
+                    self.places.tell_again(id, node);
                 }
                 self.step(Event::Held { node, job, starter, held })?;
                 if let Some(id) = id {

@@ -18,6 +18,11 @@ pub struct Places {
 }
 
 impl Places {
+    /// The starter is new, or may have missed orders: it gets all nodes with its next launch.
+    pub fn tell_again(&mut self, job: JobId, node: NodeId) {
+        self.told.remove(&(job, node));
+    }
+
     pub fn on_ended(&mut self, job: JobId) {
         self.cores_min.remove(&job);
         let told: Vec<_> = self.told.range((job, 0)..=(job, NodeId::MAX)).map(|(key, _)| *key).collect();
@@ -30,7 +35,7 @@ impl Places {
 impl Daemon {
     /// The place of a new starter.
     pub(super) fn place(&mut self, node: NodeId, id: JobId) -> Option<Place> {
-        self.places.told.remove(&(id, node));
+        self.places.tell_again(id, node);
         let threads = self.facts.get(&node).map_or(0, |facts| facts.threads);
         let (view, node_view) = (self.core.job(id)?, self.core.node(node)?);
         let job = view.job()?;

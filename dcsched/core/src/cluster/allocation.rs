@@ -340,7 +340,9 @@ impl Cluster {
     /// A job has no cores of a node any more.
     pub(super) fn leave_node(&mut self, id: JobId, node: NodeId) {
         let holds = self.allocations.get(&id).is_some_and(|live| live.cores.contains_key(&node));
-        if let Some(node) = self.nodes.get_mut(&node).filter(|_| !holds) {
+        let Some(node) = self.nodes.get_mut(&node) else { return };
+        node.stops.remove(&id);
+        if !holds {
             node.jobs.remove(&id);
         }
     }

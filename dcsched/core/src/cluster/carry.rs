@@ -82,6 +82,9 @@ impl Cluster {
             JobAction::Stop { subtask, attempt, part, signal } => {
                 let node = self.jobs.get(&id).and_then(|live| live.parts.node_of(part));
                 let (Some(kept), Some(node)) = (self.durable.jobs.get(&id), node) else { return };
+                if let Some(there) = self.nodes.get_mut(&node) {
+                    there.stops.entry(id).or_default().insert((subtask, attempt), signal);
+                }
                 out.push(Action::Stop { node, job: kept.uuid, subtask, attempt, signal });
             }
             JobAction::Released { part, cores } => self.release(id, part, &cores),

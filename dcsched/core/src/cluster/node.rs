@@ -42,6 +42,8 @@ pub(super) struct LiveNode {
     pub opened: BTreeSet<JobId>,
     /// Ended attempts that a job's starter has announced and not reported yet.
     pub outstanding: BTreeMap<JobId, BTreeSet<(SubtaskId, Attempt)>>,
+    /// The last signal with which each attempt was stopped: the order may be lost with a connection.
+    pub stops: BTreeMap<JobId, BTreeMap<(SubtaskId, Attempt), u8>>,
     pub done: u64,
     /// Total run time of its attempts, and their expected time on a usual node, in ns: gives its speed.
     pub measured: (u128, u128),
@@ -62,6 +64,7 @@ impl LiveNode {
             jobs: BTreeSet::new(),
             opened: BTreeSet::new(),
             outstanding: BTreeMap::new(),
+            stops: BTreeMap::new(),
             done: 0,
             measured: (0, 0),
         }

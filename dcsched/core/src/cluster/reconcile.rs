@@ -116,19 +116,22 @@ impl Cluster {
         for held in held {
             let Some(live) = self.jobs.get(&id) else { return };
             let Some(job) = &live.job else { return };
+            let (subtask, attempt) = (held.subtask, held.attempt);
             let running = job.running(held.subtask).filter(|running| running.attempt == held.attempt);
             let is_here =
                 running.is_some_and(|running| live.parts.node_of(running.placement.part) == Some(node));
             if is_here || (held.ended && job.is_unknown(held.subtask, held.attempt)) {
                 known.insert(held.subtask);
+                let stops = self.nodes.get(&node).and_then(|there| there.stops.get(&id));
                 if held.ended {
-                    owed.insert((held.subtask, held.attempt));
+                    owed.insert((subtask, attempt));
+                } else if let Some(signal) = stops.and_then(|stops| stops.get(&(subtask, attempt))) {
+                    out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: *signal });
                 }
             } else if job.is_unknown(held.subtask, held.attempt) {
                 known.insert(held.subtask);
                 adoptable.push(held);
             } else if !held.ended {
-                let (subtask, attempt) = (held.subtask, held.attempt);
                 out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
             }
         }

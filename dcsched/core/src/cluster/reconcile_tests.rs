@@ -1,4 +1,4 @@
-//! A restart of the scheduler costs no work, in whatever order nodes and starters report.
+//! Restarts and broken connections lose neither work nor orders, in whatever order nodes and starters report.
 
 use super::*;
 
@@ -96,4 +96,20 @@ fn a_job_goes_on_when_a_starter_dies_before_its_announced_report() {
     world.sync();
     (0..2).for_each(|subtask| world.ends(job, subtask, OK));
     assert_eq!(status(&world, job), Some(0));
+}
+
+#[test]
+fn a_stop_is_repeated_when_the_node_is_back() {
+    let mut world = World::new();
+    let node = world.node("a", 2);
+    let (cancelled, _other) = (world.submit(1, &[1]), world.submit(2, &[1]));
+    world.step(Event::Gone { node });
+    world.step(Event::Cancel { jobs: vec![cancelled] });
+    world.register("a", 2, 2);
+    world.take();
+    has(&mut world, node, 2, vec![held(0, 1, &[1], 0)]);
+    assert_eq!(world.take(), []);
+    has(&mut world, node, 1, vec![held(0, 1, &[0], 0)]);
+    world.obeys_stop(cancelled, 0);
+    assert_eq!(status(&world, cancelled), Some(143));
 }
