@@ -32,7 +32,7 @@ fn dcrun_alone_is_its_own_starter() {
     let alone = place.path("bin/dcrun");
     fs::copy(built("dcrun"), &alone).unwrap();
     let done = place.ask("sh").words("-eu -c").arg(MAIN_JOB).arg("sh").arg(&alone).run().ends_with(0);
-    done.says(&["killed by signal 9 (SIGKILL); starts again"]);
+    done.says(&["killed by signal 9 (SIGKILL)", "; starts again"]);
     place.nothing_runs();
     // The single binary also works as the program through which MPI's launcher starts each rank.
     for mpicc in ["mpicc.openmpi", "mpicc.mpich"] {

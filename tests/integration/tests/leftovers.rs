@@ -1,6 +1,6 @@
 //! What remains after dcrun has ended, and what must not.
 
-use dc_integration::{Scratch, fixture};
+use dc_integration::{Scratch, fixture, strace};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -101,28 +101,22 @@ fn two_jobs_at_once() {
     place.nothing_is_left();
 }
 
-/// dc leaves no files in shared directories.
+/// By its system calls: a listing would show the files of other tests too.
 #[test]
-fn nothing_in_shared_places() {
-    let list = || {
-        let names = |dir: &str| {
-            fs::read_dir(dir).into_iter().flatten().map(|e| e.unwrap().path()).collect::<Vec<_>>()
-        };
-        let all = ["/dev/shm", "/tmp", "/var/tmp"].into_iter().flat_map(names);
-        all.filter(|path| !path.to_string_lossy().contains("dc-test-")).collect::<BTreeSet<_>>()
-    };
+fn no_file_is_created_in_shared_directories() {
     let place = Scratch::new();
-    place.script("slow", r#"ls -d /dev/shm/* /tmp/* /var/tmp/* 2>/dev/null; true"#);
-    let before = list();
-    let done = place.dcrun("-n 1 ./slow").run().ends_with(0);
-    // Other processes create files too: new ones must at least not have dc's names.
-    let during: BTreeSet<_> = done.out().lines().map(Into::into).collect();
-    let new = during.union(&list()).filter(|path| !before.contains(*path)).cloned().collect::<Vec<_>>();
-    let ours = new.iter().filter(|path| {
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        (name.starts_with("dc") || name.contains("dcrun")) && !name.starts_with("dc-test-")
-    });
-    assert_eq!(ours.count(), 0, "{new:?}");
+    if !strace::is_there(&place) {
+        return;
+    }
+    place.ask("strace").words("-f -y -o calls -e trace=%file dcrun -n 1 true").run().ends_with(0);
+    let calls = fs::read_to_string(place.path("calls")).unwrap();
+    // strace names the working directory in calls with absolute paths too.
+    let calls = calls.replace(&format!("AT_FDCWD<{}>", place.path("calls").parent().unwrap().display()), "");
+    let creates = |call: &&str| call.contains("O_CREAT") || call.contains("mkdir");
+    let (own, others): (Vec<_>, Vec<_>) =
+        calls.lines().filter(creates).partition(|call| call.contains("/dc-test-"));
+    let is_shared = |call: &&str| ["/dev/shm", "/tmp"].iter().any(|dir| call.contains(dir));
+    assert!(!own.is_empty() && !others.iter().any(is_shared), "{others:#?}");
 }
 
 /// Files that a kernel wrote are kept: dc removes only its own.

@@ -85,6 +85,9 @@ fn said(finished: &Finished) -> (Vec<String>, Vec<String>) {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     let plain = |text: &str| text.replace(" on n1:", " on HOST:").replace(" on n2:", " on HOST:");
     let plain = |text: &str| plain(text).replace(&format!(" on {host}:"), " on HOST:");
+    // Tests that run beside this one exceed memory limits.
+    let remark = " (the kernel killed something on this node for want of memory meanwhile)";
+    let plain = |text: &str| plain(text).replace(remark, "");
     // Only a local job has a directory here that can be resumed.
     let is_both = |line: &&str| !line.contains("dcrun --resume");
     let mut lines: Vec<String> = finished.err().lines().filter(is_both).map(plain).collect();

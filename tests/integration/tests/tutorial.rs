@@ -54,7 +54,11 @@ fn the_tutorial() {
                 until_saved(&at, 1);
                 at.types(kill);
                 let done = running.finish().ends_with(0);
-                done.says(&["killed by signal 9 (SIGKILL); goes on from step", "results are merged into"]);
+                done.says(&[
+                    "killed by signal 9 (SIGKILL)",
+                    "; goes on from step",
+                    "results are merged into",
+                ]);
                 assert_eq!(at.read("sums.txt"), "22140\n".repeat(4));
                 let again = at.sh(&format!("exec {run}")).start();
                 until_saved(&at, 0);
