@@ -123,5 +123,5 @@ fn a_script_holds_gpus_for_its_steps() {
     let (status, _, err) = small.said("dcbatch", &["--wait", "-a", "1-4", "-G", "1", "--wrap", task]);
     assert_eq!(status, 0, "{err}");
     let out = read(&small, "out");
-    assert!(out.ends_with("GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n"), "{out}");
+    assert_eq!(out, "GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n", "{}", read(&small, "dcd--nameg.log"));
 }
