@@ -44,6 +44,8 @@ pub struct Config {
     pub no_new_privs: bool,
     /// Where each job gets a control group (version 2).
     pub cgroup: Option<PathBuf>,
+    /// The same in hierarchies of version 1.
+    pub cgroups_v1: Vec<PathBuf>,
     /// Resource limits, set before root's rights are dropped.
     pub limits: Vec<Limit>,
 }
@@ -67,7 +69,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "caller",
     "starter",
     "jobs",
@@ -78,6 +80,7 @@ const KEYS: [&str; 10] = [
     "deny_groups",
     "no_new_privs",
     "cgroup",
+    "cgroups_v1",
 ];
 
 const LIMITS: [(&str, Resource); 10] = [
@@ -147,6 +150,9 @@ impl Config {
                 None | Some(("none", _)) => None,
                 Some(value) => Some(path_of(value)?),
             },
+            cgroups_v1: value("cgroups_v1").map_or(Ok(Vec::new()), |(text, line)| {
+                text.split_ascii_whitespace().map(|word| path_of((word, line))).collect()
+            })?,
             limits,
         })
     }

@@ -63,6 +63,7 @@ fn whatever_else_is_refused_with_its_line() {
         "cgroup = /sys//fs",
         "cgroup = /sys/fs/",
         "cgroup = /",
+        "cgroups_v1 = /sys/a /sys/../etc",
         "limit.nofile = many",
         "limit.nofile = 18446744073709551616",
         "limit.nice = 1",

@@ -12,8 +12,8 @@ use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
-use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, fstatfs};
-use nix::unistd::{UnlinkatFlags, fchown, unlinkat, write};
+use nix::sys::statfs::{CGROUP_SUPER_MAGIC, CGROUP2_SUPER_MAGIC, fstatfs};
+use nix::unistd::{UnlinkatFlags, fchown, read, unlinkat, write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The files a user must be able to write to make groups below a delegated one.
@@ -23,21 +23,29 @@ const DEPTH_MAX: usize = 32;
 
 /// The group that holds all jobs' groups, opened.
 #[derive(Debug)]
-pub struct Groups(OwnedFd);
+pub struct Groups {
+    fd: OwnedFd,
+    pub is_v2: bool,
+}
 
 impl Groups {
-    /// Opens the configured group; `None` if none is configured. It may be dcd's own, because systemd gives
-    /// it to dcd.
-    pub fn open(config: &Config, caller: u32) -> Result<Option<Self>, Refused> {
-        let Some(path) = &config.cgroup else { return Ok(None) };
-        let owners = Owners { of_parents: caller, of_file: caller };
-        let fd = trusted::open(path, Kind::Directory, owners, Stage::Cgroup)?;
-        let system = fstatfs(&fd).map_err(Refused::by(Stage::Cgroup, path.display().to_string()))?;
-        if system.filesystem_type() != CGROUP2_SUPER_MAGIC {
-            let why = format!("{} is no control group of version 2", path.display());
-            return Err(Refused::rule(Stage::Cgroup, why));
+    /// Opens the configured groups, one of each hierarchy. They may be dcd's own, because systemd gives
+    /// them to dcd.
+    pub fn open(config: &Config, caller: u32) -> Result<Vec<Self>, Refused> {
+        let v2 = config.cgroup.iter().map(|path| (path, 2, CGROUP2_SUPER_MAGIC));
+        let v1 = config.cgroups_v1.iter().map(|path| (path, 1, CGROUP_SUPER_MAGIC));
+        let mut all = Vec::new();
+        for (path, version, magic) in v2.chain(v1) {
+            let owners = Owners { of_parents: caller, of_file: caller };
+            let fd = trusted::open(path, Kind::Directory, owners, Stage::Cgroup)?;
+            let system = fstatfs(&fd).map_err(Refused::by(Stage::Cgroup, path.display().to_string()))?;
+            if system.filesystem_type() != magic {
+                let why = format!("{} is no control group of version {version}", path.display());
+                return Err(Refused::rule(Stage::Cgroup, why));
+            }
+            all.push(Self { fd, is_v2: version == 2 });
         }
-        Ok(Some(Self(fd)))
+        Ok(all)
     }
 
     /// Moves this process into the job's group, creating it if missing.
@@ -47,11 +55,17 @@ impl Groups {
     pub fn enter(&self, request: &Request, user: &Account) -> Result<(), Refused> {
         let name = name_of(request);
         let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
-        match mkdirat(&self.0, name.as_str(), Mode::from_bits_truncate(0o755)) {
+        // A dead starter may have divided the group, and a divided one of version 2 takes no process.
+        let is_empty =
+            |group: OwnedFd| text(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
+        if self.find(request, user)?.is_some_and(is_empty) {
+            self.remove(request, user)?;
+        }
+        match mkdirat(&self.fd, name.as_str(), Mode::from_bits_truncate(0o755)) {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(errno) => return Err(say("make")(errno)),
         }
-        let group = beneath(self.0.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+        let group = beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
             .map_err(say("open"))?;
         let owner = fstat(&group).map_err(say("look at"))?.st_uid;
         if owner != 0 && owner != user.uid.as_raw() {
@@ -67,6 +81,15 @@ impl Groups {
                 Err(errno) => return Err(say("delegate")(errno)),
             }
         }
+        // A new cpuset of version 1 has no CPUs and no memory.
+        for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !self.is_v2) {
+            let copied = text(&self.fd, file)
+                .and_then(|all| write(beneath(group.as_fd(), file, OFlag::O_WRONLY)?, &all));
+            match copied {
+                Ok(_) | Err(Errno::ENOENT) => {}
+                Err(errno) => return Err(say("set up")(errno)),
+            }
+        }
         let processes = beneath(group.as_fd(), "cgroup.procs", OFlag::O_WRONLY).map_err(say("enter"))?;
         write(&processes, b"0").map(drop).map_err(say("enter"))
     }
@@ -75,7 +98,7 @@ impl Groups {
     pub fn find(&self, request: &Request, user: &Account) -> Result<Option<OwnedFd>, Refused> {
         let name = name_of(request);
         let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
-        match beneath(self.0.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+        match beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(group) => {
                 let owner = fstat(&group).map_err(say("look at"))?.st_uid;
                 Ok((owner == user.uid.as_raw()).then_some(group))
@@ -89,12 +112,20 @@ impl Groups {
     pub fn remove(&self, request: &Request, user: &Account) -> Result<(), Refused> {
         let Some(group) = self.find(request, user)? else { return Ok(()) };
         let name = name_of(request);
-        let all = remove_below(group, 0).and_then(|()| remove_one(self.0.as_fd(), name.as_str()));
+        let all = remove_below(group, 0).and_then(|()| remove_one(self.fd.as_fd(), name.as_str()));
         all.map_err(Refused::by(
             Stage::Cgroup,
             format!("cannot remove {name}: what runs in it must end first"),
         ))
     }
+}
+
+/// Reads a short file of a group.
+fn text(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
+    let mut bytes = vec![0; 1 << 16];
+    let count = read(beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
+    bytes.truncate(count);
+    Ok(bytes)
 }
 
 fn name_of(request: &Request) -> String {

@@ -30,7 +30,7 @@ pub fn kill(
     caller: u32,
     pidfd: Option<BorrowedFd<'_>>,
 ) -> Result<(), Refused> {
-    let group = match Groups::open(config, caller)? {
+    let group = match Groups::open(config, caller)?.iter().find(|groups| groups.is_v2) {
         Some(groups) if request.signal == libc::SIGKILL => groups.find(request, user)?,
         _ => None,
     };

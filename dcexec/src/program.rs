@@ -213,7 +213,7 @@ fn try_check() -> Result<String, Refused> {
     };
     open_starter(&config)?;
     Jobs::open(&config, caller)?;
-    let groups = match Groups::open(&config, caller)? {
+    let groups = match Groups::open(&config, caller)?.first() {
         Some(_) => "a control group each",
         None => "no control groups",
     };

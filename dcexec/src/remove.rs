@@ -31,7 +31,7 @@ pub fn remove(
 ) -> Result<bool, Refused> {
     let jobs = Jobs::open(config, caller)?;
     let found = jobs.find(request, user)?;
-    if let Some(groups) = Groups::open(config, caller)? {
+    for groups in Groups::open(config, caller)? {
         groups.remove(request, user)?;
     }
     alarm::cancel();

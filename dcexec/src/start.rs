@@ -51,7 +51,7 @@ pub fn start(
     let argv: Vec<_> =
         first.into_iter().map(word).take(if request.first_lease_ms == 0 { 3 } else { 5 }).collect();
     let environment = environment(request, user, directory.as_os_str());
-    let before = || groups.map_or(Ok(()), |groups| groups.enter(request, user));
+    let before = || groups.iter().try_for_each(|groups| groups.enter(request, user));
     become_starter(config, user, answer, &starter, (&argv, &environment), before)
 }
 
@@ -75,7 +75,10 @@ pub fn sweep(
     let argv: Vec<_> = words.into_iter().map(word).take(if request.signal == 0 { 4 } else { 5 }).collect();
     // Without the job's tag: with it, this process would be among those to be killed.
     let environment = [word(OsStr::from_bytes(&[b"PATH=", PATH.as_bytes()].concat()))];
-    become_starter(config, user, answer, &starter, (&argv, &environment), || Ok(()))
+    // Version 1 cannot kill a group at once: the sweep kills the ranks' groups, which it finds below its own.
+    let groups = if request.signal == 0 { Vec::new() } else { Groups::open(config, caller)? };
+    let before = || groups.iter().filter(|it| !it.is_v2).try_for_each(|groups| groups.enter(request, user));
+    become_starter(config, user, answer, &starter, (&argv, &environment), before)
 }
 
 fn become_starter(

@@ -35,6 +35,7 @@ fn hello() -> ToStarter {
         host: Host {
             gpus: vec![Gpu { id: "GPU-a".into(), file: Some((195, 1)) }],
             hides_gpus: true,
+            step_bytes: 1 << 30,
             ..Host::default()
         },
     }))

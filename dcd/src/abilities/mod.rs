@@ -43,7 +43,12 @@ impl Abilities {
         };
         Self {
             kill,
-            limits: LimitModes { memory: limits(MEMORY), pids: limits(PIDS), cpuset: limits(CPUSET) },
+            limits: LimitModes {
+                memory: limits(MEMORY),
+                pids: limits(PIDS),
+                cpuset: limits(CPUSET),
+                scripts: limits(MEMORY),
+            },
         }
     }
 

@@ -12,6 +12,8 @@ pub const DEVICES: &str = "devices";
 /// In version 2 a group with processes cannot limit its subgroups, so dc's own processes live in a subgroup of
 /// this name, beside those of the ranks.
 const LEAF: &str = "dc-main";
+/// The file with the controllers of version 2 that subgroups get.
+pub(super) const ENABLED: &str = "cgroup.subtree_control";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Home {
@@ -22,13 +24,23 @@ pub struct Home {
 
 #[must_use]
 pub fn controllers(wanted: Enforced) -> Vec<&'static str> {
-    wanted.cores.then_some(CPUSET).into_iter().chain(wanted.memory.then_some(MEMORY)).collect()
+    wanted
+        .cores
+        .then_some(CPUSET)
+        .into_iter()
+        .chain((wanted.memory || wanted.scripts).then_some(MEMORY))
+        .collect()
 }
 
+/// The wanted limits that these homes can enforce.
 #[must_use]
-pub fn enforced(homes: &[Home]) -> Enforced {
+pub fn enforced(homes: &[Home], wanted: Enforced) -> Enforced {
     let has = |controller| homes.iter().any(|home| home.controllers.contains(&controller));
-    Enforced { cores: has(CPUSET), memory: has(MEMORY) }
+    Enforced {
+        cores: wanted.cores && has(CPUSET),
+        memory: wanted.memory && has(MEMORY),
+        scripts: wanted.scripts && has(MEMORY),
+    }
 }
 
 /// Where a controller's groups would be.
@@ -63,18 +75,26 @@ pub fn prepare(controllers: &[&'static str], companion: Option<Pid>) -> Vec<Home
     homes
 }
 
-/// What the starters of a node can enforce. With dc-exec they have only the group that it delegates to them.
+/// What the starters of a node can enforce. With dc-exec they have only the groups that it delegates to them.
 #[must_use]
 pub fn of_node(wanted: Enforced, has_exec: bool) -> Enforced {
     let mut controllers = controllers(wanted);
     if !has_exec {
-        return enforced(&prepare(&controllers, None));
+        return enforced(&prepare(&controllers, None), wanted);
     }
     let config = fs::read(dc_exec::CONFIG_PATH).ok().and_then(|text| dc_exec::Config::parse(&text).ok());
-    let Some(dir) = config.and_then(|config| config.cgroup) else { return Enforced::default() };
-    controllers
-        .retain(|controller| lists(&dir, "cgroup.controllers", controller) && enable(&dir, controller, None));
-    enforced(&[Home { dir, is_v2: true, controllers }])
+    let Some(config) = config else { return Enforced::default() };
+    let mut homes = Vec::new();
+    for dir in config.cgroups_v1 {
+        let files = [(CPUSET, "cpuset.cpus"), (MEMORY, "memory.limit_in_bytes")].into_iter();
+        let controllers = files.filter(|(_, file)| dir.join(file).exists()).map(|(name, _)| name).collect();
+        homes.push(Home { dir, is_v2: false, controllers });
+    }
+    if let Some(dir) = config.cgroup {
+        controllers.retain(|name| lists(&dir, "cgroup.controllers", name) && enable(&dir, name, None));
+        homes.push(Home { dir, is_v2: true, controllers });
+    }
+    enforced(&homes, wanted)
 }
 
 fn lists(dir: &Path, file: &str, controller: &str) -> bool {
@@ -84,7 +104,6 @@ fn lists(dir: &Path, file: &str, controller: &str) -> bool {
 
 /// Enables a controller of version 2 for the subgroups.
 fn enable(dir: &Path, controller: &str, companion: Option<Pid>) -> bool {
-    const ENABLED: &str = "cgroup.subtree_control";
     // The root of the hierarchy has no type, and may have processes.
     let is_root = !dir.join("cgroup.type").exists();
     (is_root || vacate(dir, companion))

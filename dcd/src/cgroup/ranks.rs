@@ -2,7 +2,7 @@
 //! same limits, because creating one costs more than a launch.
 
 use super::group::Group;
-use super::homes::{DEVICES, Home, locate};
+use super::homes::{DEVICES, ENABLED, Home, locate};
 use crate::abilities::{CPUSET, MEMORY};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
@@ -44,6 +44,8 @@ pub struct RankGroup {
 #[derive(Debug)]
 pub struct RankGroups {
     homes: Vec<Home>,
+    /// The group in the memory controller's home that holds all others, if they have a limit together.
+    common: Option<Home>,
     prefix: String,
     made: u64,
     idle: VecDeque<RankGroup>,
@@ -53,12 +55,32 @@ impl RankGroups {
     /// `served`: the job's directory on a node of a cluster.
     #[must_use]
     pub fn new(homes: Vec<Home>, job: JobUuid, served: Option<&Path>) -> Self {
-        Self { homes, prefix: prefix(job, served), made: 0, idle: VecDeque::new() }
+        Self { homes, common: None, prefix: prefix(job, served), made: 0, idle: VecDeque::new() }
     }
 
     #[must_use]
     pub fn is_v2(&self) -> bool {
         self.homes.iter().any(|home| home.is_v2)
+    }
+
+    /// Limits the memory of all later groups together.
+    pub fn limit_all(&mut self, mem_bytes: u64) -> io::Result<()> {
+        let Some(home) = self.homes.iter().find(|home| home.controllers.contains(&MEMORY)) else {
+            return Ok(());
+        };
+        let name = format!("{}{}", self.prefix, std::process::id());
+        let (mut group, dir) = (RankGroup::default(), home.dir.join(&name));
+        group.add(home, &name, &Limits { mem_bytes, ..Limits::default() })?;
+        if home.is_v2 {
+            home.controllers.iter().try_for_each(|name| fs::write(dir.join(ENABLED), format!("+{name}")))?;
+        } else {
+            // Always on from Linux 5.11, and fixed where a parent has it.
+            let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
+        }
+        // It is removed by its prefix, after the groups in it.
+        group.dirs.clear();
+        self.common = Some(Home { dir, ..home.clone() });
+        Ok(())
     }
 
     /// An idle group with these limits, or a new one.
@@ -70,7 +92,10 @@ impl RankGroups {
         self.made += 1;
         let name = format!("{}{}-{}.{EXTENSION}", self.prefix, std::process::id(), self.made);
         let mut group = RankGroup::default();
-        self.homes.iter().try_for_each(|home| group.add(home, &name, &limits))?;
+        for home in &self.homes {
+            let common = self.common.as_ref().filter(|common| common.controllers == home.controllers);
+            group.add(common.unwrap_or(home), &name, &limits)?;
+        }
         group.limits = limits;
         Ok(group)
     }

@@ -80,7 +80,12 @@ impl Facts {
             memory_max_bytes: settings.memory_max_bytes,
             // Its availability was checked at the start.
             kill: self.abilities.choose(settings.kill).unwrap_or(self.abilities.kill),
-            limits: LimitModes { memory: enforced.memory, pids: false, cpuset: enforced.cores },
+            limits: LimitModes {
+                memory: enforced.memory,
+                pids: false,
+                cpuset: enforced.cores,
+                scripts: enforced.scripts,
+            },
             devices: self.inventory.devices.clone(),
             load_centi: load_centi(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -45,6 +45,10 @@ impl Daemon {
         }
         let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
         hello.host.enforced.memory |= asked.enforced.memory;
+        if hello.host.enforced.scripts {
+            hello.host.enforced.memory |= asked.enforced.scripts;
+            hello.host.step_bytes = asked.step_bytes;
+        }
         let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if named.is_none() {
             let dir = self.state.job(uuid);

@@ -15,6 +15,12 @@ pub struct Confinement {
 }
 
 impl Confinement {
+    /// The limit of a rank's memory; 0: none.
+    fn mem_bytes(&self, launch: &Launch) -> u64 {
+        let own = launch.given.mem_bytes;
+        if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
+    }
+
     fn limits(&self, launch: &Launch) -> Limits {
         let (given, host) = (&launch.given, &self.host);
         let own: Vec<u32> = given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index).collect();
@@ -22,7 +28,7 @@ impl Confinement {
         let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));
         Limits {
             cpus: launch.cpus.or(&given.within),
-            mem_bytes: given.mem_bytes,
+            mem_bytes: self.mem_bytes(launch),
             denied: others.filter_map(|(_, gpu)| gpu.file).collect(),
         }
     }
@@ -31,21 +37,30 @@ impl Confinement {
 impl Starter {
     /// The job is known: finds out where its ranks' groups can be made.
     pub(super) fn begin_confinement(&mut self, hello: &Hello) {
-        let wanted = hello.host.enforced;
+        let wanted = Enforced { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
         if wanted == Enforced::default() {
             return;
         }
         let mut controllers = homes::controllers(wanted);
-        controllers.extend(hello.host.gpus.first().map(|_| DEVICES));
+        // Only root may deny devices.
+        controllers
+            .extend(hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES));
         let homes = homes::prepare(&controllers, self.serve.is_none().then(nix::unistd::getppid));
-        let had = homes::enforced(&homes);
-        for (what, _) in [("cores", had.cores != wanted.cores), ("memory", had.memory != wanted.memory)]
-            .iter()
-            .filter(|it| it.1)
+        let had = homes::enforced(&homes, wanted);
+        let lacks_memory = (had.memory, had.scripts) != (wanted.memory, wanted.scripts);
+        for (what, _) in
+            [("cores", had.cores != wanted.cores), ("memory", lacks_memory)].iter().filter(|it| it.1)
         {
             self.control.notice(format!("ranks are not held to their {what}: no control group can be made for that; see ENFORCEMENT in dcrun(1)"));
         }
-        let groups = RankGroups::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
+        let mut groups =
+            RankGroups::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
+        if had.scripts
+            && let Err(error) = groups.limit_all(hello.host.step_bytes)
+        {
+            self.control
+                .notice(format!("the script's --mem limits each rank, and not all together: {error}"));
+        }
         self.confinement = Some(Confinement { groups, host: hello.host.clone(), has_failed: false });
     }
 
@@ -78,7 +93,9 @@ impl Starter {
     /// Whether the attempt's process must not be made ahead. Until its exec it shares the starter's memory, so an
     /// OOM kill in its group would kill the starter too.
     pub(super) fn has_memory_limit(&self, key: AttemptKey) -> bool {
-        self.confinement.as_ref().is_some_and(|it| it.host.enforced.memory)
-            && self.table.get(key).is_some_and(|entry| entry.launch.given.mem_bytes > 0)
+        self.confinement
+            .as_ref()
+            .zip(self.table.get(key))
+            .is_some_and(|(it, entry)| it.mem_bytes(&entry.launch) > 0)
     }
 }

@@ -66,7 +66,8 @@ const COLUMNS: &[Column<NodeRow>] = &[
     Column::number("number", |n| n.number.to_string()),
     Column::word("enforced", |n| n.enforced.map_or("", Enforced::word).to_owned()),
     Column::word("resources", |n| {
-        let used = |kind| n.resources_used.get(kind).unwrap_or(0);
+        let used =
+            |kind| n.resources_used.iter().find(|(name, _)| *name == kind).map_or(0, |(_, count)| count);
         n.resources
             .iter()
             .map(|(kind, all)| format!("{kind}:{}/{all}", used(kind)))
@@ -194,7 +195,7 @@ fn sum(nodes: &[NodeRow]) -> String {
         line += &format!("; {} of {all} GPUs used", gpus(|node| &node.resources_used));
     }
     if let loose @ 1.. =
-        nodes.iter().filter(|node| node.enforced.is_some_and(|it| it != Enforced::ALL)).count()
+        nodes.iter().filter(|node| node.enforced.is_some_and(|it| !(it.cores && it.scripts))).count()
     {
         line += &format!("; cores or memory not enforced on {loose} (-o name,enforced)");
     }

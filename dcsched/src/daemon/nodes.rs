@@ -217,7 +217,11 @@ impl Daemon {
         if let Some(old) = self.older_connection(&name) {
             self.close(old, Some("the node has registered anew".to_owned()))?;
         }
-        let enforced = Some(Enforced { cores: register.limits.cpuset, memory: register.limits.memory });
+        let enforced = Some(Enforced {
+            cores: register.limits.cpuset,
+            memory: register.limits.memory,
+            scripts: register.limits.scripts,
+        });
         let facts = NodeFacts {
             enforced,
             address,

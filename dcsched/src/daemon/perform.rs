@@ -1,5 +1,6 @@
 //! Carries out the core's actions: records go into the journal, messages to nodes and commands.
 
+use super::submission::{ScriptMemory, hello_frame};
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::{ClusterRecord, ToClient, ToNode};
 use dc_model::wire::ToStarter;
@@ -194,12 +195,18 @@ impl Daemon {
         let (fresh, place) = (self.known.on_opened(job, node), self.place(node, job));
         let Some(view) = self.core.job(job) else { return };
         let uuid = view.uuid();
+        let is_script = view.wants().holds.is_some() || described.record.options.array.is_some();
+        let memory = match view.wants().allocation.and_then(|id| self.core.job(id)?.job()) {
+            Some(script) => ScriptMemory::OfParent(script.most().mem_bytes),
+            None if is_script => ScriptMemory::Own,
+            None => ScriptMemory::None,
+        };
         let message = ToNode::Open {
             job: uuid,
             id: job,
             uid: view.uid(),
             record: dc_spool::job::encode(&described.record.of_node()),
-            hello: super::submission::hello_frame(&described.record, &described.inputs, fresh, place),
+            hello: hello_frame(&described.record, &described.inputs, fresh, place, memory),
         };
         self.send_orders(node, uuid);
         self.send_node(node, &message);

@@ -138,7 +138,7 @@ pub fn check(
     if record.options.mpi.is_some() && inputs.launcher.is_none() {
         return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
     }
-    let hello_bytes = hello_frame(&record, &inputs, false, None).len();
+    let hello_bytes = hello_frame(&record, &inputs, false, None, ScriptMemory::None).len();
     let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
     if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
         return Err(format!(
@@ -176,13 +176,34 @@ fn check_lengths(record: &JobRecord) -> Result<(), String> {
     Ok(())
 }
 
+/// The `--mem` of a batch script that limits a job.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptMemory {
+    None,
+    /// The job is a script or an array.
+    Own,
+    /// The job is a step of a script with so many bytes on each node.
+    OfParent(u64),
+}
+
 /// The Hello of a job's starter, as a frame. Its spool is empty where each node has a directory of its own. `fresh`: the job's first starter on this
 /// node; `place`: its place in the job.
 #[must_use]
-pub fn hello_frame(record: &JobRecord, inputs: &RunInputs, fresh: bool, place: Option<Place>) -> Vec<u8> {
+pub fn hello_frame(
+    record: &JobRecord,
+    inputs: &RunInputs,
+    fresh: bool,
+    place: Option<Place>,
+    memory: ScriptMemory,
+) -> Vec<u8> {
     let mut hello = Hello::of(record, Path::new(OsStr::from_bytes(&inputs.directory)), inputs);
     hello.streams.fresh = fresh;
     hello.place = place;
+    match memory {
+        ScriptMemory::None => {}
+        ScriptMemory::Own => hello.host.enforced.scripts = true,
+        ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
+    }
     hello.limits = record.limits.clone();
     let mut frame = Vec::new();
     dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);

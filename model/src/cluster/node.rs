@@ -72,6 +72,8 @@ pub struct LimitModes {
     pub memory: bool,
     pub pids: bool,
     pub cpuset: bool,
+    /// The memory of batch scripts.
+    pub scripts: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -266,8 +268,8 @@ impl Register {
         w.u64(self.memory_max_bytes);
         Device::encode_all(w, &self.devices);
         w.u8(self.kill as u8);
-        let LimitModes { memory, pids, cpuset } = self.limits;
-        w.u8(u8::from(memory) | u8::from(pids) << 1 | u8::from(cpuset) << 2);
+        let LimitModes { memory, pids, cpuset, scripts } = self.limits;
+        w.u8(u8::from(memory) | u8::from(pids) << 1 | u8::from(cpuset) << 2 | u8::from(scripts) << 3);
         w.u32(self.load_centi);
         put_text(w, &self.version);
         w.raw(&self.keys);
@@ -295,9 +297,12 @@ impl Register {
                 _ => return Err(DecodeError::Unknown("kill mode")),
             },
             limits: match r.u8()? {
-                bits @ 0..=7 => {
-                    LimitModes { memory: bits & 1 != 0, pids: bits & 2 != 0, cpuset: bits & 4 != 0 }
-                }
+                bits @ 0..=15 => LimitModes {
+                    memory: bits & 1 != 0,
+                    pids: bits & 2 != 0,
+                    cpuset: bits & 4 != 0,
+                    scripts: bits & 8 != 0,
+                },
                 _ => return Err(DecodeError::Unknown("limit mode")),
             },
             load_centi: r.u32()?,

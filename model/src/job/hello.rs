@@ -46,7 +46,10 @@ impl Hello {
             limits: None,
             place: None,
             host: Host {
-                enforced: Enforced { cores: false, memory: record.options.failure.growth.of_memory() },
+                enforced: Enforced {
+                    memory: record.options.failure.growth.of_memory(),
+                    ..Enforced::default()
+                },
                 ..Host::default()
             },
         }

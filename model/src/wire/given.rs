@@ -20,7 +20,10 @@ pub struct Given {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Enforced {
     pub cores: bool,
+    /// The `--mem` of every job.
     pub memory: bool,
+    /// The `--mem` of batch scripts, for them and their steps.
+    pub scripts: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -35,6 +38,8 @@ pub struct Gpu {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Host {
     pub enforced: Enforced,
+    /// For a step of a script, the memory of all its ranks on this host together; 0: no limit.
+    pub step_bytes: u64,
     /// By [`Device::index`].
     pub gpus: Vec<Gpu>,
     pub are_gpus_amd: bool,
@@ -43,26 +48,29 @@ pub struct Host {
 }
 
 impl Enforced {
-    pub const ALL: Self = Self { cores: true, memory: true };
+    pub const ALL: Self = Self { cores: true, memory: true, scripts: true };
+    pub const BATCH: Self = Self { memory: false, ..Self::ALL };
     /// The values of the setting.
-    pub const WORDS: [(&str, Self); 4] = [
+    pub const WORDS: [(&str, Self); 5] = [
         ("all", Self::ALL),
-        ("cores", Self { cores: true, memory: false }),
-        ("memory", Self { cores: false, memory: true }),
-        ("none", Self { cores: false, memory: false }),
+        ("batch", Self::BATCH),
+        ("cores", Self { scripts: false, ..Self::BATCH }),
+        ("memory", Self { cores: false, ..Self::ALL }),
+        ("none", Self { cores: false, memory: false, scripts: false }),
     ];
 
     #[must_use]
     pub fn word(self) -> &'static str {
-        Self::WORDS.iter().find(|(_, it)| *it == self).map_or("", |(word, _)| word)
+        // The one combination without a setting: "batch" on a host that cannot enforce cores.
+        Self::WORDS.iter().find(|(_, it)| *it == self).map_or("batch-memory", |(word, _)| word)
     }
 
     pub(crate) fn encode(self, w: &mut Writer) {
-        w.raw(&[self.cores, self.memory].map(u8::from));
+        w.raw(&[self.cores, self.memory, self.scripts].map(u8::from));
     }
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { cores: r.bool()?, memory: r.bool()? })
+        Ok(Self { cores: r.bool()?, memory: r.bool()?, scripts: r.bool()? })
     }
 }
 
@@ -87,6 +95,7 @@ impl Given {
 impl Host {
     pub(super) fn encode(&self, w: &mut Writer) {
         self.enforced.encode(w);
+        w.u64(self.step_bytes);
         w.u32(self.gpus.len() as u32);
         for gpu in &self.gpus {
             w.bytes(gpu.id.as_bytes());
@@ -96,11 +105,11 @@ impl Host {
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (enforced, mut gpus) = (Enforced::decode(r)?, Vec::new());
+        let (enforced, step_bytes, mut gpus) = (Enforced::decode(r)?, r.u64()?, Vec::new());
         for _ in 0..r.count(5)? {
             let id = std::str::from_utf8(r.bytes()?).map_err(|_| DecodeError::Impossible("name of a GPU"))?;
             gpus.push(Gpu { id: id.to_owned(), file: get_option(r, |r| Ok((r.u32()?, r.u32()?)))? });
         }
-        Ok(Self { enforced, gpus, are_gpus_amd: r.bool()?, hides_gpus: r.bool()? })
+        Ok(Self { enforced, step_bytes, gpus, are_gpus_amd: r.bool()?, hides_gpus: r.bool()? })
     }
 }

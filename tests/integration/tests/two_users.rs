@@ -1,6 +1,8 @@
 //! A cluster of several users as root installs it: the daemons run as user `dc` without privileges, each job
 //! runs as the user who submitted it, and no user can access another's.
 
+#[path = "two_users/enforce.rs"]
+mod enforce;
 #[path = "two_users/scripts.rs"]
 mod scripts;
 #[path = "two_users/site.rs"]

@@ -35,7 +35,7 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
     assert_eq!(dcrun(&small, "-w held --bind none", WIDEN).1, bound);
     assert_eq!(is_held(&dcrun(&small, "-w loose", WIDEN).1), loose["cores"] == 1);
     add_node(&mut small, "usual", "topology = \"auto\"");
-    assert_eq!(node_in(&small, "usual", "up")["enforced"], "cores");
+    assert_eq!(node_in(&small, "usual", "up")["enforced"], "batch");
     // The script hides the signal, as a driver of worker processes does.
     let greedy = format!("{TAKE_40M} || exit 1");
     for (options, status) in [
@@ -46,6 +46,10 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
     ] {
         let said = dcrun(&small, &format!("{options} --restarts 0"), &greedy);
         assert_eq!(said.0, status, "{options}: {said:?}");
+    }
+    for (node, status) in [("usual", 253), ("loose", 0)] {
+        let said = small.said("dcbatch", &["-W", "-w", node, "--mem", "20M", "--wrap", &greedy]);
+        assert_eq!(said.0, status, "{node}: {said:?}");
     }
     let (status, uuid, err) = dcrun(&small, "-w held --mem 20M", KILL_STARTER);
     assert_eq!(status, 0, "{err}");
