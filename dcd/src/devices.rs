@@ -1,7 +1,7 @@
 //! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
 //! only declared.
 
-use dc_model::resources::GPU;
+use dc_model::resources::{GPU, model, split};
 use dc_model::wire::{Gpu, Host};
 use dc_model::{Counts, Device};
 use nix::sys::stat::{major, minor};
@@ -20,8 +20,12 @@ pub struct Inventory {
     pub host: Host,
 }
 
-/// A GPU and its NUMA node.
-type Card = (Gpu, Option<u32>);
+#[derive(Clone, Default)]
+struct Card {
+    gpu: Gpu,
+    numa: Option<u32>,
+    model: String,
+}
 
 /// The variable by which the GPUs' runtime selects them.
 #[must_use]
@@ -42,12 +46,23 @@ pub fn find(declared: &Counts) -> Inventory {
         cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| unseen(&index.to_string())));
     }
     let used = (0..declared.get(GPU).unwrap_or(u32::MAX)).zip(&cards);
-    let mut devices: Vec<_> =
-        used.map(|(index, (_, numa))| Device { kind: GPU.to_owned(), index, numa: *numa }).collect();
-    for (kind, count) in declared.iter().filter(|(kind, _)| *kind != GPU) {
-        devices.extend((0..count).map(|index| Device { kind: kind.to_owned(), index, numa: None }));
+    let named =
+        declared.iter().map(|(name, _)| split(name)).find(|(kind, model)| *kind == GPU && !model.is_empty());
+    let mut devices = Vec::new();
+    for (index, card) in used {
+        let model = named.map_or(&*card.model, |(_, model)| model).to_owned();
+        devices.push(Device { kind: GPU.to_owned(), index, numa: card.numa, model });
     }
-    let gpus = cards.into_iter().map(|(gpu, _)| gpu).collect();
+    for (name, count) in declared.iter().filter(|(name, _)| split(name).0 != GPU) {
+        let (kind, model) = split(name);
+        devices.extend((0..count).map(|index| Device {
+            kind: kind.to_owned(),
+            index,
+            numa: None,
+            model: model.to_owned(),
+        }));
+    }
+    let gpus = cards.into_iter().map(|card| card.gpu).collect();
     Inventory {
         devices,
         host: Host { gpus, are_gpus_amd, hides_gpus: declared.get(GPU).is_some(), ..Host::default() },
@@ -55,16 +70,16 @@ pub fn find(declared: &Counts) -> Inventory {
 }
 
 fn unseen(id: &str) -> Card {
-    (Gpu { id: id.to_owned(), file: None }, None)
+    Card { gpu: Gpu { id: id.to_owned(), file: None }, ..Card::default() }
 }
 
 /// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed
 /// on unchanged, because the runtime may count in another order than the bus.
 fn selected(cards: &[Card], visible: &str) -> Vec<Card> {
     let card = |id: &str| match id.parse::<usize>() {
-        Ok(index) => Some((unseen(id).0, cards.get(index).and_then(|(_, numa)| *numa))),
+        Ok(index) => Some(Card { gpu: unseen(id).gpu, ..cards.get(index).cloned().unwrap_or_default() }),
         Err(_) if id.starts_with("GPU-") || id.starts_with("MIG-") => {
-            Some(cards.iter().find(|(gpu, _)| gpu.id.starts_with(id)).cloned().unwrap_or_else(|| unseen(id)))
+            Some(cards.iter().find(|card| card.gpu.id.starts_with(id)).cloned().unwrap_or_else(|| unseen(id)))
         }
         Err(_) => None,
     };
@@ -86,7 +101,7 @@ fn nvidia(root: &Path) -> Vec<Card> {
             (root.join(format!("dev/nvidia{number}")), root.join("sys/bus/pci/devices").join(address));
         // A container has the control file, and the files of its own cards. A host may have none before their first use.
         if file.exists() || !root.join("dev/nvidiactl").exists() {
-            cards.push(card(uuid, cards.len(), &file, &pci));
+            cards.push(card(uuid, field("Model:").unwrap_or_default(), cards.len(), &file, &pci));
         }
     }
     cards
@@ -99,17 +114,27 @@ fn amd(root: &Path) -> Vec<Card> {
         let (file, pci) = (root.join("dev/dri").join(&name), drm.join(&name).join("device"));
         if text(&pci.join("vendor")) == AMD_VENDOR && file.exists() {
             let uuid = Some(text(&pci.join("unique_id"))).filter(|id| !id.is_empty());
-            cards.push(card(uuid.map(|id| format!("GPU-{id}")), cards.len(), &file, &pci));
+            cards.push(card(
+                uuid.map(|id| format!("GPU-{id}")),
+                &text(&pci.join("product_name")),
+                cards.len(),
+                &file,
+                &pci,
+            ));
         }
     }
     cards
 }
 
 /// A card without a UUID keeps no device file: denying one would change the numbers of the others.
-fn card(uuid: Option<String>, index: usize, file: &Path, pci: &Path) -> Card {
+fn card(uuid: Option<String>, product: &str, index: usize, file: &Path, pci: &Path) -> Card {
     let file = fs::metadata(file).ok().filter(|file| file.file_type().is_char_device() && uuid.is_some());
     let file = file.map(|file| (major(file.rdev()) as u32, minor(file.rdev()) as u32));
-    (Gpu { id: uuid.unwrap_or_else(|| index.to_string()), file }, text(&pci.join("numa_node")).parse().ok())
+    Card {
+        gpu: Gpu { id: uuid.unwrap_or_else(|| index.to_string()), file },
+        numa: text(&pci.join("numa_node")).parse().ok(),
+        model: model(product),
+    }
 }
 
 fn names(dir: &Path) -> Vec<String> {

@@ -8,11 +8,12 @@ pub const GPU: &str = "gpu";
 const COUNT_MAX: u32 = 1024;
 const KINDS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
+const MODEL_BYTES_MAX: usize = 64;
 /// The text form, for messages.
 pub const FORM: &str =
-    "up to 16 of NAME:COUNT with commas between, such as gpu:2,fpga:1, with counts up to 1024";
+    "up to 16 of NAME[:TYPE]:COUNT with commas between, such as gpu:a100:2,fpga:1, with counts up to 1024";
 
-/// A count for each kind of resource, in the order of their names.
+/// A count for each kind of resource, in the order of their names. A name is `KIND` or `KIND:TYPE`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Counts(Vec<(String, u32)>);
 
@@ -24,6 +25,8 @@ pub struct Device {
     pub index: u32,
     /// The OS's number of the NUMA node that it is attached to.
     pub numa: Option<u32>,
+    /// Its type, as [`model`] writes it; empty if unknown.
+    pub model: String,
 }
 
 /// A name becomes part of a variable's name.
@@ -31,6 +34,31 @@ fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+}
+
+/// A product's name as a type: its words in lower case, with `_` between.
+#[must_use]
+pub fn model(product: &str) -> String {
+    let words: Vec<_> =
+        product.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
+    let text = words.join("_").to_ascii_lowercase();
+    text[..text.len().min(MODEL_BYTES_MAX)].trim_end_matches('_').to_owned()
+}
+
+/// The kind and the type of a name.
+#[must_use]
+pub fn split(name: &str) -> (&str, &str) {
+    name.split_once(':').unwrap_or((name, ""))
+}
+
+fn join(kind: &str, model: &str) -> String {
+    if model.is_empty() { kind.to_owned() } else { format!("{kind}:{model}") }
+}
+
+/// A type in a request stands for all that contain its words: a100 for nvidia_a100_80gb, but not for a1000.
+fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
+    let (wanted, words) = split(request);
+    wanted == kind && (words.is_empty() || format!("_{model}_").contains(&format!("_{words}_")))
 }
 
 impl Counts {
@@ -41,12 +69,16 @@ impl Counts {
     pub fn parse(text: &str) -> Option<Self> {
         let mut counts = Self::NONE;
         for item in text.split(',').filter(|_| text != "none") {
-            let (name, count) = item.split_once(':').unwrap_or((item, "1"));
+            let counted = item.rsplit_once(':').filter(|(_, last)| !last.contains(char::is_alphabetic));
+            let (name, count) = counted.unwrap_or((item, "1"));
+            let (kind, product) = split(name);
+            let model = model(product);
+            let is_type = kind == name || !model.is_empty() && !product.contains(':');
             let count = count.parse().ok().filter(|count| *count <= COUNT_MAX)?;
-            if !is_name(name) || counts.get(name).is_some() || counts.0.len() == KINDS_MAX {
+            if !is_name(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == KINDS_MAX {
                 return None;
             }
-            counts.0.push((name.to_owned(), count));
+            counts.0.push((join(kind, &model), count));
         }
         counts.0.sort();
         Some(counts)
@@ -61,9 +93,12 @@ impl Counts {
         let mut counts =
             Self::parse(gres).ok_or_else(|| format!("--gres {}: wanted {FORM}", gres.escape_debug()))?;
         if let Some(gpus) = gpus {
-            let count = gpus.parse().ok().filter(|count| *count <= COUNT_MAX);
-            let wrong = || format!("--gpus {}: wanted a number up to {COUNT_MAX}", gpus.escape_debug());
-            counts.0.push((GPU.to_owned(), count.ok_or_else(wrong)?));
+            let has_count = gpus.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
+            let asked = Self::parse(&format!("{GPU}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
+            let wrong = || {
+                format!("--gpus {}: wanted a number up to {COUNT_MAX}, or TYPE:NUMBER", gpus.escape_debug())
+            };
+            counts.0.extend(asked.ok_or_else(wrong)?.0);
             counts = Self::parse(&counts.to_string())
                 .ok_or("--gpus does not go with this --gres: name GPUs in one of them")?;
         }
@@ -74,7 +109,7 @@ impl Counts {
     /// How many of each kind these are.
     #[must_use]
     pub fn of<'a>(devices: impl IntoIterator<Item = &'a Device>) -> Self {
-        let mut kinds: Vec<&String> = devices.into_iter().map(|device| &device.kind).collect();
+        let mut kinds: Vec<String> = devices.into_iter().map(Device::name).collect();
         kinds.sort();
         Self(kinds.chunk_by(|a, b| a == b).map(|same| (same[0].clone(), same.len() as u32)).collect())
     }
@@ -84,19 +119,29 @@ impl Counts {
         self.0.is_empty()
     }
 
+    /// The count of all that a request for this name accepts.
     #[must_use]
-    pub fn get(&self, kind: &str) -> Option<u32> {
-        self.iter().find(|(name, _)| *name == kind).map(|(_, count)| count)
+    pub fn get(&self, request: &str) -> Option<u32> {
+        self.iter()
+            .filter(|(name, _)| accepts(request, split(name)))
+            .map(|(_, count)| count)
+            .reduce(u32::saturating_add)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, u32)> {
         self.0.iter().map(|(name, count)| (name.as_str(), *count))
     }
 
+    /// Whether a device can serve this request.
+    #[must_use]
+    pub fn wants(&self, device: &Device) -> bool {
+        self.iter().any(|(name, _)| device.is(name))
+    }
+
     /// How many times this request fits into these devices.
     #[must_use]
     pub fn times_in(&self, devices: &[Device]) -> u32 {
-        let there = |kind| devices.iter().filter(|device| device.kind == kind).count() as u32;
+        let there = |kind| devices.iter().filter(|device| device.is(kind)).count() as u32;
         self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
     }
 
@@ -104,7 +149,7 @@ impl Counts {
     pub fn take(&self, free: &mut Vec<Device>, is_near: impl Fn(&Device) -> bool) -> Vec<Device> {
         let mut taken = Vec::new();
         for (kind, count) in self.iter() {
-            let mut of_kind: Vec<&Device> = free.iter().filter(|device| device.kind == kind).collect();
+            let mut of_kind: Vec<&Device> = free.iter().filter(|device| device.is(kind)).collect();
             of_kind.sort_by_key(|device| (!is_near(device), device.index));
             taken.extend(of_kind.into_iter().take(count as usize).cloned());
         }
@@ -116,7 +161,7 @@ impl Counts {
     /// The NUMA nodes with devices for this request, those with the most first.
     #[must_use]
     pub fn homes(&self, free: &[Device]) -> Vec<u32> {
-        let wanted = free.iter().filter(|device| self.get(&device.kind).is_some());
+        let wanted = free.iter().filter(|device| self.wants(device));
         let mut nodes: Vec<u32> = wanted.filter_map(|device| device.numa).collect();
         nodes.sort_unstable();
         let mut runs: Vec<&[u32]> = nodes.chunk_by(|a, b| a == b).collect();
@@ -135,8 +180,8 @@ impl Counts {
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let counts: Vec<_> =
             (0..r.count(9)?).map(|_| Ok((get_name(r)?, r.u32()?))).collect::<Result<_, _>>()?;
-        // A node's GPUs may be found in addition to the kinds that are configured.
-        let is_proper = counts.len() <= KINDS_MAX + 1 && counts.is_sorted_by(|a, b| a.0 < b.0);
+        // A node's GPUs, of several types, may be found in addition to the kinds that are configured.
+        let is_proper = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
         is_proper.then_some(Self(counts)).ok_or(DecodeError::Impossible("list of resources"))
     }
 }
@@ -149,15 +194,26 @@ impl fmt::Display for Counts {
 }
 
 fn get_name(r: &mut Reader<'_>) -> Result<String, DecodeError> {
-    let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| is_name(name));
+    let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| {
+        let (kind, product) = split(name);
+        is_name(kind) && join(kind, &model(product)) == *name
+    });
     name.map(str::to_owned).ok_or(DecodeError::Impossible("name of a resource"))
 }
 
 impl Device {
+    fn name(&self) -> String {
+        join(&self.kind, &self.model)
+    }
+
+    fn is(&self, request: &str) -> bool {
+        accepts(request, (&self.kind, &self.model))
+    }
+
     pub fn encode_all(w: &mut Writer, devices: &[Self]) {
         w.u32(devices.len() as u32);
         for device in devices {
-            w.bytes(device.kind.as_bytes());
+            w.bytes(device.name().as_bytes());
             w.u32(device.index);
             w.u32(device.numa.unwrap_or(u32::MAX));
         }
@@ -166,8 +222,11 @@ impl Device {
     pub fn decode_all(r: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
         let count = r.count(13)?;
         let one = |_| {
+            let name = get_name(r)?;
+            let (kind, model) = split(&name);
             Ok(Self {
-                kind: get_name(r)?,
+                kind: kind.to_owned(),
+                model: model.to_owned(),
                 index: r.u32()?,
                 numa: Some(r.u32()?).filter(|node| *node != u32::MAX),
             })
@@ -185,7 +244,10 @@ mod tests {
         let read = |gpus, gres| Counts::of_options(gpus, gres).map(|counts| counts.to_string());
         assert_eq!(read(Some("2"), Some("scratch:3,fpga")).unwrap(), "fpga:1,gpu:2,scratch:3");
         assert_eq!(read(Some("0"), None).unwrap(), "none");
-        for gres in ["", "gpu:", "gpu:a100:1", "GPU", "gpu:1025", "a,a", "a=1", "a:-1"] {
+        assert_eq!(read(Some("A100-80GB:2"), Some("fpga:u250")).unwrap(), "fpga:u250:1,gpu:a100_80gb:2");
+        for gres in
+            ["", "gpu:", "gpu::1", "gpu:a:b:1", "gpu:a:1,gpu:b:1", "GPU", "gpu:1025", "a,a", "a=1", "a:-1"]
+        {
             assert!(read(None, Some(gres)).is_err(), "{gres}");
         }
         assert!(read(Some("1,a"), None).is_err() && read(Some("1"), Some("gpu")).is_err());

@@ -58,7 +58,7 @@ fn to_starter() -> Vec<ToStarter> {
             within: CpuSet::from_iter([2]),
             mem_bytes: 1 << 33,
             time_s: Some(9),
-            devices: vec![crate::Device { kind: "gpu".into(), index: 1, numa: Some(0) }],
+            devices: vec![crate::Device { kind: "gpu".into(), index: 1, numa: Some(0), model: "t4".into() }],
         },
     };
     let stop = ToStarter::Stop { subtask: SubtaskId(4), attempt: Attempt(2), signal: 15 };

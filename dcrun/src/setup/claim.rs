@@ -100,6 +100,7 @@ impl Claimed {
         let others = || self.neighbours.iter().filter(|other| !self.says.within.contains(&other.says.job));
         let users = |gpu: &Device| others().filter(|other| other.says.gpus.contains(id(gpu))).count();
         let mut own: Vec<Device> = spec.devices.extract_if(.., |device| device.kind == GPU).collect();
+        own.retain(|gpu| spec.options.resources.wants(gpu));
         own.sort_by_key(users);
         let free = own.iter().filter(|gpu| users(gpu) == 0).count() as u32;
         let ranks = free.checked_div(each).unwrap_or(0).min(spec.options.ranks).max(if spec.is_gang() {

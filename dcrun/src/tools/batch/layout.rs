@@ -52,11 +52,25 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
 
 /// The counted resources on each of `nodes` nodes with `tasks` tasks each.
 fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
-    let gpus = |option, given: &Option<String>| count(option, given.as_deref().filter(|given| *given != "0"));
-    let most = gpus("--gpus-per-node", &options.gpus_per_node)?
-        .max(gpus("--gpus", &options.gpus)?.map(|all| all.div_ceil(nodes)))
-        .max(gpus("--gpus-per-task", &options.gpus_per_task)?.map(|each| each.saturating_mul(tasks)));
-    Counts::of_options(most.map(|most| most.to_string()).as_deref(), options.gres.as_deref())
+    let (mut most, mut model) = (None, None);
+    for (option, given, times, parts) in [
+        ("--gpus-per-node", &options.gpus_per_node, 1, 1),
+        ("--gpus", &options.gpus, 1, nodes),
+        ("--gpus-per-task", &options.gpus_per_task, tasks, 1),
+    ] {
+        let Some(given) = given else { continue };
+        let (named, number) = given.split_at(given.rfind(':').map_or(0, |colon| colon + 1));
+        if !named.is_empty() && *model.get_or_insert(named) != named {
+            return Err(format!(
+                "{option} {}: another option names another type of GPU",
+                given.escape_debug()
+            ));
+        }
+        let number = count(option, Some(number).filter(|number| *number != "0"))?;
+        most = most.max(number.map(|number| number.saturating_mul(times).div_ceil(parts)));
+    }
+    let gpus = most.map(|most| format!("{}{most}", model.unwrap_or_default()));
+    Counts::of_options(gpus.as_deref(), options.gres.as_deref())
 }
 
 /// The end of a message about a request.
@@ -231,7 +245,8 @@ mod tests {
             ("--gres gpu:1", "and gpu:1 do not fit"),
             ("-N 2 -G 3", "and gpu:2 do not fit"),
             ("-n 2 --gpus-per-task 2", "and gpu:4 do not fit"),
-            ("--gpus-per-node a100:1", "wanted a number"),
+            ("--gpus-per-node a100:1 -G 2", "and gpu:a100:2 do not fit"),
+            ("--gpus-per-node a100:1 -G t4:1", "another type"),
             ("-N 3-2", "-N 3-2"),
             ("-t soon", "-t soon"),
             ("--mem 9G", "no node with 9"),

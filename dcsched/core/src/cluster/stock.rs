@@ -23,9 +23,15 @@ impl Stock {
     }
 
     fn count_free(&mut self) {
-        let mut used: Vec<&Device> = self.used().collect();
+        // A device stays in use when its node reports another type for it.
+        let mut used: Vec<_> = self.used().map(|device| (&device.kind, device.index)).collect();
         used.sort_unstable();
-        self.free = self.all.iter().filter(|device| used.binary_search(device).is_err()).cloned().collect();
+        self.free = self
+            .all
+            .iter()
+            .filter(|device| used.binary_search(&(&device.kind, device.index)).is_err())
+            .cloned()
+            .collect();
     }
 
     pub fn used(&self) -> impl Iterator<Item = &Device> {

@@ -21,7 +21,8 @@ fn nvidia(root: &Path) {
         [("a", "1", "/dev/zero"), ("b", "0", "/dev/full")].into_iter().enumerate()
     {
         let address = format!("0000:3{name}:00.0");
-        let text = format!("Model: \t\t Card\nGPU UUID: \t GPU-{name}\nDevice Minor: \t {minor}\n");
+        let text =
+            format!("Model: \t\t Card {name}10-X\nGPU UUID: \t GPU-{name}\nDevice Minor: \t {minor}\n");
         write(root.join(format!("proc/driver/nvidia/gpus/{address}/information")), &text);
         write(root.join(format!("sys/bus/pci/devices/{address}/numa_node")), numa);
         symlink(file, root.join(format!("dev/nvidia{minor}"))).unwrap();
@@ -41,7 +42,9 @@ fn ranks_of_one_machine_take_turns_at_its_gpus() {
     assert_eq!(both.env("DC_RESOURCES", "fpga:2").run().ends_with(0).out(), "GPU-a,GPU-b 0,1 0\n");
     assert_eq!(ask("-n 2 --gpus 1", alone).env("CUDA_VISIBLE_DEVICES", "1").run().out(), "1\n1\n");
     assert_eq!(ask("-n 1", alone).env("CUDA_VISIBLE_DEVICES", "7").run().out(), "7\n");
-    ask("--gpus 3", alone).run().ends_with(125).says(&["needs gpu:3", "may use gpu:2"]);
+    assert_eq!(ask("-n 2 --gpus b10:1", alone).run().out(), "GPU-b\nGPU-b\n");
+    assert_eq!(ask("--gpus own:1", alone).env("DC_RESOURCES", "gpu:own:1").run().out(), "GPU-a\n");
+    ask("--gpus 3", alone).run().ends_with(125).says(&["needs gpu:3", "may use gpu:card_a10_x:1,"]);
     ask("-n 3 --oversubscribe --mpi=native --gpus 1", alone).run().ends_with(125).says(&["3 MPI ranks"]);
     // The inner dcrun does not know that it is in a job, and so is a neighbour.
     let two = format!("{alone}; env -u DC_JOB_UUID -u CUDA_VISIBLE_DEVICES dcrun --gpus 1 sh -c '{alone}'");
@@ -74,7 +77,10 @@ fn cluster() -> Small {
     node_in(&small, "plain", "up");
     nvidia(&small.path("host"));
     add_node(&mut small, "g", "resources = \"gpu:2,fpga:1\"\ntopology = \"synthetic:numa:2 core:2 pu:1\"");
-    assert_eq!(node_in(&small, "g", "up")["resources"], json!({"fpga": 1, "gpu": 2}));
+    assert_eq!(
+        node_in(&small, "g", "up")["resources"],
+        json!({"fpga": 1, "gpu:card_a10_x": 1, "gpu:card_b10_x": 1})
+    );
     small
 }
 
@@ -85,10 +91,19 @@ fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
     for options in ["-n 2 --gpus 1", "-n 2 --gpus 1 --mpi=native", "-n 2 --gpus 1 --exclusive"] {
         assert_eq!(sorted(&dcrun(&small, options, show).1), ["GPU-a on 1", "GPU-b on 0"], "{options}");
     }
+    assert_eq!(dcrun(&small, "-n 2 --gpus A10-x:1", show).1, "GPU-a on 1\n".repeat(2));
+    assert_eq!(small.said("dcbatch", &["-W", "--gres=gpu:b10:1", "-o", "typed", "--wrap", show]).0, 0);
+    assert_eq!(read(&small, "typed"), "GPU-b on 0\n");
     assert_eq!(dcrun(&small, "-w g", "echo \"[${CUDA_VISIBLE_DEVICES-all}]\"").1, "[]\n");
-    for options in
-        ["--gpus 3", "-w plain --gpus 1", "-N 2 --gpus 1", "-n 3 --gpus 1 --mpi=native", "--gres x"]
-    {
+    for options in [
+        "--gpus 3",
+        "-w plain --gpus 1",
+        "-N 2 --gpus 1",
+        "-n 3 --gpus 1 --mpi=native",
+        "--gres x",
+        "--gpus a1:1",
+        "--gpus a10:2",
+    ] {
         let (status, _, err) = dcrun(&small, options, "true");
         assert!(status == 125 && err.contains("name,resources"), "{options}: {err}");
     }
@@ -100,7 +115,7 @@ fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
     small.kill_dcsched();
     small.start_dcsched();
     assert_eq!(dcrun(&small, "-n 3 --gpus 1", show).1, "GPU-a on 1\n".repeat(3));
-    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu": 1}));
+    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu:card_b10_x": 1}));
     assert_eq!(dcrun(&small, "--detach -J both --gpus 2", "echo $DC_GRES_GPU >both").0, 0);
     assert_eq!(small.rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"], "waits for resources: gpu:2");
     fs::write(small.path("go"), "").unwrap();
@@ -117,7 +132,10 @@ fn a_script_holds_gpus_for_its_steps() {
     until("the script", || (!read(&small, "out").is_empty()).then_some(()));
     small.kill_dcsched();
     small.start_dcsched();
-    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu": 2}));
+    assert_eq!(
+        node_in(&small, "g", "up")["resources_used"],
+        json!({"gpu:card_a10_x": 1, "gpu:card_b10_x": 1})
+    );
     fs::write(small.path("go"), "").unwrap();
     let task = "mkdir $DC_GRES_GPU && sleep 0.1 && rmdir $DC_GRES_GPU";
     let (status, _, err) = small.said("dcbatch", &["--wait", "-a", "1-4", "-G", "1", "--wrap", task]);
