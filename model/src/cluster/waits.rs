@@ -18,10 +18,12 @@ pub enum When {
     AfterOk = 3,
     /// It has ended with another status.
     AfterNotOk = 4,
+    /// For each task of an array: the task with the same index has succeeded. Without one, as [`When::AfterOk`].
+    AfterCorr = 5,
 }
 
 impl When {
-    const ALL: [Self; 4] = [Self::After, Self::AfterAny, Self::AfterOk, Self::AfterNotOk];
+    const ALL: [Self; 5] = [Self::After, Self::AfterAny, Self::AfterOk, Self::AfterNotOk, Self::AfterCorr];
 
     #[must_use]
     pub fn word(self) -> &'static str {
@@ -30,6 +32,7 @@ impl When {
             Self::AfterAny => "afterany",
             Self::AfterOk => "afterok",
             Self::AfterNotOk => "afternotok",
+            Self::AfterCorr => "aftercorr",
         }
     }
 }
@@ -97,11 +100,15 @@ pub struct Waits {
 /// Why a text names no dependencies.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitsError {
-    #[error("wanted afterok:ID, afterany:ID, afternotok:ID, after:ID or singleton, with commas between")]
+    #[error(
+        "wanted afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID or singleton, with commas between"
+    )]
     Form,
     #[error("{0} is no job's number")]
     Number(String),
-    #[error("a job waits for a whole array, not for single tasks: use afterok:ID")]
+    #[error(
+        "a job waits for a whole array, not for single tasks: use afterok:ID, or aftercorr:ID for an array"
+    )]
     Task,
     #[error("a job waits for {AFTER_MAX} others at most")]
     TooMany,
@@ -122,7 +129,7 @@ impl Waits {
                 continue;
             }
             let (word, jobs) = item.split_once(':').ok_or(WaitsError::Form)?;
-            if word == "aftercorr" || jobs.contains('_') {
+            if jobs.contains('_') {
                 return Err(WaitsError::Task);
             }
             let when = When::ALL.into_iter().find(|when| when.word() == word).ok_or(WaitsError::Form)?;
@@ -188,7 +195,6 @@ mod tests {
             ("afterok", "afterok:ID"),
             ("afterok:7?afterok:8", "7?afterok"),
             ("afterok:7,", "afterok:ID"),
-            ("aftercorr:7", "whole array"),
             ("afterok:7_1", "whole array"),
             ("afterok:", " is no job"),
             ("after:7+5", "7+5 is no job"),

@@ -362,3 +362,32 @@ fn a_requeue_is_no_failure_of_an_mpi_job() {
     assert_eq!(ended(&small, "1")["status"], 0);
     has_text(&small, "runs", "1\n1\n1\n2\n2\n2\n");
 }
+
+#[test]
+fn each_task_waits_for_its_counterpart_across_a_restart() {
+    let mut small = Small::start();
+    let first = "case $DC_ARRAY_TASK_ID in 2) exit 3;; 3) until [ -e go ]; do sleep 0.05; done;; esac; \
+                 echo made >$DC_ARRAY_TASK_ID";
+    submit(&small, &["-H", "-a", "0-3", "--wrap", first]);
+    let follow =
+        |small: &Small, after| submit(small, &["-a", "1-4", "-d", after, "--wrap", "cat $DC_ARRAY_TASK_ID"]);
+    let chain = [follow(&small, "aftercorr:1"), follow(&small, "aftercorr:2")];
+    let single = submit(&small, &["-d", "aftercorr:1", "--wrap", "true"]);
+    let freed = submit(&small, &["-a", "1-2", "-d", "aftercorr:1", "--wrap", "true"]);
+    assert_eq!(small.said("dcctl", &["update", &freed, "-d", "after:2"]).0, 0);
+    assert_eq!(small.said("dcctl", &["release", "1"]).0, 0);
+    has_text(&small, "dc-3_1.out", "made\n");
+    assert_eq!(ended(&small, &freed)["status"], 0);
+    small.kill_dcsched();
+    small.start_dcsched();
+    let reason = || small.rows("dcqueue", &["-j", "2"], "jobs")[0]["reason"].clone();
+    until("the reason", || (reason() == "waits for tasks of job 1 (aftercorr:1)").then_some(()));
+    fs::write(small.path("go"), "").unwrap();
+    assert_eq!(ended(&small, &single)["status"], 125);
+    for id in chain.into_iter().chain([follow(&small, "aftercorr:1")]) {
+        assert_eq!(ended(&small, &id)["status"], 143);
+        let output =
+            |task| fs::read_to_string(small.path(&format!("dc-{id}_{task}.out"))).unwrap_or("-".into());
+        assert_eq!([1, 2, 3, 4].map(output), ["made\n", "-", "made\n", "-"], "job {id}");
+    }
+}

@@ -69,7 +69,7 @@ pub struct Options {
     /// Run the script once for each index or line: 1-100, 0-30:5, 1,4,7-9, @FILE; then %N for N at a time
     #[arg(short, long, value_name = "TASKS")]
     pub array: Option<String>,
-    /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, after:ID, singleton
+    /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID, singleton
     #[arg(short, long, value_name = "JOBS")]
     pub dependency: Option<String>,
     /// Begin at this time or later: now+2h, 16:00, 2026-12-24T20:00

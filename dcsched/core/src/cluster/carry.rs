@@ -64,6 +64,7 @@ impl Cluster {
                 if let dc_model::Record::Ended { status } = &record {
                     self.note_over(now, id, *status, out);
                 }
+                self.note_task_ended(id, &record);
                 self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.pending.push_back((self.seq, id, job_seq));
             }

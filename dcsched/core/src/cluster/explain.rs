@@ -44,7 +44,7 @@ impl Cluster {
         }
         let appetite = live.appetite();
         if appetite.cores == 0 && live.job.is_some() {
-            return String::new();
+            return self.tasks_wait_for(id).unwrap_or_default();
         }
         let usable: Vec<NodeId> =
             self.durable.nodes.keys().copied().filter(|node| self.is_usable(*node)).collect();

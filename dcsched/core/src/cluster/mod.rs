@@ -29,6 +29,7 @@ mod limits;
 mod node;
 mod on_demand;
 mod order;
+mod paired;
 mod parts;
 mod pass;
 mod policy;
@@ -154,6 +155,7 @@ pub struct Cluster {
     /// Those of them that have not begun and are undecoded.
     asleep: BTreeSet<JobId>,
     waiting: Waiting,
+    paired: paired::Paired,
     spec_of: Option<SpecOf>,
     short_of: Option<ShortOf>,
     /// Cores or appetites have changed since cores were last given.
@@ -205,6 +207,7 @@ impl Cluster {
             hungry: Hungry::default(),
             asleep: BTreeSet::new(),
             waiting: Waiting::default(),
+            paired: paired::Paired::default(),
             spec_of: None,
             short_of: None,
             is_dirty: false,
@@ -296,6 +299,7 @@ impl Cluster {
         if self.has_begun {
             self.on_due(now, out);
             // How a job ended is not forgotten before those that wait for it are told.
+            self.want_paired(now, out);
             self.want_waiting(now, out);
             self.forget_ended(now, out);
             self.want_cores(now, out);

@@ -54,6 +54,12 @@ impl Cluster {
     pub(super) fn check_waits(&self, after: &[After], id: JobId) -> Result<(), String> {
         for after in after {
             let other = after.job;
+            // A task that has its grant cannot be blocked.
+            if after.when == When::AfterCorr && self.jobs.contains_key(&id) {
+                return Err(format!(
+                    "{after}: only a submission takes that; cancel job {id} and submit it again"
+                ));
+            }
             if other == 0 || other > self.durable.last_job {
                 return Err(format!("{after}: there is no job {other}"));
             }
@@ -75,6 +81,7 @@ impl Cluster {
     pub(super) fn hold_back(&mut self, id: JobId) -> bool {
         let named = self.user_and_name(id);
         self.waiting.names.extend(named);
+        self.note_pairs(id);
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
             return false;
         };
@@ -126,6 +133,7 @@ impl Cluster {
     pub(super) fn note_other_ended(&mut self, id: JobId) {
         self.waiting.again.extend(self.waiting.by_other.remove(&id).into_iter().flatten());
         self.forget_name(id);
+        self.note_counterpart_ended(id);
     }
 
     fn first_like(&self, (uid, name, _): &Named) -> Option<JobId> {
@@ -172,7 +180,9 @@ impl Cluster {
             return if after.when == When::After && has_begun { Outlook::Met } else { Outlook::NotYet };
         }
         match (after.when, live.and_then(|live| live.status)) {
-            (When::After | When::AfterAny, _) | (When::AfterOk, Some(exit::OK)) => Outlook::Met,
+            (When::After | When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(exit::OK)) => {
+                Outlook::Met
+            }
             (When::AfterNotOk, Some(status)) if status != exit::OK => Outlook::Met,
             (_, status) => {
                 let how = status.map_or("and how is forgotten".to_owned(), |it| format!("with status {it}"));
@@ -203,7 +213,7 @@ impl Cluster {
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
             Hold::ByOperator => return Some("held by an operator".to_owned()),
         }
-        if let Some(after) = waits.after.first() {
+        if let Some(after) = waits.after.iter().find(|after| !self.is_paired(id, after)) {
             let others = match waits.after.len() - 1 {
                 0 => String::new(),
                 count => format!(", and for {count} more"),

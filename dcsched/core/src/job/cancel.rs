@@ -33,7 +33,7 @@ impl Job {
             } else if self.live.unknown.contains(subtask) {
                 // It is killed when its node reports it.
                 self.live.on_ended(subtask);
-            } else {
+            } else if !self.live.blocked.remove(&subtask) {
                 self.live.queue().remove(&self.spec, subtask);
             }
         }

@@ -86,6 +86,11 @@ pub enum Event {
     Cancel {
         subtasks: Vec<SubtaskId>,
     },
+    /// These waiting subtasks get no grant while they are blocked, and the job does not end without them.
+    Block {
+        subtasks: Vec<SubtaskId>,
+        is_blocked: bool,
+    },
     /// While a job is paused, its attempts are stopped, none is launched, and its cores are released.
     Paused(bool),
     /// A node is closed to new work, or open again; what runs there goes on. Free cores there are released.

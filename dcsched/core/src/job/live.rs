@@ -28,6 +28,8 @@ pub struct Live {
     vacated: BTreeMap<SubtaskId, Running>,
     /// Attempts from before the scheduler's restart that no node has reported yet.
     pub(super) unknown: Unknown,
+    /// Waiting subtasks that are kept out of the queue.
+    pub(super) blocked: BTreeSet<SubtaskId>,
     /// The most cells that each subtask has reported in any attempt; absent: none reported.
     cells_reached: BTreeMap<SubtaskId, u64>,
     /// The last record known to be on disk.
@@ -63,6 +65,7 @@ impl Live {
             running: Runs::new(spec.needs.len()),
             vacated: BTreeMap::new(),
             unknown: Unknown::default(),
+            blocked: BTreeSet::new(),
             cells_reached: BTreeMap::new(),
             durable_seq: durable.seq,
             sync_asked_seq: durable.seq,
@@ -360,6 +363,6 @@ impl Live {
     /// Whether nothing waits for a grant or a launch.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.is_empty() && self.blocked.is_empty()
     }
 }

@@ -5,6 +5,7 @@
 //! core.
 
 mod balance;
+mod block;
 mod cancel;
 mod durable;
 mod durable_bytes;
@@ -244,6 +245,7 @@ impl Job {
                 self.live.withdraw(node, is_withdrawn);
             }
             Event::Paused(is_paused) => self.on_paused(is_paused, out),
+            Event::Block { subtasks, is_blocked } => self.on_block(subtasks, is_blocked),
             Event::Cancel { subtasks } => self.on_cancel(&subtasks, out),
             Event::Yield(node) => self.on_yield(node, out),
             Event::TakeUp => self.on_take_up(out),

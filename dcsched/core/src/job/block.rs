@@ -1,0 +1,23 @@
+//! Subtasks that wait for something outside of their job. This is not durable: after a restart the cluster blocks
+//! them again before the job has cores.
+
+use super::{Job, Phase};
+use dc_model::SubtaskId;
+
+impl Job {
+    pub(super) fn on_block(&mut self, subtasks: Vec<SubtaskId>, is_blocked: bool) {
+        for subtask in subtasks {
+            let waits =
+                self.durable.entries.get(subtask.index()).is_some_and(|it| it.phase == Phase::Waiting);
+            if is_blocked && waits && self.live.blocked.insert(subtask) {
+                self.live.queue().remove(&self.spec, subtask);
+            } else if !is_blocked && self.live.blocked.remove(&subtask) {
+                self.live.wait(&self.spec, subtask);
+            }
+        }
+    }
+
+    pub(crate) fn has_blocked(&self) -> bool {
+        !self.live.blocked.is_empty()
+    }
+}
