@@ -176,7 +176,7 @@ impl Asker {
             let ToClient::Entries { entries, .. } = self.wire.ask(&question, request, &())? else {
                 return self.strange();
             };
-            let next = entries.get(PAGE_JOBS - 1).map(|last| (last.ended_ms, last.id + 1));
+            let next = entries.get(PAGE_JOBS - 1).map(|last| [last.ended_ms, last.id, last.position + 1]);
             all.extend(entries);
             let Some(from) = next else { return Ok(all) };
             query.from = from;

@@ -50,14 +50,10 @@ pub struct Cli {
 /// When nothing was done.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let (mut given, mut arrays) = (Vec::new(), Vec::new());
-    for word in cli.jobs.iter().flat_map(|list| words(list)) {
-        match word.split_once('_') {
+    for word in cli.jobs.iter().flat_map(|list| filter::items(list)) {
+        match filter::tasks(word)? {
             None => given.push(target(word)?),
-            Some((job, tasks)) => {
-                let tasks =
-                    Array::parse(tasks).map_err(|error| Failed::own(format!("{}: {error}", shown(word))))?;
-                arrays.push((filter::job(job)?, tasks));
-            }
+            Some(tasks) => arrays.push(tasks),
         }
     }
     let numbers: Vec<u64> =
@@ -116,16 +112,6 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         return Ok(NOT_ALL);
     }
     Ok(if done.not.is_empty() { 0 } else { NOT_ALL })
-}
-
-/// Splits a list at the commas outside of brackets.
-fn words(list: &str) -> impl Iterator<Item = &str> {
-    let mut is_inside = false;
-    let separates = move |c| {
-        is_inside = c == '[' || is_inside && c != ']';
-        c == ',' && !is_inside
-    };
-    list.split(separates).filter(|word| !word.is_empty())
 }
 
 /// A job, or one subtask of it.

@@ -2,6 +2,7 @@
 
 use super::Failed;
 use dc_model::hostlist;
+use dc_model::job::Array;
 use dc_spool::files::shown;
 use nix::unistd::{Uid, User, getuid};
 use std::collections::BTreeSet;
@@ -68,6 +69,23 @@ pub(super) fn jobs(given: &str) -> Result<Vec<u64>, Failed> {
 
 pub(super) fn job(given: &str) -> Result<u64, Failed> {
     given.parse().map_err(|_| Failed::own(format!("{} is no job's number", shown(given))))
+}
+
+/// Splits a list at the commas outside of brackets.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_inside = false;
+    let separates = move |c| {
+        is_inside = c == '[' || is_inside && c != ']';
+        c == ',' && !is_inside
+    };
+    list.split(separates).filter(|word| !word.is_empty())
+}
+
+/// Reads `12_3` and `12_[3-7]`; `None` if the word names no tasks.
+pub(super) fn tasks(word: &str) -> Result<Option<(u64, Array)>, Failed> {
+    let Some((array, tasks)) = word.split_once('_') else { return Ok(None) };
+    let tasks = Array::parse(tasks).map_err(|error| Failed::own(format!("{}: {error}", shown(word))))?;
+    Ok(Some((job(array)?, tasks)))
 }
 
 /// A sort key: `n2` before `n10`.

@@ -16,8 +16,8 @@ const VERSION: i64 = 1;
 const SUMS_MAX: usize = 50_000;
 
 const INDEXES: &str = "
-    CREATE UNIQUE INDEX by_end ON jobs (ended_ms, id);
-    CREATE INDEX by_user ON jobs (uid, ended_ms, id);
+    CREATE UNIQUE INDEX by_end ON jobs (ended_ms, id, position);
+    CREATE INDEX by_user ON jobs (uid, ended_ms, id, position);
     CREATE INDEX by_id ON jobs (id);
     CREATE INDEX by_parent ON jobs (parent);";
 
@@ -104,7 +104,7 @@ impl View {
         create(&connection, "temp.recent")?;
         insert(&connection, "recent", recent)?;
         connection.execute_batch(
-            "DELETE FROM recent WHERE EXISTS (SELECT 1 FROM jobs WHERE ended_ms = recent.ended_ms AND id = recent.id)",
+            "DELETE FROM recent WHERE EXISTS (SELECT 1 FROM jobs WHERE ended_ms = recent.ended_ms AND id = recent.id AND position = recent.position)",
         )?;
         Ok(Self(connection))
     }
@@ -112,7 +112,7 @@ impl View {
     /// The first [`PAGE_JOBS`] jobs, in the order of their ends.
     pub fn jobs(&self, query: &Query) -> Result<Vec<Entry>, Error> {
         let (selected, values) = select("*", query, "submitted_ms");
-        self.rows(&format!("{selected} ORDER BY ended_ms, id LIMIT {PAGE_JOBS}"), values)
+        self.rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {PAGE_JOBS}"), values)
     }
 
     /// Totals of ended jobs.
@@ -154,7 +154,8 @@ impl View {
 
 /// The statement that selects a query's jobs from both tables, and its parameters.
 fn select(columns: &str, query: &Query, until: &'static str) -> (String, Vec<Value>) {
-    let mut values = [query.from.0, query.from.1, query.until_ms.min(NOT_ENDED)].map(number).to_vec();
+    let mut values =
+        query.from.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
     let mut bind = |list: Vec<Value>| {
         let marks: Vec<_> = (1..=list.len()).map(|at| format!("?{}", values.len() + at)).collect();
         values.extend(list);
@@ -162,12 +163,20 @@ fn select(columns: &str, query: &Query, until: &'static str) -> (String, Vec<Val
     };
     let numbers = |list: &[u64]| list.iter().copied().map(number).collect();
     let texts = |list: &[String]| list.iter().cloned().map(Value::Text).collect();
-    // A unary plus keeps SQLite from choosing the column's index.
-    let plus = if query.ids.is_empty() { "" } else { "+" };
-    let mut terms = vec![format!("({plus}ended_ms, {plus}id) >= (?1, ?2) AND {plus}{until} < ?3")];
+    // A unary plus keeps SQLite from choosing the column's index. Later pages go by the order of ends: by
+    // their numbers, each page would sort all tasks of an array again.
+    let (plus, by_end) = if query.ids.is_empty() || query.from[1] > 0 { ("", "+") } else { ("+", "") };
+    let mut terms =
+        vec![format!("({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}{until} < ?4")];
     terms.extend(
-        bind(numbers(&query.ids)).map(|ids| format!("(id IN ({ids}) OR parent IN ({ids}) AND +parent > 0)")),
+        bind(numbers(&query.ids))
+            .map(|ids| format!("({by_end}id IN ({ids}) OR {by_end}parent IN ({ids}) AND +parent > 0)")),
     );
+    terms.extend(
+        bind(numbers(&query.positions)).map(|marks| format!("(+position IN ({marks}) OR tasks LIKE '[%')")),
+    );
+    // An array's own row has the usage of its tasks.
+    terms.extend((!query.by.is_empty()).then(|| "+position = 0".to_owned()));
     terms.extend(query.without_steps.then(|| "+parent = 0".to_owned()));
     for (column, list) in [
         ("uid", numbers(&query.uids)),
@@ -223,7 +232,7 @@ mod tests {
         let view = View::open(&path, (5..=7).map(entry).chain([step])).unwrap();
         let ids = |query| view.jobs(&query).unwrap().iter().map(|job| job.id).collect::<Vec<_>>();
         assert_eq!(ids(all()), [1, 2, 3, 4, 5, 6, 7, 8]);
-        assert_eq!(ids(Query { from: (entry(3).ended_ms, 3), uids: vec![1], ..all() }), [3, 5, 7]);
+        assert_eq!(ids(Query { from: [entry(3).ended_ms, 3, 0], uids: vec![1], ..all() }), [3, 5, 7]);
         assert_eq!(ids(Query { names: vec![entry(4).name], ..all() }), [4]);
         assert_eq!(ids(Query { ids: vec![0, 2], ..all() }), [2, 8]);
         assert_eq!(ids(Query { ids: vec![2], without_steps: true, ..all() }), [2]);

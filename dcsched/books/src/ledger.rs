@@ -5,7 +5,7 @@ use crate::note::{Clock, Note, Used};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::books::{Entry, NOT_ENDED, Row};
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick};
+use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -34,6 +34,8 @@ struct Tab {
     used: Used,
     nodes: BTreeSet<u32>,
     running: BTreeMap<SubtaskId, Running>,
+    /// Tasks of an array that were stopped while they ran, and have an entry for that.
+    stopped: BTreeSet<SubtaskId>,
 }
 
 impl Tab {
@@ -43,11 +45,13 @@ impl Tab {
         (self.elapsed_us.saturating_add(us), self.held_us.saturating_add(us.saturating_mul(self.held_cores)))
     }
 
-    fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) {
-        let Some(running) = self.running.remove(&subtask) else { return };
+    /// Returns whether the attempt was running.
+    fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) -> bool {
+        let Some(running) = self.running.remove(&subtask) else { return false };
         let used = running.used.unwrap_or_default();
         self.used.add(if is_done { Used { lost_us: 0, ..used } } else { Used { cells: 0, ..used } });
-        self.restarts += u64::from(restarts);
+        self.restarts = self.restarts.saturating_add(restarts.into());
+        true
     }
 
     fn encode(&self, w: &mut Writer) {
@@ -60,6 +64,8 @@ impl Tab {
         self.used.encode(w);
         w.u32(self.nodes.len() as u32);
         self.nodes.iter().for_each(|node| w.u32(*node));
+        w.u32(self.stopped.len() as u32);
+        self.stopped.iter().for_each(|subtask| w.u32(subtask.0));
         w.u32(self.running.len() as u32);
         for (subtask, running) in &self.running {
             w.u32(subtask.0);
@@ -82,6 +88,7 @@ impl Tab {
             restarts: r.u64()?,
             used: Used::decode(r)?,
             nodes: list(r, |r| r.u32())?,
+            stopped: list(r, |r| r.u32().map(SubtaskId))?,
             running: list(r, |r| {
                 let (subtask, since, shares_rank) = (SubtaskId(r.u32()?), r.u64()?, r.bool()?);
                 let used = r.bool()?.then(|| Used::decode(r)).transpose()?;
@@ -107,7 +114,7 @@ pub struct Ledger {
     /// Ended jobs that the database may lack, oldest first.
     closed: VecDeque<Arc<Entry>>,
     // These two last until the next decision, so snapshots do not have them.
-    closing: Option<Arc<Entry>>,
+    closing: Vec<Entry>,
     launched: Option<(u64, Rank)>,
 }
 
@@ -123,7 +130,7 @@ impl Ledger {
                 tab.held_cores = u64::from(cores);
                 tab.cores_max = tab.cores_max.max(tab.held_cores);
             }
-            Note::Closing(entry) => self.closing = Some(entry),
+            Note::Closing(entries) => self.closing = entries,
             Note::Booked { count } => drop(self.closed.drain(..self.closed.len().min(count as usize))),
         }
     }
@@ -140,7 +147,7 @@ impl Ledger {
             ClusterRecord::Requeued { job } => {
                 let tab = self.count(*job);
                 (tab.counted, tab.held_cores) = (0, 0);
-                tab.restarts += 1;
+                tab.restarts = tab.restarts.saturating_add(1);
             }
             ClusterRecord::Job { job, record } => self.on_record(*job, record),
             _ => {}
@@ -148,7 +155,8 @@ impl Ledger {
     }
 
     fn on_record(&mut self, job: u64, record: &Record) {
-        let (launched, closing) = (self.launched.take(), self.closing.take());
+        let (launched, mut closing) = (self.launched.take(), std::mem::take(&mut self.closing));
+        closing.retain(|entry| entry.id == job);
         let (subtask, is_done, restarts) = match *record {
             Record::Node { cores, .. } => {
                 let tab = self.tabs.entry(job).or_default();
@@ -172,20 +180,24 @@ impl Ledger {
             }
             _ => return,
         };
-        if let Some(tab) = self.tabs.get_mut(&job) {
-            tab.end_attempt(subtask, is_done, restarts);
+        if let Some(tab) = self.tabs.get_mut(&job)
+            && tab.end_attempt(subtask, is_done, restarts)
+            && let Some(task) = closing.pop().filter(|entry| entry.position > 0)
+        {
+            tab.stopped.extend((task.status == u64::from(exit::CANCELLED)).then_some(subtask));
+            self.closed.push_back(Arc::new(task));
         }
     }
 
-    fn close(&mut self, job: u64, entry: Option<Arc<Entry>>) {
+    fn close(&mut self, job: u64, entries: Vec<Entry>) {
         self.submitted_ms.remove(&job);
         self.tabs.remove(&job);
-        // Journals of the first release have no entries.
-        let Some(entry) = entry.filter(|entry| entry.id == job) else { return };
-        if let Some(parent) = self.tabs.get_mut(&entry.parent) {
-            parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
+        for entry in entries {
+            if let Some(parent) = self.tabs.get_mut(&entry.parent) {
+                parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
+            }
+            self.closed.push_back(Arc::new(entry));
         }
-        self.closed.push_back(entry);
     }
 
     /// Counts a job's time up to the clock, and from there on.
@@ -236,6 +248,12 @@ impl Ledger {
     #[must_use]
     pub fn attempt(&self, job: u64, subtask: SubtaskId) -> Option<Running> {
         self.tabs.get(&job)?.running.get(&subtask).copied()
+    }
+
+    /// Whether a task of an array has an entry as cancelled.
+    #[must_use]
+    pub fn was_stopped(&self, job: u64, subtask: SubtaskId) -> bool {
+        self.tabs.get(&job).is_some_and(|tab| tab.stopped.contains(&subtask))
     }
 
     /// Every node that a job has used.

@@ -41,7 +41,7 @@ impl Books {
 
     fn end(&mut self, job: u64, parent: u64) -> Entry {
         let entry = self.0.entry(job, parent, self.0.clock.tick);
-        self.note(&Note::Closing(Arc::new(entry)));
+        self.note(&Note::Closing(vec![entry]));
         self.decide(&ClusterRecord::Job { job, record: Record::Ended { status: 0 } });
         Entry::clone(self.0.closed.back().unwrap())
     }
@@ -79,7 +79,7 @@ fn a_script_and_its_steps_are_charged_the_held_cores_once() {
 fn an_entry_is_kept_from_its_jobs_end_until_it_is_booked() {
     let mut books = Books::default();
     // The journal was cut before the end of job 1.
-    books.note(&Note::Closing(Arc::new(Entry { id: 1, ..Entry::default() })));
+    books.note(&Note::Closing(vec![Entry { id: 1, ..Entry::default() }]));
     books.end(2, 0);
     books.end(1, 0);
     let ids = |books: &Books| books.0.closed.iter().map(|entry| entry.id).collect::<Vec<_>>();
@@ -93,10 +93,10 @@ fn stored_bytes_stay_as_they_are() {
     let words = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
     let used = [words(&[1]), vec![0; 4], words(&[8_000_000, 6_000_000, 500, 3_000_000, 70])].concat();
     let entry = Entry { id: 1, saved_ms: 2, name: "n".to_owned(), ..Entry::default() };
-    let closing = [words(&[1]), words(&[0; 19]), words(&[2]), vec![1, 0, 0, 0, b'n'], vec![0; 24]].concat();
+    let closing = [words(&[1]), words(&[0; 20]), words(&[2]), vec![1, 0, 0, 0, b'n'], vec![0; 28]].concat();
     assert_eq!(Note::Clock(Clock { tick: 1, unix_ms: 2 }).encode(), (56, words(&[1, 2])));
     assert_eq!(Note::Used { job: 1, subtask: SUBTASK, used: USED }.encode(), (57, used));
     assert_eq!(Note::Holds { job: 1, cores: 2 }.encode(), (58, words(&[1, 2])[..12].to_vec()));
-    assert_eq!(Note::Closing(entry.into()).encode(), (59, closing));
+    assert_eq!(Note::Closing(vec![entry]).encode(), (59, closing));
     assert_eq!(Note::Booked { count: 3 }.encode(), (60, vec![3, 0, 0, 0]));
 }

@@ -4,7 +4,6 @@ use dc_model::cluster::books::{Entry, Row};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{SubtaskId, Tick};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 const CLOCK: u16 = 56;
 const USED: u16 = 57;
@@ -67,8 +66,8 @@ pub enum Note {
     Used { job: u64, subtask: SubtaskId, used: Used },
     /// From here on the job is charged for these cores, whether ranks run on them or not.
     Holds { job: u64, cores: u32 },
-    /// Takes effect with the decision that ends the job.
-    Closing(Arc<Entry>),
+    /// Takes effect with the decision that ends the job, or the attempt of an array's task.
+    Closing(Vec<Entry>),
     /// The database has this many more of the closed entries, oldest first.
     Booked { count: u32 },
 }
@@ -95,8 +94,8 @@ impl Note {
                 w.u32(*cores);
                 HOLDS
             }
-            Self::Closing(entry) => {
-                entry.encode(&mut w);
+            Self::Closing(entries) => {
+                entries.iter().for_each(|entry| entry.encode(&mut w));
                 CLOSING
             }
             Self::Booked { count } => {
@@ -113,7 +112,10 @@ impl Note {
             CLOCK => Self::Clock(Clock { tick: r.u64()?, unix_ms: r.u64()? }),
             USED => Self::Used { job: r.u64()?, subtask: SubtaskId(r.u32()?), used: Used::decode(r)? },
             HOLDS => Self::Holds { job: r.u64()?, cores: r.u32()? },
-            CLOSING => Self::Closing(Arc::new(Entry::decode(r)?)),
+            CLOSING => {
+                let entries = std::iter::from_fn(|| (!r.rest().is_empty()).then(|| Entry::decode(r)));
+                Self::Closing(entries.collect::<Result<_, _>>()?)
+            }
             BOOKED => Self::Booked { count: r.u32()? },
             _ => return Err(DecodeError::Unknown("type of record")),
         };

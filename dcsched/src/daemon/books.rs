@@ -158,7 +158,10 @@ impl Daemon {
             };
             let open: BTreeSet<u64> =
                 self.noted.ledger.begun().chain(query.ids.iter().copied()).filter(is_wanted).collect();
-            recent.extend(open.into_iter().filter_map(|id| self.entry(id)).map(Arc::new));
+            for id in open {
+                let Some(entry) = self.entry(id) else { continue };
+                recent.extend(self.open_tasks(&entry).into_iter().chain([entry]).map(Arc::new));
+            }
         }
         // One query of a connection at a time.
         if let Some(it) = self.links.get_mut(link) {

@@ -46,6 +46,7 @@ mod signals;
 mod stop;
 mod submission;
 mod submit;
+mod task_entries;
 mod tasks;
 mod tell;
 mod turn;
@@ -53,6 +54,7 @@ mod usage;
 mod warnings;
 mod why;
 
+pub use noted::Noted;
 pub use open::{check_config, open};
 pub use settings::Settings;
 

@@ -96,7 +96,7 @@ mod tests {
             tables::installed(5, 1000, &cron::Table { text: "text".into(), entries: vec![entry] }),
             tables::ran(5, 0, &tables::Past { until_s: 2000, job: 3, note: "why".into() }),
             notify::owed(7, 5, &Wants::default(), b"record"),
-            Note::Closing(Entry { id: 7, ..Entry::default() }.into()).encode(),
+            Note::Closing(vec![Entry { id: 7, ..Entry::default() }]).encode(),
         ] {
             noted.on_record(kind, &payload).unwrap();
         }

@@ -23,7 +23,10 @@ impl Daemon {
             ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
                 self.note_holds(allocation, self.core.held(allocation).map(|(_, cores)| cores).sum())?;
             }
-            ClusterRecord::Job { job, ref record } => self.account_in_job(job, record)?,
+            ClusterRecord::Job { job, ref record } => {
+                self.account_in_job(job, record)?;
+                self.close_task(job, record)?;
+            }
             _ => {}
         }
         self.noted.on_decision(decision);
@@ -51,7 +54,9 @@ impl Daemon {
                 self.owe_notification(job, status)?;
                 self.metrics.on_ended(status);
                 let Some(entry) = self.final_entry(job, status) else { return Ok(()) };
-                self.note(Note::Closing(entry.into()).encode())
+                let mut entries = self.open_tasks(&entry);
+                entries.push(entry);
+                self.note(Note::Closing(entries).encode())
             }
             _ => Ok(()),
         }

@@ -70,11 +70,11 @@ macro_rules! row {
 pub(super) use row;
 
 row! {
-    /// One job; docs/books.md describes the fields.
+    /// One job, or tasks of an array; docs/books.md describes the fields.
     Entry {
-        numbers: id, parent, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
+        numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms;
-        texts: name, user, account, queue, kernel, state, nodelist;
+        texts: name, user, account, queue, kernel, state, nodelist, tasks;
     }
 }
 
@@ -97,8 +97,10 @@ pub struct Query {
     pub queues: Vec<String>,
     pub states: Vec<String>,
     pub without_steps: bool,
-    /// The least `ended_ms`, and the least `id` of jobs that ended exactly then. Answers are in this order.
-    pub from: (u64, u64),
+    /// The least `ended_ms`, `id` and `position`, compared in this order, which is that of answers.
+    pub from: [u64; 3],
+    /// Of the rows of single tasks, only those with these `position`s.
+    pub positions: Vec<u64>,
     /// Listed jobs were submitted before this time; summed jobs ended before it.
     pub until_ms: u64,
     /// Texts of [`Sum`] to group by; empty: jobs are listed.
@@ -107,25 +109,28 @@ pub struct Query {
 
 impl Query {
     pub(super) fn encode(&self, w: &mut Writer) {
-        [&self.ids, &self.uids].into_iter().for_each(|list| put_list(w, list, |w, number| w.u64(*number)));
+        [&self.ids, &self.uids, &self.positions]
+            .into_iter()
+            .for_each(|list| put_list(w, list, |w, number| w.u64(*number)));
         for list in [&self.names, &self.accounts, &self.queues, &self.states, &self.by] {
             put_texts(w, list);
         }
         w.u8(u8::from(self.without_steps));
-        [self.from.0, self.from.1, self.until_ms].into_iter().for_each(|number| w.u64(number));
+        self.from.into_iter().chain([self.until_ms]).for_each(|number| w.u64(number));
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             ids: get_list(r, 8, Reader::u64)?,
             uids: get_list(r, 8, Reader::u64)?,
+            positions: get_list(r, 8, Reader::u64)?,
             names: get_texts(r, TEXT_BYTES_MAX)?,
             accounts: get_texts(r, TEXT_BYTES_MAX)?,
             queues: get_texts(r, TEXT_BYTES_MAX)?,
             states: get_texts(r, TEXT_BYTES_MAX)?,
             by: get_texts(r, TEXT_BYTES_MAX)?,
             without_steps: r.bool()?,
-            from: (r.u64()?, r.u64()?),
+            from: [r.u64()?, r.u64()?, r.u64()?],
             until_ms: r.u64()?,
         })
     }
@@ -134,6 +139,9 @@ impl Query {
     #[must_use]
     pub fn is_too_long(&self) -> bool {
         let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);
-        texts.into_iter().chain([self.ids.len(), self.uids.len()]).any(|count| count > VALUES_MAX)
+        texts
+            .into_iter()
+            .chain([self.ids.len(), self.uids.len(), self.positions.len()])
+            .any(|count| count > VALUES_MAX)
     }
 }

@@ -95,6 +95,16 @@ impl Array {
         if let [only] = self.ranges[..] { only.step } else { 1 }
     }
 
+    /// The items of the list that [`Array::parse`] reads, each with its first index.
+    pub fn items(&self) -> impl Iterator<Item = (u32, String)> {
+        self.ranges.iter().map(|&Range { first, last, step, .. }| match step {
+            _ if first == last => (first, first.to_string()),
+            1 => (first, format!("{first}-{last}")),
+            _ if last - first == step => (first, format!("{first},{last}")),
+            _ => (first, format!("{first}-{last}:{step}")),
+        })
+    }
+
     pub fn indices(&self) -> impl Iterator<Item = u32> {
         self.ranges.iter().flat_map(|range| range.indices())
     }
@@ -173,6 +183,8 @@ mod tests {
             let mut w = Writer::new();
             Array::of(set.iter().copied().collect()).unwrap().encode(&mut w);
             let array = Array::decode(&mut Reader::new(&w.bytes)).unwrap();
+            let items: Vec<_> = array.items().map(|(_, text)| text).collect();
+            assert_eq!(Array::parse(&items.join(",")).as_ref(), Ok(&array));
             for n in 0..42 {
                 let index = array.entry(SubtaskId(n)).and_then(|entry| Array::index_in(&entry));
                 assert_eq!(index, set.iter().nth(n as usize).copied());

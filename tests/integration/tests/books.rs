@@ -94,6 +94,34 @@ fn a_script_is_charged_once_across_a_kill_of_the_scheduler() {
 }
 
 #[test]
+fn each_task_of_an_array_has_its_state_and_exit_code() {
+    let mut small = Small::start();
+    let task = format!("[ $DC_ARRAY_TASK_ID -lt 2 ] || {WAITS}; exit $DC_ARRAY_TASK_ID");
+    out(&small, "dcbatch", &["-H", "-a", "0-9%2", "--wrap", &task]);
+    let shown = |small: &Small, jobs| out(small, "dcacct", &["-bnP", "-j", jobs]).replace('\n', " ");
+    assert_eq!(shown(&small, "1"), "1|waiting| 1_[0-9]|waiting| ");
+    out(&small, "dcctl", &["release", "1"]);
+    let first = "1_0|completed|0:0 1_1|failed|1:0";
+    let wanted = format!("1|running| {first} 1_2|running| 1_3|running| 1_[4-9]|waiting| ");
+    until("two running tasks", || (shown(&small, "1") == wanted).then_some(()));
+    out(&small, "dccancel", &["1_[2,9]"]);
+    until("the next task", || (shown(&small, "1_4") == "1_4|running| ").then_some(()));
+    out(&small, "dccancel", &["1"]);
+    until("the end", || shown(&small, "1").starts_with("1|cancelled").then_some(()));
+    restart(&mut small);
+    let rest = ["2", "3", "4", "[5-9]"].map(|tasks| format!("1_{tasks}|cancelled|0:15 ")).concat();
+    assert_eq!(shown(&small, "1"), format!("1|cancelled|0:15 {first} {rest}"));
+    assert_eq!(shown(&small, "1_[1,7]"), "1_1|failed|1:0 1_7|cancelled|0:15 ");
+    let failed = jobs(&small, &["-s", "failed"]).remove(0);
+    assert!(
+        failed["tasks"] == "1" && number(&failed, "peak_bytes") > 0 && failed["nodelist"] != "",
+        "{failed}"
+    );
+    assert_eq!(out(&small, "dcacct", &["--by", "user", "-nPo", "jobs"]), "1\n");
+    assert_eq!(small.said("dcacct", &["-j", "1_10"]).0, 1);
+}
+
+#[test]
 fn an_attempt_that_times_out_is_charged() {
     let small = Small::start();
     assert_eq!(
@@ -115,6 +143,9 @@ fn long_lists_and_reports_come_whole() {
     for [option, value] in [["-E", "now"], ["--by", "kernel"]] {
         assert_eq!(out(&small, "dcacct", &["-anPo", "kernel", option, value]), wanted);
     }
+    let task = |position| Entry { id: count + 1, position, ..entry(position) };
+    dcsched_books::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task)).unwrap();
+    assert_eq!(out(&small, "dcacct", &["-nPo", "kernel", "-j", &(count + 1).to_string()]), wanted);
 }
 
 /// A mounted file system.

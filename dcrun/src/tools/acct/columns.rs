@@ -8,7 +8,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 pub const JOBS: &[Column<Entry>] = &[
-    Column::number("jobid", |it| it.id.to_string()),
+    Column::word("jobid", |it| {
+        format!("{}{}{}", it.id, if it.tasks.is_empty() { "" } else { "_" }, it.tasks)
+    }),
     Column::number("parent", |it| unless_zero(it.parent, |id| id.to_string())),
     Column::word("jobname", |it| it.name.clone()),
     Column::word("user", |it| it.user.clone()),

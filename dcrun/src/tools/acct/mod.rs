@@ -1,6 +1,7 @@
 //! `dcacct`: what jobs have used, job by job or summed.
 
 mod columns;
+mod named;
 mod query;
 
 use super::columns::{Column, choose};
@@ -18,7 +19,7 @@ use serde_json::{Map, Value, json};
     after_help = "See dcacct(1)."
 )]
 pub struct Cli {
-    /// These jobs and their steps, of any user and time
+    /// These jobs with their steps and tasks, or tasks such as 12_3, of any user and time
     #[arg(short, long, value_name = "JOBS")]
     jobs: Option<String>,
     /// Jobs of these users [default: your own]
@@ -84,7 +85,8 @@ pub struct Cli {
 
 /// Runs the command; gives the exit status.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let query = query::of(&cli, &jiff::Zoned::now())?;
+    let named = cli.jobs.as_deref().map(named::Named::parse).transpose()?.unwrap_or_default();
+    let query = query::of(&cli, &named, &jiff::Zoned::now())?;
     let dial = || cli.sched.dial().and_then(|mut asker| asker.check_release().map(|()| asker));
     if !cli.by.is_empty() {
         let keys = cli.by.join(",");
@@ -96,9 +98,9 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         return Ok(0);
     }
     let columns = cli.columns(columns::JOBS, if cli.brief { columns::BRIEF } else { columns::USUAL_JOBS })?;
-    let mut jobs = dial()?.entries(query.clone())?;
-    // Steps follow their script.
-    jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id));
+    let (mut jobs, missing) = named.select(dial()?.entries(query)?);
+    // Tasks and steps follow their script.
+    jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
     if cli.json {
         // Job by job: a tree of a million objects would take gigabytes.
         write!(said.out, "{{\"v\":1,\"jobs\":[")?;
@@ -110,7 +112,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         said.text(&cli.draw(&columns, &jobs)?)?;
     }
     let mut status = 0;
-    for id in query.ids.iter().filter(|id| jobs.iter().all(|job| job.id != **id)) {
+    for id in missing {
         said.complain(&format!("job {id} is not in the books, or other options exclude it"))?;
         status = NOT_ALL;
     }
@@ -170,6 +172,10 @@ fn job_object(job: &Entry) -> Value {
     if job.ended_ms == NOT_ENDED {
         (object["ended_ms"], object["status"]) = (Value::Null, Value::Null);
     }
+    if job.tasks.is_empty() {
+        object["tasks"] = Value::Null;
+    }
+    object.as_object_mut().and_then(|fields| fields.remove("position"));
     object["cells_per_s"] = columns::cells_per_s(job).into();
     object
 }

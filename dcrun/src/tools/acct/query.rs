@@ -1,18 +1,18 @@
 //! Turns dcacct's options into a query.
 
 use super::Cli;
+use super::named::Named;
 use crate::tools::{Failed, begin, filter, queue};
 use dc_model::cluster::books::{NOT_ENDED, Query};
 use dc_spool::files::shown;
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-pub fn of(cli: &Cli, now: &Zoned) -> Result<Query, Failed> {
-    let ids = cli.jobs.as_deref().map(filter::jobs).transpose()?;
-    if ids.as_ref().is_some_and(Vec::is_empty) {
-        return Err(Failed::own("-j wants numbers of jobs"));
+pub fn of(cli: &Cli, named: &Named, now: &Zoned) -> Result<Query, Failed> {
+    if named.has_tasks() && !cli.by.is_empty() {
+        return Err(Failed::own("--by sums whole jobs: name the array without tasks"));
     }
-    let is_list = ids.is_none() && cli.by.is_empty();
+    let is_list = cli.jobs.is_none() && cli.by.is_empty();
     let users = filter::users(cli.user.as_deref(), is_list && cli.user.is_none() && !cli.allusers)?;
     let ms = |option: &str, given: &str| {
         let wanted = "wanted 2026-03-01, 2026-03-01T08:00, 2026-03, 08:00, yesterday or now-7days";
@@ -27,14 +27,15 @@ pub fn of(cli: &Cli, now: &Zoned) -> Result<Query, Failed> {
         return Err(Failed::own("-E must be later than -S; a date alone is the start of that day"));
     }
     Ok(Query {
-        ids: ids.unwrap_or_default(),
+        ids: named.ids(),
+        positions: named.positions(),
         uids: users.into_iter().flatten().map(u64::from).collect(),
         names: cli.name.clone(),
         accounts: cli.accounts.clone(),
         queues: cli.queue.clone(),
         states: states(cli.state.as_deref().unwrap_or_default())?,
         without_steps: cli.allocations,
-        from: (from_ms, 0),
+        from: [from_ms, 0, 0],
         until_ms,
         by: cli.by.clone(),
     })

@@ -1,0 +1,116 @@
+//! The entries of an array's tasks: one for each task that ran, and lists of indices for the others.
+
+use super::{Daemon, Failed, clock};
+use dc_model::cluster::books::{Entry, NOT_ENDED};
+use dc_model::job::Array;
+use dc_model::{Record, SubtaskId, exit};
+use dcsched_books::note::Note;
+use dcsched_core::cluster::JobId;
+use dcsched_core::job::{JobPhase, Phase};
+
+/// Ranges in one entry: each takes up to 33 bytes of its text.
+const RANGES_MAX: usize = 30;
+/// Lists of one state, so that all fit into one record.
+const LISTS_MAX: usize = 200;
+
+/// An entry without usage, with the names of the array.
+fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
+    Entry {
+        id: array.id,
+        position: u64::from(first) + 1,
+        tasks,
+        uid: array.uid,
+        submitted_ms: array.submitted_ms,
+        ended_ms: array.ended_ms,
+        name: array.name.clone(),
+        account: array.account.clone(),
+        queue: array.queue.clone(),
+        kernel: array.kernel.clone(),
+        ..Entry::default()
+    }
+}
+
+fn ended(task: Entry, status: u8) -> Entry {
+    Entry { status: status.into(), state: exit::state(status).to_owned(), ended_ms: clock::unix_ms(), ..task }
+}
+
+fn lists(array: &Entry, indices: Vec<u32>) -> Vec<Entry> {
+    let Ok(indices) = Array::of(indices) else { return Vec::new() };
+    let (firsts, texts): (Vec<_>, Vec<_>) = indices.items().take(RANGES_MAX * LISTS_MAX).unzip();
+    let lists = firsts.into_iter().step_by(RANGES_MAX).zip(texts.chunks(RANGES_MAX));
+    lists.map(|(first, texts)| entry_of(array, first, format!("[{}]", texts.join(",")))).collect()
+}
+
+impl Daemon {
+    /// Notes the entry of a task whose last attempt this decision ends.
+    pub(super) fn close_task(&mut self, job: JobId, record: &Record) -> Result<(), Failed> {
+        let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
+        let (subtask, status) = match *record {
+            _ if !self.known.arrays.contains_key(&job) => return Ok(()),
+            Record::Done { subtask, .. } => (subtask, Some(exit::OK)),
+            Record::AttemptFailed { subtask, outcome, retry, .. } => {
+                (subtask, (!retry).then(|| outcome.status()))
+            }
+            Record::GivenUp { subtask, .. } => (subtask, is_ending().then_some(exit::CANCELLED)),
+            _ => return Ok(()),
+        };
+        if self.noted.ledger.attempt(job, subtask).is_none() {
+            return Ok(());
+        }
+        let task =
+            self.entry(job).and_then(|array| Some(ended(self.running_task(&array, subtask)?, status?)));
+        // An empty note replaces one whose decision was cut off the journal.
+        self.note(Note::Closing(task.into_iter().collect()).encode())
+    }
+
+    fn running_task(&self, array: &Entry, subtask: SubtaskId) -> Option<Entry> {
+        let running = self.noted.ledger.attempt(array.id, subtask)?;
+        let job = self.core.job(array.id)?.job()?;
+        let options = &job.spec().options;
+        let index = options.array.as_ref()?.index(subtask)?;
+        let node = job.durable().entries.get(subtask.index())?.node;
+        let (cores, used) = (u64::from(options.cores.max(1)), running.used.unwrap_or_default());
+        let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
+        let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
+        Some(Entry {
+            state: "running".to_owned(),
+            started_ms: clock::unix_ms().saturating_sub(age_ms.max(elapsed_ms)).max(array.started_ms),
+            elapsed_ms,
+            limit_ms: u64::from(options.failure.subtask_time_s.unwrap_or(0)) * 1000,
+            cores,
+            nodes: 1,
+            nodelist: if node == 0 { String::new() } else { self.node_name(node) },
+            subtasks: 1,
+            cpu_ms: used.cpu_us / 1000,
+            peak_bytes: used.peak_bytes,
+            core_ms: elapsed_ms.saturating_mul(cores),
+            ..entry_of(array, index, index.to_string())
+        })
+    }
+
+    /// The tasks of a job that have no closed entry: they run, wait, or were cancelled while they waited.
+    pub(super) fn open_tasks(&self, array: &Entry) -> Vec<Entry> {
+        let Some(indices) = self.known.arrays.get(&array.id) else { return Vec::new() };
+        let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().entries);
+        let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
+        for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
+            let state = states.and_then(|states| states.get(subtask.index()));
+            let status = state.and_then(|state| state.last).map(|last| last.status());
+            match state.map_or(Phase::Waiting, |state| state.phase) {
+                Phase::Computed | Phase::Merging | Phase::Completed => {}
+                Phase::Failed if status != Some(exit::CANCELLED) => {}
+                Phase::Computing => entries.extend(self.running_task(array, subtask)),
+                _ if self.noted.ledger.was_stopped(array.id, subtask) => {}
+                Phase::Waiting | Phase::Granted if array.ended_ms == NOT_ENDED => waiting.push(index),
+                Phase::Waiting | Phase::Granted | Phase::Failed => cancelled.push(index),
+            }
+        }
+        entries.extend(
+            lists(array, waiting).into_iter().map(|list| Entry { state: "waiting".to_owned(), ..list }),
+        );
+        // They end with their array: a time that changed between two pages would list them twice.
+        let cancel = |list| Entry { ended_ms: array.ended_ms, ..ended(list, exit::CANCELLED) };
+        entries.extend(lists(array, cancelled).into_iter().map(cancel));
+        entries
+    }
+}
