@@ -61,6 +61,7 @@ fn spec(record: &[u8]) -> Option<JobSpec> {
 }
 
 pub fn state(data: &[u8]) {
+    super::notes::run(data);
     let read =
         |bytes: &[u8]| Cluster::state_from_bytes(Config::default(), bytes, &mut |_, record| spec(record));
     let Ok(mut cluster) = read(data) else { return };
@@ -87,5 +88,5 @@ pub fn states() -> Vec<Vec<u8>> {
         };
         cluster.step(0, Event::Submit { request: 1, job: Box::new(job) }, &mut out);
     }
-    vec![empty, cluster.state().to_vec()]
+    [vec![empty, cluster.state().to_vec()], super::notes::seeds()].concat()
 }

@@ -9,6 +9,7 @@ mod journal;
 mod list;
 mod neighbours;
 mod netcdf;
+mod notes;
 mod programs;
 mod records;
 mod spool_files;
