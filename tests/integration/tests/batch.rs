@@ -391,3 +391,18 @@ fn each_task_waits_for_its_counterpart_across_a_restart() {
         assert_eq!([1, 2, 3, 4].map(output), ["made\n", "-", "made\n", "-"], "job {id}");
     }
 }
+
+#[test]
+fn a_script_for_slurm_gets_its_variables_or_a_warning() {
+    let mut small = Small::start();
+    small.env.extend([("A", "a".into()), ("B", "b".into())]);
+    let text = "#!/bin/sh\n#SBATCH -c 2 --mem-per-cpu=100M --export=A,C=c -o out%j\n\
+                echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n";
+    fs::write(small.path("job"), text).unwrap();
+    let (status, _, err) = small.said("dcbatch", &["-W", "job"]);
+    assert!(status == 0 && err.contains("job: SLURM_JOB_ID;") && err.contains("srun cannot"), "{err}");
+    has_text(&small, "out1", "ac 200 job 0\n");
+    assert_eq!(small.said("dcbatch", &["--export=ALL,A=x=", "--mem=90M", "job"]).0, 0);
+    has_text(&small, "out2", "x=b 90 job 0\n");
+    assert_eq!(small.said("dcbatch", &["--export=A=1,2", "job"]).0, 125);
+}

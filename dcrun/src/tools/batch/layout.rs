@@ -30,6 +30,18 @@ fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
     number.map(Some).ok_or_else(wrong)
 }
 
+fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
+    let read = |given: &str| {
+        size::parse(given).map_err(|error| format!("{option} {}: {error}", given.escape_debug()))
+    };
+    given.map(read).transpose()
+}
+
+/// The share of a node's cores that has this much of its memory.
+fn share(node: &NodeRow, mem_bytes: u64) -> u32 {
+    (u128::from(mem_bytes) * u128::from(node.cores)).div_ceil(u128::from(node.memory_bytes.max(1))) as u32
+}
+
 fn range(given: &str) -> Result<(u32, u32), String> {
     let (min, max) = given.split_once('-').unwrap_or((given, given));
     match (count("-N", Some(min)), count("-N", Some(max))) {
@@ -135,39 +147,35 @@ impl Layout {
         let time = options.time.as_deref().map(|given| {
             timespec::parse(given).map_err(|error| format!("-t {}: {error}", given.escape_debug()))
         });
-        let mem_bytes = options.mem.as_deref().map(|given| {
-            size::parse(given).map_err(|error| format!("--mem {}: {error}", given.escape_debug()))
-        });
-        let (time, mem_bytes) = (time.transpose()?.flatten(), mem_bytes.transpose()?);
+        let (time, mem_bytes) = (time.transpose()?.flatten(), bytes("--mem", options.mem.as_deref())?);
+        let core_bytes = bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?.unwrap_or(0);
         // As in Slurm, --mem=0 is all memory.
         let is_whole = options.exclusive || mem_bytes == Some(0);
         let mem_bytes = mem_bytes.unwrap_or(0);
         let only = hosts("-w", options.nodelist.as_deref(), nodes)?;
-        let mut except = hosts("-x", options.exclude.as_deref(), nodes)?;
+        let except = hosts("-x", options.exclude.as_deref(), nodes)?;
         let may =
             |node: &&NodeRow| (only.is_empty() || only.contains(&node.name)) && !except.contains(&node.name);
-        let (large, small): (Vec<&NodeRow>, Vec<&NodeRow>) =
-            nodes.iter().filter(may).partition(|node| node.memory_bytes >= mem_bytes || node.cores == 0);
-        if large.is_empty() && !nodes.is_empty() {
-            let with =
-                if small.is_empty() { String::new() } else { format!(" with {}", size::shown(mem_bytes)) };
+        let allowed: Vec<&NodeRow> = nodes.iter().filter(may).collect();
+        let bytes_for =
+            |tasks: u32| mem_bytes.max(core_bytes.saturating_mul(u64::from(tasks) * u64::from(cores)));
+        let is_large = |node: &NodeRow, bytes| node.memory_bytes >= bytes || node.cores == 0;
+        let sizes: Vec<u32> =
+            allowed.iter().filter(|node| is_large(node, bytes_for(1))).map(|node| node.cores).collect();
+        if sizes.is_empty() && !nodes.is_empty() {
+            let with = if allowed.is_empty() {
+                String::new()
+            } else {
+                format!(" with {}", size::shown(bytes_for(1)))
+            };
             return Err(format!("no node{with} is left for it: dcinfo lists them"));
         }
-        // The share of a node's cores that has this much of its memory.
-        let share = |node: &&&NodeRow| {
-            let cores = u128::from(mem_bytes) * u128::from(node.cores);
-            cores.div_ceil(u128::from(node.memory_bytes.max(1))) as u32
-        };
-        let for_mem = large.iter().filter(|node| node.cores > 0).map(|node| share(&node)).max().unwrap_or(0);
-        let mut sizes: Vec<u32> = large.iter().map(|node| node.cores).collect();
-        sizes.sort_unstable_by(|a, b| b.cmp(a));
-        except.extend(small.into_iter().map(|node| node.name.clone()));
         let (min, max) = range.unwrap_or((1, (sizes.len() as u32).max(tasks.unwrap_or(1).min(COUNT_MAX))));
-        let wants = |nodes_min: u32, cores: u32, resources| AllocationWants {
+        let wants = |nodes_min: u32, cores: u32, resources, small: Vec<&NodeRow>| AllocationWants {
             nodes: NodeWants {
                 nodes_min,
                 only: only.clone(),
-                except: except.clone(),
+                except: except.iter().chain(small.iter().map(|node| &node.name)).cloned().collect(),
                 ..NodeWants::default()
             },
             cores: if is_whole { 0 } else { cores },
@@ -177,6 +185,10 @@ impl Layout {
         for count in min..=max {
             let all = tasks.unwrap_or_else(|| count.saturating_mul(per_node.unwrap_or(1)));
             let each = all.div_ceil(count);
+            let mem_bytes = bytes_for(each);
+            let (large, small): (Vec<&NodeRow>, _) =
+                allowed.iter().partition(|node| is_large(node, mem_bytes));
+            let for_mem = large.iter().map(|node| share(node, mem_bytes)).max().unwrap_or(0);
             let needs = each.saturating_mul(cores).max(for_mem);
             let resources = resources(options, count, each)?;
             let has = |node: &NodeRow| {
@@ -185,13 +197,20 @@ impl Layout {
             let nodes_fit = large.iter().filter(|node| node.cores >= needs && has(node)).count() as u32;
             // Without any node the largest is unknown.
             if (sizes.is_empty() || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
-                return Ok(Self { wants: wants(count, needs, resources), tasks: all, mem_bytes, nodes_fit });
+                return Ok(Self {
+                    wants: wants(count, needs, resources, small),
+                    tasks: all,
+                    mem_bytes,
+                    nodes_fit,
+                });
             }
         }
         let all = tasks.unwrap_or_else(|| min.saturating_mul(per_node.unwrap_or(1)));
-        let most = sizes.first().copied().unwrap_or(0);
+        let most = sizes.iter().max().unwrap_or(&0);
+        let memory =
+            if core_bytes == 0 { String::new() } else { format!(" and {}", size::shown(bytes_for(1))) };
         Err(format!(
-            "{all} tasks of {cores} cores{} do not fit: there are {} nodes for it, the largest with {most} cores",
+            "{all} tasks of {cores} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores",
             with(&resources(options, min, all.div_ceil(min))?),
             sizes.len()
         ))
@@ -229,6 +248,8 @@ mod tests {
             ("-N 2 --exclusive", (2, 0, 2)),
             ("--mem 2G -w b", (1, 2, 1)),
             ("--mem 2048", (1, 2, 1)),
+            ("--mem 8G -c 2 --mem-per-cpu 2G -w b", (1, 4, 1)),
+            ("-n 4 --mem-per-cpu 4G -x b", (2, 4, 4)),
             ("--mem 0", (1, 0, 1)),
         ] {
             assert_eq!(layout(line), Ok(wanted), "{line}");
@@ -250,6 +271,7 @@ mod tests {
             ("-N 3-2", "-N 3-2"),
             ("-t soon", "-t soon"),
             ("--mem 9G", "no node with 9"),
+            ("-n 4 --mem-per-cpu 5G", "cores and 5"),
             ("-w d", "no node is called d"),
             ("-w a -x a", "no node is left"),
         ] {

@@ -5,6 +5,7 @@ mod layout;
 pub(super) mod options;
 mod record;
 pub(super) mod script;
+mod slurm;
 mod stored;
 mod wait;
 
@@ -114,6 +115,9 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     };
     let (record, inputs) =
         record::make(&script, cli.script.get(1..).unwrap_or_default(), &options, &layout, array, &from)?;
+    for warning in slurm::warnings(&script.text, &record.env) {
+        said.complain(&format!("{}: {warning}", script.name))?;
+    }
     let wants = Wants { detached: true, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
     // The key makes it one job, however often it is sent.
     let hashed =

@@ -25,7 +25,7 @@ pub struct Options {
     #[arg(short, long, value_name = "COUNT")]
     pub cpus_per_task: Option<String>,
     /// Tasks on each node, at most
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, alias = "tasks-per-node", value_name = "COUNT")]
     pub ntasks_per_node: Option<String>,
     /// Stop the script and its jobs this long after its begin
     #[arg(short, long, value_name = "TIME")]
@@ -54,6 +54,12 @@ pub struct Options {
     /// Memory on each node, for the script and its jobs together
     #[arg(long, value_name = "SIZE")]
     pub mem: Option<String>,
+    /// Memory for each core of its tasks, instead of --mem
+    #[arg(long, value_name = "SIZE", overrides_with = "mem")]
+    pub mem_per_cpu: Option<String>,
+    /// The script's environment: ALL, NONE, NAME and NAME=VALUE, with commas between
+    #[arg(long, value_name = "LIST")]
+    pub export: Option<String>,
     /// GPUs in all, equally many on each node
     #[arg(short = 'G', long, value_name = "COUNT")]
     pub gpus: Option<String>,
@@ -96,6 +102,9 @@ const SLURMS: &[(&str, &str)] = &[
     ("--nodelist", "-w"),
     ("--exclude", "-x"),
     ("--mem", ""),
+    ("--mem-per-cpu", ""),
+    ("--export", ""),
+    ("--tasks-per-node", ""),
     ("--gpus", "-G"),
     ("--gpus-per-node", ""),
     ("--gpus-per-task", ""),
@@ -115,6 +124,9 @@ struct Line {
 impl Options {
     /// These, and `others` where these say nothing.
     pub fn or(self, others: Self) -> Self {
+        let has_memory = self.mem.is_some() || self.mem_per_cpu.is_some();
+        let (mem, mem_per_cpu) =
+            if has_memory { (self.mem, self.mem_per_cpu) } else { (others.mem, others.mem_per_cpu) };
         Self {
             job_name: self.job_name.or(others.job_name),
             queue: self.queue.or(others.queue),
@@ -131,7 +143,9 @@ impl Options {
             nodelist: self.nodelist.or(others.nodelist),
             exclude: self.exclude.or(others.exclude),
             exclusive: self.exclusive || others.exclusive,
-            mem: self.mem.or(others.mem),
+            mem,
+            mem_per_cpu,
+            export: self.export.or(others.export),
             gpus: self.gpus.or(others.gpus),
             gpus_per_node: self.gpus_per_node.or(others.gpus_per_node),
             gpus_per_task: self.gpus_per_task.or(others.gpus_per_task),

@@ -99,8 +99,9 @@ pub fn login_environment() -> Vec<(OsString, OsString)> {
     vars.into_iter().collect()
 }
 
-fn environment(from: &From, options: &Options, layout: &Layout) -> Vec<Vec<u8>> {
+fn environment(from: &From, options: &Options, layout: &Layout, name: &str) -> Result<Vec<Vec<u8>>, Failed> {
     let mut vars = strip(from.vars.iter().filter(|(name, _)| !is_of_array(name)).cloned()).vars;
+    super::slurm::export(options.export.as_deref().unwrap_or("ALL"), &mut vars).map_err(Failed::own)?;
     let mut set = |name: &str, value: OsString| {
         vars.retain(|(known, _)| known != name);
         vars.push((name.into(), value));
@@ -108,13 +109,17 @@ fn environment(from: &From, options: &Options, layout: &Layout) -> Vec<Vec<u8>> 
     // For scripts that were written for Slurm. Not SLURM_JOB_ID: dcrun and MPIs would then call srun.
     set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
     set("SLURM_NTASKS", layout.tasks.to_string().into());
+    set("SLURM_JOB_NAME", name.into());
+    for variable in ["SLURM_JOB_NUM_NODES", "SLURM_NNODES"] {
+        set(variable, layout.wants.nodes.nodes_min.to_string().into());
+    }
     options.cpus_per_task.iter().for_each(|cores| set("SLURM_CPUS_PER_TASK", cores.into()));
     // The script may change its directory, so that relative names would be lost.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
     relative.for_each(|path| set(CONFIG_VARIABLE, from.cwd.join(path).into()));
     let var = |(name, value): (OsString, OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat();
-    vars.into_iter().map(var).collect()
+    Ok(vars.into_iter().map(var).collect())
 }
 
 /// Makes the record, and the inputs that go with it.
@@ -126,7 +131,8 @@ pub fn make(
     array: Option<&Tasks>,
     from: &From,
 ) -> Result<(JobRecord, RunInputs), Failed> {
-    let env = environment(from, options, layout);
+    let job_name = options.job_name.as_ref().unwrap_or(&script.name);
+    let env = environment(from, options, layout, job_name)?;
     let sets = |name: &&str| env.iter().any(|var| var.starts_with(&[name.as_bytes(), b"="].concat()));
     let mut exports = format!("export DC_NTASKS={};", layout.tasks);
     if layout.holds(array) {
@@ -159,7 +165,7 @@ pub fn make(
     let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
     let record = JobRecord {
         uuid: JobUuid(uuid),
-        name: options.job_name.clone().unwrap_or_else(|| script.name.clone()),
+        name: job_name.clone(),
         kernel: dc_spool::hash::identify(shell)?,
         programs: Vec::new(),
         argv: argv.into_iter().chain(args.iter().map(name)).collect(),
