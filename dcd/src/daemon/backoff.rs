@@ -9,6 +9,7 @@ pub const FIRST_NS: u64 = 100_000_000;
 pub struct Backoff {
     next_ns: u64,
     longest_ns: u64,
+    lease_ns: u64,
     random: u64,
 }
 
@@ -16,12 +17,13 @@ impl Backoff {
     /// `seed` should differ between nodes.
     #[must_use]
     pub fn new(seed: u64, longest_ns: u64) -> Self {
-        Self { next_ns: FIRST_NS, longest_ns: longest_ns.max(FIRST_NS), random: seed }
+        Self { next_ns: FIRST_NS, longest_ns: longest_ns.max(FIRST_NS), lease_ns: u64::MAX, random: seed }
     }
 
     /// The next delay, in ns.
     pub fn wait_ns(&mut self) -> u64 {
-        let most = self.next_ns;
+        // A long delay would let the lease end, and ranks die, although the scheduler is back.
+        let most = self.next_ns.min(self.lease_ns / 10).max(FIRST_NS);
         self.next_ns = most.saturating_mul(2).min(self.longest_ns);
         // splitmix64: good enough to spread nodes.
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -35,6 +37,10 @@ impl Backoff {
     pub fn set_longest_ns(&mut self, longest_ns: u64) {
         self.longest_ns = longest_ns.max(FIRST_NS);
         self.next_ns = self.next_ns.min(self.longest_ns);
+    }
+
+    pub fn set_lease_ns(&mut self, lease_ns: u64) {
+        self.lease_ns = lease_ns;
     }
 
     /// The connection works: the next delay is the shortest again.
@@ -60,6 +66,8 @@ mod tests {
         }
         backoff.on_success();
         assert!(backoff.wait_ns() < FIRST_NS);
+        backoff.set_lease_ns(60 * FIRST_NS);
+        assert!((0..20).all(|_| backoff.wait_ns() < 6 * FIRST_NS));
     }
 
     #[test]

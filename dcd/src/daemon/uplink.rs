@@ -122,6 +122,7 @@ impl Uplink {
 
     /// Sets the idle timeout of the next connections.
     pub fn set_lease_ns(&mut self, lease_ns: u64) {
+        self.backoff.set_lease_ns(lease_ns);
         self.idle_ns = lease_ns.clamp(1_000_000_000, IDLE_NS);
     }
 

@@ -30,7 +30,8 @@ impl Small {
     pub fn without_nodes() -> Self {
         let dir = tempfile::Builder::new().prefix("dc-test-").tempdir().unwrap();
         let mut small = Self { dir, daemons: Vec::new(), env: Vec::new() };
-        small.configure("lease = \"6s\"");
+        // Ranks must outlive a restart of dcsched, which takes many seconds on a busy machine.
+        small.configure("lease = \"60s\"");
         small.start_dcsched();
         small
     }

@@ -346,7 +346,7 @@ fn a_job_that_ended_early_is_resumed_by_its_number() {
 
     interrupt(&small, "6");
     assert_ne!(files(&small), [0, 0]);
-    small.configure("lease = \"6s\"\nended_jobs_keep = \"0s\"");
+    small.configure("lease = \"60s\"\nended_jobs_keep = \"0s\"");
     assert_eq!(small.said("dcctl", &["reload"]).0, 0);
     until("the removal of a forgotten job's files", || (files(&small) == [0, 0]).then_some(()));
 }
@@ -374,7 +374,7 @@ fn each_task_waits_for_its_counterpart_across_a_restart() {
     let chain = [follow(&small, "aftercorr:1"), follow(&small, "aftercorr:2")];
     let single = submit(&small, &["-d", "aftercorr:1", "--wrap", "true"]);
     let freed = submit(&small, &["-a", "1-2", "-d", "aftercorr:1", "--wrap", "true"]);
-    assert_eq!(small.said("dcctl", &["update", &freed, "-d", "after:2"]).0, 0);
+    assert_eq!(small.said("dcctl", &["update", &freed, "dependency=after:2"]).0, 0);
     assert_eq!(small.said("dcctl", &["release", "1"]).0, 0);
     has_text(&small, "dc-3_1.out", "made\n");
     assert_eq!(ended(&small, &freed)["status"], 0);

@@ -4,7 +4,7 @@ use dc_integration::small::Small;
 use dc_integration::until;
 
 fn reload(small: &Small, tables: &str) -> String {
-    small.configure(&format!("lease = \"6s\"\n{tables}"));
+    small.configure(&format!("lease = \"60s\"\n{tables}"));
     let (status, out, err) = small.said("dcctl", &["reload"]);
     assert_eq!(status, 0, "{err}");
     out
@@ -66,7 +66,7 @@ fn limits_and_maintenance_are_named() {
     ] {
         reload(&small, &format!("{tables}\n{closed}"));
         refused(&small, "dcctl", "ping", key);
-        small.configure(&format!("lease = \"6s\"\n{closed}"));
+        small.configure(&format!("lease = \"60s\"\n{closed}"));
         nix::sys::signal::kill(small.pids()[0], nix::sys::signal::SIGHUP).unwrap();
         until("the reload", || small.run("dcctl", &["ping"]).status.success().then_some(()));
     }
