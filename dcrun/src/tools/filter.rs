@@ -68,7 +68,8 @@ pub(super) fn jobs(given: &str) -> Result<Vec<u64>, Failed> {
 }
 
 pub(super) fn job(given: &str) -> Result<u64, Failed> {
-    given.parse().map_err(|_| Failed::own(format!("{} is no job's number", shown(given))))
+    let hint = if given.contains('_') { "; dcacct -j shows single tasks of an array" } else { "" };
+    given.parse().map_err(|_| Failed::own(format!("{} is no job's number{hint}", shown(given))))
 }
 
 /// Splits a list at the commas outside of brackets.

@@ -93,7 +93,7 @@ fn stored_bytes_stay_as_they_are() {
     let words = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
     let used = [words(&[1]), vec![0; 4], words(&[8_000_000, 6_000_000, 500, 3_000_000, 70])].concat();
     let entry = Entry { id: 1, saved_ms: 2, name: "n".to_owned(), ..Entry::default() };
-    let closing = [words(&[1]), words(&[0; 20]), words(&[2]), vec![1, 0, 0, 0, b'n'], vec![0; 28]].concat();
+    let closing = [words(&[1]), words(&[0; 21]), words(&[2]), vec![1, 0, 0, 0, b'n'], vec![0; 28]].concat();
     assert_eq!(Note::Clock(Clock { tick: 1, unix_ms: 2 }).encode(), (56, words(&[1, 2])));
     assert_eq!(Note::Used { job: 1, subtask: SUBTASK, used: USED }.encode(), (57, used));
     assert_eq!(Note::Holds { job: 1, cores: 2 }.encode(), (58, words(&[1, 2])[..12].to_vec()));

@@ -20,6 +20,7 @@ fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
         position: u64::from(first) + 1,
         tasks,
         uid: array.uid,
+        asked_bytes: array.asked_bytes,
         submitted_ms: array.submitted_ms,
         ended_ms: array.ended_ms,
         name: array.name.clone(),

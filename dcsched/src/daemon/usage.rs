@@ -120,6 +120,7 @@ impl Daemon {
             uid: view.uid().into(),
             limit_ms: limit_ns.unwrap_or(0) / 1_000_000,
             subtasks: record.subtasks.len().into(),
+            asked_bytes: view.job().map_or(0, |job| job.most().mem_bytes),
             name: record.name.clone(),
             account: ticket.account.clone(),
             queue: ticket.queue.clone(),

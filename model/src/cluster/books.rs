@@ -73,7 +73,8 @@ row! {
     /// One job, or tasks of an array; docs/books.md describes the fields.
     Entry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
-            subtasks, cells, balance_permille, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms;
+            subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
+            lost_ms, saved_ms;
         texts: name, user, account, queue, kernel, state, nodelist, tasks;
     }
 }

@@ -397,10 +397,11 @@ fn a_script_for_slurm_gets_its_variables_or_a_warning() {
     let mut small = Small::start();
     small.env.extend([("A", "a".into()), ("B", "b".into())]);
     let text = "#!/bin/sh\n#SBATCH -c 2 --mem-per-cpu=100M --export=A,C=c -o out%j\n\
-                echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n";
+                echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n#SBATCH -n 9\n#PBS -q a\n";
     fs::write(small.path("job"), text).unwrap();
     let (status, _, err) = small.said("dcbatch", &["-W", "job"]);
-    assert!(status == 0 && err.contains("job: SLURM_JOB_ID;") && err.contains("srun cannot"), "{err}");
+    let warnings = ["job: SLURM_JOB_ID;", "dcrun -n $DC_NTASKS -c 2 ", "line 4 is ignored", "#PBS"];
+    assert!(status == 0 && warnings.iter().all(|part| err.contains(part)), "{err}");
     has_text(&small, "out1", "ac 200 job 0\n");
     assert_eq!(small.said("dcbatch", &["--export=ALL,A=x=", "--mem=90M", "job"]).0, 0);
     has_text(&small, "out2", "x=b 90 job 0\n");

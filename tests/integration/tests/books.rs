@@ -97,7 +97,7 @@ fn a_script_is_charged_once_across_a_kill_of_the_scheduler() {
 fn each_task_of_an_array_has_its_state_and_exit_code() {
     let mut small = Small::start();
     let task = format!("[ $DC_ARRAY_TASK_ID -lt 2 ] || {WAITS}; exit $DC_ARRAY_TASK_ID");
-    out(&small, "dcbatch", &["-H", "-a", "0-9%2", "--wrap", &task]);
+    out(&small, "dcbatch", &["-H", "-a", "0-9%2", "--mem=90M", "--wrap", &task]);
     let shown = |small: &Small, jobs| out(small, "dcacct", &["-bnP", "-j", jobs]).replace('\n', " ");
     assert_eq!(shown(&small, "1"), "1|waiting| 1_[0-9]|waiting| ");
     out(&small, "dcctl", &["release", "1"]);
@@ -118,6 +118,7 @@ fn each_task_of_an_array_has_its_state_and_exit_code() {
         "{failed}"
     );
     assert_eq!(out(&small, "dcacct", &["--by", "user", "-nPo", "jobs"]), "1\n");
+    assert_eq!(failed["asked_bytes"], 90 << 20);
     assert_eq!(small.said("dcacct", &["-j", "1_10"]).0, 1);
 }
 

@@ -32,6 +32,7 @@ pub const JOBS: &[Column<Entry>] = &[
     Column::number("totalcpu", |it| span(it.cpu_ms)),
     Column::number("cputime", |it| span(it.core_ms)),
     Column::number("cputimeraw", |it| (it.core_ms / 1000).to_string()),
+    Column::number("reqmem", |it| unless_zero(it.asked_bytes, memory)),
     Column::number("maxrss", |it| unless_zero(it.peak_bytes, memory)),
     Column::number("subtasks", |it| it.subtasks.to_string()),
     Column::number("cells", |it| it.cells.to_string()),

@@ -144,9 +144,10 @@ impl Layout {
         let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
         let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
         let range = options.nodes.as_deref().map(range).transpose()?;
-        let time = options.time.as_deref().map(|given| {
-            timespec::parse(given).map_err(|error| format!("-t {}: {error}", given.escape_debug()))
-        });
+        let time =
+            options.time.as_deref().filter(|given| !given.eq_ignore_ascii_case("unlimited")).map(|given| {
+                timespec::parse(given).map_err(|error| format!("-t {}: {error}", given.escape_debug()))
+            });
         let (time, mem_bytes) = (time.transpose()?.flatten(), bytes("--mem", options.mem.as_deref())?);
         let core_bytes = bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?.unwrap_or(0);
         // As in Slurm, --mem=0 is all memory.
@@ -210,7 +211,7 @@ impl Layout {
         let memory =
             if core_bytes == 0 { String::new() } else { format!(" and {}", size::shown(bytes_for(1))) };
         Err(format!(
-            "{all} tasks of {cores} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores",
+            "{all} tasks of {cores} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores; see dcinfo -o name,cores,memory,resources",
             with(&resources(options, min, all.div_ceil(min))?),
             sizes.len()
         ))
@@ -238,7 +239,7 @@ mod tests {
     fn tasks_get_as_few_nodes_as_are_enough() {
         for (line, wanted) in [
             ("", (1, 1, 1)),
-            ("-n 8", (1, 8, 8)),
+            ("-n 8 -t UNLIMITED", (1, 8, 8)),
             ("-n 9", (3, 3, 9)),
             ("-n 4 -c 2", (1, 8, 4)),
             ("-N 2", (2, 1, 2)),

@@ -19,6 +19,7 @@ use array::Tasks;
 use clap::Parser;
 use dc_config::Surroundings;
 use dc_model::cluster::{FromClient, Hold, Ticket, Waits, Wants};
+use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
 use dc_spool::files::shown;
 use jiff::Zoned;
 use layout::Layout;
@@ -115,7 +116,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     };
     let (record, inputs) =
         record::make(&script, cli.script.get(1..).unwrap_or_default(), &options, &layout, array, &from)?;
-    for warning in slurm::warnings(&script.text, &record.env) {
+    for warning in slurm::warnings(&script.text, &record.env, &options) {
         said.complain(&format!("{}: {warning}", script.name))?;
     }
     let wants = Wants { detached: true, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
@@ -143,7 +144,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     }
     let (status, reason) = wait::until_ended(&target, id)?;
     // A single script's own status needs no explanation.
-    if !reason.is_empty() && (array.is_some() || status == dc_model::exit::DC_ERROR) {
+    if !reason.is_empty() && (array.is_some() || matches!(status, DC_ERROR | TIME_LIMIT | OUT_OF_MEMORY)) {
         said.complain(&format!("job {id} has failed: {reason}"))?;
     }
     Ok(status)

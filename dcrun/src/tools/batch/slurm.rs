@@ -1,5 +1,6 @@
 //! Habits of scripts that were written for sbatch.
 
+use super::options::Options;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
@@ -41,8 +42,8 @@ fn is_of_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Warnings for a script that calls srun, or reads variables of Slurm that its environment lacks.
-pub fn warnings(text: &[u8], env: &[Vec<u8>]) -> Vec<String> {
+/// Warnings for a script that has options which are not read, calls srun, or reads variables of Slurm that its environment lacks.
+pub fn warnings(text: &[u8], env: &[Vec<u8>], options: &Options) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     let commands = || text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let is_set = |name: &str| {
@@ -60,13 +61,32 @@ pub fn warnings(text: &[u8], env: &[Vec<u8>]) -> Vec<String> {
         }
     }
     let mut warnings = Vec::new();
+    let has_mark =
+        |line: &str, marks: &[&str]| line.split_whitespace().next().is_some_and(|word| marks.contains(&word));
+    // A here-document may be another script.
+    let lines = (1..).zip(text.lines()).take_while(|(_, line)| !line.contains("<<"));
+    let mut body = lines.skip_while(|(_, line)| line.starts_with('#') || line.trim().is_empty());
+    if let Some((number, _)) = body.find(|(_, line)| has_mark(line, &["#DC", "#SBATCH"])) {
+        warnings.push(format!(
+            "line {number} is ignored: options stand above the first command or indented line"
+        ));
+    }
+    if text.lines().any(|line| has_mark(line, &["#PBS"])) {
+        warnings.push("its #PBS lines are ignored: write options on #DC lines".to_owned());
+    }
     if !unset.is_empty() {
         let names = Vec::from_iter(unset).join(", ");
         warnings
             .push(format!("not set in the job: {names}; dcbatch(1) lists its variables, such as DC_JOB_ID"));
     }
     if commands().flat_map(str::split_whitespace).any(|word| word == "srun") {
-        warnings.push("srun cannot use the job's cores: write dcrun -n $DC_NTASKS in its place".to_owned());
+        let mut step = "dcrun -n $DC_NTASKS".to_owned();
+        for (option, given) in
+            [("-c", &options.cpus_per_task), ("--ntasks-per-node", &options.ntasks_per_node)]
+        {
+            step.extend(given.iter().map(|count| format!(" {option} {count}")));
+        }
+        warnings.push(format!("srun cannot use the job's cores: write {step} in its place"));
     }
     warnings
 }

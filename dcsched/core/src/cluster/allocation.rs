@@ -282,7 +282,11 @@ impl Cluster {
     fn stop_allocation(&mut self, now: Tick, id: JobId, reason: StopReason, out: &mut Vec<Action>) {
         let jobs = self.allocations.get(&id).map_or_else(BTreeSet::new, |live| live.jobs.clone());
         for job in jobs {
-            self.stop_job(now, job, reason, format!("its allocation {id} has ended"), out);
+            let why = match reason {
+                StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
+                _ => format!("its allocation {id} has ended"),
+            };
+            self.stop_job(now, job, reason, why, out);
         }
         self.maybe_end_allocation(id, out);
     }
