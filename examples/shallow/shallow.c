@@ -118,9 +118,9 @@ int main(int argc, char **argv)
         }
         step++;
 
-        /* All ranks save the same step, or none does: the job goes on from a step that all have. */
+        /* All ranks save the same step, as a restart needs it, at the pace of the one that writes longest. */
         int is_due = dc_checkpoint_due() > 0;
-        MPI_Allreduce(MPI_IN_PLACE, &is_due, 1, MPI_INT, MPI_MAX, MPI_COMM_WORLD);
+        MPI_Allreduce(MPI_IN_PLACE, &is_due, 1, MPI_INT, MPI_LAND, MPI_COMM_WORLD);
         for (uint32_t i = 0; i < count; i++) {
             check(dc_select(i));
             if (is_due && dc_checkpoint(step, &(struct dc_region){1, blocks[i].state, state_bytes(blocks + i)}, 1) < 0)

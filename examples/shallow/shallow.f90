@@ -52,9 +52,9 @@ program shallow
         end do
         step = step + 1
 
-        ! All ranks save the same step, or none does: the job goes on from a step that all have.
+        ! All ranks save the same step, as a restart needs it, at the pace of the one that writes longest.
         is_due = dc_checkpoint_due() > 0
-        call MPI_Allreduce(MPI_IN_PLACE, is_due, 1, MPI_LOGICAL, MPI_LOR, MPI_COMM_WORLD)
+        call MPI_Allreduce(MPI_IN_PLACE, is_due, 1, MPI_LOGICAL, MPI_LAND, MPI_COMM_WORLD)
         do i = 0, size(blocks) - 1
             call select_subtask(i)
             if (is_due) call save(blocks(i))

@@ -73,9 +73,9 @@ fn run(world: &SimpleCommunicator) -> Result<(), Box<dyn Error>> {
         }
         step += 1;
 
-        // All ranks save the same step, or none does: the job goes on from a step that all have.
+        // All ranks save the same step, as a restart needs it, at the pace of the one that writes longest.
         let mut is_due = false;
-        world.all_reduce_into(&dc.checkpoint_due(), &mut is_due, SystemOperation::logical_or());
+        world.all_reduce_into(&dc.checkpoint_due(), &mut is_due, SystemOperation::logical_and());
         for (i, block) in (0..count).zip(&blocks) {
             dc.select(i)?;
             if is_due && let Err(error) = dc.checkpoint(step, &[Region { id: 1, data: &bytes(&block.state) }])

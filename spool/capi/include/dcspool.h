@@ -92,7 +92,7 @@ int dc_restore(const struct dc_region *regions, size_t n, uint64_t *step);
  *
  * It is due $DC_CHECKPOINT_INTERVAL seconds after the last one (or the start); where that is not set, after a second or 20 times
  * what the last one took, whichever is longer, so that checkpoints cost about 5 % at most. And at once when dc wants
- * to stop this rank.
+ * to stop this rank. $DC_CHECKPOINT_PERCENT lowers that share, in an MPI job to 1 % by default.
  */
 int dc_checkpoint_due(void);
 

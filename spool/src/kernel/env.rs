@@ -59,6 +59,8 @@ pub struct Environment {
     pub progress: Option<PathBuf>,
     /// The interval between checkpoints that the user chose.
     pub interval: Option<Duration>,
+    /// The percentage of the time that checkpoints may take.
+    pub budget: Option<f64>,
 }
 
 impl Environment {
@@ -113,6 +115,9 @@ impl Environment {
             restart_from_older: path("DC_RESTART_FROM_OLDER"),
             progress: path("DC_PROGRESS"),
             interval: parse(&get, "DC_CHECKPOINT_INTERVAL", "a number of seconds", seconds)?,
+            budget: parse(&get, "DC_CHECKPOINT_PERCENT", "a number above 0, up to 100", |text| {
+                text.parse().ok().filter(|percent| *percent > 0.0 && *percent <= 100.0)
+            })?,
         })
     }
 }
@@ -227,6 +232,8 @@ mod tests {
             ("DC_BLOCK", "1  2 3 4"),
             ("DC_GRID", "0 5"),
             ("DC_DOMAIN_KIND", "MASK"),
+            ("DC_CHECKPOINT_PERCENT", "0"),
+            ("DC_CHECKPOINT_PERCENT", "nan"),
             ("DC_CHECKPOINT_INTERVAL", "-1"),
             ("DC_CHECKPOINT_INTERVAL", "inf"),
             ("DC_CHECKPOINT_INTERVAL", "."),

@@ -26,7 +26,7 @@ use dc_model::{Attempt, Rank, Restart, Step, SubtaskId};
 use list::List;
 use std::io::Read;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use store::Store;
 
 /// The only region of a shell kernel's checkpoint.
@@ -64,7 +64,7 @@ impl Kernel {
             (Some(path), Some(attempt)) => Slot::open(path, env.rank, env.subtask, attempt).ok(),
             _ => None,
         };
-        let pace = Pace::new(env.interval, Duration::ZERO);
+        let pace = Pace::new(env.interval, env.budget);
         let (store, domain, list, last_step) = (None, None, None, None);
         Self { env, disk, store, slot, domain, list, began: Instant::now(), pace, last_step }
     }

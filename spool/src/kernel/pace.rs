@@ -1,4 +1,5 @@
-//! When a checkpoint is due: after a fixed interval, or so seldom that checkpoints cost about 5 % of the time.
+//! When a checkpoint is due: after a fixed interval, or so seldom that checkpoints cost about 5 % of the time,
+//! or stay within a budget.
 
 use std::time::Duration;
 
@@ -8,29 +9,51 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Without a fixed interval: that time is also at least this many times what the last checkpoint took.
 const COST_FACTOR: u32 = 20;
 
+/// The part of a budget that is planned with: the next checkpoint may take longer than the last.
+const BUDGET_PLANNED: f64 = 0.75;
+
+/// The longest interval that a budget causes, which limits the work lost in a failure.
+const BUDGET_INTERVAL_MAX: Duration = Duration::from_secs(600);
+
 /// Decides when a checkpoint is due, from durations alone; it has no clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Pace {
     fixed: Option<Duration>,
-    /// When the last checkpoint ended, or the program began, on the caller's time axis.
+    /// When the last checkpoint ended, since the program's start.
     last: Duration,
     cost: Duration,
+    /// The time in all checkpoints, and the percentage of the program's time that it may be.
+    spent: Duration,
+    budget: Option<f64>,
     /// Whether the request to checkpoint now has been answered.
     answered: bool,
 }
 
 impl Pace {
-    /// Starts at `now`; `fixed` is the interval the user chose.
+    /// `fixed` is the interval the user chose; without one, `budget` counts.
     #[must_use]
-    pub fn new(fixed: Option<Duration>, now: Duration) -> Self {
-        Self { fixed, last: now, cost: Duration::ZERO, answered: false }
+    pub fn new(fixed: Option<Duration>, budget: Option<f64>) -> Self {
+        let [last, cost, spent] = [Duration::ZERO; 3];
+        Self { fixed, last, cost, spent, budget, answered: false }
     }
 
     /// Whether a checkpoint is due at `now`. `wanted`: dc requests one at once; a single one answers that.
     #[must_use]
     pub fn due(&self, now: Duration, wanted: bool) -> bool {
-        let interval = self.fixed.unwrap_or_else(|| INTERVAL_MIN.max(self.cost.saturating_mul(COST_FACTOR)));
-        (wanted && !self.answered) || now.saturating_sub(self.last) >= interval
+        let since = now.saturating_sub(self.last);
+        let is_time = match self.fixed {
+            Some(interval) => since >= interval,
+            None => {
+                since >= INTERVAL_MIN.max(self.cost.saturating_mul(COST_FACTOR))
+                    && (since >= BUDGET_INTERVAL_MAX || self.affords_another(now))
+            }
+        };
+        is_time || (wanted && !self.answered)
+    }
+
+    fn affords_another(&self, now: Duration) -> bool {
+        let percent = 100.0 * (self.spent + self.cost).div_duration_f64(now);
+        self.budget.is_none_or(|budget| percent <= budget * BUDGET_PLANNED)
     }
 
     /// Records a try from `began` to `now`, even a failed one: on a full disk the next step need not retry.
@@ -38,6 +61,7 @@ impl Pace {
     pub fn tried(&mut self, began: Duration, now: Duration, wanted: bool, continues: bool) {
         let before = if continues { self.cost } else { Duration::ZERO };
         self.cost = before + now.saturating_sub(began);
+        self.spent += now.saturating_sub(began);
         self.last = now;
         self.answered |= wanted;
     }
@@ -53,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_twentieth_of_the_time() {
-        let mut pace = Pace::new(None, ms(0));
+        let mut pace = Pace::new(None, None);
         assert!(!pace.due(ms(999), false));
         assert!(pace.due(ms(1000), false));
         pace.tried(ms(1000), ms(1010), false, false);
@@ -65,17 +89,30 @@ mod tests {
     }
 
     #[test]
+    fn a_budget_counts_all_checkpoints_and_the_next() {
+        let mut pace = Pace::new(None, Some(1.0));
+        assert!(!pace.due(ms(999), false) && pace.due(ms(1000), false));
+        pace.tried(ms(1000), ms(1030), false, false);
+        assert!(!pace.due(ms(7990), false) && pace.due(ms(8010), false));
+        assert!(pace.due(ms(1031), true), "a request is not put off");
+        pace.tried(ms(8010), ms(8040), false, false);
+        assert!(!pace.due(ms(11_990), false) && pace.due(ms(12_010), false));
+        pace.tried(ms(20_000), ms(30_000), false, false);
+        assert!(!pace.due(ms(629_999), false) && pace.due(ms(630_000), false), "ten minutes at most");
+    }
+
+    #[test]
     fn a_fixed_interval_is_obeyed() {
-        let mut pace = Pace::new(Some(ms(50)), ms(0));
+        let mut pace = Pace::new(Some(ms(50)), Some(1.0));
         assert!(!pace.due(ms(49), false) && pace.due(ms(50), false));
         pace.tried(ms(50), ms(5050), false, false);
         assert!(!pace.due(ms(5099), false) && pace.due(ms(5100), false));
-        assert!(Pace::new(Some(ms(0)), ms(7)).due(ms(7), false), "0: each time it is asked");
+        assert!(Pace::new(Some(ms(0)), None).due(ms(7), false), "0: each time it is asked");
     }
 
     #[test]
     fn a_request_is_answered_once() {
-        let mut pace = Pace::new(None, ms(0));
+        let mut pace = Pace::new(None, None);
         assert!(pace.due(ms(1), true));
         pace.tried(ms(1), ms(2), true, false);
         assert!(!pace.due(ms(3), true));
