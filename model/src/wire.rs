@@ -19,7 +19,7 @@ mod streams;
 mod to_starter;
 mod values;
 
-pub use fence::Fence;
+pub use fence::{Fence, FenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
 pub use from_starter::{FromStarter, Usage};
 pub use given::{Enforced, Given, Gpu, Host};

@@ -103,13 +103,15 @@ fn to_starter() -> Vec<ToStarter> {
         ToStarter::AckOutput { offset: 9 },
         ToStarter::Close,
         ToStarter::Fenced(fence()),
+        ToStarter::FenceWanted(fence().id),
+        ToStarter::FenceTooLarge(fence().id),
         ToStarter::Nodes { first: 1, names: vec![b"n2".to_vec(), b"n3".to_vec()] },
     ]);
     all
 }
 
 fn fence() -> Fence {
-    Fence { attempt: Attempt(2), group: 5, number: 3, nodes: 4, bytes: b"addresses".to_vec() }
+    Fence { id: FenceId { attempt: Attempt(2), group: 5, number: 3 }, nodes: 4, bytes: b"addresses".to_vec() }
 }
 
 fn from_starter() -> Vec<FromStarter> {

@@ -31,6 +31,8 @@ pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
             | ToStarter::Stop { .. }
             | ToStarter::Nodes { .. }
             | ToStarter::Fenced(_)
+            | ToStarter::FenceWanted(_)
+            | ToStarter::FenceTooLarge(_)
             | ToStarter::Signal { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(BadOrder::NotYours),

@@ -119,6 +119,7 @@ struct Starter {
     /// The ranks of an MPI job, and their launcher.
     gang: Option<gang::Gang>,
     gangs: u64,
+    fence_parts: gang::Parts,
     bye: bool,
     /// Whether ranks are bound to their CPUs, or only told which they are.
     binds: bool,
@@ -190,6 +191,7 @@ impl Starter {
             confinement: None,
             gang: None,
             gangs: 0,
+            fence_parts: gang::Parts::default(),
             bye: false,
             binds: true,
             is_frozen: false,

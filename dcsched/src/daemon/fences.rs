@@ -1,31 +1,28 @@
-//! Fences of MPI jobs, before their ranks can communicate: each node sends some bytes (addresses of its
-//! ranks), and when all have, each gets the bytes of all.
+//! Fences of MPI jobs, before their ranks can communicate: each node sends a part (addresses of its ranks), and
+//! when all have, each gets the parts of all.
+//!
+//! Nothing here is durable, and answers are not kept. A node without an answer repeats its part; the other nodes
+//! are then asked for theirs, and the exchange is completed again (docs/starter-states.md).
 
-use super::Daemon;
-use dc_model::wire::{Fence, ToStarter};
-use dc_model::{Attempt, JobUuid};
+use super::{Daemon, clock};
+use dc_model::wire::{Fence, FenceId, ToStarter};
+use dc_model::{JobUuid, Tick};
 use dcsched_core::cluster::NodeId;
-use std::collections::BTreeMap;
-use tracing::warn;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The most bytes of all nodes together: one message to each.
-const BYTES_MAX: usize = 15 << 20;
-/// From this many groups of a job on, complete exchanges are forgotten.
-const GROUPS_MAX: usize = 4096;
+/// The least time between two requests for the missing parts of an exchange, however many nodes wait.
+const REQUESTS_APART_NS: u64 = 1_000_000_000;
 
 #[derive(Default, Debug)]
 struct Exchange {
-    of: (Attempt, u32),
-    /// What each node has sent.
-    came: BTreeMap<NodeId, Vec<u8>>,
-    /// The last complete fence, for nodes that missed it and ask again.
-    last: Option<Fence>,
+    parts: BTreeMap<NodeId, Vec<u8>>,
+    next_request: Tick,
 }
 
+/// The incomplete exchanges.
 #[derive(Default, Debug)]
 pub struct Fences {
-    /// By job and group.
-    jobs: BTreeMap<JobUuid, BTreeMap<u64, Exchange>>,
+    jobs: BTreeMap<JobUuid, BTreeMap<FenceId, Exchange>>,
 }
 
 impl Fences {
@@ -33,44 +30,42 @@ impl Fences {
         self.jobs.remove(&job);
     }
 
-    /// A node has reached a fence. Once all have: the nodes to be told, and the bytes of all.
-    fn on_fence(&mut self, node: NodeId, job: JobUuid, fence: Fence) -> Option<(Vec<NodeId>, Fence)> {
-        let groups = self.jobs.entry(job).or_default();
-        if groups.len() >= GROUPS_MAX {
-            groups.retain(|group, exchange| *group == fence.group || !exchange.came.is_empty());
+    /// Takes the part of one of a job's `nodes`. Returns a message, and its receivers.
+    fn on_part(
+        &mut self,
+        now: Tick,
+        job: JobUuid,
+        nodes: &BTreeSet<NodeId>,
+        node: NodeId,
+        part: Fence,
+    ) -> Option<(ToStarter, Vec<NodeId>)> {
+        let (id, open) = (part.id, self.jobs.entry(job).or_default());
+        let exchange = open.entry(id).or_default();
+        if exchange.parts.insert(node, part.bytes).is_some() && now >= exchange.next_request {
+            exchange.next_request = now + REQUESTS_APART_NS;
+            let missing = nodes.iter().copied().filter(|node| !exchange.parts.contains_key(node));
+            return Some((ToStarter::FenceWanted(id), missing.collect()));
         }
-        let exchange = groups.entry(fence.group).or_default();
-        let of = (fence.attempt, fence.number);
-        if let Some(last) = exchange.last.as_ref().filter(|last| (last.attempt, last.number) == of) {
-            return Some((vec![node], last.clone()));
-        }
-        if of < exchange.of {
+        if exchange.parts.len() < part.nodes as usize {
             return None;
         }
-        if of != exchange.of {
-            (exchange.of, exchange.came) = (of, BTreeMap::new());
+        let parts = std::mem::take(&mut exchange.parts);
+        open.retain(|other, _| *other > id || (other.attempt == id.attempt && other.group != id.group));
+        let receivers = parts.keys().copied().collect();
+        if parts.values().map(Vec::len).sum::<usize>() > Fence::BYTES_MAX {
+            return Some((ToStarter::FenceTooLarge(id), receivers));
         }
-        exchange.came.insert(node, fence.bytes);
-        if exchange.came.len() < fence.nodes as usize {
-            return None;
-        }
-        let came = std::mem::take(&mut exchange.came);
-        let nodes = came.keys().copied().collect();
-        let all = Fence { bytes: came.into_values().flatten().collect(), ..fence };
-        exchange.last = Some(all.clone());
-        Some((nodes, all))
+        Some((ToStarter::Fenced(Fence { bytes: parts.into_values().flatten().collect(), ..part }), receivers))
     }
 }
 
 impl Daemon {
-    pub(super) fn on_fence(&mut self, node: NodeId, job: JobUuid, fence: Fence) {
-        let Some((nodes, fence)) = self.fences.on_fence(node, job, fence) else { return };
-        if fence.bytes.len() > BYTES_MAX {
-            warn!(%job, bytes = fence.bytes.len(), "its MPI ranks tell each other too much: they will wait for ever");
-            return;
-        }
-        for node in nodes {
-            self.order(node, job, &ToStarter::Fenced(fence.clone()));
+    pub(super) fn on_fence(&mut self, node: NodeId, job: JobUuid, part: Fence) {
+        let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.opened.get(&id)) else { return };
+        if let Some((message, receivers)) = self.fences.on_part(clock::now(), job, nodes, node, part) {
+            for node in receivers {
+                self.order(node, job, &message);
+            }
         }
     }
 }
@@ -78,33 +73,52 @@ impl Daemon {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_model::Attempt;
+
+    const JOB: JobUuid = JobUuid([1; 16]);
+    const FIRST: FenceId = FenceId { attempt: Attempt(1), group: Fence::ALL, number: 1 };
+    const SECOND: FenceId = FenceId { number: 2, ..FIRST };
+    type Sent = Option<(ToStarter, Vec<NodeId>)>;
+
+    fn send(fences: &mut Fences, now: Tick, node: NodeId, id: FenceId, text: &str) -> Sent {
+        fences.on_part(now, JOB, &[7, 9].into(), node, Fence { id, nodes: 2, bytes: text.into() })
+    }
+
+    fn answer(id: FenceId, text: &str) -> Sent {
+        Some((ToStarter::Fenced(Fence { id, nodes: 2, bytes: text.into() }), vec![7, 9]))
+    }
 
     #[test]
-    fn all_nodes_get_what_all_have_sent() {
-        let (job, mut fences) = (JobUuid([1; 16]), Fences::default());
-        let fence = |number, text: &str| Fence {
-            attempt: Attempt(1),
-            group: Fence::ALL,
-            number,
-            nodes: 2,
-            bytes: text.into(),
-        };
-        assert_eq!(fences.on_fence(7, job, fence(1, "a")), None);
-        assert_eq!(fences.on_fence(7, job, fence(1, "a")), None, "it asks again");
-        assert_eq!(fences.on_fence(9, job, fence(1, "b")), Some((vec![7, 9], fence(1, "ab"))));
-        assert_eq!(fences.on_fence(9, job, fence(2, "c")), None);
-        let of_some = |text| Fence { group: 5, ..fence(1, text) };
-        assert_eq!(fences.on_fence(7, job, of_some("x")), None);
-        assert_eq!(fences.on_fence(8, job, of_some("y")), Some((vec![7, 8], of_some("xy"))));
-        assert_eq!(
-            fences.on_fence(7, job, fence(1, "a")),
-            Some((vec![7], fence(1, "ab"))),
-            "it was lost on its way"
-        );
-        assert_eq!(fences.on_fence(7, job, fence(2, "d")), Some((vec![7, 9], fence(2, "dc"))));
-        let again = Fence { attempt: Attempt(2), ..fence(1, "e") };
-        assert_eq!(fences.on_fence(7, job, again.clone()), None);
-        assert_eq!(fences.on_fence(9, job, fence(3, "old")), None);
-        assert_eq!(fences.on_fence(9, job, again.clone()).map(|(nodes, _)| nodes), Some(vec![7, 9]));
+    fn groups_and_attempts_are_independent() {
+        let fences = &mut Fences::default();
+        let (group, again) = (FenceId { group: 5, ..FIRST }, FenceId { attempt: Attempt(2), ..FIRST });
+        assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
+        assert_eq!(send(fences, 0, 7, group, "x"), None);
+        assert_eq!(send(fences, 0, 9, group, "y"), answer(group, "xy"));
+        assert_eq!(send(fences, 0, 7, FIRST, "a"), answer(FIRST, "ab"));
+        assert_eq!(send(fences, 0, 7, again, "c"), None);
+        assert_eq!(send(fences, 0, 9, group, "late"), None);
+        assert_eq!(send(fences, 0, 9, again, "d"), answer(again, "cd"));
+        assert!(fences.jobs[&JOB].is_empty());
+    }
+
+    #[test]
+    fn a_lost_answer_is_made_again_while_another_node_is_a_fence_ahead() {
+        let (fences, request) = (&mut Fences::default(), Some((ToStarter::FenceWanted(FIRST), vec![7])));
+        assert_eq!(send(fences, 0, 7, SECOND, "c"), None);
+        assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
+        assert_eq!(send(fences, 0, 9, FIRST, "b"), request);
+        assert_eq!(send(fences, 1, 9, FIRST, "b"), None);
+        let later = REQUESTS_APART_NS;
+        assert_eq!(send(fences, later, 9, FIRST, "b"), request, "the request was lost too");
+        assert_eq!(send(fences, later, 7, FIRST, "a"), answer(FIRST, "ab"));
+        assert_eq!(send(fences, later, 9, SECOND, "d"), answer(SECOND, "cd"));
+    }
+
+    #[test]
+    fn an_answer_that_fits_no_message_is_refused() {
+        let fences = &mut Fences::default();
+        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(Fence::BYTES_MAX)), None);
+        assert_eq!(send(fences, 0, 9, FIRST, "b"), Some((ToStarter::FenceTooLarge(FIRST), vec![7, 9])));
     }
 }

@@ -1,7 +1,7 @@
 //! Messages to a starter: the job, launches, stops.
 
 use super::values::{get_list, get_option, get_restart, put_list, put_option, put_restart};
-use super::{Fence, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
+use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::versions::VERSIONS;
 use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
@@ -137,6 +137,11 @@ pub enum ToStarter {
     /// Every node of a gang has sent its [`crate::wire::Fence`] of this number; this contains the bytes of
     /// all of them.
     Fenced(Fence),
+    /// Another node waits in this exchange: the starter sends its part again, if it has one.
+    FenceWanted(FenceId),
+    /// The parts of this exchange exceed [`Fence::BYTES_MAX`].
+    FenceTooLarge(FenceId),
+    /// Kill everything at once.
     KillAll,
     /// Nothing more will be launched: the starter ends once all attempts have ended and all output is sent
     /// (and, if it serves, acknowledged).
@@ -243,6 +248,8 @@ impl ToStarter {
                 gang.nodes.iter().for_each(|node| w.u32(*node));
             }),
             Self::Fenced(fence) => frame(out, Fence::TO_STARTER, |w| fence.encode(w)),
+            Self::FenceWanted(id) => frame(out, Fence::WANTED, |w| id.encode(w)),
+            Self::FenceTooLarge(id) => frame(out, Fence::TOO_LARGE, |w| id.encode(w)),
             Self::KillAll => frame(out, 4, |_| {}),
             Self::Bye => frame(out, 5, |_| {}),
             Self::Open(opening) => opening.encode(out),
@@ -317,6 +324,8 @@ impl ToStarter {
             },
             9 => Self::Nodes { first: r.u32()?, names: get_list(r)? },
             Fence::TO_STARTER => Self::Fenced(Fence::decode(r)?),
+            Fence::WANTED => Self::FenceWanted(FenceId::decode(r)?),
+            Fence::TOO_LARGE => Self::FenceTooLarge(FenceId::decode(r)?),
             6 => Self::Gang(Box::new(Gang {
                 family: MpiFamily::from_number(r.u8()?).ok_or(DecodeError::Unknown("MPI"))?,
                 launcher: r.bytes()?.to_vec(),

@@ -217,6 +217,29 @@ fn an_mpi_program_behind_a_wrapper_is_told() {
     }
 }
 
+#[test]
+fn without_a_pmix_server_mpich_runs_behind_a_wrapper_and_open_mpi_fails() {
+    for mpi in each() {
+        let place = Scratch::new();
+        fs::write(place.path("libpmix.so.2"), "").unwrap();
+        let ask = place.dcrun("-n 2 --oversubscribe --mpi=native env -u LD_LIBRARY_PATH").arg(&mpi.kernel);
+        let done = ask.env("LD_LIBRARY_PATH", place.path("")).run();
+        if mpi.name == "mpich" {
+            assert!(done.ends_with(0).out().contains(" of 2"));
+        } else {
+            done.ends_with(1).says_in_a_line(&["libpmix.so.2", "--mpi=exec"]);
+        }
+    }
+}
+
+#[test]
+fn only_a_gang_has_a_budget_for_checkpoints_unless_the_user_sets_one() {
+    let place = Scratch::new();
+    let ask = |mpi: &str| place.dcrun(&format!("-n 1 --mpi={mpi} sh -c")).arg("echo $DC_CHECKPOINT_PERCENT");
+    let asks = [ask("none"), ask("native"), ask("native").env("DC_CHECKPOINT_PERCENT", "3")];
+    assert_eq!(asks.map(|ask| ask.run().ends_with(0).out()), ["\n", "1\n", "3\n"]);
+}
+
 /// The program that tells its number, and a copy of it with another name.
 fn two_programs(place: &Scratch, mpicc: &str) -> Option<[PathBuf; 2]> {
     let kernel = mpi_fixture("mpi_parts", mpicc)?;

@@ -155,6 +155,35 @@ fn cores_by_cost_fit_the_nodes_and_a_faster_node_gets_more_subtasks() {
     cluster.ends_clean();
 }
 
+/// Rank 0 passes a barrier and ends, while the answer to rank 1 is lost with dcd and dcsched. Barrier 2 shows that
+/// rank 1's part of barrier 1 has arrived before that.
+#[test]
+fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
+    let Some(mut cluster) = Cluster::start("a lost answer", Plan::new(2, 1).lease_ms(120_000)) else {
+        return;
+    };
+    let script = r#"say() { echo "cmd=$*" >&$PMI_FD; }; hear() { read -r line <&$PMI_FD; }
+        if [ $PMI_RANK = 1 ]; then
+            say barrier_in group=0,1:1; say barrier_in group=0,1:2; hear; echo "$(hostname) waits"
+            hear; say get key=k; hear; echo "$line in attempt $DC_ATTEMPT"
+        else
+            say barrier_in group=0,1:2; hear; until [ -e go ]; do sleep 0.05; done
+            say put key=k value=v; hear; say barrier_in group=0,1:1; hear; echo passed
+        fi"#;
+    let running = cluster.ask(0, "dcrun").words("--mpi=native -n 2 sh -c").arg(script).start();
+    running.prints("waits");
+    let waiting = usize::from(running.out().contains("n2"));
+    cluster.kill_dcd(waiting);
+    std::fs::write(cluster.net.shared().join("go"), "").unwrap();
+    running.prints("passed");
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    cluster.start_dcd(waiting);
+    let ended = running.finish().ends_with(0);
+    assert!(ended.out.contains("value=v in attempt 1"), "{}{}", ended.out, ended.err);
+    cluster.ends_clean();
+}
+
 fn sorted(ended: &Ended) -> Vec<&str> {
     let mut lines: Vec<&str> = ended.out.lines().collect();
     lines.sort_unstable();

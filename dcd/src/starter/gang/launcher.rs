@@ -1,7 +1,7 @@
 //! The process that a gang needs beside its ranks: its MPI's own launcher, or the PMIx server. Its output does not
 //! count for a rank's state, and everything it has to do has a deadline.
 
-use super::{Deadline, Stage, Starter, command, own_program, refused};
+use super::{Deadline, Stage, Starter, command, no_launcher, own_program, refused};
 use crate::launch::{Plan, Refused};
 use crate::process::calls::{End, Whose, reap, signal_group, signal_process};
 use crate::shim::words::{GANG_VARIABLE, SHIM_WORD};
@@ -13,8 +13,8 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::SIGKILL;
 use nix::unistd::{Pid, pipe2, read};
-use std::ffi::CString;
-use std::os::fd::AsFd;
+use std::ffi::{CStr, CString};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
@@ -25,15 +25,13 @@ const CHATTER_BYTES_MAX: usize = 16 << 10;
 
 impl Starter {
     pub(super) fn start_launcher(&mut self) -> Result<(), Outcome> {
-        let no_launcher = |errno| refused(LaunchStage::Launcher, errno);
-        let no_file = |e: std::io::Error| no_launcher(e.raw_os_error().map_or(Errno::EIO, Errno::from_raw));
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         gang.stage = Stage::Assembling;
         if gang.what.family == dc_model::MpiFamily::OpenMpi {
             gang.directory =
-                Some(command::private_directory(job.uuid, 0, gang.seats.len()).map_err(no_file)?);
+                Some(command::private_directory(job.uuid, 0, gang.seats.len()).map_err(no_launcher)?);
         }
-        let shim = own_program().map_err(no_file)?;
+        let shim = own_program().map_err(no_launcher)?;
         let words = [shim.as_os_str().as_bytes(), ROLE_WORD.as_bytes(), SHIM_WORD.as_bytes()];
         let of_string = |e| {
             let Refused { stage, errno } = not_a_string(e);
@@ -48,29 +46,42 @@ impl Starter {
         env.push(format!("{GANG_VARIABLE}={}", gang.door.address()));
         let env: Vec<CString> =
             env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
-        let others = command::without(shared, &env);
         let program = CString::new(&gang.what.launcher[..]).map_err(of_string)?;
         let (pipe, said) = pipe2(OFlag::O_CLOEXEC).map_err(no_launcher)?;
         fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(no_launcher)?;
         gang.door.add_chatter(&pipe).map_err(no_launcher)?;
+        gang.chatter_pipe = Some(pipe);
+        self.spawn_launcher(&program, &argv, &env, said.as_fd(), None)
+    }
+
+    /// Starts the launcher or the PMIx server, unbound, with `env` in place of the job's variables of the same names.
+    pub(super) fn spawn_launcher(
+        &mut self,
+        program: &CStr,
+        argv: &[CString],
+        env: &[CString],
+        output: BorrowedFd<'_>,
+        pmi: Option<BorrowedFd<'_>>,
+    ) -> Result<(), Outcome> {
+        let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         let plan = Plan {
-            program: &program,
-            argv: [&argv, &[]],
-            env: [&others, &env],
-            cwd: job.cwd.as_deref(),
+            program,
+            argv: [argv, &[]],
+            env: [&command::without(job.env.shared(), env), env],
+            // The server needs no directory; if the job's is missing, the ranks report that.
+            cwd: job.cwd.as_deref().filter(|_| pmi.is_none()),
             groups: &[],
             cpus: &CpuSet::new(),
             numa: None,
             stdin: None,
-            stdout: said.as_fd(),
-            stderr: said.as_fd(),
+            stdout: output,
+            stderr: output,
             mask: &self.rank_mask,
             files_max: job.files_max,
-            pmi: None,
+            pmi,
         };
         let launched = self.launcher.launch(&plan).map_err(|e| no_launcher(Errno::from_raw(e.errno)))?;
         gang.launcher = Some(launched.pid);
-        gang.chatter_pipe = Some(pipe);
         let deadline = Instant::now() + Duration::from_millis(gang.what.timeout_ms);
         self.timers.set(deadline, Timer::Gang(gang.serial, Deadline::Assembled));
         Ok(())

@@ -3,6 +3,7 @@
 
 mod command;
 mod door;
+mod fences;
 mod launcher;
 mod list;
 mod native;
@@ -21,6 +22,7 @@ use crate::process::calls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
 use door::{Came, Door};
+pub use fences::Parts;
 use native::Native;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -40,8 +42,8 @@ pub enum Deadline {
     Orphaned,
     /// The launcher must exit after its ranks.
     Lingering,
-    /// The other nodes of this group of ranks must answer.
-    OtherNodes(u64),
+    /// The other nodes of this exchange must answer.
+    OtherNodes(wire::FenceId),
     /// Ranks that wait in the barrier of MPI_Finalize are released.
     LastBarrier,
     /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
@@ -149,6 +151,7 @@ impl Starter {
             seats.push(Seat { keys, shim: None, streams: [None; 2], list: None, is_over: false });
         }
         self.gangs += 1;
+        self.fence_parts = Parts::default();
         self.gang = Some(Gang {
             what,
             serial: self.gangs,
@@ -367,13 +370,7 @@ impl Starter {
                 ));
                 self.fail_gang(refused(LaunchStage::Launcher, Errno::ETIMEDOUT), false);
             }
-            Deadline::Orphaned => {
-                let left: Vec<_> =
-                    gang.seats.iter().filter(|seat| !seat.is_over).map(|s| s.keys.clone()).collect();
-                for key in left.into_iter().flatten() {
-                    self.on_event(key, Event::Kill);
-                }
-            }
+            Deadline::Orphaned => self.kill_ranks(),
             Deadline::Lingering => self.kill_launcher(),
             Deadline::OtherNodes(_) | Deadline::LastBarrier | Deadline::Aborted => {
                 return self.on_native_deadline(deadline);
@@ -381,6 +378,13 @@ impl Starter {
             Deadline::Assembled => {}
         }
         self.maybe_gang_over();
+    }
+
+    fn kill_ranks(&mut self) {
+        let seats = self.gang.iter().flat_map(|gang| &gang.seats).filter(|seat| !seat.is_over);
+        for key in seats.flat_map(|seat| seat.keys.clone()).collect::<Vec<_>>() {
+            self.on_event(key, Event::Kill);
+        }
     }
 
     /// Drops a gang whose ranks are all over, once its launcher has exited too.
@@ -455,4 +459,9 @@ fn own_program() -> std::io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     let open = || Path::new("/proc").join(std::process::id().to_string()).join("exe");
     Ok(if path.exists() { path } else { open() })
+}
+
+/// The outcome of ranks whose launcher or PMIx server cannot be started.
+fn no_launcher(error: impl Into<std::io::Error>) -> Outcome {
+    refused(LaunchStage::Launcher, error.into().raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))
 }

@@ -10,13 +10,13 @@ use crate::starter::lookups::PickedSet;
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timer;
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::wire::{self, Fence, FromStarter};
+use dc_model::wire::{self, Fence};
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Restart};
 use nix::errno::Errno;
 use nix::libc::SIGKILL;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
 use nix::unistd::Pid;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::CString;
 use std::fs::Metadata;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -29,8 +29,8 @@ use std::time::{Duration, Instant, SystemTime};
 const LAST_BARRIER: Duration = Duration::from_millis(250);
 /// How long a rank that has called MPI_Abort waits, so that the failure behind it is reported first.
 const ABORTS_WAIT: Duration = Duration::from_millis(150);
-/// After this time without an answer the other nodes are asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
+const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
 const READ_BYTES: usize = 4096;
 const SHARED_MEMORY: &str = "/dev/shm";
 
@@ -43,14 +43,14 @@ pub struct Native {
     pub(super) node: u32,
     pub(super) nodes: u32,
     pub(super) pmix: Option<Pmix>,
-    /// The exchanges that other nodes have not answered yet, by group.
-    pending: BTreeMap<u64, Fence>,
     /// The sets of checkpoints on this node, until the other nodes have sent theirs.
     sets: Option<Vec<PickedSet>>,
     /// Whether the pending exchange is for the PMIx server.
     pub(super) is_pmix_waiting: bool,
-    /// The number of each group's last exchange.
-    fences: BTreeMap<u64, u32>,
+    /// The seats of ranks that were killed after MPI_Abort.
+    aborts_ended: BTreeSet<usize>,
+    /// Why there is no PMIx server, until that is reported.
+    pub(super) pmix_error: Option<String>,
 }
 
 impl Native {
@@ -68,10 +68,10 @@ impl Native {
             node: node.unwrap_or(0),
             nodes: gang.nodes.iter().max().map_or(1, |last| last + 1),
             pmix: None,
-            pending: BTreeMap::new(),
             sets: None,
             is_pmix_waiting: false,
-            fences: BTreeMap::new(),
+            aborts_ended: BTreeSet::new(),
+            pmix_error: None,
         }
     }
 
@@ -108,9 +108,14 @@ impl Starter {
             _ => Vec::new(),
         };
         // On one host MPICH's transport needs no port.
-        let is_chosen = self.job.as_ref().is_some_and(|job| command::is_set(job.env.shared(), "UCX_TLS"));
-        let transports = (native.nodes == 1 && !is_chosen).then(|| b"UCX_TLS=^tcp".to_vec());
-        let own = native.variables(seat).into_iter().chain(transports).chain(Some(list));
+        let transports = (native.nodes == 1).then_some(("UCX_TLS", "^tcp"));
+        let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
+        let defaults = transports
+            .into_iter()
+            .chain([CHECKPOINT_BUDGET])
+            .filter(|(name, _)| !command::is_set(shared, name));
+        let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
+        let own = native.variables(seat).into_iter().chain(defaults).chain(Some(list));
         let own = own.chain(compat.into_iter().map(String::into_bytes));
         let own: Vec<CString> =
             own.filter(|var| !var.is_empty()).filter_map(|var| CString::new(var).ok()).collect();
@@ -181,19 +186,6 @@ impl Starter {
         }
     }
 
-    /// Begins an exchange with all nodes.
-    pub(super) fn fence(&mut self, bytes: Vec<u8>) {
-        self.fence_of(Fence::ALL, None, bytes);
-    }
-
-    fn fence_of(&mut self, group: u64, nodes: Option<u32>, bytes: Vec<u8>) {
-        let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
-        let number = *native.fences.entry(group).and_modify(|number| *number += 1).or_insert(1);
-        let (attempt, nodes) = (native.attempt, nodes.unwrap_or(native.nodes));
-        native.pending.insert(group, Fence { attempt, group, number, nodes, bytes });
-        self.ask_other_nodes(group);
-    }
-
     /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
     /// that failure must be reported first.
     pub(super) fn on_abort(&mut self) {
@@ -204,12 +196,14 @@ impl Starter {
 
     /// Ends the ranks that have called MPI_Abort.
     fn end_aborted(&mut self) {
-        let Some(gang) = &self.gang else { return };
-        let Some(native) = &gang.native else { return };
+        let Some(gang) = &mut self.gang else { return };
+        let Some(native) = &mut gang.native else { return };
         for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
             let Some(code) = native.server.aborted(at) else { continue };
             let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
-            if let (Some(process), None) = (entry.process, &entry.report) {
+            if let (Some(process), None) = (entry.process, &entry.report)
+                && native.aborts_ended.insert(at)
+            {
                 self.control.notice(format!("rank {} has called MPI_Abort({code})", entry.launch.rank));
                 let _ = signal_group(process.pid, SIGKILL as u8);
             }
@@ -230,15 +224,6 @@ impl Starter {
             if is_mpichs && entry.metadata().is_ok_and(|meta| is_new(&meta)) && !is_mapped(&entry.path()) {
                 let _ = std::fs::remove_file(entry.path()); // Gone is gone.
             }
-        }
-    }
-
-    fn ask_other_nodes(&mut self, group: u64) {
-        let Some(gang) = &self.gang else { return };
-        if let Some(fence) = gang.native.as_ref().and_then(|native| native.pending.get(&group)) {
-            self.control.tell(&FromStarter::Fence(fence.clone()));
-            self.timers
-                .set(Instant::now() + ASK_AGAIN, Timer::Gang(gang.serial, Deadline::OtherNodes(group)));
         }
     }
 
@@ -265,11 +250,9 @@ impl Starter {
     /// All nodes of the gang have reached a barrier.
     pub(in crate::starter) fn on_fenced(&mut self, fence: &Fence) {
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
-        let is_it = |asked: &Fence| (asked.attempt, asked.number) == (fence.attempt, fence.number);
-        if !native.pending.get(&fence.group).is_some_and(is_it) {
+        if !self.fence_parts.on_answer(fence.id) {
             return;
         }
-        native.pending.remove(&fence.group);
         if let Some(sets) = native.sets.take() {
             let common = common_sets(&fence.bytes).unwrap_or_default();
             let set = sets.into_iter().find(|(restart, _)| common.get(restart) == Some(&native.nodes));
@@ -279,7 +262,7 @@ impl Starter {
             return self.end_pmix_fence(fence.bytes.clone());
         }
         let mut acts = Vec::new();
-        match native.server.on_fenced(fence.group, &fence.bytes, &mut acts) {
+        match native.server.on_fenced(fence.id.group, &fence.bytes, &mut acts) {
             Ok(()) => self.act_on_pmi(acts),
             Err(error) => self.control.notice(format!("what another node says of its MPI ranks {error}")),
         }
@@ -287,7 +270,7 @@ impl Starter {
 
     pub(super) fn on_native_deadline(&mut self, deadline: Deadline) {
         match deadline {
-            Deadline::OtherNodes(group) => self.ask_other_nodes(group),
+            Deadline::OtherNodes(id) => self.send_pending_part(id),
             Deadline::Aborted => self.end_aborted(),
             _ => {
                 let mut acts = Vec::new();
@@ -310,7 +293,13 @@ impl Starter {
         // The rank's last messages may still be in the socket.
         self.on_rank_said(seat);
         self.on_pmix_said();
-        let Some(native) = self.gang.as_ref().and_then(|gang| gang.native.as_ref()) else { return outcome };
+        let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return outcome };
+        let has_failed_early = !outcome.success() && native.server.phase(seat) == Phase::Outside;
+        if let Some(why) = native.pmix_error.take_if(|_| has_failed_early) {
+            self.control.notice(format!(
+                "programs of Open MPI cannot start: {why}; --mpi=exec uses its own launcher"
+            ));
+        }
         let Some(entry) = self.table.get(key) else { return outcome };
         match native.server.aborted(seat) {
             Some(code) => {

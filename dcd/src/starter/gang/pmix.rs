@@ -1,22 +1,24 @@
 //! The starter's side of the PMIx server (`crate::pmix`), by which ranks of Open MPI find each other.
 
 use super::pmi::Phase;
-use super::{Deadline, Stage, Starter, command};
-use crate::launch::Plan;
+use super::{Stage, Starter, command, no_launcher};
 use crate::pmix::words::{Begin, FromServer, PMIX_WORD, ToServer};
-use crate::starter::timers::Timer;
 use crate::starters::ROLE_WORD;
+use dc_model::Outcome;
 use dc_model::wire::FrameBuffer;
-use dc_model::{CpuSet, LaunchStage, Outcome};
-use nix::errno::Errno;
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
 
 const PMIX_READ_BYTES: usize = 64 << 10;
+/// libpmix has hwloc discover the machine, for devices that dc never asks it about. That would be most of its start.
+const SERVER_VARIABLES: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
+/// Up to version 4 the server would fill, and each rank map, a second store in the format of PMIx 1.2.
+const ONE_STORE: &CStr = c"PMIX_MCA_gds=^ds12";
+/// Makes MPI_Init of Open MPI fail, by a component that does not exist. Without a server each rank would be 0 of 1.
+const WITHOUT_SERVER: &[u8] = b"OMPI_MCA_pml=dc_has_no_pmix_server";
 
 /// The PMIx server of this node, and what it has sent.
 #[derive(Debug)]
@@ -30,17 +32,14 @@ pub struct Pmix {
 impl Starter {
     /// Starts the PMIx server; ranks are launched when it is ready.
     pub(super) fn start_pmix(&mut self) -> Result<(), Outcome> {
-        let refused = |errno: Errno| super::refused(LaunchStage::Launcher, errno);
-        let no_file =
-            |error: std::io::Error| refused(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw));
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         let Some(native) = &mut gang.native else { return Ok(()) };
         gang.stage = Stage::Assembling;
         let directory =
-            command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_file)?;
-        let (ours, theirs) = UnixStream::pair().map_err(no_file)?;
-        ours.set_nonblocking(true).map_err(no_file)?;
-        gang.door.add_server(&ours).map_err(refused)?;
+            command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_launcher)?;
+        let (ours, theirs) = UnixStream::pair().map_err(no_launcher)?;
+        ours.set_nonblocking(true).map_err(no_launcher)?;
+        gang.door.add_server(&ours).map_err(no_launcher)?;
         let begin = Begin {
             nspace: format!("dc-{}-{}", job.uuid, native.attempt),
             hosts: (0..native.nodes).map(|node| format!("node{node}").into_bytes()).collect(),
@@ -50,33 +49,16 @@ impl Starter {
             directory: directory.clone(),
         };
         gang.directory = Some(directory);
-        let program = super::own_program().map_err(no_file)?;
-        let word = |word: &[u8]| CString::new(word).map_err(|_| refused(Errno::EINVAL));
-        let program = word(program.as_os_str().as_bytes())?;
-        let argv = [program.clone(), word(ROLE_WORD.as_bytes())?, word(PMIX_WORD.as_bytes())?];
-        let said = std::io::stderr();
-        let plan = Plan {
-            program: &program,
-            argv: [&argv, &[]],
-            env: [job.env.shared(), &[]],
-            cwd: None,
-            groups: &[],
-            cpus: &CpuSet::new(),
-            numa: None,
-            stdin: None,
-            stdout: said.as_fd(),
-            stderr: said.as_fd(),
-            mask: &self.rank_mask,
-            files_max: job.files_max,
-            pmi: Some(theirs.as_fd()),
-        };
-        let launched = self.launcher.launch(&plan).map_err(|error| refused(Errno::from_raw(error.errno)))?;
-        gang.launcher = Some(launched.pid);
-        let mut pmix = Pmix { socket: ours, frames: FrameBuffer::default(), variables: Vec::new() };
-        pmix.socket.write_all(&ToServer::Begin(begin).encode()).map_err(no_file)?;
-        native.pmix = Some(pmix);
-        let deadline = Instant::now() + Duration::from_millis(gang.what.timeout_ms);
-        self.timers.set(deadline, Timer::Gang(gang.serial, Deadline::Assembled));
+        let program = super::own_program().map_err(no_launcher)?;
+        let word = |word: &[u8]| CString::new(word).map_err(no_launcher);
+        let argv =
+            [word(program.as_os_str().as_bytes())?, word(ROLE_WORD.as_bytes())?, word(PMIX_WORD.as_bytes())?];
+        native.pmix = Some(Pmix { socket: ours, frames: FrameBuffer::default(), variables: Vec::new() });
+        let stores = (!command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(ONE_STORE);
+        let env: Vec<_> = SERVER_VARIABLES.into_iter().chain(stores).map(CString::from).collect();
+        self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(theirs.as_fd()))?;
+        drop(theirs);
+        self.tell_pmix(&ToServer::Begin(begin));
         Ok(())
     }
 
@@ -133,19 +115,13 @@ impl Starter {
                 ranks
                     .iter_mut()
                     .for_each(|of| of.extend(settings.iter().map(|var| var.clone().into_bytes())));
-                if let Some(pmix) = &mut native.pmix {
-                    pmix.variables = ranks;
-                }
-                if gang.stage == Stage::Assembling {
-                    gang.stage = Stage::Running;
-                    self.start_kernels();
-                }
+                self.start_with(ranks);
             }
+            // The kernel may be a script in front of a program that speaks PMI-1.
             FromServer::Failed(why) => {
-                self.control.notice(format!(
-                    "ranks of Open MPI cannot be started: {why}; --mpi=exec uses its own launcher"
-                ));
-                self.fail_gang(super::refused(LaunchStage::Launcher, Errno::ENOSYS), false);
+                native.pmix_error = Some(why);
+                let variables = vec![vec![WITHOUT_SERVER.to_vec()]; gang.seats.len()];
+                self.start_with(variables);
             }
             FromServer::Fence(bytes) if native.nodes == 1 => self.end_pmix_fence(bytes),
             FromServer::Fence(bytes) => {
@@ -168,12 +144,28 @@ impl Starter {
         }
     }
 
+    /// Launches the ranks, each with its variables.
+    fn start_with(&mut self, variables: Vec<Vec<Vec<u8>>>) {
+        if let Some(gang) = self.gang.as_mut().filter(|gang| gang.stage == Stage::Assembling)
+            && let Some(pmix) = gang.native.as_mut().and_then(|native| native.pmix.as_mut())
+        {
+            pmix.variables = variables;
+            gang.stage = Stage::Running;
+            self.start_kernels();
+        }
+    }
+
     pub(super) fn end_pmix_fence(&mut self, bytes: Vec<u8>) {
+        self.tell_pmix(&ToServer::Fenced(bytes));
+    }
+
+    /// A write fails only if the server has ended, which is handled when it is reaped.
+    fn tell_pmix(&mut self, message: &ToServer) {
         let native = self.gang.as_mut().and_then(|gang| gang.native.as_mut());
         if let Some(pmix) = native.and_then(|native| native.pmix.as_mut()) {
             // The server always reads, so that a blocking write does not hang.
             let _ = pmix.socket.set_nonblocking(false);
-            let _ = pmix.socket.write_all(&ToServer::Fenced(bytes).encode());
+            let _ = pmix.socket.write_all(&message.encode());
             let _ = pmix.socket.set_nonblocking(true);
         }
     }
