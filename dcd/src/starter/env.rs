@@ -111,6 +111,11 @@ impl Environment {
         Ok(Self { host: hello.host.clone(), selection, shared, here, allowed, openmp, compat })
     }
 
+    /// The CPUs that a rank may use.
+    pub fn cpus<'a>(&'a self, launch: &'a Launch) -> &'a CpuSet {
+        if launch.cpus.is_empty() { &self.allowed } else { &launch.cpus }
+    }
+
     /// Lets ranks find Python modules in this directory too.
     pub fn add_modules(&mut self, directory: &Path) {
         python::add_path(&mut self.shared, directory);
@@ -179,7 +184,7 @@ impl Environment {
         origin: Option<&Origin>,
     ) -> Result<Vec<CString>, NulError> {
         let bound = !launch.cpus.is_empty();
-        let cpus = if bound { &launch.cpus } else { &self.allowed };
+        let cpus = self.cpus(launch);
         let local = self.here.local(launch.rank, local);
         let mut own = Vec::with_capacity(18);
         own.extend(self.here.list().cloned());

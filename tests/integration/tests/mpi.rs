@@ -240,6 +240,19 @@ fn only_a_gang_has_a_budget_for_checkpoints_unless_the_user_sets_one() {
     assert_eq!(asks.map(|ask| ask.run().ends_with(0).out()), ["\n", "1\n", "3\n"]);
 }
 
+#[test]
+fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
+    if each().iter().any(|mpi| mpi.name == "openmpi") {
+        let place = Scratch::new();
+        let told = |ranks: usize| {
+            let ask = place.dcrun(&format!("-n {ranks} --oversubscribe --mpi=native sh -c"));
+            ask.arg("echo $OMPI_MCA_mpi_yield_when_idle").run().ends_with(0).out()
+        };
+        let cpus = fs::read_to_string("/proc/stat").unwrap().matches("\ncpu").count();
+        assert_eq!([told(1), told(cpus + 1)], ["\n".to_owned(), "1\n".repeat(cpus + 1)]);
+    }
+}
+
 /// The program that tells its number, and a copy of it with another name.
 fn two_programs(place: &Scratch, mpicc: &str) -> Option<[PathBuf; 2]> {
     let kernel = mpi_fixture("mpi_parts", mpicc)?;

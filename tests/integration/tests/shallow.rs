@@ -63,7 +63,7 @@ fn is_sea(x: usize, y: usize) -> bool {
 /// The model on any cores. Ranks of Open MPI that wait for each other leave the core to others, if told so.
 fn run(place: &Scratch, options: &str, mask: &Path, field: &str, model: &Path) -> Ask {
     let options = format!("--oversubscribe --merge grid:{field} {options}");
-    let dcrun = place.dcrun(&options).env("OMPI_MCA_mpi_yield_when_idle", "1");
+    let dcrun = place.dcrun(&options);
     dcrun.arg("--domain").arg(mask).arg(model)
 }
 

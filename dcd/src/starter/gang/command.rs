@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
 const SHARED_BYTES: u64 = 12 << 20;
 const SHARED_A_RANK_BYTES: u64 = 5 << 20;
+/// Intel MPI and MVAPICH bind ranks in the library.
+pub const NO_OWN_BINDING: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
 
 /// The argv of the launcher `path`, from argv\[0\] on; the program to start comes last. `programs`: the number of
 /// each rank's program.
@@ -76,8 +78,7 @@ pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str)
         }
         MpiFamily::Pmi | MpiFamily::Pmix => {}
         MpiFamily::Mpich => {
-            // Intel MPI and MVAPICH bind ranks in the library.
-            for (name, value) in [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")] {
+            for (name, value) in NO_OWN_BINDING {
                 if !has(name) {
                     variables.push(format!("{name}={value}"));
                 }

@@ -9,6 +9,7 @@ mod list;
 mod native;
 mod pmi;
 mod pmix;
+mod shared_memory;
 mod shims;
 
 use super::Starter;
@@ -416,7 +417,7 @@ impl Starter {
             }
         }
         if gang.succeeded < gang.seats.len() {
-            Self::remove_shared_memory(gang.begun);
+            shared_memory::remove_unused(Path::new("/dev/shm"), gang.begun);
         }
         if let Some(directory) = gang.directory {
             let _ = std::fs::remove_dir_all(directory); // A later gang of the job tries again.

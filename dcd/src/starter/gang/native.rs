@@ -15,15 +15,10 @@ use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Restart};
 use nix::errno::Errno;
 use nix::libc::SIGKILL;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
-use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::CString;
-use std::fs::Metadata;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// How long ranks wait for others in MPI_Finalize over several nodes, before they continue alone.
 const LAST_BARRIER: Duration = Duration::from_millis(250);
@@ -32,7 +27,6 @@ const ABORTS_WAIT: Duration = Duration::from_millis(150);
 /// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
 const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
 const READ_BYTES: usize = 4096;
-const SHARED_MEMORY: &str = "/dev/shm";
 
 #[derive(Debug)]
 pub struct Native {
@@ -112,6 +106,7 @@ impl Starter {
         let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
         let defaults = transports
             .into_iter()
+            .chain(command::NO_OWN_BINDING)
             .chain([CHECKPOINT_BUDGET])
             .filter(|(name, _)| !command::is_set(shared, name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
@@ -210,23 +205,6 @@ impl Starter {
         }
     }
 
-    /// Removes shared memory files that ranks of MPICH leave when they are killed in MPI_Init, before all
-    /// have opened them.
-    pub(super) fn remove_shared_memory(begun: SystemTime) {
-        let mine = nix::unistd::geteuid().as_raw();
-        for entry in std::fs::read_dir(SHARED_MEMORY).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            // The names in 4, and in 5.
-            let is_mpichs = ["mpich_shar_tmp", "mpich_shm_"]
-                .iter()
-                .any(|own| name.as_bytes().starts_with(own.as_bytes()));
-            let is_new = |meta: &Metadata| meta.uid() == mine && meta.modified().is_ok_and(|at| at >= begun);
-            if is_mpichs && entry.metadata().is_ok_and(|meta| is_new(&meta)) && !is_mapped(&entry.path()) {
-                let _ = std::fs::remove_file(entry.path()); // Gone is gone.
-            }
-        }
-    }
-
     /// Chooses the set of checkpoints: with several nodes, the newest that all of them have.
     pub(in crate::starter) fn on_sets_picked(&mut self, sets: Vec<PickedSet>) {
         let native = self.gang.as_mut().and_then(|gang| gang.native.as_mut());
@@ -312,14 +290,6 @@ impl Starter {
             None => outcome,
         }
     }
-}
-
-/// Whether any process has mapped this file.
-fn is_mapped(path: &Path) -> bool {
-    let path = path.as_os_str().as_bytes();
-    let maps = |pid: Pid| std::fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-    let has = |pid: Pid| maps(pid).windows(path.len()).any(|piece| piece == path);
-    crate::process::children::all().is_ok_and(|pids| pids.into_iter().any(has))
 }
 
 /// How many nodes have each set of checkpoints, from the combined answers of all nodes.

@@ -4,8 +4,8 @@ use super::pmi::Phase;
 use super::{Stage, Starter, command, no_launcher};
 use crate::pmix::words::{Begin, FromServer, PMIX_WORD, ToServer};
 use crate::starters::ROLE_WORD;
-use dc_model::Outcome;
 use dc_model::wire::FrameBuffer;
+use dc_model::{CpuSet, Outcome};
 use std::ffi::{CStr, CString};
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
@@ -107,6 +107,14 @@ impl Starter {
                     "MPIR_CVAR_PMI_VERSION=1".to_owned(),
                     format!("OMPI_MCA_orte_tmpdir_base={}", directory.display()),
                 ];
+                let leads = gang.seats.iter().filter_map(|seat| self.table.get(*seat.keys.first()?));
+                let cpus = leads.filter_map(|lead| Some(self.job.as_ref()?.env.cpus(&lead.launch)));
+                if cpus.fold(CpuSet::new(), |all, own| all.or(own)).len() < gang.seats.len()
+                    && !has(&["OMPI_MCA_mpi_yield_when_idle"])
+                {
+                    // Otherwise each message takes a time slice, in which its receiver spins.
+                    settings.push("OMPI_MCA_mpi_yield_when_idle=1".to_owned());
+                }
                 if is_alone && !has(&["OMPI_MCA_pml", "OMPI_MCA_mtl", "OMPI_MCA_btl"]) {
                     // Without looking for networks it starts in half the time, and opens no port.
                     settings.push("OMPI_MCA_btl=^tcp,uct,openib,ofi,usnic".to_owned());

@@ -1,0 +1,58 @@
+//! Removes the shared memory files of ranks that were killed between creating and unlinking them.
+
+use nix::unistd::{Pid, geteuid};
+use std::fs::{self, Metadata};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::SystemTime;
+
+/// Those of MPICH 4, MPICH 5 and UCX.
+const PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_posix_"];
+
+/// Only this user's files that were written since `begun`, and that no process uses.
+pub fn remove_unused(directory: &Path, begun: SystemTime) {
+    let is_new =
+        |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= begun);
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let is_mpis =
+            PREFIXES.iter().any(|prefix| entry.file_name().as_bytes().starts_with(prefix.as_bytes()));
+        if is_mpis && entry.metadata().is_ok_and(is_new) && !is_used(&entry.path()) {
+            let _ = fs::remove_file(entry.path()); // Another gang's starter may have been faster.
+        }
+    }
+}
+
+/// Descriptors are looked at first: a rank of another job opens its file, maps it, and then closes it.
+fn is_used(path: &Path) -> bool {
+    let name = path.as_os_str().as_bytes();
+    let has_open = |pid: Pid| {
+        let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        descriptors.any(|fd| fs::read_link(fd.path()).is_ok_and(|file| file == path))
+    };
+    let has_mapped = |pid: Pid| {
+        fs::read(format!("/proc/{pid}/maps"))
+            .is_ok_and(|maps| maps.windows(name.len()).any(|piece| piece == name))
+    };
+    crate::process::children::all()
+        .map_or(true, |pids| pids.into_iter().any(|pid| has_open(pid) || has_mapped(pid)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::sys::stat::{Mode, SFlag, mknod};
+
+    #[test]
+    fn files_of_other_programs_and_of_a_starting_rank_stay() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().canonicalize().unwrap();
+        let files =
+            ["ucx_shm_posix_1", "mpich_shm_2", "ucx_shm_posix_3", "other"].map(|name| directory.join(name));
+        // Without a descriptor, which a child of another test could inherit.
+        files.iter().for_each(|file| mknod(file, SFlag::S_IFREG, Mode::S_IRWXU, 0).unwrap());
+        let _open = fs::File::open(&files[2]).unwrap();
+        remove_unused(&directory, SystemTime::UNIX_EPOCH);
+        assert_eq!(files.map(|file| file.exists()), [false, false, true, true]);
+    }
+}
