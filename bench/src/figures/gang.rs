@@ -68,7 +68,7 @@ fn checkpoints(setting: &Setting) -> Result<Value, BenchError> {
     command.args(["-n", "2", "--domain"]).args([&setting.mask, &program]).arg(if setting.quick {
         "0.5"
     } else {
-        "2"
+        "4"
     });
     let said = numbers(&mut command)?;
     let slowest = said.as_chunks().0.iter().max_by(|a: &&[f64; 3], b| a[1].total_cmp(&b[1]));
@@ -76,6 +76,5 @@ fn checkpoints(setting: &Setting) -> Result<Value, BenchError> {
     let each = spent / count;
     println!("examples/shallow on 2 ranks: {count} checkpoints in {whole:.1} s, {:.1} ms each", each * 1e3);
     let target = OVERHEAD.judge(100.0 * spent / whole, 2);
-    println!("  1 % is a checkpoint every {:.1} s (DC_CHECKPOINT_INTERVAL)", 100.0 * each);
     Ok(json!({ "targets": [target], "checkpoint_s": each }))
 }

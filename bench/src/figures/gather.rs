@@ -1,4 +1,5 @@
 //! dcgather beside one MPI_Gatherv in C, and a job whose results come by MPI beside one whose results come directly.
+//! Both gathers are compared twice: from files to files, and their transfers alone, from memory to memory.
 
 use super::gang::in_turns;
 use super::mpi::{compile, dcrun, numbers};
@@ -29,10 +30,14 @@ const BY_TCP: [(&str, &str); 5] = [
     ("OMPI_MCA_btl_tcp_if_include", "lo"),
 ];
 
-const ONE_NODE: Target =
-    Target::at_least("on one node, of the rate of MPI_Gatherv from files to a file", 0.85);
-const TWO_NODES: Target =
-    Target::at_least("on two nodes, of the rate of MPI_Gatherv from files to a file", 1.3);
+const ONE_NODE: [Target; 2] = [
+    Target::at_least("on one node with files, of the rate of MPI_Gatherv", 0.85),
+    Target::at_least("on one node in memory, of the rate of MPI_Gatherv", 0.85),
+];
+const TWO_NODES: [Target; 2] = [
+    Target::at_least("on two nodes with files, of the rate of MPI_Gatherv", 1.3),
+    Target::at_least("on two nodes in memory, of the rate of MPI_Gatherv", 1.3),
+];
 const AUTO: Target = Target::at_most("direct, which is the default, of the time by MPI", 1.0);
 
 pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
@@ -51,7 +56,8 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
             println!("{} is not there: make gather builds it", dcgather.display());
             continue;
         }
-        let programs = [&*dcgather, &compile(&format!("mpicc.{mpi}"), "gatherv", "", setting)?];
+        let transfer = setting.bin.join(format!("transfer-{mpi}"));
+        let programs = [&*dcgather, &transfer, &compile(&format!("mpicc.{mpi}"), "gatherv", "", setting)?];
         println!("{mpi}, two processes of {} MiB each:", BYTES >> 20);
         let one = rates(setting, &dir, programs, ONE_NODE, || dcrun(setting))?;
         let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["--mpi=native"]))?;
@@ -87,8 +93,8 @@ fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
 fn rates(
     setting: &Setting,
     dir: &Path,
-    [dcgather, gatherv]: [&Path; 2],
-    target: Target,
+    [dcgather, transfer, gatherv]: [&Path; 3],
+    [with_files, in_memory]: [Target; 2],
     dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
     let into = dir.join(layout::RESULT);
@@ -98,26 +104,35 @@ fn rates(
         fs::remove_dir_all(&into).map_err(BenchError::io("remove", &into))?;
         said
     };
-    let mut rates = [const { Vec::new() }; 3];
+    let mut rates = [const { Vec::new() }; 4];
     for _ in 0..setting.repeats(3) {
         let own = run(dcgather, &format!("DC_SPOOL=$DC_RANK/own exec \"$0\" . {JOB}"))?;
+        let alone = run(transfer, &format!("exec \"$0\" {BYTES}"))?;
         let peer = run(gatherv, &format!("exec \"$0\" {BYTES} plain {}/all", layout::RESULT))?;
-        for (rates, seconds) in rates.iter_mut().zip(own.last().into_iter().chain(&peer)) {
+        for (rates, seconds) in rates.iter_mut().zip(own.last().into_iter().chain(&alone).chain(&peer)) {
             rates.push(2.0 * BYTES as f64 / seconds / 1e9);
         }
     }
-    let [own, files, memory] = rates.map(Sample::new);
+    let [own, alone, files, memory] = rates.map(Sample::new);
     let rows = [
         ("dcgather, files to files", &own),
         ("MPI_Gatherv, files to a file", &files),
+        ("dcgather's transfer and checksums, memory to memory", &alone),
         ("MPI_Gatherv, memory to memory", &memory),
     ];
     table::print(
         &["", "GB/s, median (range)"],
         &rows.map(|(name, rates)| vec![name.to_owned(), rates.shown(2)]),
     );
-    let targets = [target.judge(own.median() / files.median(), 2)];
-    Ok(
-        json!({ "targets": targets, "dcgather_gb_s": own.to_json(), "gatherv_gb_s": files.to_json(), "in_memory_gb_s": memory.to_json() }),
-    )
+    let targets = [
+        with_files.judge(own.median() / files.median(), 2),
+        in_memory.judge(alone.median() / memory.median(), 2),
+    ];
+    Ok(json!({
+        "targets": targets,
+        "dcgather_gb_s": own.to_json(),
+        "gatherv_gb_s": files.to_json(),
+        "transfer_gb_s": alone.to_json(),
+        "in_memory_gb_s": memory.to_json(),
+    }))
 }

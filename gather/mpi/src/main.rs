@@ -5,31 +5,25 @@
 //! usage: dcgather DIRECTORY JOB, as `dcrun --gather=mpi` starts it. DIRECTORY/wanted lists what is wanted, a line each: subtask,
 //! attempt, length and checksum.
 
+mod files;
+mod transfer;
+
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::files::Dir;
-use dc_spool::result::{Dtype, Layout, Results, Writer};
+use files::{Copies, Found, Reused, Source, Wanted};
 use mpi::collective::SystemOperation;
-use mpi::datatype::Equivalence;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
-use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
+use transfer::Chunk;
 
-/// Small enough that a chunk is checksummed while it is still in the cache.
-const CHUNK_BYTES: usize = 256 << 10;
+/// The root's bid for a result that it has itself; the other processes bid their ranks, and the lowest bid wins.
+const AT_ROOT: i32 = -1;
 /// The owner of a result that no process has.
 const NOBODY: i32 = i32::MAX;
 /// How many numbers describe a wanted result.
 const FIELDS: usize = 4;
-
-#[derive(Clone, Copy)]
-struct Wanted {
-    subtask: SubtaskId,
-    attempt: Attempt,
-    meta: ResultMeta,
-}
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
@@ -45,184 +39,113 @@ fn main() -> ExitCode {
     let world = universe.world();
     // The spool directories of all jobs on a node have the same parent.
     let own = Path::new(&spool).with_file_name(job.to_string());
-    let gathering =
-        Gathering { world: &world, own: open(&own, job), directory: PathBuf::from(directory), job };
-    match gathering.run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("dcgather: {why}");
-            // Otherwise the other processes would wait for this one.
-            world.abort(1)
-        }
+    if let Err(why) = gather(&world, Source::new(files::open(&own, job)), Path::new(directory), job) {
+        abort(&world, &why);
     }
+    ExitCode::SUCCESS
 }
 
-fn open(directory: &Path, job: JobUuid) -> Option<Results> {
-    Results::open(&Dir::open(directory).ok()?, job).ok()
+/// Ends all processes, which would wait for this one otherwise.
+fn abort(world: &SimpleCommunicator, why: &str) -> ! {
+    eprintln!("dcgather: {why}");
+    world.abort(1)
 }
 
-struct Gathering<'a> {
-    world: &'a SimpleCommunicator,
-    /// The results on this node.
-    own: Option<Results>,
-    directory: PathBuf,
+fn gather(
+    world: &SimpleCommunicator,
+    mut source: Source,
+    directory: &Path,
     job: JobUuid,
+) -> Result<(), String> {
+    let me = world.rank();
+    let text = std::fs::read_to_string(directory.join("wanted")).ok();
+    let mut root = NOBODY;
+    world.all_reduce_into(&if text.is_some() { me } else { NOBODY }, &mut root, SystemOperation::min());
+    if root == NOBODY {
+        return Err(format!("no node sees {}", directory.display()));
+    }
+    let began = Instant::now();
+    let wanted = &tell_wanted(world, root, text.filter(|_| me == root))?;
+    let mut found: Vec<_> = wanted.iter().map(|one| source.find(one)).collect();
+    let shares = share_out(world, root, &found);
+    gather_found(world, root, &shares, &mut found);
+
+    let chunks_of = |process: i32| {
+        shares[process as usize].iter().flat_map(|at| transfer::chunks(*at, wanted[*at].meta.len))
+    };
+    let check = |chunk: Chunk, done| {
+        if let Err(why) = done {
+            abort(world, &format!("the result of subtask {}: {why}", wanted[chunk.payload].subtask));
+        }
+    };
+    let read =
+        |chunk: Chunk, buffer: &mut [u8]| check(chunk, source.read(&wanted[chunk.payload], chunk, buffer));
+    if me != root {
+        transfer::send(world, root, chunks_of(me), &mut Reused::default(), read);
+        return Ok(());
+    }
+    let found = wanted.iter().zip(found).map(as_committed).collect::<Result<Vec<_>, _>>()?;
+    let mut copies = Copies::new(files::open(directory, job).ok_or("the directory cannot be opened")?);
+    let write = |chunk: Chunk, bytes: &[u8]| {
+        check(chunk, copies.write(&wanted[chunk.payload], found[chunk.payload], chunk, bytes));
+    };
+    transfer::receive(world, (0..world.size()).map(chunks_of), &mut Reused::default(), read, write);
+    let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
+    println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
+    Ok(())
 }
 
-impl Gathering<'_> {
-    fn run(&self) -> Result<(), String> {
-        let me = self.world.rank();
-        let text = std::fs::read_to_string(self.directory.join("wanted")).ok();
-        let mut root = NOBODY;
-        let seen = if text.is_some() { me } else { NOBODY };
-        self.world.all_reduce_into(&seen, &mut root, SystemOperation::min());
-        if root == NOBODY {
-            return Err(format!("no node sees {}", self.directory.display()));
-        }
-        let began = Instant::now();
-        let wanted = self.tell_wanted(root, text.filter(|_| me == root))?;
-        let heads: Vec<u64> = wanted.iter().map(|one| self.head(one).unwrap_or(0)).collect();
-        let has = |head: &u64| if *head > 0 { me } else { NOBODY };
-        let owners = self.reduced(&heads.iter().map(has).collect::<Vec<_>>(), SystemOperation::min());
-        let heads = self.reduced(&heads, SystemOperation::max());
-        if me != root {
-            return self.send(&wanted, &owners, root);
-        }
-        self.receive(&wanted, &heads, &owners)?;
-        if let Some(at) = owners.iter().position(|owner| *owner == NOBODY) {
-            return Err(format!("no node has the result of subtask {}", wanted[at].subtask));
-        }
-        let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
-        println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
-        Ok(())
-    }
+fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> Result<Vec<Wanted>, String> {
+    let numbers =
+        |line: &str| -> Option<Vec<u64>> { line.split(' ').map(|word| word.parse().ok()).collect() };
+    let lines = text.iter().flat_map(|text| text.lines());
+    let lines: Option<Vec<_>> = lines.map(|line| numbers(line).filter(|line| line.len() == FIELDS)).collect();
+    let mut all = lines.ok_or("the list of what is wanted cannot be read")?.concat();
+    let mut count = all.len() as u64;
+    let root = world.process_at_rank(root);
+    root.broadcast_into(&mut count);
+    all.resize(count as usize, 0);
+    root.broadcast_into(&mut all[..]);
+    let wanted = |one: &[u64]| Wanted {
+        subtask: SubtaskId(one[0] as u32),
+        attempt: Attempt(one[1] as u32),
+        meta: ResultMeta { len: one[2], crc: one[3] as u32 },
+    };
+    Ok(all.chunks_exact(FIELDS).map(wanted).collect())
+}
 
-    fn reduced<T: Equivalence + Default + Clone>(&self, values: &[T], operation: SystemOperation) -> Vec<T> {
-        let mut all = vec![T::default(); values.len()];
-        self.world.all_reduce_into(values, &mut all[..], operation);
-        all
+/// The results that each process reads, as indices. With a shared directory several have the same ones.
+fn share_out(world: &SimpleCommunicator, root: i32, found: &[Option<Found>]) -> Vec<Vec<usize>> {
+    let bid = if world.rank() == root { AT_ROOT } else { world.rank() };
+    let bids: Vec<_> = found.iter().map(|found| found.map_or(NOBODY, |_| bid)).collect();
+    let mut owners = vec![NOBODY; bids.len()];
+    world.all_reduce_into(&bids[..], &mut owners[..], SystemOperation::min());
+    let mut shares = vec![Vec::new(); world.size() as usize];
+    for (at, owner) in owners.into_iter().enumerate().filter(|(_, owner)| *owner != NOBODY) {
+        shares[if owner == AT_ROOT { root } else { owner } as usize].push(at);
     }
+    shares
+}
 
-    fn tell_wanted(&self, root: i32, text: Option<String>) -> Result<Vec<Wanted>, String> {
-        let numbers =
-            |line: &str| -> Option<Vec<u64>> { line.split(' ').map(|word| word.parse().ok()).collect() };
-        let lines = text.iter().flat_map(|text| text.lines());
-        let lines: Option<Vec<_>> =
-            lines.map(|line| numbers(line).filter(|line| line.len() == FIELDS)).collect();
-        let mut all = lines.ok_or("the list of what is wanted cannot be read")?.concat();
-        let mut count = all.len() as u64;
-        let root = self.world.process_at_rank(root);
-        root.broadcast_into(&mut count);
-        all.resize(count as usize, 0);
-        root.broadcast_into(&mut all[..]);
-        let wanted = |one: &[u64]| Wanted {
-            subtask: SubtaskId(one[0] as u32),
-            attempt: Attempt(one[1] as u32),
-            meta: ResultMeta { len: one[2], crc: one[3] as u32 },
-        };
-        Ok(all.chunks_exact(FIELDS).map(wanted).collect())
+/// Adds the sizes and checksums of the other processes' shares to the root's, by one MPI_Gather.
+fn gather_found(world: &SimpleCommunicator, root: i32, shares: &[Vec<usize>], found: &mut [Option<Found>]) {
+    let others = shares.iter().enumerate().filter(|(process, _)| *process != root as usize);
+    let longest = others.clone().map(|(_, share)| share.len()).max().unwrap_or(0).max(1);
+    let mut own: Vec<_> = shares[world.rank() as usize].iter().filter_map(|at| found[*at]).collect();
+    own.resize(longest, Found::default());
+    if world.rank() != root {
+        return world.process_at_rank(root).gather_into(own.as_flattened());
     }
-
-    /// The kind of a result as a number above 0, if this node has the result as it was committed.
-    fn head(&self, one: &Wanted) -> Option<u64> {
-        let reader = self.own.as_ref()?.reader(one.subtask, one.attempt).ok()?;
-        let head = reader.head();
-        let kind = 1 << 48 | (head.dtype as u64) << 40 | (head.layout as u64) << 32;
-        (reader.meta() == one.meta).then_some(kind | u64::from(head.values_per_cell))
-    }
-
-    fn send(&self, wanted: &[Wanted], owners: &[i32], root: i32) -> Result<(), String> {
-        let root = self.world.process_at_rank(root);
-        let mut bytes = vec![0; CHUNK_BYTES];
-        for (one, _) in wanted.iter().zip(owners).filter(|(_, owner)| **owner == self.world.rank()) {
-            self.read(one, &mut bytes, |piece| {
-                root.send(piece);
-                Ok(())
-            })?;
+    let mut all = vec![Found::default(); longest * shares.len()];
+    world.this_process().gather_into_root(own.as_flattened(), all.as_flattened_mut());
+    for (process, share) in others {
+        for (at, one) in share.iter().zip(&all[process * longest..]) {
+            found[*at] = Some(*one);
         }
-        Ok(())
     }
+}
 
-    fn read(
-        &self,
-        one: &Wanted,
-        bytes: &mut [u8],
-        mut each: impl FnMut(&[u8]) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let failed =
-            |error: &dyn std::fmt::Display| format!("the result of subtask {}: {error}", one.subtask);
-        let own = self.own.as_ref().ok_or_else(|| failed(&"it is gone"))?;
-        let reader = own.reader(one.subtask, one.attempt).map_err(|error| failed(&error))?;
-        let mut at = 0;
-        while at < one.meta.len {
-            let count = usize::try_from(one.meta.len - at).unwrap_or(usize::MAX).min(bytes.len());
-            reader.read_at(at, &mut bytes[..count]).map_err(|error| failed(&error))?;
-            each(&bytes[..count])?;
-            at += count as u64;
-        }
-        Ok(())
-    }
-
-    fn receive(&self, wanted: &[Wanted], heads: &[u64], owners: &[i32]) -> Result<(), String> {
-        let into = open(&self.directory, self.job).ok_or("the directory cannot be opened")?;
-        let failed = |one: &Wanted, error: &dyn std::fmt::Display| {
-            format!("the result of subtask {}: {error}", one.subtask)
-        };
-        let begin = |at: usize| -> Result<Writer, String> {
-            let (one, head) = (&wanted[at], heads[at]);
-            let kind = Dtype::from_number((head >> 40) as u8).zip(Layout::from_number((head >> 32) as u8));
-            let (dtype, layout) = kind.ok_or_else(|| failed(one, &"its type is not known"))?;
-            into.writer(one.subtask, one.attempt, dtype, layout, head as u32)
-                .map_err(|error| failed(one, &error))
-        };
-        let end = |at: usize, writer: Writer| -> Result<(), String> {
-            let one = &wanted[at];
-            if writer.meta() != one.meta {
-                return Err(failed(one, &"what came is not what was committed"));
-            }
-            writer.finish_hint().map(drop).map_err(|error| failed(one, &error))
-        };
-        // Each process sends its results in this order.
-        let mut from: Vec<VecDeque<usize>> = vec![VecDeque::new(); self.world.size() as usize];
-        let mut bytes = vec![0; CHUNK_BYTES];
-        let mut left = 0;
-        for (at, owner) in owners.iter().enumerate().filter(|(_, owner)| **owner != NOBODY) {
-            let one = &wanted[at];
-            if one.meta.len == 0 {
-                end(at, begin(at)?)?;
-            } else if *owner == self.world.rank() {
-                let mut writer = begin(at)?;
-                self.read(one, &mut bytes, |piece| {
-                    writer.append(piece).map_err(|error| failed(one, &error))
-                })?;
-                end(at, writer)?;
-            } else {
-                from[*owner as usize].push_back(at);
-                left += 1;
-            }
-        }
-        let mut open: Vec<Option<Writer>> = from.iter().map(|_| None).collect();
-        while left > 0 {
-            let (message, status) = self.world.any_process().matched_probe();
-            let count = status.count(u8::equivalent_datatype()) as usize;
-            let process = status.source_rank() as usize;
-            let Some(at) = from[process].front().copied().filter(|_| count <= bytes.len()) else {
-                return Err(format!("process {process} sends what nobody asked for"));
-            };
-            message.matched_receive_into(&mut bytes[..count]);
-            let mut writer = match open[process].take() {
-                Some(writer) => writer,
-                None => begin(at)?,
-            };
-            writer.append(&bytes[..count]).map_err(|error| failed(&wanted[at], &error))?;
-            if writer.meta().len < wanted[at].meta.len {
-                open[process] = Some(writer);
-            } else {
-                end(at, writer)?;
-                from[process].pop_front();
-                left -= 1;
-            }
-        }
-        Ok(())
-    }
+fn as_committed((one, found): (&Wanted, Option<Found>)) -> Result<Found, String> {
+    let found = found.filter(|[len, crc, ..]| (*len, *crc) == (one.meta.len, one.meta.crc.into()));
+    found.ok_or_else(|| format!("no node has the committed result of subtask {}", one.subtask))
 }

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const FALLBACK: &str = "results do not come by MPI, and are fetched from their nodes";
-/// Two results on each host; the second is empty.
-const KERNEL: &str = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? BYTES : 0))";
+/// Four results, of which one on each host is not empty. As a gang the ranks have fixed hosts.
+const KERNEL: &str =
+    "echo on $(hostname) $DC_SUBTASK >&2; yes $DC_SUBTASK | head -c $((DC_SUBTASK % 2 ? 0 : BYTES))";
 const BYTES: usize = 9_000_000;
 
 fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
@@ -27,7 +28,7 @@ fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
 }
 
 fn job<'a>(cluster: &'a Cluster, program: &Path, bytes: usize) -> Order<'a> {
-    let options = "-n 4 -N 2 -m cyclic --gather=mpi --result=stdout --merge concat:merged sh -c";
+    let options = "--mpi=native -n 4 -N 2 -m block --gather=mpi --result=stdout --merge concat:merged sh -c";
     cluster
         .ask(0, "dcrun")
         .words(options)
@@ -41,12 +42,20 @@ fn finish(cluster: &Cluster, dcrun: Inside) -> String {
     let said = dcrun.finish().ends_with(0).err;
     let merged = cluster.net.shared().join("merged");
     assert!(
-        fs::read_to_string(&merged).unwrap() == ["0\n", "1\n"].map(|line| line.repeat(BYTES / 2)).concat(),
+        fs::read_to_string(&merged).unwrap() == ["0\n", "2\n"].map(|line| line.repeat(BYTES / 2)).concat(),
         "{said}"
     );
     fs::remove_file(merged).unwrap();
     assert!(!said.contains("computed again"), "{said}");
+    assert_both_hosts_had_data(&said);
     said
+}
+
+/// Otherwise the root might have read all data itself.
+fn assert_both_hosts_had_data(said: &str) {
+    for host in ["n1", "n2"] {
+        assert!([0, 2].iter().any(|subtask| said.contains(&format!("on {host} {subtask}"))), "{said}");
+    }
 }
 
 #[test]
@@ -59,6 +68,27 @@ fn a_gather_that_fails_or_hangs_costs_no_result() {
     fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
     let said = finish(&cluster, job(&cluster, &hangs, BYTES).env("DC_MPI_TIMEOUT", "1").start());
     assert!(said.contains(FALLBACK) && said.contains("DC_MPI_TIMEOUT"), "{said}");
+    cluster.ends_clean();
+}
+
+/// A script in front of dcgather damages a result on the sender's host.
+#[test]
+fn a_result_that_arrives_damaged_is_fetched_again() {
+    let Some((cluster, [program, _])) = start("a damaged result") else { return };
+    let damages = cluster.net.shared().join("damages");
+    let script = format!(
+        r#"#!/bin/sh -e
+        mkdir -p copy$DC_RANK && cp -r "$(dirname $DC_SPOOL)/$2" copy$DC_RANK
+        for file in $(find copy$DC_RANK -name '*.result' -size +1M); do
+            [ $DC_RANK = 0 ] || printf x | dd of=$file bs=1 seek=500000 conv=notrunc status=none
+        done
+        DC_SPOOL=copy$DC_RANK/own exec {} "$@""#,
+        program.display()
+    );
+    fs::write(&damages, script).unwrap();
+    fs::set_permissions(&damages, fs::Permissions::from_mode(0o755)).unwrap();
+    let said = finish(&cluster, job(&cluster, &damages, BYTES).start());
+    assert!(said.contains(FALLBACK) && said.contains("wrong checksum"), "{said}");
     cluster.ends_clean();
 }
 
@@ -108,9 +138,10 @@ fn a_process_sends_more_than_2_gib() {
     for program in &programs {
         let said = job(&cluster, program, bytes).start().finish_within(limit).ends_with(0).err;
         assert!(!said.contains(FALLBACK), "{said}");
-        let same = format!("for i in 0 1; do yes $i | head -c {bytes}; done | cmp - merged && rm merged");
+        assert_both_hosts_had_data(&said);
+        let same = format!("for i in 0 2; do yes $i | head -c {bytes}; done | cmp - merged && rm merged");
         cluster.ask(0, "sh").arg("-c").arg(same).start().finish_within(limit).ends_with(0);
     }
-    println!("trust: a result sent by MPI: {bytes} bytes");
+    println!("trust: a result sent by MPI to another host: {bytes} bytes");
     cluster.ends_clean();
 }
