@@ -38,14 +38,15 @@ array() {
 }
 
 # Both launchers run the same blocks, without checkpoints. Ranks of different nodes share this machine's cores.
+# Each gets both cores of its node: dc would confine all four to CPU 0 otherwise, and this Slurm confines nothing.
 shallow() {
     local mask=$SOURCE/examples/ocean/sea-mask-1deg.pbm turn
     export OMPI_MCA_mpi_yield_when_idle=1 DC_CHECKPOINT_INTERVAL=3600
     make -sC "$SOURCE/examples/shallow" MPICC=mpicc.openmpi DC_LIB="${PATH%%:*}" OUT="$PWD" "$PWD/shallow"
     dcrun -q -n 4 --domain "$mask" sh -c 'export -p | grep -E " DC_(SUBTASK|CELLS|BLOCK|GRID|DOMAIN.*)=" >block.$DC_SUBTASK'
     for ((turn = 0; turn < repeats; turn += 2)); do
-        measure shallow 1 dcrun -q -N 4 -n 4 --ntasks-per-node 1 --bind none --domain "$mask" ./shallow 6
-        measure pmix 1 srun --overlap --mpi=pmix -N4 -n4 sh -c '. ./block.$SLURM_PROCID; DC_SPOOL=$(mktemp -d) exec ./shallow 6'
+        measure shallow 1 dcrun -q -N 4 -n 4 -c 2 --domain "$mask" ./shallow 6
+        measure pmix 1 srun --overlap --mpi=pmix -N4 -n4 -c2 sh -c '. ./block.$SLURM_PROCID; DC_SPOOL=$(mktemp -d) exec ./shallow 6'
     done
 }
 
