@@ -184,6 +184,25 @@ fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
     cluster.ends_clean();
 }
 
+#[test]
+fn a_gang_that_can_never_be_seated_is_refused() {
+    let Some((_, kernel)) = kernels().pop() else { return };
+    let Some(cluster) = Cluster::start("impossible gangs", Plan::new(2, 2).lease_ms(60_000)) else { return };
+    for (options, says) in [
+        ("-n 2 -N 2 --mpi=exec", "on one node"),
+        ("-n 2 --ntasks-per-node 1 --mpi=exec", "on one node"),
+        ("-n 1 -N 2", "raise -n"),
+        ("-n 3 -N 1", "room for 2 with its -N"),
+        ("-n 3 --ntasks-per-node 1", "room for 2 with its --ntasks-per-node"),
+        ("-n 3 -w n1", "room for 2"),
+        ("-n 3 -x n1", "room for 2"),
+    ] {
+        let said = cluster.ask(0, "dcrun").words(options).arg(&kernel).run().ends_with(125).err;
+        assert!(said.contains(says), "{options}: {said}");
+    }
+    cluster.ends_clean();
+}
+
 fn sorted(ended: &Ended) -> Vec<&str> {
     let mut lines: Vec<&str> = ended.out.lines().collect();
     lines.sort_unstable();

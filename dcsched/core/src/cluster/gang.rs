@@ -6,11 +6,77 @@ use super::keep::Whole;
 use super::room::Offer;
 use super::{Action, Cluster, JobId, NodeId};
 use crate::auto_cores::ranks_on_node;
-use crate::job::{Appetite, Event as JobEvent, Spread};
+use crate::job::{Appetite, Event as JobEvent, JobSpec, Spread, gang_spread};
 use dc_model::Tick;
 use dc_model::cluster::NodeWants;
 
+/// Refuses a gang that would wait for ever, and keep nodes from other jobs. `sizes`: cores and memory of each node;
+/// `of` says whose nodes they are.
+pub(super) fn check_layout(
+    spec: &JobSpec,
+    wants: &NodeWants,
+    sizes: Vec<(u32, u64)>,
+    of: &str,
+) -> Result<(), String> {
+    let [nodes_max, per_node] =
+        [wants.nodes_max, wants.ranks_per_node].map(|most| if most == 0 { u32::MAX } else { most });
+    let (ranks, nodes) = (spec.options.ranks, wants.nodes_min);
+    if !spec.may_spread() && (nodes > 1 || per_node < ranks) {
+        return Err("an MPI's own launcher starts all ranks on one node: leave out -N and --ntasks-per-node, or give \
+                    --mpi=native".to_owned());
+    }
+    if nodes > ranks {
+        return Err(format!(
+            "it wants {nodes} nodes (-N), and has MPI ranks for {ranks}: raise -n, or lower -N"
+        ));
+    }
+    let Some(mut left) = Some(spec).filter(|spec| spec.may_spread()).and_then(gang_spread) else {
+        return Ok(());
+    };
+    let ranks = left.count();
+    let room = |(cores, memory): (u32, u64)| {
+        let most = per_node.min(cores / left.least_cores().max(1));
+        (memory.checked_div(left.mem_bytes).map_or(most, |fitting| fitting.min(most.into()) as u32), cores)
+    };
+    let mut rooms: Vec<_> = sizes.into_iter().map(room).collect();
+    rooms.sort_unstable();
+    for (ranks_max, cores) in rooms.into_iter().rev().take(nodes_max as usize) {
+        left.seat(cores, ranks_max);
+    }
+    if left.ranks.is_empty() {
+        return Ok(());
+    }
+    let limits = [
+        (wants.nodes_max > 0, "-N"),
+        (wants.ranks_per_node > 0, "--ntasks-per-node"),
+        (!wants.only.is_empty(), "-w"),
+        (!wants.except.is_empty(), "-x"),
+        (left.mem_bytes > 0, "--mem"),
+    ];
+    let limits: Vec<_> = limits.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)).collect();
+    let with = if limits.is_empty() { String::new() } else { format!(" with its {}", limits.join(" and ")) };
+    Err(format!(
+        "its {ranks} MPI ranks run at once, and all nodes{of} have room for {}{with}",
+        ranks - left.count()
+    ))
+}
+
 impl Cluster {
+    /// Cores and memory of the nodes that `-w` and `-x` leave; `unheard` for those that have not registered since a restart.
+    pub(super) fn sizes_for(&self, queue: usize, wants: &NodeWants, unheard: (u32, u64)) -> Vec<(u32, u64)> {
+        let is_left =
+            |name| (wants.only.is_empty() || wants.only.contains(name)) && !wants.except.contains(name);
+        let size = |id| match self.nodes.get(&id).map(|node| &node.cores) {
+            Some(cores) if cores.all() > 0 => (cores.all(), cores.memory_bytes()),
+            _ => unheard,
+        };
+        let nodes = self.nodes_of(queue).filter(|id| is_left(&self.durable.nodes[id].name));
+        nodes
+            .map(size)
+            .chain(self.sizes_on_demand(queue).iter().copied().filter(|_| wants.only.is_empty()))
+            .collect()
+    }
+
     pub(super) fn serve_gang(
         &mut self,
         now: Tick,

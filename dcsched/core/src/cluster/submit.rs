@@ -3,7 +3,7 @@
 use super::allocation::LiveAllocation;
 use super::durable::Kept;
 use super::{Action, Cluster, JobId, NodeId, Request, Submission, Told};
-use crate::job::{Event as JobEvent, Job, JobPhase, Most, gang_spread};
+use crate::job::{Event as JobEvent, Job, JobPhase, Most};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{StopReason, Tick, exit};
 
@@ -240,17 +240,6 @@ impl Cluster {
                 "it needs {cores} cores on a node, and the largest{of} has {largest}: {what}"
             ));
         }
-        let mut left = Some(spec).filter(|spec| spec.may_spread()).and_then(gang_spread).unwrap_or_default();
-        let ranks = left.count();
-        for (cores, _) in &known {
-            left.seat(*cores, u32::MAX);
-        }
-        if !left.ranks.is_empty() {
-            let places = ranks - left.count();
-            return Err(format!(
-                "its {ranks} MPI ranks run at once, and all nodes{of} have room for {places}"
-            ));
-        }
         let (memory, there) = (most.mem_bytes, known.iter().map(|(_, memory)| *memory).max().unwrap_or(0));
         if memory > there {
             return Err(format!(
@@ -262,6 +251,11 @@ impl Cluster {
         let nodes = held.unwrap_or_else(|| self.nodes_of(queue).count() + self.sizes_on_demand(queue).len());
         if nodes_min as usize > nodes {
             return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));
+        }
+        if spec.is_gang() {
+            let sizes =
+                if allocation.is_some() { known } else { self.sizes_for(queue, wants, (largest, there)) };
+            super::gang::check_layout(spec, wants, sizes, of)?;
         }
         Ok(())
     }
