@@ -141,7 +141,6 @@ pub enum ToStarter {
     FenceWanted(FenceId),
     /// The parts of this exchange exceed [`Fence::BYTES_MAX`].
     FenceTooLarge(FenceId),
-    /// Kill everything at once.
     KillAll,
     /// Nothing more will be launched: the starter ends once all attempts have ended and all output is sent
     /// (and, if it serves, acknowledged).

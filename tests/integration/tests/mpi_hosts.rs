@@ -155,7 +155,7 @@ fn cores_by_cost_fit_the_nodes_and_a_faster_node_gets_more_subtasks() {
     cluster.ends_clean();
 }
 
-/// Rank 0 passes a barrier and ends, while the answer to rank 1 is lost with dcd and dcsched. Barrier 2 shows that
+/// Rank 0 goes on to the next barrier, while the answer to rank 1 is lost with dcd and dcsched. Barrier 2 shows that
 /// rank 1's part of barrier 1 has arrived before that.
 #[test]
 fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
@@ -169,7 +169,8 @@ fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
         else
             say barrier_in group=0,1:2; hear; until [ -e go ]; do sleep 0.05; done
             say put key=k value=v; hear; say barrier_in group=0,1:1; hear; echo passed
-        fi"#;
+        fi
+        say barrier_in group=0,1:1; hear"#;
     let running = cluster.ask(0, "dcrun").words("--mpi=native -n 2 sh -c").arg(script).start();
     running.prints("waits");
     let waiting = usize::from(running.out().contains("n2"));
