@@ -243,6 +243,13 @@ impl World {
         let mut events: Vec<Event> = part.into_iter().map(|part| Event::PartJoined(Box::new(part))).collect();
         events.extend(adopted);
         let ended: Vec<Ended> = self.nodes.ended_on(node).cloned().collect();
+        events.extend(ended.iter().map(|&Ended { subtask, attempt, rank, .. }| Event::Ran {
+            subtask,
+            attempt,
+            rank,
+            cpus: Default::default(),
+            node,
+        }));
         events.extend(ended.iter().map(|ended| self.told(ended)));
         self.step(events);
         if self.random.chance(500) {

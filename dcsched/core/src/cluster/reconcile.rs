@@ -112,7 +112,7 @@ impl Cluster {
         self.set_opened(id, node, true);
         let mut known = BTreeSet::new();
         let mut owed = BTreeSet::new();
-        let mut adoptable = Vec::new();
+        let (mut adoptable, mut ran) = (Vec::new(), Vec::new());
         for held in held {
             let Some(live) = self.jobs.get(&id) else { return };
             let Some(job) = &live.job else { return };
@@ -125,6 +125,7 @@ impl Cluster {
                 let stops = self.nodes.get(&node).and_then(|there| there.stops.get(&id));
                 if held.ended {
                     owed.insert((subtask, attempt));
+                    ran.push(JobEvent::Ran { subtask, attempt, rank: held.rank, cpus: held.cpus, node });
                 } else if let Some(signal) = stops.and_then(|stops| stops.get(&(subtask, attempt))) {
                     out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: *signal });
                 }
@@ -134,6 +135,10 @@ impl Cluster {
             } else if !held.ended {
                 out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
             }
+        }
+        if !ran.is_empty() {
+            self.note_begun(now, id, out);
+            self.step_job_all(now, id, ran, out);
         }
         if self.counting(id).is_some_and(|job| !job.spec().is_gang()) {
             // A part for each rank, which then has exactly the devices that the rank uses.

@@ -113,3 +113,19 @@ fn a_stop_is_repeated_when_the_node_is_back() {
     world.obeys_stop(cancelled, 0);
     assert_eq!(status(&world, cancelled), Some(143));
 }
+
+#[test]
+fn a_launch_that_missed_the_disk_is_recorded_with_its_node() {
+    let mut before = World::new();
+    let node = before.node("a", 1);
+    let job = before.submit(1, &[1]);
+    let is_launch = |record: &_| matches!(record, ClusterRecord::Job { record: Record::Launched { .. }, .. });
+    let lost = before.records.split_off(before.records.iter().position(is_launch).unwrap());
+    let mut world = restarted(before);
+    world.register("a", 1, 1);
+    has(&mut world, node, 1, vec![ended(1)]);
+    world.ends(job, 0, OK);
+    assert!(world.records.contains(&lost[0]), "{:?}", world.records);
+    assert!(world.cluster.job(job).unwrap().first_launch().is_some());
+    assert_eq!(status(&world, job), Some(0));
+}

@@ -2,7 +2,7 @@
 
 use crate::place::Placement;
 use crate::seats::PartSpec;
-use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId};
+use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -121,6 +121,14 @@ pub enum Event {
         part: u32,
         /// Its cores, as [`Placement::cores`] has them.
         cores: Vec<u32>,
+    },
+    /// A node announces the end of an attempt that ran there while the scheduler was away.
+    Ran {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        rank: Rank,
+        cpus: CpuSet,
+        node: u32,
     },
     /// Every node has reported or is lost: attempts still unknown since [`Event::TakeUp`] are not running.
     GiveUpUnknown {

@@ -88,7 +88,7 @@ impl Gang {
     }
 
     /// Takes over which rank has which subtask: the number of ranks and their speeds are not in the journal.
-    fn take_over(&mut self, launched: impl Iterator<Item = (SubtaskId, Rank)>, subtasks: &[Need]) {
+    pub(super) fn take_over(&mut self, launched: impl Iterator<Item = (SubtaskId, Rank)>, subtasks: &[Need]) {
         let ranks: BTreeMap<SubtaskId, Rank> =
             launched.filter(|(_, rank)| rank.0 < self.lists.len() as u32).collect();
         if !self.lists_vary || ranks.is_empty() {

@@ -205,7 +205,7 @@ impl Job {
             } => {
                 // The ranks of a gang wait for each other: their run time does not depend on their own cells
                 // alone.
-                let is_it = self.is_heard(subtask, attempt, out);
+                let is_it = self.is_heard(subtask, attempt);
                 if is_it && outcome.success() && !stopped && self.gang.is_none() {
                     self.observe(subtask, ran_ns);
                     self.follow_time(ran_ns, out);
@@ -219,7 +219,7 @@ impl Job {
                 }
             }
             Event::Measured { subtask, attempt, ran_ns, kept_ns } => {
-                if self.is_heard(subtask, attempt, out) {
+                if self.is_heard(subtask, attempt) {
                     let ended_ns = now;
                     let kept_ns = kept_ns.min(ran_ns);
                     self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
@@ -227,7 +227,7 @@ impl Job {
             }
             Event::Horizon { left_ns } => self.live.horizon_ns = Some(left_ns),
             Event::Peak { subtask, attempt, bytes } => {
-                if self.is_heard(subtask, attempt, out) {
+                if self.is_heard(subtask, attempt) {
                     self.follow_memory(subtask, bytes, out);
                 }
             }
@@ -251,6 +251,9 @@ impl Job {
             Event::TakeUp => self.on_take_up(out),
             Event::Adopted { subtask, attempt, rank, part, cores } => {
                 self.on_adopted(Adopted { subtask, attempt, rank, part, cores: &cores }, out);
+            }
+            Event::Ran { subtask, attempt, rank, cpus, node } => {
+                self.on_ran((subtask, attempt), rank, cpus, node, out)
             }
             Event::GiveUpUnknown { node } => self.on_give_up_unknown(node, out),
         }

@@ -52,7 +52,7 @@ impl Job {
         from: Option<Restart>,
         out: &mut Vec<Action>,
     ) {
-        if from.is_some() && self.is_heard(subtask, attempt, out) {
+        if from.is_some() && self.is_heard(subtask, attempt) {
             self.commit(Record::Started { subtask, attempt, from }, out);
         }
     }
@@ -77,7 +77,7 @@ impl Job {
         if self.is_cancelled(subtask) && self.is_running(subtask, attempt) {
             return self.live.on_ended(subtask);
         }
-        if !self.is_heard(subtask, attempt, out) {
+        if !self.is_heard(subtask, attempt) {
             return;
         }
         if self.gang.is_some() {
@@ -199,9 +199,10 @@ impl Job {
 
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
-    pub(super) fn is_heard(&mut self, subtask: SubtaskId, attempt: Attempt, out: &mut Vec<Action>) -> bool {
+    pub(super) fn is_heard(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.is_running(subtask, attempt) && !self.is_cancelled(subtask)
-            || self.is_heard_of(subtask, attempt, out)
+            || self.is_unknown(subtask, attempt)
+                && self.durable.entries[subtask.index()].phase == super::Phase::Computing
     }
 }
 

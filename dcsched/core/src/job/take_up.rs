@@ -99,35 +99,24 @@ impl Job {
         true
     }
 
-    /// Whether this attempt is unknown since the restart. If so, and its launch is not in the journal, the
-    /// launch is recorded now: the report proves it.
-    pub(super) fn is_heard_of(
+    /// Records a launch that did not reach the disk: output and result are fetched from the node that it names.
+    pub(super) fn on_ran(
         &mut self,
-        subtask: SubtaskId,
-        attempt: Attempt,
+        (subtask, attempt): (SubtaskId, Attempt),
+        rank: Rank,
+        cpus: CpuSet,
+        node: u32,
         out: &mut Vec<Action>,
-    ) -> bool {
-        let entry = self.durable.entries.get(subtask.index());
-        let Some(phase) = entry.filter(|entry| entry.attempt == attempt).map(|entry| entry.phase) else {
-            return false;
-        };
-        if !self.live.unknown.contains(subtask) {
-            return false;
+    ) {
+        if !self.is_unknown(subtask, attempt) || self.durable.entries[subtask.index()].phase != Phase::Granted
+        {
+            return;
         }
-        if phase == Phase::Granted {
-            let rank = self.presumed_rank(subtask);
-            self.commit(Record::Launched { subtask, attempt, rank, cpus: CpuSet::new(), node: 0 }, out);
+        if let Some(gang) = self.gang.as_mut().filter(|gang| gang.rank_of(subtask) != Some(rank)) {
+            gang.take_over([(subtask, rank)].into_iter(), &self.spec.needs);
         }
-        true
-    }
-
-    /// The lane that a subtask must have had, as far as is known.
-    fn presumed_rank(&self, subtask: SubtaskId) -> Rank {
-        match &self.gang {
-            Some(gang) => gang.rank_of(subtask).unwrap_or_default(),
-            None if self.spec.options.ranks as usize == self.spec.needs.len() => Rank(subtask.0),
-            None => Rank(0),
-        }
+        self.live.unknown.insert(subtask, Some(node), None);
+        self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
     }
 
     /// Gives up attempts that no node has reported: those launched on this node, or all.

@@ -71,6 +71,7 @@ pub struct Ended {
     pub attempt: Attempt,
     pub outcome: Outcome,
     pub stopped: bool,
+    pub rank: Rank,
     node: u32,
     is_told: bool,
 }
@@ -148,7 +149,15 @@ impl Nodes {
         for process in self.processes.iter_mut().filter(|process| process.after == Some((subtask, attempt))) {
             process.after = gone.after;
         }
-        self.ended.push(Ended { subtask, attempt, outcome, stopped, node: gone.node, is_told: false });
+        self.ended.push(Ended {
+            subtask,
+            attempt,
+            outcome,
+            stopped,
+            rank: gone.rank,
+            node: gone.node,
+            is_told: false,
+        });
         true
     }
 
