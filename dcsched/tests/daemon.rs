@@ -6,7 +6,7 @@ mod daemon_support;
 use daemon_support::*;
 use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::node::Held;
-use dc_model::cluster::{FromClient, NodeState, ToClient};
+use dc_model::cluster::{FromClient, NodeState, ToClient, cron};
 use dc_model::wire::{FromStarter, Launch};
 use dc_model::{Outcome, Record};
 use std::time::{Duration, Instant};
@@ -407,4 +407,23 @@ fn a_large_job_is_taken_beside_the_loop_and_shown_when_it_has_ended() {
         subtasks.iter().map(|row| (row.subtask.0, &*row.state)).collect::<Vec<_>>(),
         [(19_999, "split")]
     );
+}
+
+/// A follower that got the end first would leave without the job's output.
+#[test]
+fn the_end_of_a_job_never_overtakes_its_state() {
+    let daemon = Daemon::started("");
+    let mut client = daemon.client();
+    let id = client.submitted(&record(1, 1));
+    daemon.node("a", 1).work(1).unwrap();
+    follow(&mut client, id);
+    for round in 0..20 {
+        // A record that is no decision is on its way to the disk.
+        let table = cron::Table { text: format!("# {round}"), entries: Vec::new() };
+        client.send(&FromClient::Cron { request: 1, ask: cron::Ask::Install(table) }).unwrap();
+        client.send(&FromClient::Attach { request: 2, job: WhichJob::Id(id), after: 0 }).unwrap();
+        let answers = std::iter::repeat_with(|| client.receive().unwrap());
+        let before: Vec<_> = answers.take_while(|answer| !matches!(answer, ToClient::Ended { .. })).collect();
+        assert!(before.iter().any(|answer| matches!(answer, ToClient::Attached { .. })), "{before:?}");
+    }
 }

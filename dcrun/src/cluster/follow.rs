@@ -112,7 +112,7 @@ pub struct Follower {
 
     pub(super) reach: Arc<dyn Reach>,
     pub(super) streams: Streams,
-    /// Nodes are still to be asked for output from before this process attached.
+    /// This process has missed launches, so every node is asked for output, also one that is listed later.
     pub(super) asks_nodes: bool,
     /// Whether ranks' output comes here at all.
     pub(super) has_output: bool,

@@ -5,7 +5,7 @@ use super::follow::{Coming, Finish, Follower, Notice};
 use crate::events::Event;
 use crate::front::{Driver, Ended, Front, Lane, warning_ns};
 use dc_model::cluster::client::{FromClient, ToClient};
-use dc_model::cluster::{JobRow, NodeState, SubtaskRow};
+use dc_model::cluster::{JobRow, NodeRow, NodeState, SubtaskRow};
 use dc_model::wire::{FrameBuffer, FromStarter};
 use dc_model::{GiveUp, Outcome, Record, StopReason, exit};
 use nix::sys::signal::Signal;
@@ -56,6 +56,7 @@ impl Follower {
             ToClient::Ended { status, .. } => drop(self.finish.get_or_insert(Finish::Job(status))),
             ToClient::Nodes { nodes, .. } => {
                 nodes.iter().for_each(|row| self.streams.node(row));
+                self.ask_nodes(nodes.iter());
                 self.front.job.on_nodes(nodes);
                 self.share_nodes();
             }
@@ -80,7 +81,7 @@ impl Follower {
     }
 
     fn on_attached(&mut self, seq: u64, state: &[u8]) {
-        self.ask_nodes();
+        self.ask_nodes(self.front.job.nodes());
         if !state.is_empty() && seq > self.front.job.seq() {
             // The scheduler no longer keeps the decisions that this follower lacks: its state replaces them.
             self.take_coming();
@@ -94,7 +95,7 @@ impl Follower {
                     self.take_up_running();
                     // Attempts may have begun and ended meanwhile.
                     self.asks_nodes = self.has_output;
-                    self.ask_nodes();
+                    self.ask_nodes(self.front.job.nodes());
                 }
                 Err(_) => self.contradict(seq),
             }
@@ -112,9 +113,9 @@ impl Follower {
     }
 
     /// Any node may keep output that no command has fetched.
-    fn ask_nodes(&mut self) {
-        if std::mem::take(&mut self.asks_nodes) {
-            let alive = self.front.job.nodes().filter(|row| row.state != NodeState::Lost);
+    fn ask_nodes<'a>(&self, nodes: impl Iterator<Item = &'a NodeRow>) {
+        if self.asks_nodes {
+            let alive = nodes.filter(|row| row.state != NodeState::Lost);
             alive.for_each(|row| self.streams.ask(row));
         }
     }
@@ -215,9 +216,9 @@ impl Follower {
                     let lane = Lane { subtask: *subtask, attempt: *attempt, rank: *rank, node: *node };
                     self.streams.launched(row, lane);
                 } else {
-                    // The scheduler has learned of the attempt by its end, and does not say where it ran.
+                    // The node is not in the list yet.
                     self.asks_nodes = self.has_output;
-                    self.ask_nodes();
+                    self.ask_nodes(self.front.job.nodes());
                 }
             }
             Record::Ended { status } => {

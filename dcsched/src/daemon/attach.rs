@@ -43,7 +43,7 @@ impl Daemon {
         }
         let before = self.followers.count(id);
         let mut follower = Follower::new(uuid, may_merge, after);
-        follower.ready_at = self.core.seq();
+        follower.ready_at = self.journal.mark();
         let how = self.followers.attach(link, id, follower, seq, after);
         let sent = self.send_attached(link, id, request, after, how == CatchUp::State);
         if !sent {

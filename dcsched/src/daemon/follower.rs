@@ -20,7 +20,7 @@ pub struct Follower {
     pub uuid: JobUuid,
     /// It may be asked to merge.
     pub may_merge: bool,
-    /// Nothing is sent before this decision of the journal is on disk: the state it starts from includes it.
+    /// Nothing is sent before this record of the journal is on disk: the state it starts from waits for it too.
     pub ready_at: u64,
     /// The last decision that it was sent.
     pub(super) sent: u64,

@@ -149,7 +149,7 @@ impl Followers {
     }
 
     /// Whether the follower still lacks a decision, or the state it starts from is not on disk yet
-    /// (`durable`: the last decision that is).
+    /// (`durable`: the last record of the journal that is).
     #[must_use]
     pub fn is_behind(&self, link: LinkId, job: JobId, durable: u64) -> bool {
         let follower = self.jobs.get(&job).and_then(|followed| followed.followers.get(&link));

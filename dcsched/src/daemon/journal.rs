@@ -126,6 +126,11 @@ impl Journal {
     }
 
     #[must_use]
+    pub fn durable_mark(&self) -> u64 {
+        self.durable_record
+    }
+
+    #[must_use]
     pub fn is_durable(&self, mark: u64) -> bool {
         mark <= self.durable_record
     }

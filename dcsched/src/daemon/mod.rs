@@ -165,8 +165,6 @@ pub struct Daemon {
     requests: BTreeMap<u64, Asked>,
     last_request: u64,
     answers: VecDeque<Answer>,
-    /// The last decision that is on disk.
-    durable: u64,
     /// Frames for starters that are sent together at the end of the turn.
     orders: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
     /// The nodes where a job has a starter.

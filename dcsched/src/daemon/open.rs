@@ -151,7 +151,6 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         requests: BTreeMap::new(),
         last_request: 0,
         answers: VecDeque::new(),
-        durable: last_record,
         orders: BTreeMap::new(),
         opened: BTreeMap::new(),
         places: super::places::Places::default(),

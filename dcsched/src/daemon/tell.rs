@@ -32,7 +32,7 @@ impl Daemon {
             }
             let Some(follower) = self.followers.get_mut(link, job) else { return };
             let uuid = follower.uuid;
-            if follower.ready_at > self.durable {
+            if !self.journal.is_durable(follower.ready_at) {
                 self.congested.insert((link, job));
                 return;
             }
@@ -46,7 +46,7 @@ impl Daemon {
                     self.doom(link, "it is too far behind in a job whose state is too long to be sent again");
                     return;
                 }
-                let ready_at = self.core.seq();
+                let ready_at = self.journal.mark();
                 if let Some(follower) = self.followers.get_mut(link, job) {
                     follower.on_state(seq, ready_at);
                 }
@@ -113,7 +113,7 @@ impl Daemon {
     /// Sent after all earlier decisions, so that the follower's replica knows that all is computed.
     pub(super) fn tell_mergers(&mut self) {
         for (link, job, uuid) in std::mem::take(&mut self.mergers) {
-            let is_behind = self.followers.is_behind(link, job, self.durable);
+            let is_behind = self.followers.is_behind(link, job, self.journal.durable_mark());
             if is_behind {
                 self.mergers.insert((link, job, uuid));
             } else {

@@ -165,7 +165,6 @@ impl Daemon {
             self.step(Event::Space { there_is })?;
         }
         if let Some(seq) = news.durable {
-            self.durable = seq;
             self.step(Event::Durable { seq })?;
         }
         self.send_answers();
