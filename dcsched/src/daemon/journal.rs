@@ -8,7 +8,7 @@ use super::records;
 use dc_model::Pieces;
 use dc_model::cluster::ClusterRecord;
 use dcsched_store::{AppendError, Progress, Room, SnapshotError, Store, StoreError};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
 use tracing::{info, warn};
 
@@ -21,6 +21,9 @@ const HOLD_COMMANDS_BYTES: usize = 4 << 20;
 /// Above this, nodes are not read either. Up to here their leases are renewed, however slow the disk; the
 /// longest submission is allowed for.
 const HOLD_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
+
+/// The most submissions of one user that are not durable yet. Other users' records are synced with them.
+const UNSYNCED_JOBS_MAX: usize = 64;
 
 /// One record on its way into the store.
 #[derive(Debug)]
@@ -55,6 +58,8 @@ pub struct Journal {
     waiting_bytes: usize,
     /// The last record of each decision that is not durable yet: (record, decision).
     marks: VecDeque<(u64, u64)>,
+    /// The last record of each user's latest submissions.
+    submitted: BTreeMap<u32, VecDeque<u64>>,
     /// The last record that the store took.
     last_record: u64,
     durable_record: u64,
@@ -78,6 +83,7 @@ impl Journal {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             marks: VecDeque::new(),
+            submitted: BTreeMap::new(),
             last_record,
             durable_record: last_record,
             last_decision: last_record,
@@ -108,6 +114,12 @@ impl Journal {
         for (i, (kind, payload)) in records.into_iter().enumerate() {
             self.waiting_bytes += payload.len();
             self.waiting.push_back(Waiting { kind, payload, completes: (i == last).then_some(decision) });
+        }
+        if let ClusterRecord::Submitted { uid, .. } = record {
+            let mark = self.mark();
+            let marks = self.submitted.entry(*uid).or_default();
+            marks.push_front(mark);
+            marks.truncate(UNSYNCED_JOBS_MAX);
         }
         self.push()
     }
@@ -202,6 +214,13 @@ impl Journal {
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// The same, within this user's share of a sync.
+    #[must_use]
+    pub fn has_room_for(&self, uid: u32) -> bool {
+        let oldest = self.submitted.get(&uid).and_then(|marks| marks.get(UNSYNCED_JOBS_MAX - 1));
+        self.has_room() && oldest.is_none_or(|mark| self.is_durable(*mark))
     }
 
     /// Starts making all appended records durable together: once a turn.

@@ -37,8 +37,7 @@ impl Daemon {
             );
             return Ok(());
         }
-        if !self.journal.has_room() {
-            // Parked until the store has taken all earlier decisions.
+        if !self.journal.has_room_for(uid) {
             if let Some(it) = self.links.get_mut(link) {
                 let submit = FromClient::Submit { request, key, wants, record };
                 it.parked = Some(Parked::Request(Box::new(submit)));

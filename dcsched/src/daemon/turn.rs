@@ -21,7 +21,7 @@ const METRICS: u64 = LINKS_FROM - 3;
 /// The most messages taken from one connection in a turn.
 const MESSAGES_MAX: usize = 512;
 /// Fewer if they are submissions, so that a flood of them delays other users' requests little.
-const SUBMISSIONS_MAX: usize = 32;
+const SUBMISSIONS_MAX: usize = 8;
 /// Message kinds below this come from nodes, the others from commands.
 const CLIENT_KINDS_FROM: u8 = 0x40;
 
@@ -180,9 +180,12 @@ impl Daemon {
 
     /// Retries submissions that waited for room in the journal.
     fn take_parked(&mut self) -> Result<(), Failed> {
-        while self.journal.has_room()
-            && let Some(link) = self.parked.pop_front()
-        {
+        for link in std::mem::take(&mut self.parked) {
+            let uid = self.links.get(link).and_then(|it| it.party?.uid());
+            if uid.is_some_and(|uid| !self.journal.has_room_for(uid)) {
+                self.parked.push_back(link);
+                continue;
+            }
             let parked = self.links.get_mut(link).and_then(|it| it.parked.take());
             let Some(Parked::Request(message)) = parked else { continue };
             if let Err(why) = self.on_client(link, *message)? {

@@ -8,7 +8,7 @@ use dc_spool::files::Dir;
 pub(crate) fn clean(dir: &Dir, cluster: ClusterUuid) -> Result<usize, StoreError> {
     let (snapshots, segments) = read::names(dir)?;
     // Only readable snapshots count as generations: the newest, and the one to fall back to.
-    let mut whole = snapshots.iter().rev().filter_map(|n| snapshot::read(dir, cluster, *n).ok());
+    let mut whole = snapshots.iter().rev().filter_map(|n| snapshot::scan(dir, cluster, *n, |_| ()).ok());
     let (Some(_newest), Some(kept)) = (whole.next(), whole.next()) else { return Ok(0) };
     let mut removed = 0;
     for number in snapshots.iter().filter(|number| **number < kept.stands.number) {

@@ -105,6 +105,7 @@ pub(crate) fn write(
             piece = behind;
             if now.len() == room {
                 file.append(finish_chunk(seed, index, &mut chunk))?;
+                file.write_back()?;
                 chunk.truncate(CHUNK_HEAD_BYTES);
                 index += 1;
             }
@@ -143,11 +144,24 @@ fn chunk_crc(seed: u32, chunk: &[u8]) -> u32 {
 
 /// Reads the snapshot of this number, whole.
 pub(crate) fn read(dir: &Dir, cluster: ClusterUuid, number: u32) -> Result<Snapshot, Unreadable> {
+    let mut state = Vec::new();
+    // Grows chunk by chunk: a damaged length cannot ask for too much memory.
+    let found = scan(dir, cluster, number, |part| state.extend_from_slice(part))?;
+    Ok(Snapshot { state, ..found })
+}
+
+/// Verifies a snapshot in the memory of one chunk. The state goes to `take`, and is empty in the result.
+pub(crate) fn scan(
+    dir: &Dir,
+    cluster: ClusterUuid,
+    number: u32,
+    mut take: impl FnMut(&[u8]),
+) -> Result<Snapshot, Unreadable> {
     let file = dir.open_file(layout::snapshot(number))?;
     let head = file.read_front(SNAPSHOT_HEADER_BYTES as u64)?;
     let (header, stands, digest) = decode_header(cluster, number, &head)?;
     let seed = crc32c::crc32c(&head);
-    let (mut state, mut hasher) = (Vec::new(), Xxh3::new());
+    let (mut crc, mut hasher) = (0, Xxh3::new());
     let mut file_bytes = head.len() as u64;
     let (mut left, mut index) = (header.payload_bytes, 0u32);
     let mut chunk = Vec::new();
@@ -161,8 +175,8 @@ pub(crate) fn read(dir: &Dir, cluster: ClusterUuid, number: u32) -> Result<Snaps
         file.read_exact_at(&mut chunk, file_bytes)?;
         let part = decode_chunk(seed, index, len, &chunk).ok_or(Unreadable::Chunk(index))?;
         hasher.update(part);
-        // Grows chunk by chunk: a damaged length cannot ask for too much memory.
-        state.extend_from_slice(part);
+        crc = crc32c::crc32c_append(crc, part);
+        take(part);
         file_bytes += whole as u64;
         left -= len as u64;
         index += 1;
@@ -170,10 +184,10 @@ pub(crate) fn read(dir: &Dir, cluster: ClusterUuid, number: u32) -> Result<Snaps
     if file.len_bytes() != file_bytes {
         return Err(Unreadable::Trailing);
     }
-    if hasher.digest128() != digest || crc32c::crc32c(&state) != header.payload_crc {
+    if hasher.digest128() != digest || crc != header.payload_crc {
         return Err(Unreadable::Digest);
     }
-    Ok(Snapshot { stands, state, digest, file_bytes })
+    Ok(Snapshot { stands, state: Vec::new(), digest, file_bytes })
 }
 
 fn decode_header(

@@ -26,7 +26,7 @@ pub(crate) fn write(
     let stands = Stands { number: number.ok_or_else(numbers)?, seq, crc, epoch };
     let digest = snapshot::write(dir, cluster, stands, state)?;
     let path = dir.path_of(layout::snapshot(stands.number));
-    let proven = snapshot::read(dir, cluster, stands.number)
+    let proven = snapshot::scan(dir, cluster, stands.number, |_| ())
         .is_ok_and(|found| found.stands == stands && found.digest == digest);
     if !proven {
         return Err(StoreError::Corrupt { path, at: 0, why: "it is not what was just written" });

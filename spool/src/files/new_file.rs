@@ -141,6 +141,11 @@ impl NewFile {
         Ok(())
     }
 
+    /// Writes the data so far to the disk. One sync of a large file would delay the syncs of other files.
+    pub fn write_back(&mut self) -> Result<(), FileError> {
+        self.call(Op::SyncData, |disk, fd| disk.sync_data(fd))
+    }
+
     /// Makes the file durable under `name`, replacing an existing one.
     ///
     /// # Errors
