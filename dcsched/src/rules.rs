@@ -103,6 +103,19 @@ impl Rules {
         }
     }
 
+    /// All nodes that a queue or a maintenance lists.
+    #[must_use]
+    pub fn node_names(&self) -> BTreeSet<&str> {
+        let lists = self
+            .policy
+            .queues
+            .iter()
+            .map(|it| &it.nodes)
+            .chain(self.maintenance.iter().map(|it| &it.1.nodes));
+        let named = lists.filter_map(|it| if let Among::Only(names) = it { Some(names) } else { None });
+        named.flatten().map(String::as_str).collect()
+    }
+
     /// The event that puts the rules in force. `local` and `now` are the same instant.
     #[must_use]
     pub fn event(&self, local: &Zoned, now: Tick) -> Event {

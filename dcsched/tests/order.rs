@@ -5,11 +5,11 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::{Ticket, Wants};
-use dc_model::{TimeSpec, timespec};
+use dc_model::cluster::{Change, Hold, Ticket, Wants};
+use dc_model::{Counts, TimeSpec, timespec};
 use dcsched::rules::Rules;
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
-use dcsched::sim::site::{SECOND, Seen, Site, Work, model, script, swf};
+use dcsched::sim::site::{SECOND, Seen, Site, Work, gpus, model, script, swf};
 use dcsched_core::cluster::{Event, Policy};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,11 +30,16 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     let time_limit_ns = keys.get("t").copied().map(ns);
     let mut work = Work {
         cells: number("cells", 1).into(),
+        mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
+    let holds = wants.holds.as_mut().unwrap();
+    holds.nodes.only.extend(keys.get("w").map(|name| (*name).to_owned()));
+    holds.resources = Counts::of(&gpus(number("gpus", 0)));
     if command == "dcrun" {
+        work.gpus = number("gpus", 0);
         (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
         wants = Wants {
             time_limit_ns,
@@ -58,6 +63,21 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     answer
 }
 
+fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
+    let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
+    let change = Change {
+        ticket: Some(Ticket::named(value("p="), value("A="))?).filter(|it| *it != Ticket::default()),
+        time_limit_ns: value("t=").map(ns),
+        held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
+        ..Change::default()
+    };
+    let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
+    jobs.iter().try_for_each(|job| site.core.check_change(*job, &change))?;
+    site.core.check_transfers(&jobs, &change)?;
+    jobs.into_iter().for_each(|job| site.step(Event::Change { job, change: Box::new(change.clone()) }));
+    Ok(())
+}
+
 fn shares(site: &Site) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
     let rows = site.core.share_rows().into_iter().map(|it| {
@@ -77,7 +97,12 @@ fn play(transcript: &str) -> String {
         let mut answer = String::new();
         match words[..] {
             [] => {}
-            ["nodes", count, "x", cores] => site.add_nodes(count.parse().unwrap(), cores.parse().unwrap()),
+            ["nodes", count, "x", cores, ref more @ ..] => {
+                let devices =
+                    gpus(more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()));
+                site.add_nodes(count.parse().unwrap(), cores.parse().unwrap(), &devices);
+            }
+            ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),
             [command @ ("dcrun" | "dcbatch"), ..] => answer = submit(&mut site, command, &words[1..]),
             ["wait", time] => site.run_until(site.now + ns(time)),
             ["skip", time] => {
@@ -173,7 +198,7 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
          [[queues]]\nname = 'b'\nnodes = 'n[2-4]'\nhours = ['00:30-23:00']\n\
          [[maintenance]]\nname = 'm'\nnodes = 'n1'\nfrom = '2027-03-01 01:00'\nuntil = '2027-03-01 01:30'",
     ));
-    site.add_nodes(4, 4);
+    site.add_nodes(4, 4, &gpus(2));
     let kinds = [
         "dcrun n=12",
         "dcrun n=3 c=3",
@@ -182,9 +207,13 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         "dcrun n=2 t=9h",
         "dcbatch N=2 c=0",
         "dcbatch N=3 c=2 t=9m",
+        "dcrun n=3 gpus=2",
+        "dcrun n=5 mpi gpus=1 gib=6",
+        "dcrun n=2 gib=15 t=9h",
+        "dcbatch N=2 c=2 gpus=1 gib=8",
     ];
     for n in 0..120 {
-        let (kind, queue) = (kinds[n % 7], ["a", "b"][n % 2]);
+        let (kind, queue) = (kinds[n % kinds.len()], ["a", "b"][n % 2]);
         let line =
             format!("{kind} p={queue} user={} kernel={} takes={}s", n % 3, n % 5, 1 + n * n * 37 % 200);
         let words: Vec<_> = line.split(' ').collect();

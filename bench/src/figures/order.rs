@@ -73,7 +73,7 @@ fn flood(setting: &Setting, jobs: u64) -> Result<[Sample; 2], BenchError> {
 /// Gives the CPU ms of each end, and the figures.
 fn simulate(nodes: u32, jobs: u64, ends: u64, is_mixed: bool) -> Result<(Sample, Value), BenchError> {
     let (mut site, mib_before, start) = (Site::default(), resident_mib(), cpu_ns());
-    site.add_nodes(nodes, CORES);
+    site.add_nodes(nodes, CORES, &[]);
     for number in 0..jobs {
         let (draw, time_limit_ns) = (number.wrapping_mul(2_654_435_761), Some(20 * SECOND));
         let wants = match is_mixed && (draw >> 16) % 10 == 0 {

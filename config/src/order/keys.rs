@@ -14,12 +14,12 @@ const fn required<K: Kind>(table: &'static str, name: &'static str, kind: K, ini
     Key { table, name, kind, initial, follows: Some("none, it is required"), is_live: true }
 }
 
-pub static PRIORITY_AGE: Key<Count> = live("priority", "age", WEIGHT, 1000);
-pub static PRIORITY_SIZE: Key<Count> = live("priority", "size", WEIGHT, 1000);
+pub static PRIORITY_AGE: Key<Count> = live("priority", "age", WEIGHT, 20_000);
+pub static PRIORITY_SIZE: Key<Count> = live("priority", "size", WEIGHT, 15_000);
 pub static PRIORITY_FAIR_SHARE: Key<Count> = live("priority", "fair_share", WEIGHT, 10_000);
 pub static PRIORITY_AGE_MAX: Key<Time> = live("priority", "age_max", SPAN, 7 * D);
 pub static PRIORITY_HALF_LIFE: Key<Time> = live("priority", "half_life", SPAN, 7 * D);
-pub static PRIORITY_OVERDUE: Key<Time> = live("priority", "overdue", SPAN, 2 * D);
+pub static PRIORITY_OVERDUE: Key<Time> = live("priority", "overdue", SPAN, 4 * D);
 pub static PRIORITY_RESERVATIONS: Key<Count> = live("priority", "reservations", Count { min: 1, max: 64 }, 2);
 
 pub static LIMIT_JOBS: Key<Or<Count>> = live("limits", "jobs", Or("auto", AMOUNT), None);

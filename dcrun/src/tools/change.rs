@@ -2,7 +2,7 @@
 
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, begin, filter};
-use dc_model::cluster::{Change, FromClient, Hold, Waits};
+use dc_model::cluster::{Change, FromClient, Hold, Ticket, Waits};
 use dc_model::timespec;
 use dc_spool::files::shown;
 use jiff::Zoned;
@@ -55,7 +55,7 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
 
 /// Adds one KEY=VALUE; an error is one line.
 fn read(mut change: Change, setting: &String) -> Result<Change, String> {
-    const KEYS: &str = "there are time, begin, dependency and name";
+    const KEYS: &str = "there are time, begin, dependency, name, queue and account";
     let (key, value) =
         setting.split_once('=').ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS}", shown(setting)))?;
     let wrong = |why: String| format!("{}: {why}", shown(setting));
@@ -71,6 +71,12 @@ fn read(mut change: Change, setting: &String) -> Result<Change, String> {
         }
         "name" | "jobname" if value.is_empty() => return Err(wrong("the name is empty".to_owned())),
         "name" | "jobname" => change.name = Some(value.to_owned()),
+        "queue" | "partition" => {
+            change.ticket.get_or_insert_default().queue = Ticket::named(Some(value), None)?.queue
+        }
+        "account" => {
+            change.ticket.get_or_insert_default().account = Ticket::named(None, Some(value))?.account
+        }
         _ => return Err(wrong(format!("there is no such key; {KEYS}"))),
     }
     Ok(change)

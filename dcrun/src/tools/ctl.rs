@@ -68,7 +68,7 @@ enum Command {
         #[arg(long)]
         hold: bool,
     },
-    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME
+    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME queue=NAME account=NAME
     Update {
         /// Numbers of jobs, with commas between
         #[arg(value_name = "JOBS")]

@@ -19,6 +19,7 @@ impl Daemon {
         mut change: Box<Change>,
     ) -> Result<(), Failed> {
         let is_operator = authority::may(self.own_uid, party, Verb::Drain, None);
+        let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
         if let Some(begin_ns) = &mut change.begin_ns {
             *begin_ns = if *begin_ns > 0 { clock::of_day(*begin_ns) } else { 0 };
         }
@@ -36,10 +37,13 @@ impl Daemon {
                 _ => self.core.check_change(*id, &change),
             };
             if let Err(why) = checked {
-                let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
                 self.refuse(link, request, &format!("{why}{others}"));
                 return Ok(());
             }
+        }
+        if let Err(why) = self.core.check_transfers(jobs, &change) {
+            self.refuse(link, request, &format!("{why}{others}"));
+            return Ok(());
         }
         let mut lines = Vec::new();
         for id in jobs {

@@ -68,6 +68,15 @@ impl Daemon {
         names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
     }
 
+    /// A line about nodes of queues and maintenances that have never joined: their names may be misspelt.
+    pub(super) fn unknown_nodes(&self) -> Option<String> {
+        let mut names = self.settings.rules.node_names();
+        self.core.nodes().for_each(|node| _ = names.remove(node.name()));
+        let first = names.pop_first()?;
+        let more = if names.is_empty() { String::new() } else { format!(" and {} more", names.len()) };
+        Some(format!("dc.toml names nodes that have not joined: {first}{more}"))
+    }
+
     /// Counts a connection for its user; an error is the reason to close it.
     pub(super) fn count_connection(&mut self, link: LinkId, party: Option<Party>) -> Result<(), String> {
         let Some(uid) = party.and_then(|party| party.uid()) else { return Ok(()) };

@@ -61,6 +61,7 @@ impl Daemon {
         self.settings.reload(&new);
         self.queues.calendar_due = 0;
         lines.extend(self.unknown_users());
+        lines.extend(self.unknown_nodes());
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.doors.tls {
             tls.set_caps(self.settings.caps);

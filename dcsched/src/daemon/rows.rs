@@ -53,11 +53,12 @@ impl Daemon {
         let (cores, cores_used) = view.cores();
         let (heartbeats, heard) = view.heartbeats();
         let (resources, resources_used) = view.resources();
+        let remark = self.core.maintenance_of(view.id).next().or_else(|| self.providers.origin(view.name()));
         NodeRow {
             number: view.id,
             name: view.name().to_owned(),
             state: view.state,
-            reason: cut(view.drained().or(self.providers.origin(view.name()).as_deref()).unwrap_or_default()),
+            reason: cut(view.drained().or(remark.as_deref()).unwrap_or_default()),
             fingerprint: self.key_of_node(view.name(), &facts),
             address: facts.address,
             cores,

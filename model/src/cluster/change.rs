@@ -1,7 +1,7 @@
 //! Changes of a job that waits.
 
 use super::lists::{get_option, get_text, put_option, put_text};
-use super::{Hold, Waits};
+use super::{Hold, Ticket, Waits, Wants};
 use crate::codec::{DecodeError, Reader, Writer};
 
 /// The longest name of a job, in bytes.
@@ -20,11 +20,22 @@ pub struct Change {
     /// In ns; 0: none.
     pub time_limit_ns: Option<u64>,
     pub name: Option<String>,
+    /// Another queue or account. A command leaves a name empty to keep it; the journal has the complete ticket.
+    pub ticket: Option<Ticket>,
 }
 
 impl Change {
-    /// Applies it to what the job waits for.
-    pub fn apply(&self, waits: &mut Waits) {
+    /// Applies all but the name, which is in the job record.
+    pub fn apply(&self, wants: &mut Wants) {
+        if let Some(ns) = self.time_limit_ns {
+            let limit =
+                wants.holds.as_mut().map_or(&mut wants.time_limit_ns, |holds| &mut holds.time_limit_ns);
+            *limit = Some(ns).filter(|ns| *ns > 0);
+        }
+        if let Some(ticket) = &self.ticket {
+            wants.ticket.clone_from(ticket);
+        }
+        let waits = &mut wants.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);
         waits.begin_ns = self.begin_ns.map_or(waits.begin_ns, |ns| Some(ns).filter(|ns| *ns > 0));
@@ -40,6 +51,7 @@ impl Change {
         put_option(w, self.others.as_ref(), |w, waits| waits.encode(w));
         put_option(w, self.time_limit_ns, |w, ns| w.u64(ns));
         put_option(w, self.name.as_ref(), |w, name| put_text(w, name));
+        put_option(w, self.ticket.as_ref(), |w, ticket| ticket.encode(w));
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -50,6 +62,7 @@ impl Change {
             others: get_option(r, Waits::decode)?,
             time_limit_ns: get_option(r, Reader::u64)?,
             name: get_option(r, |r| get_text(r, NAME_BYTES_MAX))?,
+            ticket: get_option(r, Ticket::decode)?,
         })
     }
 }

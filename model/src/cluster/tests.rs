@@ -173,6 +173,7 @@ fn from_client() -> Vec<FromClient> {
                 others: Some(wants().waits),
                 time_limit_ns: Some(4),
                 name: Some("n".into()),
+                ticket: super::Ticket::named(Some("q"), None).ok(),
             }),
         },
     ]

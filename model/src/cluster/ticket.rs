@@ -19,6 +19,10 @@ pub struct Ticket {
     pub subtasks: u32,
     /// The most cores that the job can use at once.
     pub cores: u32,
+    /// The fewest cores that it can start with.
+    pub cores_min: u32,
+    /// The most memory that a subtask asks for.
+    pub mem_bytes: u64,
     /// Cells of all subtasks.
     pub cells: u64,
     /// Cells per core of the longest subtask.
@@ -42,8 +46,8 @@ impl Ticket {
         put_text(w, &self.queue);
         put_text(w, &self.account);
         [self.submitted, self.kernel].into_iter().for_each(|v| w.u64(v));
-        [self.subtasks, self.cores].into_iter().for_each(|v| w.u32(v));
-        [self.cells, self.longest].into_iter().for_each(|v| w.u64(v));
+        [self.subtasks, self.cores, self.cores_min].into_iter().for_each(|v| w.u32(v));
+        [self.mem_bytes, self.cells, self.longest].into_iter().for_each(|v| w.u64(v));
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -54,6 +58,8 @@ impl Ticket {
             kernel: r.u64()?,
             subtasks: r.u32()?,
             cores: r.u32()?,
+            cores_min: r.u32()?,
+            mem_bytes: r.u64()?,
             cells: r.u64()?,
             longest: r.u64()?,
         })

@@ -82,25 +82,33 @@ impl Cluster {
                     self.durable.jobs.get(&outer).map(|kept| kept.wants.ticket.clone()).unwrap_or_default();
                 (job.wants.ticket.queue, job.wants.ticket.account) = (outer.queue, outer.account);
             }
-            None => self.enter_queue(job.uid, &mut job.wants, &job.told.spec().options)?,
+            None => _ = self.enter_queue(job.uid, &mut job.wants, &job.told.spec().options)?,
         }
         let line = self.order.line(job.uid, &job.wants.ticket.account, &job.wants.ticket.queue);
         let line = &self.order.lines[line];
-        let cores = self.stamp(job, line.queue);
-        let load = Load { cores, ..Load::of(&job.wants, &job.record) };
+        job.wants.ticket.submitted = self.order.now;
+        self.stamp(job, line.queue);
+        let load = Load { cores: job.wants.ticket.cores_min.into(), ..Load::of(&job.wants, &job.record) };
         if outer.is_some() {
-            return self.order.check_limits(&[line.step_tally], load);
+            return self.order.check_limits(&[line.step_tally], Load::default(), load);
         }
         if let Some(budget) = self.order.budget_met(line) {
             return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
         }
-        self.order.check_limits(&line.tallies, load)
+        self.order.check_limits(&line.tallies, Load::default(), load)
     }
 
-    fn enter_queue(&self, uid: u32, wants: &mut Wants, options: &JobOptions) -> Result<(), String> {
+    /// Gives the index of the queue.
+    pub(super) fn enter_queue(
+        &self,
+        uid: u32,
+        wants: &mut Wants,
+        options: &JobOptions,
+    ) -> Result<usize, String> {
         let (policy, ticket) = (&self.order.policy, &mut wants.ticket);
         let account = policy.choose_account(uid, &ticket.account)?;
-        let queue = &policy.queues[policy.choose_queue(uid, account, &ticket.queue)?];
+        let at = policy.choose_queue(uid, account, &ticket.queue)?;
+        let queue = &policy.queues[at];
         for (label, name) in
             [(&mut ticket.account, &policy.accounts[account].name), (&mut ticket.queue, &queue.name)]
         {
@@ -120,37 +128,38 @@ impl Cluster {
             ));
         }
         if let Some(task_s) = options.failure.subtask_time_s.filter(|s| *s > 0 && options.array.is_some()) {
-            return queue.check_time(Some(u64::from(task_s) * SECOND_NS));
+            return queue.check_time(Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
         }
         *limit = limit.or(queue.time_default_ns);
-        queue.check_time(*limit)
+        queue.check_time(*limit).map(|()| at)
     }
 
-    /// Writes the job's size into its ticket; gives the cores that it needs at once.
-    fn stamp(&self, job: &mut Submission, queue: usize) -> u64 {
+    /// Writes the job's size into its ticket.
+    pub(super) fn stamp(&self, job: &mut Submission, queue: usize) {
         let (spec, Wants { ticket, nodes, holds, .. }) = (job.told.spec(), &mut *job.wants);
         let (mut widest, mut all) = (1, 0u32);
-        (ticket.submitted, ticket.subtasks) = (self.order.now, spec.needs.len() as u32);
-        (ticket.cells, ticket.longest) = (0, 0);
+        ticket.subtasks = spec.needs.len() as u32;
+        (ticket.cells, ticket.longest, ticket.mem_bytes) = (0, 0, 0);
         for need in &spec.needs {
             (widest, all) = (need.cores.max(widest), all.saturating_add(need.cores));
             let per_core = need.cells.div_ceil(need.cores.max(1).into());
             ticket.cells = ticket.cells.saturating_add(per_core.saturating_mul(need.cores.into()));
             ticket.longest = ticket.longest.max(per_core);
+            ticket.mem_bytes = ticket.mem_bytes.max(need.mem_bytes);
         }
-        let sizes =
-            || self.nodes_of(queue).filter_map(|node| self.nodes.get(&node)).map(|node| node.cores.all());
-        let whole_node = || sizes().filter(|cores| *cores > 0).min().unwrap_or(1);
+        let whole_node = self.extent(queue).smallest;
         if let Some(holds) = holds {
-            let each = if holds.cores == 0 { whole_node() } else { holds.cores };
+            let each = if holds.cores == 0 { whole_node } else { holds.cores };
             ticket.cores = each.saturating_mul(holds.nodes.nodes_min.max(1));
             // Each run of the script counts as one cell on each of its cores.
             ticket.cells = u64::from(ticket.subtasks) * u64::from(ticket.cores / spec.options.ranks.max(1));
-            return ticket.cores.into();
+            ticket.cores_min = ticket.cores;
+            return;
         }
         ticket.cores = all.min(widest.saturating_mul(spec.options.ranks));
-        let each = if nodes.exclusive { whole_node().max(widest) } else { widest };
-        each.saturating_mul(nodes.nodes_min.max(1)).max(if spec.is_gang() { ticket.cores } else { 0 }).into()
+        let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
+        ticket.cores_min =
+            each.saturating_mul(nodes.nodes_min.max(1)).max(if spec.is_gang() { ticket.cores } else { 0 });
     }
 
     /// Checks a new time limit of a waiting job against its queue; 0: none.
@@ -167,9 +176,7 @@ impl Cluster {
             self.durable.history.predict_ns(ticket.kernel, span(ticket, cores)).filter(|ns| *ns > limit_ns)
         };
         on(1)?;
-        let nodes = self.nodes_of(self.order.policy.queue(&ticket.queue).unwrap_or(0));
-        let cores: u64 =
-            nodes.filter_map(|node| self.nodes.get(&node)).map(|node| u64::from(node.cores.all())).sum();
+        let cores = self.extent(self.order.policy.queue(&ticket.queue).unwrap_or(0)).cores;
         let (needs, limit) = (shown(on(if cores > 0 { cores } else { u64::MAX })?), shown(limit_ns));
         Some(format!("by its earlier runs the job needs {needs}, and its time limit is {limit}: raise -t"))
     }

@@ -1,6 +1,7 @@
 //! Places one job on the free cores that it may take: it gets those that it can use and leaves the rest to
 //! the next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
 
+use super::amount::Amount;
 use super::keep::Whole;
 use super::parts::Part;
 use super::room::Offer;
@@ -96,9 +97,10 @@ impl Cluster {
         let cores = if wants.exclusive { 1 } else { appetite.piece };
         let nodes_min = wants.nodes_min.max(1) as usize;
         let whole = Whole { nodes: nodes_min, cores, ranks: Spread::default(), is_alone: wants.exclusive };
-        // A job that needs one core has the first that becomes free, without a reservation.
+        // A job that needs only one core has the first that becomes free, without a reservation.
         let is_overdue = self.order.gate.is_some_and(|gate| gate.rank.is_overdue());
-        if nodes.is_empty() && is_new && (wants.exclusive || appetite.piece > 1 || is_overdue) {
+        let needs_more = appetite.piece > 1 || appetite.piece_mem_bytes > 0 || self.counting(id).is_some();
+        if nodes.is_empty() && is_new && (wants.exclusive || needs_more || is_overdue) {
             self.keep_nodes(id, &wants, whole);
             return Served::Waits;
         }
@@ -145,7 +147,9 @@ impl Cluster {
         if let Some(fitting) = cores.memory_free_bytes().checked_div(appetite.piece_mem_bytes) {
             slots = slots.min(u32::try_from(fitting).unwrap_or(u32::MAX));
         }
-        slots = slots.min(self.ranks_equipped(id, cores) / self.ranks_of_piece(id, appetite));
+        let ranks = self.ranks_of_piece(id, appetite);
+        slots = slots.min(self.ranks_equipped(id, cores) / ranks);
+        slots = slots.min(self.ranks_spared(id, node, appetite.piece_mem_bytes, ranks));
         slots.saturating_mul(piece)
     }
 
@@ -217,6 +221,7 @@ impl Cluster {
         let topology = pool.part(cores)?;
         pool.take(cores, memory_bytes);
         let devices = pool.stock.tied_to(cores);
+        self.note_taken(node_id, &Amount::of(cores.len() as u32, memory_bytes, &devices));
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
         let ranks_per_node = self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.nodes.ranks_per_node);
         node.jobs.insert(id);
@@ -242,7 +247,6 @@ impl Cluster {
             let (cores, usable) = (live.cores_told, live.cores_told);
             events.push(JobEvent::Node { host, cores, usable, predicted_ns: None });
         }
-        self.note_taken(node_id, cores.len() as u32);
         self.note_room(node_id);
         let window = self.jobs.get_mut(&id).and_then(|live| live.window.on_slots(live.parts.cores()));
         events.extend(window.map(|grants| JobEvent::Window { grants }));

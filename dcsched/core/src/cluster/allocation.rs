@@ -3,6 +3,7 @@
 //! nothing. Jobs that are submitted into it take their cores from it, one after another or at the same time;
 //! every other job takes them from the cluster. docs/cluster-states.md has the table.
 
+use super::amount::Amount;
 use super::cores::Cores;
 use super::{Action, AllocationRequest, Cluster, JobId, NodeId, Request};
 use crate::job::Spread;
@@ -139,17 +140,27 @@ impl Cluster {
             return true;
         }
         let cores_max = self.order.gate.map_or(u64::MAX, |gate| gate.cores_left) / count as u64;
+        let mem_bytes = self.memory_asked(id);
+        let least =
+            self.order.gate.filter(|_| cores == 0).map_or(cores, |gate| self.extent(gate.queue).smallest);
         let is_free = |node: &NodeId| {
-            let of = self.nodes.get(node).map(|node| &node.cores);
             *looks = looks.saturating_sub(1);
-            let needed = of.filter(|_| cores == 0).map_or(cores, Cores::all);
-            u64::from(needed) <= cores_max
-                && self.free_for(id, *node) >= needed
-                && of.is_some_and(|of| self.ranks_equipped(id, of) > 0)
-                && self.may_use(id, &wants, *node)
+            let free = self.free_for(id, *node);
+            free >= least
+                && self.nodes.get(node).map(|node| &node.cores).is_some_and(|of| {
+                    let needed = if cores == 0 { of.all() } else { cores };
+                    u64::from(needed) <= cores_max
+                        && free >= needed
+                        && of.memory_free_bytes() >= mem_bytes
+                        && self.ranks_equipped(id, of) > 0
+                        && self.ranks_spared(id, *node, of.memory_share(needed), 1) > 0
+                        && self.may_use(id, &wants, *node)
+                })
         };
-        let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= cores && self.rooms.len() >= count);
-        let free: Vec<NodeId> = large.map(|(.., node)| *node).filter(is_free).take(count).collect();
+        let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= least).map(|(.., node)| *node);
+        let are_enough = large.clone().nth(count - 1).is_some();
+        let free: Vec<NodeId> =
+            if are_enough { large.filter(is_free).take(count).collect() } else { Vec::new() };
         if free.len() < count {
             let whole =
                 super::keep::Whole { nodes: count, cores, ranks: Spread::default(), is_alone: cores == 0 };
@@ -176,6 +187,13 @@ impl Cluster {
         self.limit_allocation(id);
         out.push(Action::Granted { allocation: id });
         true
+    }
+
+    /// The memory that a script needs on each node, or another job for one subtask.
+    pub(super) fn memory_asked(&self, id: JobId) -> u64 {
+        let awake = self.jobs.get(&id).filter(|live| live.job.is_some() && !self.lacks_nodes(id));
+        let submitted = || self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.ticket.mem_bytes);
+        awake.map_or_else(submitted, |live| live.mem_bytes_max)
     }
 
     /// An allocation waits for no node; a job of the same number may still want cores.
@@ -206,10 +224,11 @@ impl Cluster {
             // The script's memory is a limit, and is not counted a second time.
             live.own.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
         }
+        let taken = Amount::carved(&carved);
         live.cores.insert(node_id, carved);
         node.jobs.insert(id);
         self.hungry.touch(id);
-        self.note_taken(node_id, cores.len() as u32);
+        self.note_taken(node_id, &taken);
         self.note_room(node_id);
     }
 

@@ -52,7 +52,7 @@ impl Cluster {
     /// Decodes and begins a queued job: its turn is near, or an event came for it.
     pub(super) fn wake(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended.is_none();
-        if !self.asleep.remove(&id) && !self.jobs.get(&id).is_some_and(waits) {
+        if !self.asleep.remove(&id) && !self.jobs.get(&id).is_some_and(|live| waits(live)) {
             return;
         }
         self.hungry.remove(&id);

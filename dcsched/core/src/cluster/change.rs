@@ -37,13 +37,16 @@ impl Cluster {
         if !runs && change.requeue {
             return Err(format!("job {id} waits already"));
         }
-        change.time_limit_ns.map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
+        change
+            .time_limit_ns
+            .filter(|_| change.ticket.is_none())
+            .map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
         self.check_waits(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 
-    /// Changes a job that passes [`Cluster::check_change`].
-    pub(super) fn on_change(&mut self, id: JobId, change: Box<Change>, out: &mut Vec<Action>) {
-        if self.check_change(id, &change).is_ok() {
+    /// Changes a job that passes [`Cluster::check_change`] and [`Cluster::check_transfers`].
+    pub(super) fn on_change(&mut self, id: JobId, mut change: Box<Change>, out: &mut Vec<Action>) {
+        if self.check_change(id, &change).is_ok() && self.transfer(id, &mut change, out).is_ok() {
             self.forget_name(id);
             self.commit(ClusterRecord::Changed { job: id, change }, out);
             self.hold_back(id);

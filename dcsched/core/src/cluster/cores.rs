@@ -102,10 +102,15 @@ impl Cores {
             .fold(CpuSet::new(), |set, core| set.or(&core.cpus))
     }
 
+    /// The memory that [`Cores::carve`] would give to so many cores.
+    pub fn memory_share(&self, cores: u32) -> u64 {
+        let share = super::history::scaled(self.memory_bytes, cores.into(), self.all().into());
+        share.min(self.memory_free_bytes)
+    }
+
     /// Splits free cores off into a pool of their own, with their share of the memory.
     pub fn carve(&mut self, cores: &[u32]) -> Self {
-        let share = u128::from(self.memory_bytes) * cores.len() as u128 / self.is_free.len().max(1) as u128;
-        let memory_bytes = u64::try_from(share).unwrap_or(u64::MAX).min(self.memory_free_bytes);
+        let memory_bytes = self.memory_share(cores.len() as u32);
         self.take(cores, memory_bytes);
         let mut carved = Self {
             is_free: vec![false; self.is_free.len()],

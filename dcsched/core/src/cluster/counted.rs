@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// What must be free on a node for one rank of a job, or for an allocation.
-    fn request(&self, id: JobId) -> Option<&Counts> {
+    pub(super) fn request(&self, id: JobId) -> Option<&Counts> {
         match self.durable.allocations.get(&id) {
             Some(allocation) => {
                 Some(&allocation.wants.resources).filter(|each| !each.is_empty() && allocation.missing() > 0)

@@ -108,7 +108,7 @@ pub(super) struct Seen {
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Durable {
-    pub jobs: BTreeMap<JobId, Kept>,
+    pub jobs: BTreeMap<JobId, Box<Kept>>,
     pub allocations: BTreeMap<JobId, Allocation>,
     pub by_uuid: BTreeMap<JobUuid, JobId>,
     pub by_key: BTreeMap<(u32, [u8; 16]), JobId>,
@@ -252,14 +252,7 @@ impl Durable {
     fn change(&mut self, id: JobId, change: &Change) -> Result<(), ReplayError> {
         let rename = self.rename;
         let kept = self.job(id)?;
-        change.apply(&mut kept.wants.waits);
-        if let Some(ns) = change.time_limit_ns {
-            let limit = Some(ns).filter(|ns| *ns > 0);
-            match &mut kept.wants.holds {
-                Some(holds) => holds.time_limit_ns = limit,
-                None => kept.wants.time_limit_ns = limit,
-            }
-        }
+        change.apply(&mut kept.wants);
         let renamed = change.name.as_ref().and_then(|name| rename?(&kept.record, name));
         kept.record = renamed.map_or_else(|| Arc::clone(&kept.record), Into::into);
         let holds = kept.wants.holds.clone();
@@ -273,7 +266,7 @@ impl Durable {
         self.last_job = self.last_job.max(id);
         self.by_uuid.insert(kept.uuid, id);
         self.by_key.insert((kept.uid, kept.key), id);
-        self.jobs.insert(id, kept);
+        self.jobs.insert(id, Box::new(kept));
     }
 
     /// Creates the allocation that a submitted job wants for itself.
@@ -291,7 +284,7 @@ impl Durable {
     }
 
     fn job(&mut self, job: JobId) -> Result<&mut Kept, ReplayError> {
-        self.jobs.get_mut(&job).ok_or(ReplayError { why: "no job has that number" })
+        self.jobs.get_mut(&job).map(Box::as_mut).ok_or(ReplayError { why: "no job has that number" })
     }
 
     fn allocation(&mut self, allocation: JobId) -> Result<&mut Allocation, ReplayError> {

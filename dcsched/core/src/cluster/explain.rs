@@ -68,8 +68,8 @@ impl Cluster {
         {
             return format!("{} cannot run it: {why}", self.name_of(*node));
         }
-        if let Some(reason) = self.lacks_resources(id, &mine) {
-            return reason;
+        if let Some(reason) = self.lacks_resources(id, &mine).or_else(|| self.lacks_memory(id, &mine)) {
+            return reason + &self.reservation_text(id).unwrap_or_default();
         }
         let has_room =
             |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free() >= appetite.piece);
@@ -96,6 +96,18 @@ impl Cluster {
             Some(first) => format!("job {first} is before it"),
             None => "waits for cores".to_owned(),
         }
+    }
+
+    /// The reason of a job for which none of these nodes has the memory free.
+    fn lacks_memory(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
+        let most = nodes
+            .iter()
+            .filter_map(|node| self.nodes.get(node))
+            .map(|it| it.cores.memory_free_bytes())
+            .max()?;
+        let bytes = self.memory_asked(id);
+        (bytes > most && !self.is_inside(id))
+            .then(|| format!("waits for {} of memory on a node", dc_model::size::shown(bytes)))
     }
 
     /// A job, in some lines.
@@ -148,7 +160,8 @@ impl Cluster {
         text += &self.explain_reserved(id);
         for job in node.jobs() {
             if let Some(live) = self.jobs.get(&job) {
-                text += &format!("job {job} has {} cores there\n", live.parts.cores_on(id));
+                let cores = self.held(job).find(|it| it.0 == id).map_or(live.parts.cores_on(id), |it| it.1);
+                text += &format!("job {job} has {cores} cores there\n");
             }
         }
         text

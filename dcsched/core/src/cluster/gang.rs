@@ -167,6 +167,7 @@ impl Cluster {
             if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
                 ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
             }
+            ranks_max = ranks_max.min(self.ranks_spared(id, *node, left.mem_bytes, 1));
             let (ranks, cores) =
                 left.seat(self.free_for(id, *node), ranks_max.min(self.ranks_equipped(id, pool)));
             if ranks > 0 {

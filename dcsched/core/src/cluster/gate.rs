@@ -1,11 +1,13 @@
 //! Which free cores a job may take: the rules of its queue, limits, maintenance, and reservations of jobs
-//! before it. The code that places a job sees all of them through [`Cluster::free_for`].
+//! before it. The code that places a job sees all of them through [`Cluster::free_for`] and
+//! [`Cluster::ranks_spared`].
 
+use super::amount::Amount;
 use super::policy::Among;
 use super::predict::Length;
 use super::priority::Rank;
 use super::{Cluster, JobId, NodeId};
-use dc_model::Tick;
+use dc_model::{Counts, Tick};
 use std::collections::BTreeSet;
 
 /// The job that a pass is serving.
@@ -141,21 +143,43 @@ impl Cluster {
             return 0;
         }
         let free = self.nodes.get(&node).map_or(0, |node| node.cores.free());
-        let delayed =
-            self.order.reservations.iter().filter(|it| it.is_delayed_by(self.order.now, gate.length));
-        let spare =
-            delayed.filter_map(|it| it.nodes.get(&node)).fold(free, |least, seat| least.min(seat.spare));
+        let spare = self.spares(node).fold(free, |least, spare| least.min(spare.cores));
         u64::from(spare).min(gate.cores_left) as u32
     }
 
-    /// Counts cores that the job being served has taken.
-    pub(super) fn note_taken(&mut self, node: NodeId, cores: u32) {
+    /// The part of a node that is left over by each reservation which the job being served could delay.
+    fn spares(&self, node: NodeId) -> impl Iterator<Item = &Amount> {
+        let order = &self.order;
+        let delayed = order
+            .reservations
+            .iter()
+            .filter(|it| order.gate.as_ref().is_some_and(|gate| it.is_delayed_by(order.now, gate.length)));
+        delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
+    }
+
+    /// This much memory, and a job's devices for so many ranks.
+    pub(super) fn need(&self, id: JobId, mem_bytes: u64, ranks: u32) -> Amount {
+        let mut need = Amount::new(0, 0, self.request(id).unwrap_or(&Counts::NONE)).for_ranks(ranks, 0);
+        need.mem_bytes = mem_bytes;
+        need
+    }
+
+    /// How many times the reservations of a node leave room for [`Cluster::need`].
+    pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+        self.spares(node)
+            .map(|spare| self.need(id, mem_bytes, ranks).times_in(spare))
+            .min()
+            .unwrap_or(u32::MAX)
+    }
+
+    /// Counts resources that the job being served has taken.
+    pub(super) fn note_taken(&mut self, node: NodeId, taken: &Amount) {
         let Some(gate) = &mut self.order.gate else { return };
-        gate.cores_left = gate.cores_left.saturating_sub(cores.into());
+        gate.cores_left = gate.cores_left.saturating_sub(taken.cores.into());
         let delayed =
             self.order.reservations.iter_mut().filter(|it| it.is_delayed_by(self.order.now, gate.length));
         for seat in delayed.filter_map(|it| it.nodes.get_mut(&node)) {
-            seat.spare = seat.spare.saturating_sub(cores);
+            seat.spare.subtract(taken);
         }
     }
 

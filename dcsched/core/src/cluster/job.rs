@@ -73,8 +73,8 @@ pub(super) struct LiveJob {
 
 impl LiveJob {
     /// A job that has not begun.
-    pub fn asleep() -> Self {
-        Self {
+    pub fn asleep() -> Box<Self> {
+        Box::new(Self {
             job: None,
             past: None,
             parts: Parts::default(),
@@ -96,10 +96,10 @@ impl LiveJob {
             status: None,
             ended: None,
             mem_bytes_max: 0,
-        }
+        })
     }
 
-    pub fn new(job: Job) -> Self {
+    pub fn new(job: Job) -> Box<Self> {
         let mut live = Self::asleep();
         live.set_job(job);
         live

@@ -1,8 +1,9 @@
-//! Reservations for the first jobs of each queue that need more cores at once than are free. A reservation
-//! names nodes and the time at which they are expected to have room. Later jobs may use these cores if they
-//! end before that time (backfill). Each pass makes reservations anew, in the order of ranks, and each one
-//! respects those before it, so no two jobs block each other.
+//! Reservations for the first jobs of each queue that need more cores, memory or devices at once than are free.
+//! A reservation names nodes and the time at which they are expected to have room. Later jobs may use that room
+//! if they end before that time (backfill). Each pass makes reservations anew, in the order of ranks, and each
+//! one respects those before it, so no two jobs block each other.
 
+use super::amount::Amount;
 use super::gate::Gate;
 use super::predict::Length;
 use super::{Cluster, JobId, NodeId};
@@ -20,7 +21,9 @@ const REUSE_NS: u64 = 20_000_000;
 #[derive(Clone, Debug)]
 pub(super) struct Reservation {
     pub by: JobId,
-    queue: usize,
+    /// The queue, and whether the job needs devices. A backlog for GPUs must not use up the reservations of
+    /// other jobs.
+    class: (usize, bool),
     /// `Tick::MAX`: unknown, as is the end of a job that it waits for.
     pub start: Tick,
     end: Tick,
@@ -29,11 +32,11 @@ pub(super) struct Reservation {
     reused_until: Tick,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Seat {
-    cores: u32,
-    /// Cores of the node that other jobs may take and hold beyond the start.
-    pub spare: u32,
+    takes: Amount,
+    /// The part of the node that other jobs may take and hold beyond the start.
+    pub spare: Amount,
 }
 
 impl Reservation {
@@ -61,34 +64,50 @@ pub(super) struct Whole {
 /// A node that could hold a part of the job.
 struct Candidate {
     node: NodeId,
-    all: u32,
+    all: Amount,
     free: u32,
     was_kept: bool,
-    /// Cores of running jobs and earlier reservations, and until when.
-    busy: Vec<(Tick, u32)>,
+    /// Resources of running jobs and earlier reservations, and until when.
+    busy: Vec<(Tick, Amount)>,
 }
 
 impl Candidate {
-    fn free_at(&self, at: Tick) -> u32 {
-        self.all.saturating_sub(self.busy.iter().filter(|(end, _)| *end > at).map(|(_, cores)| cores).sum())
+    fn free_at(&self, at: Tick) -> Amount {
+        let mut free = self.all.clone();
+        self.busy.iter().filter(|(end, _)| *end > at).for_each(|(_, used)| free.subtract(used));
+        free
     }
 }
 
-impl Whole {
-    /// Seats on the first candidates that have room at this time, if these are enough.
-    fn seats(&self, wants: &NodeWants, candidates: &[Candidate], at: Tick) -> Option<Vec<(NodeId, Seat)>> {
-        let (mut left, mut seats) = (self.ranks.clone(), Vec::new());
+/// A job that a reservation is computed for.
+struct Claim<'a> {
+    wants: &'a NodeWants,
+    whole: Whole,
+    /// Memory and devices for each of [`Whole::ranks`]; without these, on each node.
+    each: Amount,
+}
+
+impl Claim<'_> {
+    /// The job's part of the first candidates that have room at this time, if these are enough.
+    fn seats<'a>(&self, candidates: &'a [Candidate], at: Tick) -> Option<Vec<(&'a Candidate, Amount)>> {
+        let Self { wants, whole, each } = self;
+        let (mut left, mut seats) = (whole.ranks.clone(), Vec::new());
         let per_node = if wants.ranks_per_node > 0 { wants.ranks_per_node } else { u32::MAX };
-        let ranks_max = per_node.min(left.count().div_ceil(self.nodes.max(1) as u32));
+        let ranks_max = per_node.min(left.count().div_ceil(whole.nodes.max(1) as u32));
         let ranks_min = left.count().checked_div(wants.nodes_max).unwrap_or(1).max(1);
         for candidate in candidates {
-            let (all, free) = (candidate.all, candidate.free_at(at));
-            if free < if self.is_alone { all } else { self.cores.saturating_mul(ranks_min).clamp(1, all) } {
+            let (all, free) = (candidate.all.cores, candidate.free_at(at));
+            let least =
+                if whole.is_alone { all } else { whole.cores.saturating_mul(ranks_min).clamp(1, all) };
+            let fitting = each.times_in(&free);
+            if free.cores < least || fitting < ranks_min.min(each.times_in(&candidate.all)) {
                 continue;
             }
-            let cores = left.seat(free, ranks_max).1.max(if self.is_alone { all } else { self.cores });
-            seats.push((candidate.node, Seat { cores, spare: free - cores }));
-            if seats.len() >= self.nodes && left.ranks.is_empty() {
+            let (ranks, cores) = left.seat(free.cores, ranks_max.min(fitting));
+            let takes =
+                if whole.is_alone { free } else { each.for_ranks(ranks.max(1), cores.max(whole.cores)) };
+            seats.push((candidate, takes));
+            if seats.len() >= whole.nodes && left.ranks.is_empty() {
                 return Some(seats);
             }
         }
@@ -100,7 +119,8 @@ impl Cluster {
     /// Reserves nodes for the job being served, unless its queue has enough reservations.
     pub(super) fn keep_nodes(&mut self, id: JobId, wants: &NodeWants, whole: Whole) {
         let (order, Some(gate)) = (&self.order, self.order.gate) else { return };
-        let mut of_queue = order.reservations.iter().filter(|it| it.queue == gate.queue);
+        let class = (gate.queue, self.request(id).is_some());
+        let mut of_queue = order.reservations.iter().filter(|it| it.class == class);
         // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
         if of_queue.clone().count() >= order.policy.reservations || of_queue.any(|it| it.start == Tick::MAX) {
             return;
@@ -110,22 +130,26 @@ impl Cluster {
             self.order.next_pass = self.order.next_pass.min(reused.reused_until);
             return self.order.reservations.push(reused);
         }
-        let candidates = self.candidates(id, wants, &whole, before);
-        let reservation = self.reserve(&gate, wants, &whole, candidates);
+        let each = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
+            _ if whole.ranks.count() > 0 => self.need(id, whole.ranks.mem_bytes, 1),
+            Some(job) if job.spec().is_gang() => {
+                self.need(id, job.appetite().piece_mem_bytes, self.ranks_of_piece(id, job.appetite()))
+            }
+            _ => self.need(id, self.memory_asked(id), 1),
+        };
+        let claim = Claim { wants, whole, each };
+        let reservation = self.reserve(&gate, &claim, self.candidates(id, &claim, before));
         self.order.reservations.extend(reservation);
     }
 
-    fn candidates(
-        &self,
-        id: JobId,
-        wants: &NodeWants,
-        whole: &Whole,
-        before: Option<&Reservation>,
-    ) -> Vec<Candidate> {
-        let mem_bytes = self.jobs.get(&id).map_or(0, |live| live.mem_bytes_max);
+    fn candidates(&self, id: JobId, claim: &Claim<'_>, before: Option<&Reservation>) -> Vec<Candidate> {
+        let Claim { wants, whole, each } = claim;
+        let all_of = |live: &super::LiveNode| {
+            Amount::of(live.cores.all(), live.cores.memory_bytes(), &live.cores.stock.all)
+        };
         let could = |(node, live): &(&NodeId, &super::LiveNode)| {
             live.cores.all() >= whole.cores.max(1)
-                && live.cores.memory_bytes() >= mem_bytes
+                && each.times_in(&all_of(live)) > 0
                 && self.is_usable(**node)
                 && self.is_asked_for(id, wants, **node)
         };
@@ -135,52 +159,55 @@ impl Cluster {
         }
         let releases = self.releases();
         let candidate = |(&node, live): (&NodeId, &super::LiveNode)| {
-            let (all, free) = (live.cores.all(), live.cores.free());
+            let (all, free) = (all_of(live), live.cores.free());
             let is_exclusive = live.jobs.len() == 1 && live.jobs.iter().all(|job| self.is_exclusive(*job));
             let there =
                 releases[releases.partition_point(|it| it.0 < node)..].iter().take_while(|it| it.0 == node);
-            let running = there.map(|(_, end, cores)| (*end, if is_exclusive { all } else { *cores }));
-            let reserved =
-                self.order.reservations.iter().filter_map(|it| Some((it.end, it.nodes.get(&node)?.cores)));
+            let running = there.map(|(_, end, used)| (*end, if is_exclusive { &all } else { used }.clone()));
+            let reserved = self
+                .order
+                .reservations
+                .iter()
+                .filter_map(|it| Some((it.end, it.nodes.get(&node)?.takes.clone())));
             let was_kept = before.is_some_and(|it| it.nodes.contains_key(&node));
-            Candidate { node, all, free, was_kept, busy: running.chain(reserved).collect() }
+            let busy = running.chain(reserved).collect();
+            Candidate { node, all, free, was_kept, busy }
         };
         nodes.into_iter().map(candidate).collect()
     }
 
-    fn reserve(
-        &self,
-        gate: &Gate,
-        wants: &NodeWants,
-        whole: &Whole,
-        mut candidates: Vec<Candidate>,
-    ) -> Option<Reservation> {
+    fn reserve(&self, gate: &Gate, claim: &Claim<'_>, mut candidates: Vec<Candidate>) -> Option<Reservation> {
         let (now, is_overdue) = (self.order.now, gate.rank.is_overdue());
         // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
         candidates.sort_by_key(|it| {
-            if whole.is_alone {
-                (u32::from(it.free == it.all), !it.was_kept, it.all - it.free)
+            if claim.whole.is_alone {
+                (u32::from(it.free == it.all.cores), !it.was_kept, it.all.cores - it.free)
             } else {
                 (it.free, !it.was_kept, 0)
             }
         });
-        let mut start = self.earliest_start(gate, wants, whole, &mut candidates)?;
-        // The cores are free, so the job lacks something else, such as memory. Only emptying nodes helps.
-        if start == now && is_overdue {
+        let mut start = self.earliest_start(gate, claim, &mut candidates)?;
+        // There is room, but not in a shape that the job can use. Only emptying nodes helps.
+        let is_misshapen = start == now && is_overdue;
+        if is_misshapen {
             start = Tick::MAX;
         }
         if start == Tick::MAX {
             candidates.sort_by_key(|it| (!it.was_kept, Reverse(it.free), it.node));
         }
-        let mut nodes: BTreeMap<_, _> = whole.seats(wants, &candidates, start)?.into_iter().collect();
-        if start == Tick::MAX || is_overdue {
-            nodes.values_mut().for_each(|seat| seat.spare = 0);
-        }
+        // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
+        let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
+        let seat = |(candidate, takes): (&Candidate, Amount)| {
+            let mut spare = if is_misshapen { Amount::default() } else { candidate.free_at(counted_at) };
+            spare.subtract(&takes);
+            (candidate.node, Seat { takes, spare })
+        };
+        let nodes = claim.seats(&candidates, start)?.into_iter().map(seat).collect();
         let items =
             candidates.iter().map(|it| 1 + it.busy.len()).sum::<usize>().max(self.order.holders.len());
         Some(Reservation {
             by: gate.rank.id,
-            queue: gate.queue,
+            class: (gate.queue, claim.each.has_devices()),
             start,
             end: gate.length.expected().map_or(Tick::MAX, |ns| start.saturating_add(ns)),
             is_overdue,
@@ -190,26 +217,19 @@ impl Cluster {
     }
 
     /// The first time at which the job has room, its queue is open and no maintenance is in the way.
-    fn earliest_start(
-        &self,
-        gate: &Gate,
-        wants: &NodeWants,
-        whole: &Whole,
-        candidates: &mut [Candidate],
-    ) -> Option<Tick> {
+    fn earliest_start(&self, gate: &Gate, claim: &Claim<'_>, candidates: &mut [Candidate]) -> Option<Tick> {
         loop {
             let ends = candidates.iter().flat_map(|it| &it.busy).map(|(end, _)| *end);
             let mut times: Vec<Tick> = ends.chain([self.order.now]).collect();
             times.sort_unstable();
             times.dedup();
-            let first =
-                times.get(times.partition_point(|at| whole.seats(wants, candidates, *at).is_none()))?;
+            let first = times.get(times.partition_point(|at| claim.seats(candidates, *at).is_none()))?;
             let start = self.order.calendar.opens(gate.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
                 let until = self.barred_until(gate, candidate.node, start);
-                if let Some(until) = until.filter(|_| candidate.free_at(start) > 0) {
-                    candidate.busy.push((until, candidate.all));
+                if let Some(until) = until.filter(|_| candidate.free_at(start).cores > 0) {
+                    candidate.busy.push((until, candidate.all.clone()));
                     is_clear = false;
                 }
             }

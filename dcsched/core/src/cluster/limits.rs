@@ -105,12 +105,13 @@ impl Order {
     }
 
     /// Refuses a job that would exceed a limit. Its cores only need to fit while nothing else runs.
-    pub(super) fn check_limits(&self, tallies: &[usize], job: Load) -> Result<(), String> {
+    /// `uncounted`: other jobs that arrive with it.
+    pub(super) fn check_limits(&self, tallies: &[usize], uncounted: Load, job: Load) -> Result<(), String> {
         for Tally { scope, limits, load } in tallies.iter().map(|at| &self.tallies[*at]) {
             for (what, max, has, more) in [
-                ("jobs", limits.jobs, load.jobs, job.jobs),
-                ("subtasks", limits.subtasks, load.subtasks, job.subtasks),
-                ("bytes", limits.bytes, load.bytes, job.bytes),
+                ("jobs", limits.jobs, load.jobs + uncounted.jobs, job.jobs),
+                ("subtasks", limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
+                ("bytes", limits.bytes, load.bytes + uncounted.bytes, job.bytes),
                 ("cores", limits.cores, 0, job.cores),
             ] {
                 let Some(max) = max.filter(|max| has + more > *max) else { continue };

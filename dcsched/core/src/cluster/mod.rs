@@ -9,6 +9,7 @@
 mod admit;
 mod allocate;
 mod allocation;
+mod amount;
 mod asleep;
 mod carry;
 mod change;
@@ -18,6 +19,7 @@ mod durable;
 mod ended;
 mod event;
 mod explain;
+mod extent;
 mod gang;
 mod gang_plan;
 mod gate;
@@ -44,6 +46,7 @@ mod standing;
 mod state;
 mod stock;
 mod submit;
+mod transfer;
 mod twin;
 mod view;
 mod waiting;
@@ -140,7 +143,8 @@ pub struct Cluster {
     /// The disk has space for more than ends and cancels.
     has_space: bool,
     has_begun: bool,
-    jobs: BTreeMap<JobId, LiveJob>,
+    /// Boxed, because rising keys leave the nodes of a map half empty.
+    jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
     /// Allocations asked for, on their way to the disk.
@@ -251,6 +255,7 @@ impl Cluster {
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         self.leases.outlast_suspension(now, &self.config);
         self.advance(now, out);
+        let changes_nodes = matches!(event, Event::Begin | Event::Registered(_) | Event::Forget { .. });
         match event {
             Event::Begin => self.on_begin(now, out),
             Event::Due => {}
@@ -295,6 +300,9 @@ impl Cluster {
             }
             Event::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
             Event::Forget { node } => self.on_forget(node, out),
+        }
+        if changes_nodes {
+            self.order.extents.take();
         }
         if self.has_begun {
             self.on_due(now, out);

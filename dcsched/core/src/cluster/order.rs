@@ -4,15 +4,17 @@
 //!
 //! The index is derived state: other code marks a job as touched, and [`Cluster::settle`] reads it again.
 
+use super::extent::Extent;
 use super::gate::Gate;
 use super::keep::Reservation;
 use super::limits::{Load, Scope, Tally};
 use super::policy::{Calendar, Policy, SECOND_NS};
-use super::priority::Rank;
+use super::priority::{FRONT_JOBS, Rank};
 use super::share::Payer;
 use super::{Action, Cluster, JobId};
 use dc_model::Tick;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// After this many jobs got nothing, a pass leaves each line at its first job that gets nothing.
 pub(super) const PASSED_OVER_MAX: usize = 256;
@@ -69,14 +71,16 @@ pub(super) struct Line {
     pub head: Option<Rank>,
     /// Since when its first job has been first and without cores.
     pub head_since: Tick,
-    /// When one of its jobs last got cores.
-    pub served: Tick,
+    /// The last [`FRONT_JOBS`] times at which one of its jobs got cores, the latest first.
+    pub served: VecDeque<Tick>,
 }
 
 /// Where a job waits for cores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Nowhere,
+    /// It waits for a release, a time or other jobs first.
+    HeldBack,
     Line,
     Allocation(JobId),
 }
@@ -86,6 +90,8 @@ enum Place {
 pub(super) struct Member {
     pub line: usize,
     pub load: Load,
+    /// When it last got cores or ceased to be held back; 0: never.
+    pub since: Tick,
     is_step: bool,
     place: Place,
 }
@@ -95,6 +101,8 @@ pub(super) struct Order {
     pub policy: Policy,
     pub calendar: Calendar,
     pub now: Tick,
+    /// By queue; emptied when nodes change.
+    pub extents: OnceCell<Vec<Extent>>,
     pub members: BTreeMap<JobId, Member>,
     pub lines: Vec<Line>,
     /// By payer and queue.
@@ -153,7 +161,7 @@ impl Order {
             hungry: BTreeSet::new(),
             head: None,
             head_since: 0,
-            served: self.now,
+            served: VecDeque::new(),
         };
         self.lines.push(line);
         self.line_index.insert((payer, queue), self.lines.len() - 1);
@@ -167,7 +175,8 @@ impl Order {
         }
         self.payers[line.payer].recount(self.now, old.load, load);
         if load.cores > old.load.cores {
-            line.served = self.now;
+            line.served.truncate(FRONT_JOBS - 1);
+            line.served.push_front(self.now);
             self.holders.insert(id);
         } else if load.cores == 0 {
             self.holders.remove(&id);
@@ -177,12 +186,12 @@ impl Order {
     fn shift(&mut self, id: JobId, old: &Member, place: Place) {
         let hungry = &mut self.lines[old.line].hungry;
         match old.place {
-            Place::Nowhere => false,
+            Place::Nowhere | Place::HeldBack => false,
             Place::Line => hungry.remove(&id),
             Place::Allocation(allocation) => self.inside.remove(&(allocation, id)),
         };
         match place {
-            Place::Nowhere => false,
+            Place::Nowhere | Place::HeldBack => false,
             Place::Line => hungry.insert(id),
             Place::Allocation(allocation) => self.inside.insert((allocation, id)),
         };
@@ -259,18 +268,34 @@ impl Cluster {
         let Some(old) = self.order.members.get(&id).copied().or_else(|| self.new_member(id)) else { return };
         let load = self.load_of(id);
         let place = match self.hungry.all.contains(&id) && load.jobs > 0 {
+            false if load.jobs > 0 && self.jobs.get(&id).is_some_and(|live| live.is_held_back) => {
+                Place::HeldBack
+            }
             false => Place::Nowhere,
             true => {
                 self.allocation_of(id).filter(|_| self.is_inside(id)).map_or(Place::Line, Place::Allocation)
             }
         };
-        if (load, place) == (old.load, old.place) {
-            return;
+        if (load, place) != (old.load, old.place) {
+            self.update_member(id, old, load, place, out);
         }
+    }
+
+    /// Removes a job from the index. The next [`Cluster::settle`] enters it by its ticket.
+    pub(super) fn leave_line(&mut self, id: JobId, out: &mut Vec<Action>) {
+        if let Some(old) = self.order.members.get(&id).copied() {
+            self.update_member(id, old, Load::default(), Place::Nowhere, out);
+        }
+        self.hungry.touch(id);
+    }
+
+    fn update_member(&mut self, id: JobId, old: Member, load: Load, place: Place, out: &mut Vec<Action>) {
         self.order.recount(id, &old, load);
         self.order.shift(id, &old, place);
         if load.jobs > 0 {
-            self.order.members.insert(id, Member { load, place, ..old });
+            let waits_anew = load.cores > old.load.cores || old.place == Place::HeldBack;
+            let since = if waits_anew { self.order.now } else { old.since };
+            self.order.members.insert(id, Member { load, place, since, ..old });
         } else {
             self.order.members.remove(&id);
             self.save_usage(self.order.lines[old.line].payer, out);
@@ -296,7 +321,7 @@ impl Cluster {
             }
             None => (self.order.line(self.durable.allocations.get(&id)?.uid, "", ""), false),
         };
-        Some(Member { line, load: Load::default(), is_step, place: Place::Nowhere })
+        Some(Member { line, load: Load::default(), since: 0, is_step, place: Place::Nowhere })
     }
 
     /// Cores within an allocation count for the allocation alone.

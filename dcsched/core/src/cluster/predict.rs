@@ -1,5 +1,6 @@
 //! How long jobs will hold their cores: by their cells and their kernel's history, at most their time limit.
 
+use super::amount::Amount;
 use super::history::scaled;
 use super::policy::SECOND_NS;
 use super::{Action, Cluster, JobId, NodeId};
@@ -21,7 +22,7 @@ impl Length {
     /// For a running job that a reservation waits for. Half of all jobs outlast an exact prediction, and the
     /// reserved nodes would be idle meanwhile.
     fn with_margin(self) -> Self {
-        Self { predicted: self.predicted.map(|ns| ns.saturating_mul(2)), ..self }
+        Self { predicted: self.predicted.map(|ns| ns.saturating_add(ns / 2)), ..self }
     }
 
     /// The expected end of work that is running; `Tick::MAX` if unknown. Work that has outlasted its
@@ -90,27 +91,30 @@ impl Cluster {
         self.durable.allocations.get(&id).map_or_else(of_job, |it| it.began).unwrap_or(self.order.now)
     }
 
-    /// When cores in use are expected to become free: node, time and number, sorted.
-    pub(super) fn releases(&self) -> Vec<(NodeId, Tick, u32)> {
+    /// When resources in use are expected to become free, sorted by node.
+    pub(super) fn releases(&self) -> Vec<(NodeId, Tick, Amount)> {
         let (now, mut all) = (self.order.now, Vec::new());
         for &id in &self.order.holders {
             let is_over = self.durable.jobs.get(&id).is_some_and(|kept| kept.over.is_some());
             let whole = |cores| {
                 if is_over { now + 1 } else { self.length(id, cores).with_margin().end(self.began(id), now) }
             };
-            if self.allocations.contains_key(&id) {
+            if let Some(held) = self.allocations.get(&id) {
                 let end = whole(u64::MAX);
-                all.extend(self.held(id).map(|(node, cores)| (node, end, cores)));
+                all.extend(held.cores.iter().map(|(node, pool)| (*node, end, Amount::carved(pool))));
             } else if let Some(live) = self.jobs.get(&id) {
                 let subtask = self.is_yielding(id).then(|| self.subtask_length(id));
                 let whole = whole(live.cores_told.into());
+                let is_counting = self.counting(id).is_some();
                 for (_, part) in live.parts.iter() {
                     let end = subtask.map_or(whole, |length| length.end(part.launched.unwrap_or(now), now));
-                    all.push((part.node, end, part.left));
+                    let pool = is_counting.then(|| self.pool(id, part.node)).flatten();
+                    let devices = pool.map(|pool| pool.stock.tied_to(&part.has())).unwrap_or_default();
+                    all.push((part.node, end, Amount::of(part.left, part.memory_bytes, &devices)));
                 }
             }
         }
-        all.sort_unstable();
+        all.sort_unstable_by_key(|it| it.0);
         all
     }
 

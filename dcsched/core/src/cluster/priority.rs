@@ -1,15 +1,21 @@
 //! A job's priority, and the order in which a pass visits waiting jobs.
 
 use super::history::scaled;
+use super::order::Line;
 use super::policy::{DAY_NS, SECOND_NS};
+use super::predict::Length;
 use super::{Cluster, JobId};
 use dc_model::Tick;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-/// The size term falls with the logarithm of a job's core-seconds, and is 0 from 2 to this power on.
-const SIZE_BITS: u32 = 26;
+/// A job counts as short up to this time, and less so with each of [`DOUBLINGS`] of it.
+const SHORT_NS: u64 = 60 * SECOND_NS;
+const DOUBLINGS: u32 = 13;
+/// Only so many jobs of a line gain age, and a longer line counts as longer jobs. Otherwise a backlog of old or
+/// short jobs would outweigh its user's fair share.
+pub(super) const FRONT_JOBS: usize = 32;
 
 /// A job's place in the order: the smallest goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -70,24 +76,43 @@ impl Walk {
 }
 
 impl Cluster {
-    /// The time from which a job's age counts.
+    /// Since when a job has waited for nothing but cores.
     pub(super) fn eligible_since(&self, id: JobId) -> Tick {
         let wants = self.durable.jobs.get(&id).map(|kept| &kept.wants);
-        wants.map_or(self.order.now, |wants| wants.ticket.submitted.max(wants.waits.begin_ns.unwrap_or(0)))
+        let since = self.order.members.get(&id).map_or(0, |member| member.since);
+        wants.map_or(self.order.now, |wants| {
+            since.max(wants.ticket.submitted).max(wants.waits.begin_ns.unwrap_or(0))
+        })
+    }
+
+    pub(super) fn age_ns(&self, id: JobId, line: &Line) -> u64 {
+        let since = self.eligible_since(id).max(line.served.get(FRONT_JOBS - 1).copied().unwrap_or(0));
+        let waited_ns = self.order.refreshed.unwrap_or(self.order.now).saturating_sub(since);
+        waited_ns.min(self.order.policy.age_max_ns)
+    }
+
+    /// A job's length if it had its queue to itself.
+    pub(super) fn best_length(&self, id: JobId, line: &Line) -> Length {
+        self.length(id, Some(self.extent(line.queue).cores).filter(|cores| *cores > 0).unwrap_or(u64::MAX))
+    }
+
+    /// Short jobs first lower the mean wait. Wide jobs first lower the longest, since they find no gaps.
+    fn size_term(&self, id: JobId, line: &Line) -> u64 {
+        let expected_ns = self.best_length(id, line).expected().unwrap_or(DAY_NS);
+        let units = scaled(expected_ns, line.hungry.len().div_ceil(FRONT_JOBS).max(1) as u64, SHORT_NS);
+        // The fourth power gives the logarithm in quarters.
+        let quarters = units.clamp(1, 1 << DOUBLINGS).pow(4).ilog2();
+        let (weight, all) = (self.order.policy.size_weight, self.extent(line.queue).cores);
+        let short = scaled(weight, (4 * DOUBLINGS - quarters).into(), (4 * DOUBLINGS).into());
+        let cores = self.durable.jobs.get(&id).map_or(1, |kept| kept.wants.ticket.cores_min);
+        (2 * short + scaled(weight, all.min(cores.into()), all)) / 3
     }
 
     pub(super) fn terms(&self, id: JobId) -> Option<Terms> {
         let (line, policy) = (self.order.line_of(id)?, &self.order.policy);
-        let waited_ns =
-            self.order.refreshed.unwrap_or(self.order.now).saturating_sub(self.eligible_since(id));
-        let cores = self.durable.jobs.get(&id).map_or(1, |kept| kept.wants.ticket.cores);
-        let expected_ns = self.length(id, u64::MAX).expected().unwrap_or(DAY_NS);
-        let seconds = scaled(expected_ns, cores.into(), SECOND_NS);
-        // The fourth power gives the logarithm in quarters.
-        let quarters = u128::from(seconds.clamp(1, 1 << SIZE_BITS)).pow(4).ilog2();
         Some(Terms {
-            age: scaled(policy.age_weight, waited_ns.min(policy.age_max_ns), policy.age_max_ns),
-            size: scaled(policy.size_weight, (4 * SIZE_BITS - quarters).into(), (4 * SIZE_BITS).into()),
+            age: scaled(policy.age_weight, self.age_ns(id, line), policy.age_max_ns),
+            size: self.size_term(id, line),
             share: scaled(policy.share_weight, self.order.payers[line.payer].fair, 1000),
             queue: policy.queues[line.queue].priority,
         })
@@ -99,7 +124,9 @@ impl Cluster {
         // A head that can never run must not keep the rest of its line from becoming overdue.
         let since = match line.hungry.first() == Some(&id) {
             true => line.head_since,
-            false => line.head_since.max(line.served).max(self.eligible_since(id)),
+            false => {
+                line.head_since.max(line.served.front().copied().unwrap_or(0)).max(self.eligible_since(id))
+            }
         };
         let has_run = member.load.cores > 0 && !self.lacks_nodes(id);
         let is_overdue = !has_run && self.order.now.saturating_sub(since) >= self.order.policy.overdue_ns;

@@ -50,7 +50,9 @@ impl Cluster {
         let piece = appetite.piece.max(1);
         let mut fits = |node: NodeId| {
             *looks = looks.saturating_sub(1);
-            self.may_use(id, wants, node) && self.room(id, wants, node, appetite) > 0
+            self.free_for(id, node) >= piece
+                && self.may_use(id, wants, node)
+                && self.room(id, wants, node, appetite) > 0
         };
         if offer == Offer::Tightest && self.allocation_of(id).is_none() {
             return self.tightest(piece, fits);

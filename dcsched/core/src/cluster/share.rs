@@ -65,7 +65,7 @@ impl Order {
     }
 
     /// Sorts payers by recent usage per share, from the top of the account tree down. A payer's factor is
-    /// the fraction of payers with jobs that are not before it.
+    /// the fraction of other payers with jobs that are not before it.
     pub(super) fn compute_shares(&mut self) {
         let policy = &self.policy;
         self.used = vec![(0, 0); policy.accounts.len()];
@@ -92,8 +92,8 @@ impl Order {
         }
         active.sort_unstable();
         for (payer, path) in self.payers.iter_mut().zip(&paths) {
-            let count = active.len() + usize::from(payer.load.jobs == 0);
-            payer.fair = (1000 * (count - active.partition_point(|other| other < path)) / count) as u64;
+            let others = active.len() - usize::from(payer.load.jobs > 0);
+            payer.fair = 1000 - (1000 * active.partition_point(|other| other < path) / others.max(1)) as u64;
         }
     }
 

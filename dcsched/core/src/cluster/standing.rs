@@ -34,8 +34,10 @@ impl Cluster {
         }
         order.budget_met(line).or_else(|| order.core_limit_met(line, self.least_cores(id))).or_else(|| {
             order.calendar.maintenance.first()?;
+            let wants = &self.durable.jobs.get(&id)?.wants;
+            let wants = wants.holds.as_ref().map_or(&wants.nodes, |holds| &holds.nodes);
             let mut free =
-                self.rooms.iter().map(|room| room.2).filter(|node| self.queue_has(line.queue, *node));
+                self.rooms.iter().map(|room| room.2).filter(|node| self.is_asked_for(id, wants, *node));
             let it = free.find_map(|node| self.maintenance_before(id, node))?;
             let why = if it.during.start > order.now { "might not end before" } else { "waits for" };
             Some(format!("{why} maintenance {}, which is over in {}", it.name, self.until(it.during.end)))
@@ -59,9 +61,10 @@ impl Cluster {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
         let terms @ Terms { age, size, share, queue } = self.terms(id)?;
         let (policy, ticket) = (&self.order.policy, &kept.wants.ticket);
-        let payer = &self.order.payers[self.order.line_of(id)?.payer];
+        let line = self.order.line_of(id)?;
+        let payer = &self.order.payers[line.payer];
         let tenths = payer.consumed(self.order.now, policy.half_life_ns).recent_ms * 10 / HOUR_MS;
-        let length = self.length(id, u64::MAX);
+        let length = self.best_length(id, line);
         let time = match length.expected() {
             Some(ns) if length.limit == Some(ns) => format!("{}, its time limit", shown(ns)),
             Some(ns) => format!("{}, as predicted", shown(ns)),
@@ -69,10 +72,9 @@ impl Cluster {
         };
         let account =
             if ticket.account.is_empty() { String::new() } else { format!(" in account {}", ticket.account) };
-        let age_ns = self.order.now.saturating_sub(self.eligible_since(id));
         let mut text = format!("priority {}\n", terms.sum());
         for (name, value, why) in [
-            ("age", age, shown(age_ns.min(policy.age_max_ns)).to_string()),
+            ("age", age, shown(self.age_ns(id, line)).to_string()),
             (
                 "size",
                 size,
@@ -84,26 +86,28 @@ impl Cluster {
             text += format!("  {name:<10} {value:>5}  {why}").trim_end();
             text.push('\n');
         }
-        if self.rank(id)?.is_overdue() && self.order.line_of(id)?.hungry.contains(&id) {
+        if self.rank(id)?.is_overdue() && line.hungry.contains(&id) {
             text += "it is overdue, and goes before all priorities\n";
         }
         text.extend(self.time_warning(&kept.wants).map(|warning| warning + "\n"));
         Some(text)
     }
 
+    /// A node's maintenances in words, the earliest first.
+    pub fn maintenance_of(&self, node: NodeId) -> impl Iterator<Item = String> {
+        let (name, all) = (self.name_of(node).to_owned(), &self.order.calendar.maintenance);
+        let mut planned: Vec<_> =
+            all.iter().filter(|it| it.during.end > self.order.now && it.nodes.has(&name)).collect();
+        planned.sort_by_key(|it| it.during.start);
+        planned.into_iter().map(|it| match it.during.start > self.order.now {
+            true => format!("maintenance {} begins in {}", it.name, self.until(it.during.start)),
+            false => format!("maintenance {} is over in {}", it.name, self.until(it.during.end)),
+        })
+    }
+
     /// Lines about a node's reservations.
     pub(super) fn explain_reserved(&self, node: NodeId) -> String {
-        let name = self.name_of(node).to_owned();
-        let planned = self
-            .order
-            .calendar
-            .maintenance
-            .iter()
-            .filter(|it| it.during.end > self.order.now && it.nodes.has(&name));
-        let planned = planned.map(|it| match it.during.start > self.order.now {
-            true => format!("maintenance {} begins in {}\n", it.name, self.until(it.during.start)),
-            false => format!("maintenance {} is over in {}\n", it.name, self.until(it.during.end)),
-        });
+        let planned = self.maintenance_of(node).map(|text| text + "\n");
         let kept = self.order.reservations.iter().filter(|it| it.nodes.contains_key(&node));
         planned.chain(kept.map(|it| format!("it is kept for job {}\n", it.by))).collect()
     }

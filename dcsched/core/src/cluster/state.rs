@@ -50,7 +50,7 @@ impl Cluster {
             w.u32(kept.record.len() as u32);
             state.push(&kept.record);
             put_times(state.writer(), kept);
-            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| live), kept);
+            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| &**live), kept);
             let w = state.writer();
             w.u8(u8::from(of_job.is_some()));
             match of_job {
@@ -152,7 +152,7 @@ impl Cluster {
         for (id, kept) in &self.durable.jobs {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", kept.uuid, kept.key, kept.uid);
             let _ = writeln!(text, "began {:?} over {:?}", kept.began, kept.over);
-            match job_state(self.jobs.get(id), kept) {
+            match job_state(self.jobs.get(id).map(Box::as_ref), kept) {
                 Some(State::Open(durable)) => text += &durable.projection(),
                 Some(State::Past(past)) => {
                     text += &past.durable().map(|it| it.projection()).unwrap_or_default()

@@ -192,12 +192,7 @@ impl Cluster {
 
     /// Cores and memory in bytes of each known node of a queue.
     fn sizes(&self, queue: usize) -> Vec<(u32, u64)> {
-        let known = self.nodes_of(queue).filter_map(|id| self.nodes.get(&id)).map(|node| &node.cores);
-        known
-            .filter(|cores| cores.all() > 0)
-            .map(|cores| (cores.all(), cores.memory_bytes()))
-            .chain(self.sizes_on_demand(queue).iter().copied())
-            .collect()
+        [&self.extent(queue).sizes, self.sizes_on_demand(queue)].concat()
     }
 
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
@@ -248,7 +243,7 @@ impl Cluster {
         }
         let nodes_min = job.wants.holds.as_ref().map_or(wants.nodes_min, |holds| holds.nodes.nodes_min);
         let held = allocation.and_then(|id| self.durable.allocations.get(&id)).map(|held| held.holds.len());
-        let nodes = held.unwrap_or_else(|| self.nodes_of(queue).count() + self.sizes_on_demand(queue).len());
+        let nodes = held.unwrap_or_else(|| self.extent(queue).nodes + self.sizes_on_demand(queue).len());
         if nodes_min as usize > nodes {
             return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));
         }

@@ -10,7 +10,7 @@ use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{AllocationWants, ClusterRecord, NodeWants, Wants};
 use dc_model::codec::{Reader, Writer};
 use dc_model::wire::FromStarter;
-use dc_model::{Attempt, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
+use dc_model::{Attempt, Counts, Device, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
 use dcsched_core::job::{JobSpec, Need};
 use std::collections::BTreeMap;
@@ -23,6 +23,8 @@ pub struct Work {
     pub subtasks: u32,
     pub cores: u32,
     pub cells: u64,
+    pub mem_bytes: u64,
+    pub gpus: u32,
     pub is_mpi: bool,
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
@@ -33,7 +35,7 @@ impl Work {
     /// One subtask on one core.
     #[must_use]
     pub fn of(takes_ns: u64) -> Self {
-        Self { subtasks: 1, cores: 1, cells: 1, is_mpi: false, takes_ns, fails: false }
+        Self { subtasks: 1, cores: 1, cells: 1, mem_bytes: 0, gpus: 0, is_mpi: false, takes_ns, fails: false }
     }
 
     /// Stands in for a job record.
@@ -41,6 +43,8 @@ impl Work {
         let mut w = Writer::new();
         [self.subtasks, self.cores].into_iter().for_each(|value| w.u32(value));
         [self.cells, self.takes_ns].into_iter().for_each(|value| w.u64(value));
+        w.u64(self.mem_bytes);
+        w.u32(self.gpus);
         [self.is_mpi, self.fails].into_iter().for_each(|value| w.u8(value.into()));
         w.bytes
     }
@@ -48,16 +52,31 @@ impl Work {
     fn decode(record: &[u8]) -> Option<Self> {
         let mut r = Reader::new(record);
         let (subtasks, cores, cells, takes_ns) = (r.u32().ok()?, r.u32().ok()?, r.u64().ok()?, r.u64().ok()?);
-        Some(Self { subtasks, cores, cells, takes_ns, is_mpi: r.bool().ok()?, fails: r.bool().ok()? })
+        Some(Self {
+            subtasks,
+            cores,
+            cells,
+            takes_ns,
+            mem_bytes: r.u64().ok()?,
+            gpus: r.u32().ok()?,
+            is_mpi: r.bool().ok()?,
+            fails: r.bool().ok()?,
+        })
     }
 
     fn spec(self) -> JobSpec {
-        let need = Need { cells: self.cells, cores: self.cores, mem_bytes: 0 };
+        let need = Need { cells: self.cells, cores: self.cores, mem_bytes: self.mem_bytes };
         let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
         let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
         JobSpec { topology, releases: true, ..plain }
             .with(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
+            .with(|it| it.resources = Counts::of(&gpus(self.gpus)))
     }
+}
+
+#[must_use]
+pub fn gpus(count: u32) -> Vec<Device> {
+    (0..count).map(|index| Device { kind: "gpu".to_owned(), index, numa: None }).collect()
 }
 
 fn spec_of(_: &Wants, record: &[u8]) -> Option<JobSpec> {
@@ -129,8 +148,8 @@ impl Default for Site {
 }
 
 impl Site {
-    /// Registers the nodes n1, n2, ...
-    pub fn add_nodes(&mut self, count: u32, cores: u32) {
+    /// Registers the nodes n1, n2, ... with 16 GiB each.
+    pub fn add_nodes(&mut self, count: u32, cores: u32, devices: &[Device]) {
         for node in 1..=count {
             self.step(Event::Registered(Box::new(Registration {
                 name: format!("n{node}"),
@@ -139,7 +158,7 @@ impl Site {
                 topology: Topology::uniform(cores, cores, cores),
                 speed_permille: 0,
                 memory_max_bytes: 0,
-                devices: Vec::new(),
+                devices: devices.to_vec(),
             })));
             self.step(Event::Settled { node });
         }

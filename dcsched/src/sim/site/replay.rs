@@ -67,7 +67,7 @@ fn by_core(trace: &Trace, learns: bool, policy: &Policy) -> Result<Vec<u64>, Str
     let policy = Policy { queues, accounts, user, tick_ns: 3600 * SECOND, ..policy.clone() };
     let (mut site, mut kernels) = (Site::default(), BTreeMap::new());
     site.step(Event::Policy(Box::new((policy, Calendar::default()))));
-    site.add_nodes(nodes, 1);
+    site.add_nodes(nodes, 1, &[]);
     for job in &trace.jobs {
         site.run_until(job.submitted * SECOND);
         let mut wants = script(job.processors / unit, 1, Some(job.guess * SECOND));

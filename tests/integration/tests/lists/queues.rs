@@ -25,6 +25,7 @@ fn the_example_of_the_page_holds_through_a_restart() {
         changed.contains("changed: queues accounts maintenance") && changed.contains("no-such-user"),
         "{changed}"
     );
+    assert!(changed.contains("nodes that have not joined: desk1 and 15 more"), "{changed}");
     refused(&small, "dcrun", "-p night true", "use one of: main");
     refused(&small, "dcrun", "-w n1 true", "queue main has no node n1");
     refused(&small, "dcbatch", "-A ocean --wrap true", "use one of: guests");
@@ -49,6 +50,14 @@ fn the_example_of_the_page_holds_through_a_restart() {
     assert_eq!(small.said("dcqueue", &["-h", "-p", "main", "-o", "queue,account"]).1, "main  guests\n");
     assert!(small.rows("dcqueue", &["-A", "ocean"], "jobs").is_empty());
     assert_eq!(small.rows("dcctl", &["queues"], "queues")[0]["jobs"], 1);
+
+    let id = id.trim();
+    refused(&small, "dcctl", &format!("update {id} queue=night"), "use one of: main");
+    reload(&small, &example.replace(r#"["ann", "bob"]"#, "'all'"));
+    assert_eq!(small.said("dcctl", &["update", id, "queue=night", "account=ocean"]).0, 0);
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert_eq!(small.said("dcqueue", &["-h", "-o", "queue,account"]).1, "night  ocean\n");
 }
 
 #[test]
@@ -60,6 +69,7 @@ fn limits_and_maintenance_are_named() {
     reload(&small, closed);
     let (mut dcrun, id) = small.job("waits", 1);
     assert!(small.said("dcctl", &["explain", &id]).1.contains("waits for maintenance disks"));
+    assert!(small.said("dcinfo", &["-l"]).1.contains("maintenance disks is over in"));
     for (tables, key) in [
         ("[limits]\nconnections = 1", "limits.connections"),
         ("connections_from_one_max = 3", "connections_from_one_max"),
