@@ -5,7 +5,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::{Change, Hold, Ticket, Wants};
+use dc_model::cluster::{Change, ClusterRecord, Hold, Ticket, Wants};
 use dc_model::{Counts, TimeSpec, timespec};
 use dcsched::rules::Rules;
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
@@ -178,6 +178,22 @@ fn a_trace_is_read_or_its_line_is_named() {
     }
 }
 
+/// A crash after the end was told must not lose the charge.
+#[test]
+fn a_job_is_charged_before_its_end_is_journalled() {
+    let mut site = Site::default();
+    site.journal = Some(Vec::new());
+    site.add_nodes(1, 1, &[]);
+    submit(&mut site, "dcbatch", &["takes=5s"]);
+    site.run_until(ns("10s"));
+    let mut before =
+        site.journal.iter().flatten().take_while(|it| !matches!(it, ClusterRecord::JobOver { .. }));
+    assert!(
+        before.any(|it| matches!(it, ClusterRecord::Charged { consumed, .. } if consumed.total_ms == 5000))
+    );
+}
+
+/// One small month, which gains 24 %. The benchmark `order` holds the mean of ten months to the target of 30 %.
 #[test]
 fn a_month_of_200_users_starves_none_and_beats_easy() {
     let trace = swf::parse(&model::month(1, 16)).unwrap();
@@ -185,8 +201,8 @@ fn a_month_of_200_users_starves_none_and_beats_easy() {
     let [easy, dc] = [Scheduler::Easy, Scheduler::Dc]
         .map(|it| Figures::of(&trace, &starts(&trace, it, &Policy::default()).unwrap()));
     println!("{} jobs: {easy:?} {dc:?}", trace.jobs.len());
-    assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.7 * easy.slowdown);
-    assert!(dc.longest_wait < 7 * 86_400);
+    assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.5 * easy.slowdown);
+    assert!(2 * dc.longest_wait < 3 * easy.longest_wait);
 }
 
 /// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.

@@ -56,7 +56,8 @@ fn join(kind: &str, model: &str) -> String {
 }
 
 /// A type in a request stands for all that contain its words: a100 for nvidia_a100_80gb, but not for a1000.
-fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
+#[must_use]
+pub fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
     let (wanted, words) = split(request);
     wanted == kind && (words.is_empty() || format!("_{model}_").contains(&format!("_{words}_")))
 }

@@ -1,5 +1,5 @@
 //! The order of jobs under load: one user's submissions while another floods the scheduler; and the core with
-//! a million waiting jobs of 200 users on a thousand simulated nodes.
+//! a million waiting jobs of 200 users on a thousand simulated nodes; waits in ten synthetic months.
 
 use crate::daemon::Daemon;
 use crate::error::BenchError;
@@ -9,7 +9,8 @@ use crate::submitter::Submitter;
 use crate::target::Target;
 use crate::{Setting, table};
 use dc_model::cluster::Wants;
-use dcsched::sim::site::{SECOND, Seen, Site, Work, script};
+use dcsched::sim::site::replay::{Figures, Scheduler, starts};
+use dcsched::sim::site::{SECOND, Seen, Site, Work, model, script, swf};
 use nix::unistd::{Uid, geteuid, seteuid};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
@@ -23,6 +24,7 @@ const OTHER_USER: Uid = Uid::from_raw(60_000);
 const WAIT: Target = Target::at_most("a submission during the flood, p99, ms", 20.0);
 const PASS: Target = Target::at_most("a job's end and the pass after it, p99, CPU ms", 10.0);
 const RATE: Target = Target::at_least("jobs of one core, per CPU second", 7_500.0);
+const GAIN: Target = Target::at_least("mean wait below EASY's, %", 30.0);
 
 fn failed(words: String) -> BenchError {
     BenchError::Failed { program: "dc-bench order".into(), how: "cannot go on".into(), words }
@@ -99,6 +101,17 @@ fn simulate(nodes: u32, jobs: u64, ends: u64, is_mixed: bool) -> Result<(Sample,
     Ok((Sample::new(took), json!({ "jobs": jobs, "mib": mib, "jobs_per_s": rate })))
 }
 
+/// The percentage by which the mean wait is below EASY's, averaged over synthetic months.
+fn gain(months: u64) -> Result<f64, String> {
+    let mut ratios = 0.0;
+    for seed in 1..=months {
+        let trace = swf::parse(&model::month(seed, 32))?;
+        let wait = |by| starts(&trace, by, &Default::default()).map(|it| Figures::of(&trace, &it).mean_wait);
+        ratios += wait(Scheduler::Dc)? / wait(Scheduler::Easy)?;
+    }
+    Ok(100.0 * (1.0 - ratios / months as f64))
+}
+
 pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let (nodes, jobs) = if setting.quick { (64, 10_000) } else { (1000, 1_000_000) };
     let [idle, during] = flood(setting, jobs / 10)?;
@@ -121,6 +134,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         WAIT.judge(during.percentile(99.0), 2),
         PASS.judge(plain.percentile(99.0).max(mixed.percentile(99.0)), 2),
         RATE.judge(number("jobs_per_s"), 0),
+        GAIN.judge(gain(if setting.quick { 1 } else { 10 }).map_err(failed)?, 0),
     ];
     Ok(
         json!({ "targets": targets, "queued": queued, "p50_p99_max_ms": all.map(|(name, it)| (name, percentiles(it))) }),

@@ -1,13 +1,14 @@
 //! Cores, memory and counted resources of one node, as reservations count them.
 
 use super::cores::Cores;
+use dc_model::resources::{accepts, split};
 use dc_model::{Counts, Device};
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Amount {
     pub cores: u32,
     pub mem_bytes: u64,
-    /// A count for each kind.
+    /// Names and counts, as in [`Counts`].
     devices: Vec<(String, u32)>,
 }
 
@@ -33,16 +34,26 @@ impl Amount {
         !self.devices.is_empty()
     }
 
-    fn count(&self, kind: &str) -> u32 {
-        self.devices.iter().find(|it| it.0 == kind).map_or(0, |it| it.1)
+    /// The count of each type that a request accepts.
+    fn counts(&self, request: &str) -> impl Iterator<Item = u32> {
+        self.devices.iter().filter(move |it| accepts(request, split(&it.0))).map(|it| it.1)
     }
 
     /// Stops at zero.
     pub fn subtract(&mut self, other: &Self) {
         self.cores = self.cores.saturating_sub(other.cores);
         self.mem_bytes = self.mem_bytes.saturating_sub(other.mem_bytes);
-        for (kind, count) in &mut self.devices {
-            *count = count.saturating_sub(other.count(kind));
+        for (name, count) in &other.devices {
+            let mut left = *count;
+            for is_exact in [true, false] {
+                let fitting = self
+                    .devices
+                    .iter_mut()
+                    .filter(|it| (it.0 == *name) == is_exact && accepts(name, split(&it.0)));
+                for (_, has) in fitting {
+                    (*has, left) = (has.saturating_sub(left), left.saturating_sub(*has));
+                }
+            }
         }
     }
 
@@ -54,8 +65,37 @@ impl Amount {
 
     /// How many times its memory and devices fit into `room`.
     pub fn times_in(&self, room: &Self) -> u32 {
+        self.times(room, |name| room.counts(name).sum())
+    }
+
+    /// The same whichever type of device it is given, on a node with several.
+    pub fn times_surely_in(&self, room: &Self) -> u32 {
+        self.times(room, |name| room.counts(name).min().unwrap_or(0))
+    }
+
+    fn times(&self, room: &Self, there: impl Fn(&str) -> u32) -> u32 {
         let by_memory = room.mem_bytes.checked_div(self.mem_bytes).and_then(|it| u32::try_from(it).ok());
-        let by_devices = self.devices.iter().filter_map(|(kind, count)| room.count(kind).checked_div(*count));
+        let by_devices = self.devices.iter().filter_map(|(kind, count)| there(kind).checked_div(*count));
         by_devices.chain(by_memory).min().unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reserved_type_is_safe_from_requests_for_any_type() {
+        let gpu = |model: &str| Device { kind: "gpu".into(), index: 0, numa: None, model: model.into() };
+        let asked = |text| Amount::new(0, 0, &Counts::parse(text).unwrap());
+        let mut spare = Amount::of(8, 0, &["nvidia_a100", "t4", "t4"].map(gpu));
+        assert_eq!(asked("gpu:1").times_in(&spare), 3);
+        spare.subtract(&asked("gpu:a100:1"));
+        assert_eq!(
+            ["gpu:1", "gpu:a100:1", "gpu:t4:1"].map(|it| asked(it).times_surely_in(&spare)),
+            [0, 0, 2]
+        );
+        spare.subtract(&asked("gpu:1"));
+        assert_eq!(asked("gpu:1").times_in(&spare), 1);
     }
 }

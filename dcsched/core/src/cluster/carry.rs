@@ -62,6 +62,10 @@ impl Cluster {
         match action {
             JobAction::Append { seq: job_seq, record } => {
                 if let dc_model::Record::Ended { status } = &record {
+                    // Before the end, so that the charge is durable when the end is told.
+                    if let Some(line) = self.order.line_of(id) {
+                        self.save_usage(line.payer, out);
+                    }
                     self.note_over(now, id, *status, out);
                 }
                 self.note_task_ended(id, &record);

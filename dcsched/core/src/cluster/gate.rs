@@ -167,7 +167,7 @@ impl Cluster {
     /// How many times the reservations of a node leave room for [`Cluster::need`].
     pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         self.spares(node)
-            .map(|spare| self.need(id, mem_bytes, ranks).times_in(spare))
+            .map(|spare| self.need(id, mem_bytes, ranks).times_surely_in(spare))
             .min()
             .unwrap_or(u32::MAX)
     }

@@ -253,8 +253,9 @@ fn several_nodes_at_once_or_none() {
     assert_eq!(world.nodes_of(job), [a, a], "one node at most");
     let two = NodeWants { nodes_min: 2, nodes_max: 2, ..NodeWants::default() };
     let both = world.submit_as(2, &[1; 2], two);
-    let behind = world.submit(3, &[1]);
-    assert_eq!((world.nodes_of(both), world.nodes_of(behind)), (vec![], vec![]), "nobody overtakes it");
+    let (beside, behind) = (world.submit(3, &[1]), world.submit(4, &[1]));
+    assert_eq!(world.nodes_of(beside), [b], "one core of b is spare");
+    assert_eq!((world.nodes_of(both), world.nodes_of(behind)), (vec![], vec![]), "the other is kept");
     (0..4).for_each(|subtask| world.ends(job, subtask, Outcome::Exited(0)));
     assert_eq!(world.nodes_of(both), [a, b]);
     assert_eq!(world.nodes_of(behind).len(), 1);

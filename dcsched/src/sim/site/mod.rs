@@ -76,7 +76,9 @@ impl Work {
 
 #[must_use]
 pub fn gpus(count: u32) -> Vec<Device> {
-    (0..count).map(|index| Device { kind: "gpu".to_owned(), index, numa: None }).collect()
+    (0..count)
+        .map(|index| Device { kind: "gpu".to_owned(), index, numa: None, model: String::new() })
+        .collect()
 }
 
 fn spec_of(_: &Wants, record: &[u8]) -> Option<JobSpec> {

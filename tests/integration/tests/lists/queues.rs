@@ -52,7 +52,8 @@ fn the_example_of_the_page_holds_through_a_restart() {
     assert_eq!(small.rows("dcctl", &["queues"], "queues")[0]["jobs"], 1);
 
     let id = id.trim();
-    refused(&small, "dcctl", &format!("update {id} queue=night"), "use one of: main");
+    let (status, _, err) = small.said("dcctl", &["update", id, "queue=night"]);
+    assert!(status == 1 && err.contains("use one of: main"), "{status} {err}");
     reload(&small, &example.replace(r#"["ann", "bob"]"#, "'all'"));
     assert_eq!(small.said("dcctl", &["update", id, "queue=night", "account=ocean"]).0, 0);
     small.kill_dcsched();

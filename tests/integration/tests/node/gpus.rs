@@ -117,7 +117,8 @@ fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
     assert_eq!(dcrun(&small, "-n 3 --gpus 1", show).1, "GPU-a on 1\n".repeat(3));
     assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu:card_b10_x": 1}));
     assert_eq!(dcrun(&small, "--detach -J both --gpus 2", "echo $DC_GRES_GPU >both").0, 0);
-    assert_eq!(small.rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"], "waits for resources: gpu:2");
+    let reason = &small.rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"];
+    assert!(reason.as_str().unwrap().starts_with("waits for resources: gpu:2"), "{reason}");
     fs::write(small.path("go"), "").unwrap();
     until("both cards", || (read(&small, "both") == "0,1\n").then_some(()));
 }
