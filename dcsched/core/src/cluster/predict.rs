@@ -2,6 +2,7 @@
 
 use super::amount::Amount;
 use super::history::scaled;
+use super::job::LiveJob;
 use super::policy::SECOND_NS;
 use super::{Action, Cluster, JobId, NodeId};
 use dc_model::Tick;
@@ -43,14 +44,21 @@ pub(super) fn time_limit_ns(wants: &Wants) -> Option<u64> {
     wants.holds.as_ref().map_or(wants.time_limit_ns, |holds| holds.time_limit_ns)
 }
 
+fn is_yielding(live: &LiveJob, wants: &Wants) -> bool {
+    wants.time_limit_ns.is_none()
+        && wants.holds.is_none()
+        && wants.allocation.is_none()
+        && live.job.as_ref().is_some_and(|job| !job.spec().is_gang())
+}
+
 impl Cluster {
     /// Whether a job can give a core to another after each subtask. One with a time limit keeps its cores,
     /// or it could run out of time through no fault of its own.
     pub(super) fn is_yielding(&self, id: JobId) -> bool {
-        let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
-        job.is_some_and(|job| !job.spec().is_gang())
-            && self.allocation_of(id).is_none()
-            && self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.time_limit_ns.is_none())
+        self.jobs
+            .get(&id)
+            .zip(self.durable.jobs.get(&id))
+            .is_some_and(|(live, kept)| is_yielding(live, &kept.wants))
     }
 
     /// The time of `cells` per core: by the job's own finished subtasks, else by earlier jobs.
@@ -95,17 +103,19 @@ impl Cluster {
     pub(super) fn releases(&self) -> Vec<(NodeId, Tick, Amount)> {
         let (now, mut all) = (self.order.now, Vec::new());
         for &id in &self.order.holders {
-            let is_over = self.durable.jobs.get(&id).is_some_and(|kept| kept.over.is_some());
-            let whole = |cores| {
-                if is_over { now + 1 } else { self.length(id, cores).with_margin().end(self.began(id), now) }
+            let kept = self.durable.jobs.get(&id);
+            let is_over = kept.is_some_and(|kept| kept.over.is_some());
+            let whole = |cores, began| {
+                if is_over { now + 1 } else { self.length(id, cores).with_margin().end(began, now) }
             };
             if let Some(held) = self.allocations.get(&id) {
-                let end = whole(u64::MAX);
+                let end = whole(u64::MAX, self.began(id));
                 all.extend(held.cores.iter().map(|(node, pool)| (*node, end, Amount::carved(pool))));
-            } else if let Some(live) = self.jobs.get(&id) {
-                let subtask = self.is_yielding(id).then(|| self.subtask_length(id));
-                let whole = whole(live.cores_told.into());
-                let is_counting = self.counting(id).is_some();
+            } else if let Some((live, kept)) = self.jobs.get(&id).zip(kept) {
+                let subtask = is_yielding(live, &kept.wants).then(|| self.subtask_length(id));
+                let whole = whole(live.cores_told.into(), kept.began.unwrap_or(now));
+                let is_counting =
+                    live.job.as_ref().is_some_and(|job| !job.spec().options.resources.is_empty());
                 for (_, part) in live.parts.iter() {
                     let end = subtask.map_or(whole, |length| length.end(part.launched.unwrap_or(now), now));
                     let pool = is_counting.then(|| self.pool(id, part.node)).flatten();
