@@ -68,7 +68,7 @@ fn checkpoints(setting: &Setting) -> Result<Value, BenchError> {
     command.args(["-n", "2", "--domain"]).args([&setting.mask, &program]).arg(if setting.quick {
         "0.5"
     } else {
-        "4"
+        "3"
     });
     let said = numbers(&mut command)?;
     let slowest = said.as_chunks().0.iter().max_by(|a: &&[f64; 3], b| a[1].total_cmp(&b[1]));
