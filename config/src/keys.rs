@@ -158,7 +158,7 @@ pub static NODE_CPUS: Key<Cpus> = fixed("node", "cpus", Cpus, None);
 pub static NODE_MEMORY: Key<AllOrSize> =
     live("node", "memory", AllOrSize(Size { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }), None);
 pub static NODE_RESOURCES: Key<Resources> = fixed("node", "resources", Resources, Counts::NONE);
-/// Memory only on request: scripts for release 0.1.0 may use more than their `--mem`.
+/// dcrun's `--mem` is a limit only on request: jobs written for release 0.1.0 may use more.
 pub static NODE_ENFORCE: Key<OneOf<Enforced>> = fixed("node", "enforce", words(), Enforced::BATCH);
 pub static NODE_SPEED: Key<Factor> = live("node", "speed", Factor, 0);
 pub static NODE_KILL: Key<OneOf<Kill>> = fixed("node", "kill", words(), Kill::Auto);

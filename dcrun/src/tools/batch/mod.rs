@@ -64,7 +64,7 @@ pub struct Cli {
     #[command(flatten)]
     sched: SchedArgs,
     /// The script, and its arguments; standard input without it
-    #[arg(value_name = "SCRIPT", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(value_name = "SCRIPT", trailing_var_arg = true)]
     script: Vec<OsString>,
 }
 
@@ -73,10 +73,6 @@ pub struct Cli {
 /// # Errors
 /// When nothing was submitted.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    // Options behind the script are the script's, so clap takes an unknown one for its name.
-    if let Some(odd) = cli.script.first().filter(|name| name.as_encoded_bytes().starts_with(b"-")) {
-        return Err(Failed::own(format!("{}: no such option; dcbatch --help lists them", shown(odd))));
-    }
     let script = match &cli.wrap {
         Some(command) => Script::wrap(command),
         None => Script::read(cli.script.first().map(OsString::as_os_str))?,
@@ -148,4 +144,18 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         said.complain(&format!("job {id} has failed: {reason}"))?;
     }
     Ok(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_may_touch_their_options_and_later_words_are_the_scripts() {
+        let parse = |line: &str| <Cli as clap::Parser>::try_parse_from(line.split(' '));
+        let cli = parse("dcbatch -N2 -t10 job.sh -N3 --help").unwrap();
+        assert_eq!((cli.options.nodes.as_deref(), cli.options.time.as_deref()), (Some("2"), Some("10")));
+        assert_eq!(cli.script, ["job.sh", "-N3", "--help"]);
+        assert!(parse("dcbatch --nodez 2 job.sh").is_err());
+    }
 }
