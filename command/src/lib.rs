@@ -53,7 +53,15 @@ pub fn parse<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) ->
         }
         let text = error.render().to_string();
         let text = text.strip_prefix("error: ").unwrap_or(&text);
-        text.lines().filter(|line| !line.trim().is_empty()).for_each(|line| say(name, line));
+        let mut lines = text.lines().filter(|line| !line.trim().is_empty());
+        if error.kind() == clap::error::ErrorKind::UnknownArgument {
+            let what = lines.next().unwrap_or_default();
+            let tip = lines
+                .find_map(|line| line.trim().strip_prefix("tip: ").filter(|tip| !tip.starts_with("to pass")));
+            say(name, &format!("{what}; {}", tip.unwrap_or("--help lists the options")));
+        } else {
+            lines.for_each(|line| say(name, line));
+        }
         ExitCode::from(exit::DC_ERROR)
     })
 }
