@@ -51,9 +51,10 @@ impl Job {
     /// If subtasks take less time than requesting the next one, the next one is sent ahead: the starter
     /// launches it the moment its forerunner has ended. It is bound to that lane, so both must be short:
     /// whatever the forerunner does, the job ends later by one such subtask at most. Only first attempts,
-    /// which have no checkpoint to look for.
+    /// which have no checkpoint to look for. An array's tasks are listed and booked as running from their launch,
+    /// so they are never sent ahead.
     fn want_followers(&mut self, out: &mut Vec<Action>) {
-        while !self.yields {
+        while !self.yields && self.spec.options.array.is_none() {
             let Self { live, spec, cost, durable, .. } = &mut *self;
             let is_short = |subtask: SubtaskId| {
                 let need = spec.needs[subtask.index()];
