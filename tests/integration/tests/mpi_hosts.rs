@@ -186,6 +186,20 @@ fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
 }
 
 #[test]
+fn a_gang_whose_first_ranks_have_ended_survives_a_restart_of_the_scheduler() {
+    let Some(mut cluster) = Cluster::start("early ends", Plan::new(2, 2).lease_ms(120_000)) else { return };
+    let script = "[ $PMI_RANK != 0 ] || until [ -e go ]; do sleep 0.05; done; echo attempt $DC_ATTEMPT";
+    let running = cluster.ask(0, "dcrun").words("--mpi=native -n 4 sh -c").arg(script).start();
+    let ends = || cluster.journal().iter().filter(|row| row.to_string().contains("Measured")).count();
+    dc_integration::until("the ends of three ranks", || (ends() == 3).then_some(()));
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    std::fs::write(cluster.net.shared().join("go"), "").unwrap();
+    assert_eq!(running.finish().ends_with(0).out, "attempt 1\n".repeat(4));
+    cluster.ends_clean();
+}
+
+#[test]
 fn a_gang_that_can_never_be_seated_is_refused() {
     let Some((_, kernel)) = kernels().pop() else { return };
     let Some(cluster) = Cluster::start("impossible gangs", Plan::new(2, 2).lease_ms(60_000)) else { return };

@@ -36,6 +36,7 @@ impl Cluster {
             self.carry_out(now, id, action, out);
         }
         self.scratch = actions;
+        self.acknowledge_gang(id, out);
         self.note_appetite(id);
         if is_paused {
             self.look_again(id);

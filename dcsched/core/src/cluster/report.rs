@@ -11,7 +11,12 @@ use std::collections::{BTreeMap, VecDeque};
 pub(super) struct Acks {
     /// The record number that each waits for, rising; and the report.
     waiting: VecDeque<(u64, NodeId, JobUuid, u64, u64)>,
+    /// The last report of each starter of a gang whose first ranks have ended. The starters keep these ends
+    /// for a scheduler that restarts before the last rank's end.
+    of_gangs: BTreeMap<JobId, BTreeMap<Starter, u64>>,
 }
+
+type Starter = (NodeId, JobUuid, u64);
 
 impl Acks {
     pub fn last_seq(&self) -> Option<u64> {
@@ -37,6 +42,26 @@ impl Cluster {
         if number == 0 {
             return;
         }
+        match id.filter(|id| self.has_unrecorded_ends(*id)) {
+            Some(id) => _ = self.acks.of_gangs.entry(id).or_default().insert((node, uuid, starter), number),
+            None => self.acknowledge((node, uuid, starter), number, out),
+        }
+    }
+
+    fn has_unrecorded_ends(&self, id: JobId) -> bool {
+        self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.has_unrecorded_ends())
+    }
+
+    /// Acknowledges the reports of a gang once its end is recorded.
+    pub(super) fn acknowledge_gang(&mut self, id: JobId, out: &mut Vec<Action>) {
+        if self.acks.of_gangs.contains_key(&id) && !self.has_unrecorded_ends(id) {
+            for (starter, number) in self.acks.of_gangs.remove(&id).unwrap_or_default() {
+                self.acknowledge(starter, number, out);
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, (node, uuid, starter): Starter, number: u64, out: &mut Vec<Action>) {
         if self.durable_seq >= self.seq {
             out.push(Action::Acknowledge { node, job: uuid, starter, seq: number });
         } else {
@@ -157,7 +182,7 @@ impl Cluster {
             }
         }
         self.tell_allocated(out);
-        let mut newest: BTreeMap<(NodeId, JobUuid, u64), u64> = BTreeMap::new();
+        let mut newest: BTreeMap<Starter, u64> = BTreeMap::new();
         while let Some((at, node, job, starter, number)) = self.acks.waiting.front().copied() {
             if at > seq {
                 break;

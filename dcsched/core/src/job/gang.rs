@@ -283,6 +283,19 @@ impl Job {
         }
     }
 
+    /// Whether some ranks of a gang have ended: that is in no record until all have.
+    pub(crate) fn has_unrecorded_ends(&self) -> bool {
+        self.flight().is_some_and(|flight| !flight.ends.is_empty())
+    }
+
+    pub(super) fn has_ended_in_gang(&self, subtask: SubtaskId) -> bool {
+        self.flight().is_some_and(|flight| flight.ends.contains_key(&subtask))
+    }
+
+    fn flight(&self) -> Option<&Flight> {
+        self.gang.as_ref()?.flight.as_ref()
+    }
+
     /// Stops what still runs of the gang. Attempts of unknown state are stopped when a node reports them.
     pub(super) fn stop_gang(&self, signal: u8, out: &mut Vec<Action>) {
         let Some((gang, flight)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.flight.as_ref()?)))

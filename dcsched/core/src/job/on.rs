@@ -200,7 +200,7 @@ impl Job {
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
     pub(super) fn is_heard(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.is_running(subtask, attempt) && !self.is_cancelled(subtask)
+        self.is_running(subtask, attempt) && !self.is_cancelled(subtask) && !self.has_ended_in_gang(subtask)
             || self.is_unknown(subtask, attempt)
                 && self.durable.entries[subtask.index()].phase == super::Phase::Computing
     }
