@@ -118,10 +118,10 @@ impl Job {
                 self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns };
             }
             State::Serving { .. } if is_alive => {
-                // Orders may have been lost with the connection.
+                // Orders may have been lost with the connection; or the starter is dying, and still has its lock.
                 let pending = Pending::default();
                 self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns: now_ns };
-                wants.push(Want::Renew);
+                self.renews = true;
             }
             _ => self.bury(false, wants),
         }
