@@ -25,7 +25,6 @@ pub fn chunks(payload: usize, len: u64) -> impl Iterator<Item = Chunk> {
     (0..len.max(1)).step_by(CHUNK_BYTES).map(chunk)
 }
 
-/// Memory for chunks.
 pub trait Buffers {
     /// A buffer for each of at most [`WINDOW`] chunks.
     fn of(&mut self, chunks: &[Chunk]) -> Vec<&mut [u8]>;

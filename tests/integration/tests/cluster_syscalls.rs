@@ -8,7 +8,8 @@
 
 use dc_integration::cluster::{field, rows};
 use dc_integration::strace::{self, Each, Inject};
-use dc_integration::{Finished, Scratch, built, process, until};
+use dc_integration::wait::within;
+use dc_integration::{DEADLINE, Finished, Scratch, built, process, until};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::process::Child;
@@ -172,10 +173,11 @@ fn session(victim: &str, words: &[String], what: &str) -> bool {
     };
     let (started, ended) = (noted("start"), noted("end"));
     assert!(started == ended && ended.len() == SUBTASKS, "{started:?} {ended:?}\n{}", said(&place));
-    until("the end of all but the daemons", || {
+    let is_clean = within(DEADLINE, || {
         let alive = place.alive();
         alive.iter().all(|one| ["dcsched", "dcd", "strace"].contains(&one.name.as_str())).then_some(())
     });
+    assert!(is_clean.is_some(), "{what}: processes are left: {:?}\n{}", place.alive(), said(&place));
     dcd.end();
     dcsched.end();
     place.nothing_runs();

@@ -27,7 +27,7 @@ fn make_groups(site: &Site, is_v2: bool) -> (&'static str, &'static str) {
     let _ = site.host().sh("cd /sys/fs/cgroup && mkdir rest dc && chown -R dc dc").run().ends_with(0);
     let top = site.host().outside("/sys/fs/cgroup");
     for pid in fs::read_to_string(top.join("cgroup.procs")).unwrap().lines() {
-        // It may have ended.
+        // Fails for a process that has ended meanwhile.
         let _ = fs::write(top.join("rest/cgroup.procs"), pid);
     }
     fs::write(top.join("cgroup.subtree_control"), "+cpuset +memory").unwrap();
