@@ -169,7 +169,7 @@ impl<F: Fn(Told)> Reader<F> {
         let mut due: Vec<(Instant, u32)> = self
             .nodes
             .iter()
-            .filter(|(_, node)| node.is_due(now) && (has_input || node.is_wanted()))
+            .filter(|(_, node)| node.is_due(now) && (has_input || node.needs_connection()))
             .map(|(id, node)| (node.again_at, *id))
             .collect();
         self.is_crowded = false;
@@ -233,7 +233,7 @@ impl<F: Fn(Told)> Reader<F> {
                 Left::More => waits.push(node.shown()),
                 Left::Lost(missing) => missed.push((node.shown(), missing)),
             }
-            is_heard &= node.has_nothing || !matches!(node.way, Way::Up { .. });
+            is_heard &= node.has_nothing || !(matches!(node.way, Way::Up { .. }) || node.needs_connection());
         }
         if !waits.is_empty() {
             if now >= ended + WAITS && !std::mem::replace(&mut self.has_told_waits, true) {
@@ -281,7 +281,7 @@ impl<F: Fn(Told)> Reader<F> {
         let now = Instant::now();
         let has_input = self.plan.has_input && self.ended.is_none();
         let down = self.nodes.values().filter(|node| {
-            matches!(node.way, Way::Down) && !self.is_crowded && (has_input || node.is_wanted())
+            matches!(node.way, Way::Down) && !self.is_crowded && (has_input || node.needs_connection())
         });
         let again = down.map(|node| node.again_at.saturating_duration_since(now) + Duration::from_millis(1));
         let tick = (self.ended.is_some() || self.is_crowded).then_some(TICK);

@@ -352,3 +352,17 @@ fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
     assert!(sent > 60_000);
     assert_eq!(shown(&mut stage.console).as_deref(), Some(line.as_str()));
 }
+
+#[test]
+fn the_last_acknowledgement_is_repeated_after_a_lost_connection() {
+    let mut stage = stage(9);
+    stage.streams.launched(&row(3), lane(3));
+    let mut node = wait(&stage.made);
+    node.attached();
+    node.from(0);
+    node.print("all\n", true);
+    assert_eq!(shown(&mut stage.console).as_deref(), Some("all\n"));
+    let offset = node.sent;
+    drop(node);
+    assert_eq!(wait(&stage.made).attached(), Some(OutputAt { starter_inc: 9, offset }));
+}

@@ -53,6 +53,8 @@ pub struct Node {
     pub way: Way,
     /// The position up to which everything was taken.
     pub have: Option<OutputAt>,
+    /// The acknowledgement of `have` may have been lost with a connection, and the starter waits for it.
+    pub is_unacknowledged: bool,
     /// Output that its ranks still owe.
     pub owed: Owed,
     /// It may have output from before this command attached.
@@ -76,6 +78,7 @@ impl Node {
             row,
             way: Way::Down,
             have: None,
+            is_unacknowledged: false,
             owed: Owed::default(),
             is_asked: false,
             has_nothing: false,
@@ -105,6 +108,11 @@ impl Node {
         !self.has_nothing && (self.is_asked || self.owed.waits())
     }
 
+    /// Whether to connect, for output or to repeat an acknowledgement.
+    pub fn needs_connection(&self) -> bool {
+        self.is_wanted() || self.is_unacknowledged && !self.has_nothing && self.row.state != NodeState::Lost
+    }
+
     /// Whether it is time to connect.
     pub fn is_due(&self, now: Instant) -> bool {
         matches!(self.way, Way::Down) && self.again_at <= now
@@ -114,6 +122,7 @@ impl Node {
     /// answer in time.
     pub fn lose(&mut self, why: &str, is_slow: bool, now: Instant) {
         self.way = Way::Down;
+        self.is_unacknowledged = self.have.is_some();
         self.again_at = now + self.pause;
         self.pause = (self.pause * 2).min(AGAIN_MAX);
         let since = self.failing.take().map_or(now, |(since, _)| since);
@@ -124,6 +133,7 @@ impl Node {
     pub fn close(&mut self, now: Instant) {
         if let Way::Up { stream, .. } = std::mem::replace(&mut self.way, Way::Down) {
             stream.close();
+            self.is_unacknowledged = false;
         }
         self.again_at = now;
     }
