@@ -170,7 +170,7 @@ impl Drop for Mounted {
 #[test]
 fn a_full_disk_is_told_and_leaves_nothing() {
     if !nix::unistd::geteuid().is_root() {
-        println!("skipped: only root can mount a small file system for it");
+        dc_skip::skip!("only root can mount a small file system for it");
         return;
     }
     let mut sched = Sched::local();
@@ -180,7 +180,7 @@ fn a_full_disk_is_told_and_leaves_nothing() {
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), &jobs, Some("tmpfs"), flags, Some("size=8m,mode=0700"));
     if let Err(errno) = mounted {
-        println!("skipped: nothing can be mounted here: {errno}");
+        dc_skip::skip!("nothing can be mounted here: {errno}");
         return;
     }
     let _mounted = Mounted(jobs.clone());

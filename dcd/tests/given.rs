@@ -120,6 +120,7 @@ fn memory_is_preferred_from_a_node() {
             _ => None,
         });
         assert!(notice.contains("near memory"), "{notice}");
+        dc_skip::skip!("this system forbids memory policies");
     }
     assert_eq!(job.ended(0), Outcome::Exited(0));
 }
@@ -129,7 +130,7 @@ fn a_rank_that_binds_itself_anew_is_told_of_once() {
     let allowed = affinity(Pid::from_raw(0)).unwrap();
     let mut cpus = allowed.iter();
     let (Some(first), Some(second)) = (cpus.next(), cpus.next()) else {
-        println!("only one CPU is allowed here: nothing to bind anew to");
+        dc_skip::skip!("only one CPU is allowed here: nothing to bind anew to");
         return;
     };
     let mut job = Job::shell();

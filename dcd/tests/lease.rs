@@ -173,7 +173,7 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
     let pids = stubborn(&mut job);
     let loop_thread = Pid::from_raw(job.pid);
     if let Err(errno) = ptrace::seize(loop_thread, ptrace::Options::empty()) {
-        eprintln!("skipped: no process can be traced here: {errno}");
+        dc_skip::skip!("no process can be traced here: {errno}");
         return;
     }
     job.lease(LEASE);

@@ -7,7 +7,7 @@ use build::{good, library, source};
 use std::process::Command;
 
 fn python() -> Command {
-    let mut command = Command::new("python3");
+    let mut command = Command::new(dc_integration::fixtures::python());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DC_") {
             command.env_remove(name);
@@ -20,10 +20,10 @@ fn python() -> Command {
 
 #[test]
 fn its_own_tests() {
-    let done = good(python().args(["-W", "error"]).arg(source().join("tests/test_dcspool.py")));
+    let done = good(python().args(["-W", "error"]).arg(source().join("tests/test_dcspool.py")).arg("-v"));
     let said = String::from_utf8_lossy(&done.stderr);
-    if said.contains("skipped") {
-        eprintln!("not tested: numpy's arrays, for want of numpy");
+    for line in said.lines().filter(|line| line.contains("... skipped")) {
+        dc_skip::skip!("{line}");
     }
     assert!(said.contains("OK"), "{said}");
 }

@@ -25,13 +25,25 @@ pub fn include() -> PathBuf {
 }
 
 /// A kernel of `fixtures/` that is an MPI program linked with dc's C library, compiled by this `mpicc`;
-/// `None` if that is not installed.
+/// `None`, reported as a skip, if that is not installed.
 #[must_use]
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
     let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
+    if !is_there {
+        dc_skip::skip!("{mpicc} is not installed");
+    }
     // A path is PREFIX/bin/mpicc.
     let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);
     is_there.then(|| compile_by(mpicc, name, &format!("{name}-{mpi}"), &[built("libdcspool.a")]))
+}
+
+/// The Python of `PATH`; or the system's, for which `tools/deps` installs numpy, if only that has numpy.
+#[must_use]
+pub fn python() -> &'static str {
+    let has_numpy = |python: &&str| {
+        Command::new(python).args(["-c", "import numpy"]).output().is_ok_and(|it| it.status.success())
+    };
+    ["python3", "/usr/bin/python3"].into_iter().find(has_numpy).unwrap_or("python3")
 }
 
 fn compile(name: &str, libraries: &[PathBuf]) -> PathBuf {

@@ -68,7 +68,10 @@ fn masks_that_cannot_be_read() {
     let closed = place.write("closed.pbm", "P1\n1 1\n1\n");
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o000)).unwrap();
     if nix::unistd::geteuid().is_root() {
-        eprintln!("not tested: root may read a file of mode 0");
+        // Without these capabilities, file modes hold for root too.
+        let ask = place.ask("setpriv").words("--bounding-set=-dac_override,-dac_read_search");
+        let done = ask.words("dcrun --domain closed.pbm true").run().ends_with(125);
+        done.says_in_a_line(&["closed.pbm", "ermission"]);
     } else {
         refused(&place, "--domain closed.pbm", &["closed.pbm", "ermission"]);
     }

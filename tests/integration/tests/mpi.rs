@@ -17,11 +17,7 @@ struct Mpi {
 fn each() -> Vec<Mpi> {
     let known = [("openmpi", "mpicc.openmpi", "mpirun.openmpi"), ("mpich", "mpicc.mpich", "mpiexec.hydra")];
     let found = known.into_iter().filter_map(|(name, mpicc, launcher)| {
-        let kernel = mpi_fixture("mpi_ring", mpicc);
-        if kernel.is_none() {
-            println!("skipped: {name}, whose {mpicc} is not installed");
-        }
-        Some(Mpi { name, kernel: kernel?, launcher })
+        Some(Mpi { name, kernel: mpi_fixture("mpi_ring", mpicc)?, launcher })
     });
     found.collect()
 }
@@ -64,6 +60,8 @@ fn ranks_see_each_other_and_are_pinned_apart() {
         let (zero, one) = (cpus("0").unwrap(), cpus("1").unwrap());
         if std::thread::available_parallelism().unwrap().get() > 1 {
             assert_ne!(zero, one, "{}: {out}", mpi.name);
+        } else {
+            dc_skip::skip!("ranks on different CPUs: there is one CPU");
         }
         place.nothing_is_left();
         place.nothing_runs();
@@ -367,7 +365,7 @@ fn a_plan_shows_cores_by_cost_and_neighbours_together() {
 fn what_is_wrong_with_a_later_program_is_told_in_a_line() {
     let place = Scratch::new();
     let found = ["mpicc.mpich", "mpicc.openmpi"].into_iter().find_map(|mpicc| two_programs(&place, mpicc));
-    let Some([ocean, atm]) = found else { return println!("skipped: there is no MPI") };
+    let Some([ocean, atm]) = found else { return };
     let atm = atm.to_str().unwrap();
     for (words, status, says) in [
         (":", 125, "none follows"),

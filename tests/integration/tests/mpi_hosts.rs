@@ -22,9 +22,6 @@ fn wheels() -> Option<PathBuf> {
 fn built(fixture: &str) -> Vec<(&'static str, PathBuf)> {
     let mut found: Vec<_> =
         MPICC.iter().filter_map(|mpicc| Some((*mpicc, mpi_fixture(fixture, mpicc)?))).collect();
-    if found.len() < MPICC.len() {
-        println!("skipped: an MPI that is not installed; there are {found:?}");
-    }
     for mpi in ["mpich5", "openmpi5"] {
         let mpicc = wheels().map(|wheels| format!("{}/{mpi}/bin/mpicc", wheels.display()));
         found.extend(mpicc.map(|mpicc| (mpi, mpi_fixture(fixture, &mpicc).expect("the wheel's mpicc"))));

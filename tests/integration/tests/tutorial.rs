@@ -192,9 +192,7 @@ fn the_examples_for_scripts_accounting_and_cron() {
 
 #[test]
 fn the_examples_for_mpi() {
-    let Some(kernel) = dc_integration::mpi_fixture("mpi_parts", "mpicc.openmpi") else {
-        return println!("skipped: Open MPI is not installed");
-    };
+    let Some(kernel) = dc_integration::mpi_fixture("mpi_parts", "mpicc.openmpi") else { return };
     let (_small, at) = with_cluster();
     let prepare = r#"ln -s "$1/examples" .; cp "$2" ocean; cp "$2" atm
         make -sC examples/shallow MPICC=mpicc.openmpi DC_LIB="${3%/*}" OUT="$PWD" "$PWD/shallow""#;

@@ -10,7 +10,6 @@ pub use plan::Plan;
 pub use query::{field, rows};
 pub use runs::Job;
 
-use crate::commands::directory;
 use crate::hosts::{Host, Inside, Net, Order};
 use crate::ledger::Ledger;
 use crate::process;
@@ -20,9 +19,6 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// The programs that a cluster needs.
-const PROGRAMS: [&str; 6] = ["dcsched", "dcd", "dcrun", "dcinfo", "dcqueue", "dccancel"];
 
 /// A cluster: dcsched on host 0, a dcd on each host.
 pub struct Cluster {
@@ -40,11 +36,6 @@ impl Cluster {
     /// `what` is not tested, and why.
     #[must_use]
     pub fn start(what: &str, plan: Plan) -> Option<Self> {
-        let missing: Vec<_> = PROGRAMS.into_iter().filter(|name| !directory().join(name).exists()).collect();
-        if !missing.is_empty() {
-            eprintln!("skipped: {what}: there is no {} yet", missing.join(", "));
-            return None;
-        }
         let cluster = Self::start_daemons(what, plan)?;
         cluster.until_up(&(0..cluster.len()).collect::<Vec<_>>());
         Some(cluster)

@@ -27,7 +27,7 @@ fn node_in(small: &Small, name: &str, state: &str) -> Value {
 fn can_enforce() -> bool {
     let can = dcd::cgroup::homes::of_node(Enforced::ALL, false) == Enforced::ALL;
     if !can {
-        eprintln!("skipped: no control groups with limits can be made here");
+        dc_skip::skip!("no control groups with limits can be made here");
     }
     can
 }

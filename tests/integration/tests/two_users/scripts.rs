@@ -31,8 +31,6 @@ fn nodes_vouch_for_the_users_of_scripts() {
         if let Some(ring) = mpi_fixture("mpi_ring", mpicc) {
             (1..4).for_each(|index| assert!(fs::copy(&ring, file(index, user, "ring")).is_ok()));
             wanted += "of 3\n";
-        } else {
-            println!("skipped: an MPI step, without {mpicc}");
         }
         fs::write(file(0, user, "job.sh"), SCRIPT).unwrap();
         // Without a terminal and with an empty environment, which is less than cron gives.
