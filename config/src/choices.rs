@@ -2,6 +2,7 @@
 
 use crate::place::HostPort;
 use dc_link::Name;
+use dc_model::lease::OnLeaseEnd;
 
 /// A value with a fixed set of words.
 pub trait Choice: Copy + PartialEq + std::fmt::Debug + 'static {
@@ -19,6 +20,11 @@ pub enum Users {
 
 impl Choice for Users {
     const ALL: &'static [(&'static str, Self)] = &[("own", Self::Own), ("everyone", Self::Everyone)];
+}
+
+impl Choice for OnLeaseEnd {
+    const ALL: &'static [(&'static str, Self)] =
+        &[("pause", Self::Pause), ("run", Self::Run), ("kill", Self::Kill)];
 }
 
 /// How all processes that a rank has started are found and killed.

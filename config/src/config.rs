@@ -71,6 +71,9 @@ pub struct Scheduler {
     pub metrics: Option<Place>,
     /// How long a node may run ranks without contact to the scheduler.
     pub lease: Duration,
+    pub on_lease_end: dc_model::lease::OnLeaseEnd,
+    /// How long ranks may outlive their lease.
+    pub outage_max: Duration,
     /// How long the scheduler waits for a client that lost its connection.
     pub client_lost: Duration,
     /// The most jobs that wait or run.
@@ -260,6 +263,8 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         books: section.path(&keys::BOOKS, state.join("books.sqlite")),
         metrics: section.value(&keys::METRICS),
         lease: ms(section.value(&keys::LEASE)),
+        on_lease_end: section.value(&keys::ON_LEASE_END),
+        outage_max: ms(section.value(&keys::OUTAGE_MAX)),
         client_lost: ms(section.value(&keys::CLIENT_LOST)),
         jobs_max: section.value(&keys::JOBS_MAX),
         subtasks_max: section.value(&keys::SUBTASKS_MAX),

@@ -9,6 +9,7 @@ use crate::kinds::{
 use crate::order::keys as order;
 use crate::provider::{Arguments, ProviderKind};
 use dc_model::Counts;
+use dc_model::lease::OnLeaseEnd;
 use dc_model::wire::Enforced;
 use std::marker::PhantomData;
 
@@ -104,6 +105,9 @@ pub static METRICS: Key<LocalPlace> = Key {
     is_live: false,
 };
 pub static LEASE: Key<Time> = live("scheduler", "lease", Time { min_ms: S, max_ms: H }, M);
+pub static ON_LEASE_END: Key<OneOf<OnLeaseEnd>> =
+    live("scheduler", "on_lease_end", words(), OnLeaseEnd::Pause);
+pub static OUTAGE_MAX: Key<Time> = live("scheduler", "outage_max", Time { min_ms: S, max_ms: 365 * D }, D);
 pub static CLIENT_LOST: Key<Time> = live("scheduler", "client_lost", Time { min_ms: 0, max_ms: D }, M);
 pub static JOBS_MAX: Key<Count> = live("scheduler", "jobs_max", Count { min: 1, max: 10_000_000 }, 200_000);
 pub static SUBTASKS_MAX: Key<Count> =
@@ -233,6 +237,8 @@ pub static ALL: &[&dyn AnyKey] = &[
     &BOOKS,
     &METRICS,
     &LEASE,
+    &ON_LEASE_END,
+    &OUTAGE_MAX,
     &CLIENT_LOST,
     &JOBS_MAX,
     &SUBTASKS_MAX,

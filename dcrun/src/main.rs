@@ -388,11 +388,12 @@ fn run(
     let status = run.work();
     log.iter().for_each(|log| log.end(run.standing()));
     let requeues = run.is_requeue_due();
+    let of_job = run.front.job.end_state();
     let status = run.leave(status);
     if requeues && status != exit::OK {
         slurm::requeue();
     } else if let Some(notify) = notify {
-        notify.send(status);
+        notify.send(status, of_job);
     }
     Ok(status)
 }

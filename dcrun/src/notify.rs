@@ -2,6 +2,7 @@
 
 use crate::request::View;
 use crate::{signals, words};
+use dc_model::EndState;
 use dc_model::job::JobRecord;
 use dc_model::notify;
 use dcd::process::calls::PidFd;
@@ -22,9 +23,10 @@ impl Notify {
         Some(Self { command: view.notify.clone()?, id, name: record.name.clone(), cwd: record.cwd.clone() })
     }
 
-    /// A failure is reported, and does not change dcrun's status.
-    pub fn send(self, status: u8) {
-        match signals::let_end(|| self.run(status)) {
+    /// A failure is reported, and does not change dcrun's status. `of_job`: the job's own status and state; dcrun may have failed after its end.
+    pub fn send(self, status: u8, of_job: Option<(u8, EndState)>) {
+        let state = of_job.filter(|it| it.0 == status).map_or(EndState::of_status(status), |it| it.1);
+        match signals::let_end(|| self.run(status, state)) {
             Ok(Some(end)) if end.success() => {}
             Ok(Some(end)) => words::say(&format!("the command of --notify failed: {end}")),
             Ok(None) => {
@@ -34,13 +36,13 @@ impl Notify {
         }
     }
 
-    fn run(&self, status: u8) -> io::Result<Option<ExitStatus>> {
+    fn run(&self, status: u8, state: EndState) -> io::Result<Option<ExitStatus>> {
         let mut shell = Command::new("/bin/sh");
         shell
             .arg("-c")
             .arg(&self.command)
             .current_dir(&self.cwd)
-            .envs(notify::variables(self.id, &self.name, status));
+            .envs(notify::variables(self.id, &self.name, status, state));
         // Standard output may be a merged result.
         let mut child = shell.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;
         let Ok(process) = PidFd::open(Pid::from_raw(child.id() as i32)) else {

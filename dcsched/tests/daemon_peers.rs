@@ -486,7 +486,7 @@ fn as_another_user() {
 fn another_user_may_do_what_is_its_own_and_nothing_else() {
     use std::os::unix::fs::PermissionsExt;
     if !nix::unistd::geteuid().is_root() {
-        eprintln!("not tested: only root can be another user");
+        dc_skip::skip!("only root can be another user");
         return;
     }
     let daemon = Daemon::configured("users = \"everyone\"\n");

@@ -26,7 +26,7 @@ fn goes_on(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
     assert_eq!(found, statuses);
     assert_eq!([1, 2].map(|job| core.job(job).unwrap().phase()), [JobPhase::Running; 2]);
     assert_eq!(core.job(1).unwrap().wants().time_limit_ns, Some(3600 * 1_000_000_000));
-    let record = |job| dc_spool::job::decode(core.job(job).unwrap().record()).unwrap();
+    let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
     assert_eq!((record(1).argv.len(), record(1).name.as_str()), (2, "runs"));
     assert_eq!((record(cancelled).argv.len(), record(cancelled).subtasks.len()), (0, 3));
 

@@ -73,7 +73,7 @@ fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
     };
     let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
     jobs.iter().try_for_each(|job| site.core.check_change(*job, &change))?;
-    site.core.check_transfers(&jobs, &change)?;
+    site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
     jobs.into_iter().for_each(|job| site.step(Event::Change { job, change: Box::new(change.clone()) }));
     Ok(())
 }

@@ -21,14 +21,3 @@ pub const OUT_OF_MEMORY: u8 = 253;
 pub const BROKEN_PIPE: u8 = 141;
 /// A job was cancelled (128 + SIGTERM).
 pub const CANCELLED: u8 = 143;
-
-/// The state of a job that has ended with this status, as lists show it.
-#[must_use]
-pub fn state(status: u8) -> &'static str {
-    match status {
-        OK => "completed",
-        TIME_LIMIT => "timeout",
-        CANCELLED => "cancelled",
-        _ => "failed",
-    }
-}

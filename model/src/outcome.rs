@@ -86,6 +86,18 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// A task of an array that was cancelled singly.
+    pub const CANCELLED: Self = Self::Signalled(15);
+    /// A script that was lost with its node and may not run again. The errno is EHOSTDOWN.
+    pub const NODE_FAILED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 112 };
+
+    /// Whether the program was never executed, so that it can be tried elsewhere without running twice.
+    #[must_use]
+    pub fn is_start_failure(self) -> bool {
+        use LaunchStage::{Input, Launcher, Output, Result, Time};
+        matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Time))
+    }
+
     /// Exit status 0.
     #[must_use]
     pub fn success(self) -> bool {
@@ -149,6 +161,7 @@ impl fmt::Display for Outcome {
                 f.write_str("what it left behind was still at work when the grace was over")
             }
             Self::OutOfMemory => write!(f, "out of memory"),
+            &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),
             Self::NotLaunched { stage: LaunchStage::Time, errno: seconds } => {
                 write!(f, "stopped after {seconds} s (--subtask-time)")
             }

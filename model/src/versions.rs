@@ -15,7 +15,10 @@ pub struct Versions {
 }
 
 /// The versions of this release.
-pub const VERSIONS: Versions = Versions { newest: 5, oldest: 4 };
+pub const VERSIONS: Versions = Versions { newest: 6, oldest: 4 };
+
+/// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.
+pub const VERSION_6: u16 = 6;
 
 impl Versions {
     #[must_use]

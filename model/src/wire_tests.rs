@@ -126,7 +126,7 @@ fn from_starter() -> Vec<FromStarter> {
         progress_cells: 8,
         result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
         memory_short: true,
-        usage: Usage { cpu_us: 1, peak_bytes: 2, kept_ns: 3 },
+        usage: Usage { age_ns: 0, paused_ns: 0, cpu_us: 1, peak_bytes: 2, kept_ns: 3 },
     };
     let known = |phase, from| Known {
         subtask,
@@ -241,7 +241,7 @@ fn golden_bytes() {
     assert_eq!(bytes, [10, 0, 0, 0, 3, 1, 0, 0, 0, 2, 0, 0, 0, 15]);
     bytes.clear();
     FromStarter::Ready { pid: 0x0102 }.encode(&mut bytes);
-    assert_eq!(bytes, [9, 0, 0, 0, 65, 5, 0, 4, 0, 2, 1, 0, 0]);
+    assert_eq!(bytes, [9, 0, 0, 0, 65, 6, 0, 4, 0, 2, 1, 0, 0]);
     bytes.clear();
     let output = Output {
         subtask: SubtaskId(1),
@@ -257,11 +257,37 @@ fn golden_bytes() {
     assert_eq!(Output::decode(kind, &body), Ok(output));
 }
 
-/// All messages of the version, one for each line. A change here requires a new version in [`VERSIONS`].
+#[test]
+fn golden_bytes_of_version_6() {
+    let terms = crate::lease::LeaseTerms { on_end: crate::lease::OnLeaseEnd::Run, outage_max_ns: 7 };
+    let remark = ToStarter::Remark { subtask: SubtaskId(1), attempt: Attempt(2), text: "a".to_owned() };
+    for (message, golden) in [
+        (ToStarter::Terms(terms), &[0x29, 2, 7, 0, 0, 0, 0, 0, 0, 0][..]),
+        (ToStarter::Resume, &[0x26]),
+        (remark, &[0x27, 1, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, b'a']),
+        (ToStarter::TimeLimit { seconds: 9 }, &[0x28, 9, 0, 0, 0]),
+    ] {
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        assert_eq!(&bytes[4..], golden);
+        assert!(message.is_known_to(6) && !message.is_known_to(5));
+        assert_eq!(ToStarter::decode(golden[0], &golden[1..]), Ok(message));
+    }
+    let (paused, mut bytes) = (FromStarter::Paused { length_ns: 1, age_ns: 2 }, Vec::new());
+    paused.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x65, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(FromStarter::decode(0x65, &bytes[5..]), Ok(paused));
+}
+
+/// All messages of version 5, one for each line. Later versions write the same, except for the version's number.
 #[test]
 fn golden_bytes_of_all_messages() {
     let mut lines = String::new();
     let mut line = |bytes: &[u8]| {
+        let mut bytes = bytes.to_vec();
+        if [1, 0x20, 65, 0x60].contains(&bytes[4]) {
+            bytes[5] = 5;
+        }
         lines.extend(bytes.iter().map(|b| format!("{b:02x}")));
         lines.push('\n');
     };
@@ -275,12 +301,8 @@ fn golden_bytes_of_all_messages() {
         message.encode(&mut bytes);
         line(&bytes);
     }
-    if std::env::var_os("DC_REWRITE").is_some() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire_golden.hex");
-        std::fs::write(path, &lines).unwrap();
-        return;
-    }
-    assert_eq!(lines, include_str!("wire_golden.hex"), "DC_REWRITE=1 rewrites them");
+
+    assert_eq!(lines, include_str!("wire_golden.hex"), "released bytes never change");
 }
 
 #[test]

@@ -179,6 +179,11 @@ impl RankGroup {
         self.memory_files.as_ref().and_then(|[kills, _]| oom_kills(kills)).is_some_and(|count| count > 0)
     }
 
+    #[must_use]
+    pub fn dirs(&self) -> &[PathBuf] {
+        &self.dirs
+    }
+
     fn used_bytes(&self) -> u64 {
         let text = self.memory_files.as_ref().and_then(|[_, used]| fs::read_to_string(used).ok());
         text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)

@@ -257,7 +257,7 @@ pub fn bury(what: &Burial, words: &Path) -> Result<Vec<PathBuf>, String> {
 
 fn remove(dir: &Path) -> Result<Vec<PathBuf>, String> {
     crate::peer::broadcast::remove_job_files(dir);
-    let also = [NUMBER, starters::SOCKET, starters::LOCK];
+    let also = [NUMBER, starters::SOCKET, starters::LOCK, starters::ends::NAME];
     Spool::remove_at(dir, &also).map(|removed| removed.left).map_err(|error| error.to_string())
 }
 

@@ -91,7 +91,13 @@ impl Daemon {
         if let Some(queue) = self.waiting.by_job.get_mut(&job) {
             // Launches, and the node lists sent for them, can wait; orders that end something should not.
             let waits = |order: &ToStarter| {
-                matches!(order, ToStarter::Launch(_) | ToStarter::Gang(_) | ToStarter::Nodes { .. })
+                matches!(
+                    order,
+                    ToStarter::Launch(_)
+                        | ToStarter::Gang(_)
+                        | ToStarter::Remark { .. }
+                        | ToStarter::Nodes { .. }
+                )
             };
             if !orders.iter().all(waits) {
                 queue.hurry.store(true, Ordering::Relaxed);

@@ -56,7 +56,7 @@ impl Facts {
 
     /// The first message to a scheduler.
     #[must_use]
-    pub fn register(&self, settings: &Settings, address: &str, epoch_seen: u32) -> Register {
+    pub fn register(&self, settings: &Settings, address: &str, state: &StateDir) -> Register {
         let topology = self.found.topology.clone();
         let threads = topology.cores.iter().map(|core| core.cpus.len()).sum::<usize>();
         let hidden = self.found.left_out.len();
@@ -68,7 +68,8 @@ impl Facts {
             name: settings.name.clone(),
             incarnation: self.incarnation,
             up_ns: boottime_ns(),
-            epoch_seen,
+            epoch_seen: state.epoch_seen(),
+            position: state.position(),
             address: address.to_owned(),
             threads_all: number(threads + hidden),
             // hwloc does not say which cores the hidden hardware threads belong to.

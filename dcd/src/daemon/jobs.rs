@@ -45,6 +45,7 @@ impl Daemon {
         }
         let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
         hello.host.enforced.memory |= asked.enforced.memory;
+        hello.host.is_script = asked.is_script;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;
@@ -77,6 +78,7 @@ impl Daemon {
         if self.hooks.is_in_epilog(uuid) {
             return drop(self.reopen.insert(uuid, open));
         }
+        self.left.remove(&uuid);
         let number = self.next_number();
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
@@ -94,7 +96,7 @@ impl Daemon {
         if !site.is_others() {
             self.copies.on_job(&site);
         }
-        self.jobs.insert(uuid, Job::opening(site, number, open.hello));
+        self.jobs.insert(uuid, Job::opening(site, number, open.hello, self.terms));
         let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
         self.after_prolog(uuid, open.id, open.uid, move || {
             let opened = acts::open(&opening, &files);
@@ -118,6 +120,7 @@ impl Daemon {
 
     pub(super) fn on_close(&mut self, uuid: JobUuid, remove: bool, now: u64) {
         self.reopen.remove(&uuid);
+        self.left.remove(&uuid);
         self.waiting.drop_job(uuid);
         self.copies.on_closed(uuid, remove);
         if self.with_job(uuid, now, |job, _| job.on_close(remove, now)) {
@@ -155,9 +158,14 @@ impl Daemon {
                 Want::Tell(message) => {
                     if matches!(self.talk, Talk::Welcome { .. }) {
                         self.send(&message, now);
-                    } else if let FromNode::Closed { asked: false, .. } = message {
-                        self.left.insert(uuid);
                     }
+                }
+                Want::Left(ends) => {
+                    let left = super::left::Left { ends, since_ns: now };
+                    if matches!(self.talk, Talk::Welcome { is_settled: true, .. }) {
+                        left.messages(uuid, now).iter().for_each(|message| self.send(message, now));
+                    }
+                    self.left.insert(uuid, left);
                 }
                 Want::Bury(burial) => {
                     let (words, shared) = (self.state.words(), self.shared_dir());
@@ -167,7 +175,9 @@ impl Daemon {
                         if let (Some(shared), true, true) = (shared, did_remove, buried.is_ok()) {
                             acts::remove_shared(&shared, job);
                         }
-                        Answer::Buried { job, did_remove, buried }
+                        let ends =
+                            if did_remove { Vec::new() } else { crate::starters::ends::load(&burial.site) };
+                        Answer::Buried { job, did_remove, buried, ends }
                     });
                 }
                 Want::Reach(site) => self.works.start(move || {

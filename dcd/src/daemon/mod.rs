@@ -16,6 +16,7 @@ mod job;
 mod job_files;
 mod jobs;
 mod lease;
+mod left;
 mod mailbox;
 mod orders;
 mod reload;
@@ -73,6 +74,8 @@ enum Answer {
         job: JobUuid,
         did_remove: bool,
         buried: Result<Vec<PathBuf>, String>,
+        /// The ends that the starter has saved.
+        ends: Vec<dc_model::wire::FromStarter>,
     },
     /// Connecting to a starter has succeeded or failed.
     Reached {
@@ -134,9 +137,8 @@ pub struct Daemon {
     jobs: BTreeMap<JobUuid, Job>,
     /// Jobs to open again once their previous starter here is cleaned up.
     reopen: BTreeMap<JobUuid, Open>,
-    /// Jobs with a directory here but no starter, not yet reported to dcsched, which decides which
-    /// directories can be removed.
-    left: BTreeSet<JobUuid>,
+    left: BTreeMap<JobUuid, left::Left>,
+    terms: dc_model::lease::LeaseTerms,
     works: Works<Answer>,
     hooks: hooks::State,
     configured: Option<reload::Configured>,
@@ -214,7 +216,8 @@ impl Daemon {
             lease: Lease::default(),
             jobs: BTreeMap::new(),
             reopen: BTreeMap::new(),
-            left: BTreeSet::new(),
+            left: BTreeMap::new(),
+            terms: Default::default(),
             works,
             hooks: hooks::State::default(),
             configured: None,
@@ -242,7 +245,9 @@ impl Daemon {
         let mut wants = Vec::new();
         for starters::Found { job, site, life } in found {
             match life {
-                Life::Absent => drop(self.left.insert(job)),
+                Life::Absent => {
+                    self.left.insert(job, left::Left { ends: starters::ends::load(&site), since_ns: now });
+                }
                 Life::Alive => {
                     info!(%job, "found its starter");
                     let number =

@@ -34,6 +34,8 @@ pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
             | ToStarter::FenceWanted(_)
             | ToStarter::FenceTooLarge(_)
             | ToStarter::Signal { .. }
+            | ToStarter::Remark { .. }
+            | ToStarter::TimeLimit { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(BadOrder::NotYours),
         }

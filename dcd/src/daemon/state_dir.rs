@@ -3,6 +3,8 @@
 
 use super::facts::parse_uuid;
 use dc_model::JobUuid;
+use dc_model::cluster::Position;
+use dc_model::codec::{Reader, Writer};
 use dc_spool::Spool;
 use dc_spool::files::{Dir, FileError, Op, Reason, shown};
 use dc_spool::lock::{Lock, LockError};
@@ -14,6 +16,7 @@ use thiserror::Error;
 const HOME: &str = "home";
 const START: &str = "start";
 const EPOCH: &str = "epoch";
+const POSITION: &str = "position";
 const WORDS: &str = "starters";
 /// Size limit of a file that holds a number.
 const NUMBER_BYTES_MAX: u64 = 64;
@@ -120,6 +123,20 @@ impl StateDir {
             self.epoch_seen = epoch;
         }
         Ok(())
+    }
+
+    /// The latest position of the scheduler's journal.
+    #[must_use]
+    pub fn position(&self) -> Option<Position> {
+        Position::decode(&mut Reader::new(&self.dir.read(POSITION, size_of::<Position>() as u64).ok()?)).ok()
+    }
+
+    /// Not synced: a position that is lost only weakens the check for an old copy.
+    pub fn see_position(&self, position: Position) -> Result<(), FileError> {
+        let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, Writer::new());
+        position.encode(&mut w);
+        file.append(&w.bytes)?;
+        file.commit_hint(POSITION)
     }
 
     /// The directory's path, absolute.

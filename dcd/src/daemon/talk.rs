@@ -29,6 +29,7 @@ impl Daemon {
         *next_heartbeat_ns = now.saturating_add(*heartbeat_ns);
         let ranks: usize = self.jobs.values().map(Job::running).sum();
         let number = self.lease.on_heartbeat(now);
+        self.jobs.values_mut().for_each(|job| job.on_heartbeat(number));
         let heartbeat = FromNode::Heartbeat {
             number,
             load_centi: facts::load_centi(),
@@ -62,10 +63,11 @@ impl Daemon {
             return;
         }
         *is_settled = true;
-        for job in std::mem::take(&mut self.left) {
-            if !self.jobs.contains_key(&job) {
-                self.send(&FromNode::Closed { job, asked: false }, now);
-            }
+        let left: Vec<_> = self.left.iter().flat_map(|(job, left)| left.messages(*job, now)).collect();
+        left.iter().for_each(|message| self.send(message, now));
+        if !self.jobs.is_empty() {
+            // Its answer resumes paused starters before the first launch reaches them.
+            self.beat(now);
         }
         info!(jobs = self.jobs.len(), "dcsched knows what runs here");
         self.send(&FromNode::Settled, now);
@@ -90,8 +92,7 @@ impl Daemon {
                     debug!(%who, "dcsched is reached");
                     self.talk = Talk::Registered;
                     self.lease.on_register(now);
-                    let mut register =
-                        self.facts.register(&self.settings, &self.address, self.state.epoch_seen());
+                    let mut register = self.facts.register(&self.settings, &self.address, &self.state);
                     register.keys =
                         self.identities.as_ref().map(|own| own.trust.digest()).unwrap_or_default();
                     self.send(&FromNode::Register(Box::new(register)), now);
@@ -137,6 +138,16 @@ impl Daemon {
                 self.hooks.on_answered(number);
                 if let Some(until) = self.lease.on_granted(number) {
                     self.jobs.values_mut().for_each(|job| job.on_lease(until));
+                }
+                self.jobs.values_mut().for_each(|job| job.on_answered(number));
+            }
+            ToNode::Terms(terms) => {
+                self.terms = terms;
+                self.jobs.values_mut().for_each(|job| job.on_terms(terms));
+            }
+            ToNode::Position(position) => {
+                if let Err(error) = self.state.see_position(position) {
+                    debug!("{error}");
                 }
             }
             ToNode::Open { job, uid, record, hello, id } => self.on_open(job, id, uid, record, &hello, now),

@@ -39,7 +39,7 @@ impl Daemon {
                         self.jobs.values().for_each(Job::kill);
                     }
                     Ending::Asked(signal) => {
-                        info!(%signal, jobs, "ends; starters and their ranks live on until the lease's end, and the next dcd finds them");
+                        info!(%signal, jobs, "ends; starters and their ranks live on, and the next dcd finds them");
                     }
                     Ending::Broken(errno) => error!("ends: it cannot wait for anything: {}", errno.desc()),
                 }
@@ -165,8 +165,8 @@ impl Daemon {
                 Answer::Opened { job, opened } => {
                     self.with_job(job, now, |job, wants| job.on_opened(opened, now, wants));
                 }
-                Answer::Buried { job, did_remove, buried } => {
-                    self.with_job(job, now, |job, wants| job.on_buried(buried, did_remove, now, wants));
+                Answer::Buried { job, did_remove, buried, ends } => {
+                    self.with_job(job, now, |job, wants| job.on_buried(buried, did_remove, ends, now, wants));
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
                 Answer::Reached { job, reached } => {

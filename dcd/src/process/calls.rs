@@ -94,7 +94,7 @@ pub fn usage(pid: Pid) -> Usage {
     Usage {
         cpu_us: us(usage.ru_utime) + us(usage.ru_stime),
         peak_bytes: usage.ru_maxrss as u64 * 1024,
-        kept_ns: 0,
+        ..Usage::default()
     }
 }
 
@@ -149,9 +149,13 @@ impl PidFd {
 
     /// Sends SIGKILL to exactly that process.
     pub fn kill(&self) -> nix::Result<()> {
+        self.signal(libc::SIGKILL)
+    }
+
+    pub fn signal(&self, signal: i32) -> nix::Result<()> {
         let (fd, none) = (self.0.as_raw_fd(), std::ptr::null::<libc::siginfo_t>());
         // SAFETY: an open descriptor, plain numbers, and no siginfo.
-        let result = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, libc::SIGKILL, none, 0) };
+        let result = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, signal, none, 0) };
         Errno::result(result).map(drop)
     }
 

@@ -81,6 +81,18 @@ pub fn parent_of(pid: Pid) -> Option<Pid> {
     text.split_ascii_whitespace().nth(1)?.parse().ok().map(Pid::from_raw)
 }
 
+/// Parents come before their children.
+#[must_use]
+pub fn descendants(pid: Pid) -> Vec<Pid> {
+    let mut found = of(pid).unwrap_or_default();
+    let mut next = 0;
+    while let Some(pid) = found.get(next).copied() {
+        found.extend(of(pid).unwrap_or_default());
+        next += 1;
+    }
+    found
+}
+
 fn numbers(text: &[u8]) -> impl Iterator<Item = Pid> {
     text.split(u8::is_ascii_whitespace)
         .filter_map(|word| std::str::from_utf8(word).ok()?.parse().ok())

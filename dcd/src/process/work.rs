@@ -1,6 +1,7 @@
 //! How much work processes and their descendants do, read from /proc.
 
 use super::children;
+use dc_model::wire::Usage;
 use nix::unistd::Pid;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -45,6 +46,14 @@ impl Work {
         work
     }
 
+    /// Their CPU time, and the peak memory of the largest.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        let cpu_us = self.each.values().map(|done| done.ticks * TICK.as_micros() as u64).sum();
+        let peak_bytes = self.each.keys().filter_map(|pid| peak_bytes(*pid)).max().unwrap_or(0);
+        Usage { cpu_us, peak_bytes, ..Usage::default() }
+    }
+
     /// Whether they have done anything at all since an earlier measurement.
     #[must_use]
     pub fn has_changed(&self, earlier: &Self) -> bool {
@@ -65,6 +74,18 @@ impl Work {
         let bytes_min = BYTES_A_SECOND * elapsed.as_millis() / 1000;
         self.is_busy || has_run || (written_bytes > 0 && u128::from(written_bytes) >= bytes_min)
     }
+}
+
+/// Whether a signal or a debugger has stopped the process.
+#[must_use]
+pub fn is_stopped(pid: Pid) -> bool {
+    matches!(stat(pid), Some((b'T' | b't', _)))
+}
+
+fn peak_bytes(pid: Pid) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"))?;
+    kib.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// The state of a process, and the CPU time of it and of the children it has waited for.

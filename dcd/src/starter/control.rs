@@ -140,8 +140,16 @@ impl Control {
         self.socket.as_ref()
     }
 
-    /// Takes over a new connection, and sends it the starter's state.
-    pub fn join(&mut self, socket: UnixStream, frames: FrameBuffer, mut state: StarterState) {
+    /// Takes over a new connection, and sends it the starter's state. The latest pause comes first, so that the
+    /// scheduler knows of it when it applies time limits.
+    pub fn join(
+        &mut self,
+        socket: UnixStream,
+        frames: FrameBuffer,
+        pause: Option<FromStarter>,
+        mut state: StarterState,
+    ) {
+        pause.iter().for_each(|pause| pause.encode(&mut self.waiting));
         self.socket = Some(socket);
         self.frames = frames;
         state.attempts.extend(self.ledger.ended().cloned());
@@ -154,7 +162,7 @@ impl Control {
     /// Sends all kept reports again.
     pub fn repeat(&mut self) {
         for frame in self.ledger.frames() {
-            self.waiting.extend_from_slice(frame);
+            self.waiting.extend(frame);
         }
         self.haste.add(true);
     }
@@ -187,6 +195,11 @@ impl Control {
             self.notice(format!("{lost} lines of this node were lost: dcrun did not read them for too long"));
         }
         Ok(())
+    }
+
+    #[must_use]
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     /// Whether launches must wait until reports are acknowledged.

@@ -47,7 +47,8 @@ impl Starter {
         let dir = group.dir().as_os_str().as_bytes().to_vec();
         let mut taken = HashSet::new();
         for _ in 0..LOOKS_MAX {
-            let strange: Vec<Pid> = descendants(me).into_iter().filter(|pid| taken.insert(*pid)).collect();
+            let strange: Vec<Pid> =
+                children::descendants(me).into_iter().filter(|pid| taken.insert(*pid)).collect();
             if strange.is_empty() {
                 break;
             }
@@ -69,14 +70,4 @@ impl Starter {
             let _ = group.kill();
         }
     }
-}
-
-fn descendants(pid: Pid) -> Vec<Pid> {
-    let mut found = children::of(pid).unwrap_or_default();
-    let mut next = 0;
-    while let Some(pid) = found.get(next).copied() {
-        found.extend(children::of(pid).unwrap_or_default());
-        next += 1;
-    }
-    found
 }

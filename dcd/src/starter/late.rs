@@ -11,19 +11,38 @@ use std::time::{Duration, Instant};
 impl Starter {
     /// An attempt has started: starts its timer.
     pub(super) fn limit_time(&mut self, key: AttemptKey) {
-        if let Some(seconds) = self.table.get(key).and_then(|entry| entry.launch.given.time_s) {
-            self.timers.set(Instant::now() + Duration::from_secs(seconds.into()), Timer::Late(key));
+        if let Some(left) = self.time_left(key) {
+            self.timers.set(Instant::now() + left, Timer::Late(key));
+        }
+    }
+
+    fn time_left(&self, key: AttemptKey) -> Option<Duration> {
+        let entry = self.table.get(key)?;
+        let ran = self.rank_clock().saturating_duration_since(entry.process?.since);
+        Some(Duration::from_secs(entry.launch.given.time_s?.into()).saturating_sub(ran))
+    }
+
+    pub(super) fn on_time_limit(&mut self, seconds: u32) {
+        for key in self.table.keys() {
+            let Some(entry) = self.table.get_mut(key).filter(|entry| !entry.is_late) else { continue };
+            entry.launch.given.time_s = Some(seconds).filter(|seconds| *seconds > 0);
+            self.limit_time(key);
         }
     }
 
     /// The time limit has passed. An attempt that has ended by itself meanwhile is not late.
     pub(super) fn on_late(&mut self, key: AttemptKey) {
+        // The limit may have been raised, or the attempt paused.
+        if self.time_left(key) != Some(Duration::ZERO) {
+            return self.limit_time(key);
+        }
         self.on_children();
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state == State::Running) else {
             return;
         };
         entry.is_late = true;
         entry.signal = SIGTERM as u8;
+        self.remark(key, "the task has reached its time limit (-t), and is stopped");
         self.on_event(key, Event::Stop);
     }
 

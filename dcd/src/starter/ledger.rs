@@ -4,6 +4,7 @@
 use dc_model::wire::{FromStarter, Known};
 use dc_model::{Attempt, SubtaskId};
 use std::collections::{HashMap, VecDeque};
+use std::time::Instant;
 
 /// Unacknowledged reports above which nothing more is launched. Attempts that run by then add a few each.
 pub const REPORTS_MAX: usize = 32 << 10;
@@ -13,7 +14,14 @@ struct Kept {
     frame: Vec<u8>,
     ended: Option<Known>,
     /// The end of an attempt that dc did not stop: losing this report would lose work.
-    is_own_end: bool,
+    own_end: Option<(FromStarter, Instant)>,
+}
+
+impl Kept {
+    /// In whole seconds: a shorter delay is not worth a correction of the books.
+    fn aged_end(&self) -> Option<FromStarter> {
+        self.own_end.clone().map(|(end, since)| end.aged(since.elapsed().as_secs() * 1_000_000_000))
+    }
 }
 
 #[derive(Default, Debug)]
@@ -57,7 +65,11 @@ impl Ledger {
             self.ends.insert((known.subtask, known.attempt), seq);
         }
         let is_own_end = matches!(report, FromStarter::Ended { stopped: false, .. });
-        self.kept.push_back(Kept { frame, ended, is_own_end });
+        self.kept.push_back(Kept {
+            frame,
+            ended,
+            own_end: is_own_end.then(|| (report.clone(), Instant::now())),
+        });
         self.kept.back().map(|kept| &kept.frame[..])
     }
 
@@ -70,7 +82,11 @@ impl Ledger {
     /// Whether the end of an attempt that dc did not stop is kept.
     #[must_use]
     pub fn has_own_end(&self) -> bool {
-        self.kept.iter().any(|kept| kept.is_own_end)
+        self.kept.iter().any(|kept| kept.own_end.is_some())
+    }
+
+    pub fn own_ends(&self) -> impl Iterator<Item = FromStarter> {
+        self.kept.iter().filter_map(Kept::aged_end)
     }
 
     #[must_use]
@@ -106,8 +122,13 @@ impl Ledger {
     }
 
     /// The frames of all kept reports, in order.
-    pub fn frames(&self) -> impl Iterator<Item = &[u8]> {
-        self.kept.iter().map(|kept| &kept.frame[..])
+    pub fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
+        (self.acked_seq + 1..).zip(&self.kept).map(|(seq, kept)| {
+            let Some(end) = kept.aged_end() else { return kept.frame.clone() };
+            let mut frame = Vec::new();
+            FromStarter::Numbered { seq, report: Box::new(end) }.encode(&mut frame);
+            frame
+        })
     }
 
     /// The attempts whose ends are kept.
@@ -170,7 +191,7 @@ mod tests {
         assert_eq!(ledger.ack(6), Err(NeverTold));
         assert_eq!(ledger.ack(2), Ok(None));
         assert_eq!(ledger.ack(1), Ok(None), "an older word changes nothing");
-        assert_eq!(numbers(ledger.frames()), [3, 4, 5]);
+        assert_eq!(numbers(ledger.frames().collect::<Vec<_>>().iter().map(Vec::as_slice)), [3, 4, 5]);
         assert_eq!(ledger.ended().collect::<Vec<_>>(), [&known(7)]);
         assert_eq!(numbers(ledger.end_of(SubtaskId(7), Attempt(1)).into_iter()), [4]);
         assert_eq!(ledger.ack(5), Ok(None));

@@ -35,7 +35,31 @@ pub struct Left {
     work: Work,
 }
 
+impl Left {
+    pub fn postpone(&mut self, pause: Duration) {
+        self.since += pause;
+        self.looked += pause;
+    }
+}
+
 impl Starter {
+    /// The starter's children that belong to an attempt.
+    pub(super) fn processes_of(&mut self, key: AttemptKey) -> Vec<Pid> {
+        let leader = self.table.get(key).and_then(|entry| Some(entry.process?.pid));
+        let leader = leader.filter(|pid| self.table.of_pid(*pid) == Some(key));
+        leader.into_iter().chain(self.left_by(key)).collect()
+    }
+
+    /// Measures an attempt that is about to be signalled. A shell that dies does not wait for its children, so its
+    /// own usage lacks theirs.
+    pub(super) fn sample_usage(&mut self, key: AttemptKey) {
+        let usage = Work::of(&self.processes_of(key)).usage();
+        if let Some(sampled) = self.table.get_mut(key).map(|entry| &mut entry.sampled) {
+            sampled.cpu_us = sampled.cpu_us.max(usage.cpu_us);
+            sampled.peak_bytes = sampled.peak_bytes.max(usage.peak_bytes);
+        }
+    }
+
     fn left_by(&mut self, key: AttemptKey) -> Vec<Pid> {
         // After a stop only the rank's process group has a grace period: no others were signalled.
         let only_group = self.table.get(key).is_some_and(|entry| entry.state.is_stopped_by_dc());

@@ -97,7 +97,7 @@ impl Starter {
             acked_seq: 0,
             next_seq: 1,
         };
-        self.control.join(socket, frames, state);
+        self.control.join(socket, frames, self.pause_report(), state);
         if self.job.is_some() {
             self.owe_progress();
         }

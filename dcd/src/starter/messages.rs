@@ -57,6 +57,10 @@ impl Starter {
                         .map_err(|_| self.refuse("a report was acknowledged that there was not"))?;
                 }
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
+                ToStarter::Terms(terms) => self.on_terms(terms),
+                ToStarter::Resume => self.on_resume(),
+                ToStarter::Remark { subtask, attempt, text } => self.on_remark(subtask, attempt, text),
+                ToStarter::TimeLimit { seconds } => self.on_time_limit(seconds),
                 ToStarter::Close => return Ok(Taken::Ending(Ending::Closed)),
                 _ => return Err(self.refuse("a control connection does not take that message")),
             }
@@ -75,6 +79,9 @@ impl Starter {
         // The same stop was received over another connection.
         if matches!(was, Some((State::Stopping | State::Leaving, was)) if was == signal) {
             return;
+        }
+        if i32::from(signal) == SIGKILL {
+            self.kill_if_lapsed(key);
         }
         self.stop_by(key, signal);
     }

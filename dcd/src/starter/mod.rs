@@ -37,6 +37,7 @@ mod output;
 mod passing;
 mod python;
 mod room;
+mod script;
 mod serve;
 mod shared;
 mod slurm;
@@ -110,6 +111,7 @@ struct Starter {
     timers: Timers,
     lookups: Lookups,
     orphans: Orphans,
+    scripts: script::Scripts,
     job: Option<Job>,
     /// Set once the first rank is launched.
     memory: Option<Memory>,
@@ -185,6 +187,7 @@ impl Starter {
             timers: Timers::default(),
             lookups: Lookups::new()?,
             orphans: Orphans::new(),
+            scripts: script::Scripts::default(),
             job: None,
             memory: None,
             group: None,

@@ -64,7 +64,10 @@ impl Starter {
             Act::Launch => return (!self.is_of_gang(key)).then(|| self.launch(key)),
             Act::AwaitExec => return self.await_exec(key),
             Act::TellStarted => self.tell_started(key),
-            Act::Signal => self.signal(key),
+            Act::Signal => {
+                self.sample_usage(key);
+                self.signal(key);
+            }
             Act::Insist => self.insist(key),
             Act::StartGrace => {
                 if let Some(job) = &self.job {
@@ -73,7 +76,12 @@ impl Starter {
                     self.timers.set(now + job.grace / 2, Timer::HalfGrace(key));
                 }
             }
-            Act::KillGroup => self.kill_group(key),
+            Act::KillGroup => {
+                if self.table.get(key).is_some_and(|entry| entry.state == State::Killing) {
+                    self.sample_usage(key);
+                }
+                self.kill_group(key);
+            }
             Act::Reap => self.reap_leader(key),
             Act::Watch => self.watch_left(key),
             Act::TellIdle => self.tell_idle(key),
@@ -162,6 +170,7 @@ impl Starter {
             }
         }
         let ends = self.connect(key)?;
+        self.keep_stderr(key, ends.stderr());
         self.confine(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(gone) };
         let launch = &entry.launch;
@@ -278,6 +287,9 @@ impl Starter {
         }
         self.table.forget_group(process.pid, key);
         self.release_group(key);
+        if let Some(entry) = self.table.get_mut(key) {
+            entry.stderr = None;
+        }
         self.free_follower(key);
         self.orphans.want_look();
         let now = Instant::now();
@@ -358,6 +370,7 @@ impl Starter {
         entry.ended().iter().for_each(|message| self.control.tell_end(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {
             self.output.on_own_end();
+            self.want_ends_saved();
         }
         self.on_subtask_free(entry.launch.subtask);
     }
@@ -380,10 +393,10 @@ impl Starter {
         }
         // The lease's watchdog may kill a rank before this loop sees the lease end: that is no failure of the rank.
         let runs = self.table.get(key).is_some_and(|entry| entry.state == State::Running);
-        if runs && end == End::Signalled(SIGKILL as u8) && !self.is_lease_held() {
+        if runs && end == End::Signalled(SIGKILL as u8) && self.may_watch_have_killed() {
             self.stop_by(key, SIGKILL as u8);
         }
-        let late = self.late_outcome(key);
+        let (late, is_script, now) = (self.late_outcome(key), self.is_script(), self.rank_clock());
         let exited = match end {
             End::Exited(status) => Outcome::Exited(status),
             End::Signalled(signal) => Outcome::Signalled(signal),
@@ -393,15 +406,21 @@ impl Starter {
             let is_free = !entry.state.is_stopped_by_dc();
             let memory = self.memory.as_mut().filter(|_| is_free);
             let (outcome, memory_short) = outcome(end, entry.process, memory);
-            let has_run_out =
-                is_free && !outcome.success() && entry.group.as_ref().is_some_and(|it| it.has_run_out());
+            // A shell goes on after one of its commands was killed.
+            let has_run_out = is_free
+                && (is_script || !outcome.success())
+                && entry.group.as_ref().is_some_and(|it| it.has_run_out());
             let outcome = if has_run_out { Outcome::OutOfMemory } else { outcome };
             let outcome = if entry.is_late { late } else { in_gang.filter(|_| is_free).unwrap_or(outcome) };
-            let ran = entry.process.map(|process| process.since.elapsed()).unwrap_or_default();
+            let ran =
+                entry.process.map(|process| now.saturating_duration_since(process.since)).unwrap_or_default();
             let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);
             entry.report = Some(Report { ran_ns, memory_short, usage, ..Report::bare(outcome) });
         }
         let report = self.table.get(key).and_then(|entry| entry.report);
+        if report.is_some_and(|report| report.outcome == Outcome::OutOfMemory) {
+            self.remark(key, "out of memory: a process of the script was killed; raise --mem");
+        }
         let event = if self.has_left(key) { Event::Left } else { Event::Exited };
         self.on_event(key, event);
         if let Some(report) = report.filter(|_| self.gang.is_some()) {
@@ -422,6 +441,7 @@ impl Starter {
             Timer::HalfGrace(key) => self.on_event(key, Event::HalfGraceOver),
             Timer::Late(key) => self.on_late(key),
             Timer::Group => self.enter_group(),
+            Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             Timer::Look(key) => self.on_look(key, now),
             Timer::Left(key) => self.on_look_at_left(key, now),

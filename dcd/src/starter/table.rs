@@ -7,6 +7,7 @@ use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use nix::unistd::Pid;
 use slotmap::{SlotMap, new_key_type};
 use std::collections::HashMap;
+use std::time::Duration;
 use std::time::Instant;
 
 use super::env::Origin;
@@ -58,7 +59,7 @@ impl Report {
 pub struct Process {
     /// The pid, which is also the process group's number.
     pub pid: Pid,
-    /// When its exec succeeded.
+    /// When its exec succeeded, plus the time for which it was paused.
     pub since: Instant,
     pub streams: [Option<StreamKey>; 2],
 }
@@ -96,13 +97,22 @@ pub struct Entry {
     pub report: Option<Report>,
     /// The processes it left behind, while they are watched.
     pub left: Option<Left>,
+    /// A script's standard error, while it runs.
+    pub stderr: Option<std::fs::File>,
+    /// Its usage when dc signalled it.
+    pub sampled: Usage,
+    pub paused: Duration,
 }
 
 impl Entry {
     /// The messages that tell dcrun of its end, once that is known.
     #[must_use]
     pub fn ended(&self) -> Option<FromStarter> {
-        self.report.as_ref().map(|report| ended(&self.launch, report))
+        let mut report = self.report?;
+        report.usage.cpu_us = report.usage.cpu_us.max(self.sampled.cpu_us);
+        report.usage.peak_bytes = report.usage.peak_bytes.max(self.sampled.peak_bytes);
+        report.usage.paused_ns = self.paused.as_nanos() as u64;
+        Some(ended(&self.launch, &report))
     }
 
     /// Its entry in the list of attempts sent to a new connection.
@@ -174,6 +184,9 @@ impl Table {
             own_files: Vec::new(),
             report: None,
             left: None,
+            stderr: None,
+            sampled: Usage::default(),
+            paused: Duration::ZERO,
         });
         self.by_subtask.insert(subtask, key);
         Some(key)

@@ -28,6 +28,8 @@ pub enum Timer {
     Drain(StreamKey),
     /// Streams of an ended rank that are drained by threads are closed.
     DrainOver(AttemptKey),
+    /// The report with this number is to be saved, unless it is acknowledged.
+    SaveEnds(u64),
 }
 
 #[derive(Default, Debug)]
@@ -47,6 +49,19 @@ impl Timers {
             self.heap.pop();
             timer
         })
+    }
+
+    /// Takes out the timers of running attempts.
+    pub fn suspend(&mut self) -> Self {
+        let goes_on = |timer| matches!(timer, Timer::Drain(_) | Timer::DrainOver(_) | Timer::SaveEnds(_));
+        let (kept, heap) = self.heap.drain().partition(|Reverse((_, timer))| goes_on(*timer));
+        self.heap = kept;
+        Self { heap }
+    }
+
+    /// Puts suspended timers back, later by `pause`.
+    pub fn resume(&mut self, suspended: Self, pause: Duration) {
+        suspended.heap.into_iter().for_each(|Reverse((at, timer))| self.set(at + pause, timer));
     }
 
     /// Time until the next timer.

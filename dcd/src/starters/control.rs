@@ -40,20 +40,22 @@ pub struct Control {
     told: Option<Told>,
     /// The highest report number on this connection; `None` before the state.
     seen_seq: Option<u64>,
+    /// The starter's newest version; 0 before the state.
+    version: u16,
 }
 
 impl Control {
     /// Connects to the starter of this directory. `told`: which of its reports were handled before.
     pub fn connect(dir: &Path, told: Option<Told>) -> Result<Self, ConnectError> {
         let wire = Wire::connect(dir, &ToStarter::Open(Opening::Control))?;
-        Ok(Self { wire, told, seen_seq: None })
+        Ok(Self { wire, told, seen_seq: None, version: 0 })
     }
 
     /// Uses an existing connection, whose maker has checked who is at its other end.
     #[must_use]
     pub fn over(socket: OwnedFd, told: Option<Told>) -> Self {
         let wire = Wire::over(socket, &ToStarter::Open(Opening::Control));
-        Self { wire, told, seen_seq: None }
+        Self { wire, told, seen_seq: None, version: 0 }
     }
 
     #[must_use]
@@ -88,9 +90,11 @@ impl Control {
         self.wire.on_writable();
     }
 
-    /// Queues a message, and sends what the socket takes.
+    /// Queues a message, and sends what the socket takes. A starter of an older release is not sent unknown messages.
     pub fn send(&mut self, message: &ToStarter) {
-        self.wire.send(message);
+        if message.is_known_to(self.version) {
+            self.wire.send(message);
+        }
         self.wire.on_writable();
     }
 
@@ -106,7 +110,12 @@ impl Control {
     pub fn next_event(&mut self) -> Result<Option<Event>, Lost> {
         loop {
             let message = match self.wire.frames.next_frame() {
-                Ok(Some((kind, body))) => FromStarter::decode(kind, body),
+                Ok(Some((kind, body))) => {
+                    if kind == StarterState::KIND {
+                        self.version = body.first_chunk().map_or(0, |newest| u16::from_le_bytes(*newest));
+                    }
+                    FromStarter::decode(kind, body)
+                }
                 Ok(None) => return self.wire.lost().map_or(Ok(None), Err),
                 Err(e) => Err(e),
             };

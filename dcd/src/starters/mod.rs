@@ -20,6 +20,7 @@
 mod bury;
 mod connect;
 mod control;
+pub mod ends;
 pub mod errand;
 mod find;
 pub(crate) mod lock;

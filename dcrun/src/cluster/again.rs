@@ -1,5 +1,5 @@
 //! The connection to the scheduler while a job is followed. While it is lost, messages are queued, and the
-//! scheduler is dialled with growing pauses, for as long as it waits for a command that is gone.
+//! scheduler is dialled with growing pauses.
 
 use super::follow::{Finish, Follower, Notice};
 use super::{ClusterError, Wire};
@@ -8,7 +8,7 @@ use dc_model::cluster::client::FromClient;
 use std::sync::Arc;
 
 const MS: u64 = 1_000_000;
-/// How long a lost scheduler is dialled.
+/// How long a lost scheduler is dialled if it is private, or if the job is to stop or has ended. Else there is no limit.
 const PATIENCE_NS: u64 = 60_000 * MS;
 /// Pause between two tries: the first, and the longest.
 const PAUSE_MIN_NS: u64 = 100 * MS;
@@ -30,6 +30,8 @@ struct Lost {
 pub struct Connection {
     wire: Option<Wire>,
     lost: Option<Lost>,
+    /// Whether [`PATIENCE_NS`] applies.
+    pub gives_up: bool,
     /// Messages that could not be sent yet.
     unsaid: Vec<FromClient>,
 }
@@ -37,7 +39,7 @@ pub struct Connection {
 impl Connection {
     #[must_use]
     pub fn up(wire: Wire) -> Self {
-        Self { wire: Some(wire), lost: None, unsaid: Vec::new() }
+        Self { wire: Some(wire), lost: None, gives_up: false, unsaid: Vec::new() }
     }
 
     /// The wire, while it is up.
@@ -76,7 +78,7 @@ impl Connection {
         let lost = self.lost.as_ref()?;
         let told = (!lost.told).then_some(lost.since_ns + TOLD_AFTER_NS);
         let again = (!lost.dialling).then_some(lost.again_ns.max(now_ns));
-        [told, again, Some(lost.since_ns + PATIENCE_NS)].into_iter().flatten().min()
+        [told, again, self.gives_up.then_some(lost.since_ns + PATIENCE_NS)].into_iter().flatten().min()
     }
 
     /// Closes the connection, and does not dial again.
@@ -113,6 +115,7 @@ impl Follower {
 
     fn on_lost(&mut self, error: &ClusterError) {
         self.connection.wire = None;
+        self.connection.gives_up |= self.target.is_private;
         if !error.may_pass() {
             self.finish.get_or_insert_with(|| leave(self.id, error));
             return;
@@ -132,11 +135,11 @@ impl Follower {
     pub(super) fn look_for_scheduler(&mut self) {
         let now_ns = self.front.now_ns();
         let Some(lost) = &mut self.connection.lost else { return };
-        if now_ns >= lost.since_ns + PATIENCE_NS {
+        if self.connection.gives_up && now_ns >= lost.since_ns + PATIENCE_NS {
             let text = format!(
                 "{}, for {} s now; the job may go on without dcrun: when the scheduler is there, dcrun --attach {} follows it",
                 lost.why,
-                PATIENCE_NS / 1_000_000_000,
+                (now_ns - lost.since_ns) / 1_000_000_000,
                 self.id
             );
             self.finish.get_or_insert(Finish::Left(text, dc_model::exit::DC_ERROR));

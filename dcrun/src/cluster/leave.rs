@@ -67,6 +67,7 @@ impl Follower {
     /// Waits until all output is written; gives the signal that cuts this short. Nodes are waited for as long
     /// as the scheduler says that they live.
     fn drain(&mut self) -> Option<u8> {
+        self.connection.gives_up = true;
         self.front.pulse.stop();
         self.front.on_merge_ended();
         let mut ask_ns = self.front.now_ns() + ASK_NS;

@@ -238,6 +238,9 @@ fn submission(
     let mut key = [0; 16];
     getrandom::fill(&mut key).map_err(|e| SetupError::system("draw a key")(std::io::Error::other(e)))?;
     let wants = Wants {
+        no_requeue: false,
+        priority: 0,
+        task_time_s: None,
         nodes: made.wants.clone(),
         time_limit_ns: asked.view.time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
         detached,
@@ -410,11 +413,12 @@ fn follow(asked: Asked<'_>, wire: Wire, job: Followed, nodes: Vec<NodeRow>) -> R
     let finish = follower.work();
     let notify = notify.filter(|_| matches!(finish, follow::Finish::Job(_)));
     let is_requeue_due = follower.front.is_requeue_due;
+    let of_job = follower.front.job.end_state();
     let status = follower.leave(finish);
     if is_requeue_due && status != exit::OK {
         crate::slurm::requeue();
     } else if let Some(notify) = notify {
-        notify.send(status);
+        notify.send(status, of_job);
     }
     Ok(status)
 }

@@ -364,6 +364,7 @@ impl Driver for Follower {
         };
         let (request, job) = (self.request(), self.which());
         self.tell(FromClient::Stop { request, job, reason: number, signal });
+        self.connection.gives_up = true;
         if !self.is_connected() {
             self.front.say("the scheduler cannot be told now; Ctrl-C once more leaves the job to it");
         }

@@ -4,6 +4,7 @@
 use dc_model::cluster::NodeRow;
 use dc_model::codec::Reader;
 use dc_model::{Attempt, CpuSet, Rank, Record, SubtaskId};
+use dc_model::{EndState, StopReason};
 use dcsched_core::cost::CostModel;
 use dcsched_core::job::{Durable, Entry, JobPhase, JobSpec, Phase};
 use std::collections::BTreeMap;
@@ -40,6 +41,7 @@ pub struct Replica {
     cost: CostModel,
     /// The job runs on this machine alone.
     is_here: bool,
+    stopped_for: Option<StopReason>,
 }
 
 /// An attempt that a record has ended.
@@ -67,6 +69,7 @@ impl Replica {
         Self {
             durable: Durable::of(&spec),
             is_here: false,
+            stopped_for: None,
             spec,
             running: BTreeMap::new(),
             measured: BTreeMap::new(),
@@ -139,6 +142,9 @@ impl Replica {
     /// # Errors
     /// When the record does not fit; nothing is changed then.
     pub fn apply(&mut self, record: &Record) -> Result<Option<Ended>, Contradiction> {
+        if let JobPhase::Stopping(reason) = self.durable.phase {
+            self.stopped_for = Some(reason).filter(|_| !matches!(record, Record::Epoch { .. }));
+        }
         self.durable.update(record).map_err(|_| Contradiction)?;
         Ok(match record {
             Record::Launched { subtask, attempt, rank, cpus, node } => {
@@ -232,6 +238,13 @@ impl Replica {
     #[must_use]
     pub fn names_nodes(&self) -> bool {
         !self.is_here
+    }
+
+    /// The job's status and state, once it has ended.
+    #[must_use]
+    pub fn end_state(&self) -> Option<(u8, EndState)> {
+        let JobPhase::Ended(status) = self.durable.phase else { return None };
+        Some((status, self.durable.end_state(&self.spec, self.stopped_for, status)))
     }
 
     /// Whether the job is being stopped.

@@ -61,7 +61,7 @@ impl From<journal::Told> for Notice {
 }
 
 pub struct Run {
-    front: Front,
+    pub front: Front,
     job: Job,
     hello: Hello,
     domain: Option<DomainFile>,

@@ -181,6 +181,7 @@ impl Run {
             FromStarter::State(_)
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
+            | FromStarter::Paused { .. }
             | FromStarter::Fence(_) => {}
         }
     }

@@ -37,7 +37,7 @@ impl Run {
             }
             Action::StartStarter => self.start_starter(),
             // On one machine there is no other user for what is released.
-            Action::Released { .. } => {}
+            Action::Released { .. } | Action::Interrupted { .. } => {}
             Action::Merge => self.start_merge(),
             Action::Finish { status } => self.finish = Some(status),
         }

@@ -95,6 +95,7 @@ impl Wire {
     ) -> Result<(Self, T), ClusterError> {
         let began = Instant::now();
         let mut first = None;
+        let patience = if target.is_in_job && !target.is_private { Duration::MAX } else { patience };
         loop {
             let dialled = wire.take().map_or_else(|| Self::dial(target), Ok);
             match dialled.and_then(|mut wire| ask(&mut wire).map(|answer| (wire, answer))) {
@@ -154,7 +155,12 @@ impl Wire {
     }
 
     /// Asks whether a job would be accepted; gives the warning that it would get.
-    pub fn try_out(&mut self, wants: Wants, mut record: JobRecord) -> Result<Option<String>, ClusterError> {
+    pub fn try_out(
+        &mut self,
+        mut wants: Wants,
+        mut record: JobRecord,
+    ) -> Result<Option<String>, ClusterError> {
+        wants.ticket.subtasks = record.subtasks.len();
         // The scheduler checks it in its loop, so the first task stands for an array.
         record.subtasks = Subtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();
         record.options.array = record.options.array.and(Array::parse("0").ok());

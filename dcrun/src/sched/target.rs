@@ -38,6 +38,8 @@ pub struct Target {
     pub is_named: bool,
     /// Whether dcrun has started it, so that it does not last.
     pub is_private: bool,
+    /// Whether this process runs in a batch script, and so waits for an absent scheduler without a limit.
+    pub is_in_job: bool,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
     /// The job that `key` is for, if the user has no key on this node.
@@ -122,6 +124,8 @@ impl Target {
             number.ok_or_else(|| ClusterError::Allocation { given: given.to_string_lossy().into_owned() })
         };
         target.allocation = given.map(number).transpose()?;
+        target.is_in_job =
+            var("DC_JOB_ID").is_some() && (target.allocation.is_some() || var("DC_ARRAY_TASK_ID").is_some());
         if let Some(job) = job {
             job.apply(&mut target);
         }
@@ -144,6 +148,7 @@ impl Target {
             relay,
             is_named,
             is_private: false,
+            is_in_job: false,
             allocation: None,
             key_of_job: None,
         }

@@ -67,6 +67,10 @@ impl Asker {
         check_release(&mut self.wire)
     }
 
+    pub fn version(&mut self) -> u16 {
+        self.wire.version()
+    }
+
     fn number(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request

@@ -1,7 +1,7 @@
 //! `dccancel`: stops jobs, or sends their ranks signals.
 
 use super::ask::Asker;
-use super::queue::{STATES, state};
+use super::queue::{state, states};
 use super::{Failed, NOT_ALL, Said, SchedArgs, filter};
 use crate::sched::ClusterError;
 use clap::Parser;
@@ -59,7 +59,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let numbers: Vec<u64> =
         given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
     let users = filter::users(cli.user.as_deref(), cli.me)?;
-    let states = cli.state.as_deref().map(|given| filter::words(given, "job", &STATES)).transpose()?;
+    let states = cli.state.as_deref().map(states).transpose()?;
     let signal = match cli.signal.as_deref() {
         None => None,
         Some(given) => Some(

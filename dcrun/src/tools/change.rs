@@ -1,4 +1,4 @@
-//! `dcctl hold`, `release`, `requeue` and `update`: changes of jobs that wait.
+//! `dcctl hold`, `release`, `requeue` and `update`: changes of jobs.
 
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, begin, filter};
@@ -48,6 +48,9 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
     }
     let mut asker = sched.dial()?;
     asker.check_release()?;
+    if change.priority.is_some() && asker.version() < dc_model::VERSION_6 {
+        return Err(Failed::own("priority: the scheduler must be upgraded for it"));
+    }
     let change = Box::new(change);
     let answer = asker.order(|request| FromClient::Change { request, jobs: ids, change });
     tell(said, answer)
@@ -55,7 +58,7 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
 
 /// Adds one KEY=VALUE; an error is one line.
 fn read(mut change: Change, setting: &String) -> Result<Change, String> {
-    const KEYS: &str = "there are time, begin, dependency, name, queue and account";
+    const KEYS: &str = "there are time, begin, dependency, name, priority, queue and account";
     let (key, value) =
         setting.split_once('=').ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS}", shown(setting)))?;
     let wrong = |why: String| format!("{}: {why}", shown(setting));
@@ -65,6 +68,10 @@ fn read(mut change: Change, setting: &String) -> Result<Change, String> {
             change.time_limit_ns = Some(limit.map_or(0, |limit| limit.ms.saturating_mul(1_000_000)));
         }
         "begin" | "starttime" => change.begin_ns = Some(begin::parse(value, &Zoned::now())?),
+        "priority" => {
+            let number = value.parse().map_err(|_| wrong(format!("wanted a number from 0 to {}", u32::MAX)));
+            change.priority = Some(number?);
+        }
         "dependency" => {
             let waits = if value.is_empty() { Ok(Waits::default()) } else { Waits::parse(value) };
             change.others = Some(waits.map_err(|error| wrong(error.to_string()))?);

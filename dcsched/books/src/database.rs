@@ -49,11 +49,11 @@ pub fn write(path: &Path, entries: impl IntoIterator<Item = Entry>) -> Result<()
     Ok(transaction.commit()?)
 }
 
-fn open(path: &Path) -> rusqlite::Result<Connection> {
+pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX)
 }
 
-fn has_table(connection: &Connection) -> Result<bool, Error> {
+pub(crate) fn has_table(connection: &Connection) -> Result<bool, Error> {
     match connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
         0 => Ok(false),
         VERSION => Ok(true),

@@ -131,6 +131,17 @@ impl Ledger {
                 tab.cores_max = tab.cores_max.max(tab.held_cores);
             }
             Note::Closing(entries) => self.closing = entries,
+            Note::Cancelled { subtask, entry } => {
+                if let Some(tab) = self.tabs.get_mut(&entry.id) {
+                    tab.used.add(Used {
+                        cpu_us: entry.cpu_ms.saturating_mul(1000),
+                        peak_bytes: entry.peak_bytes,
+                        ..Used::default()
+                    });
+                    tab.stopped.insert(subtask);
+                }
+                self.closed.push_back(entry.into());
+            }
             Note::Booked { count } => drop(self.closed.drain(..self.closed.len().min(count as usize))),
         }
     }
@@ -143,6 +154,13 @@ impl Ledger {
                 if self.submitted_ms.contains_key(allocation) =>
             {
                 self.tabs.entry(*allocation).or_default().nodes.insert(*node);
+            }
+            ClusterRecord::Paused { job, ns, .. } => {
+                let Some(tab) = self.tabs.get_mut(job).filter(|tab| tab.counted > 0) else { return };
+                tab.counted = tab.counted.saturating_add(*ns);
+                tab.running
+                    .values_mut()
+                    .for_each(|running| running.since = running.since.saturating_add(*ns));
             }
             ClusterRecord::Requeued { job } => {
                 let tab = self.count(*job);

@@ -10,8 +10,9 @@ const USED: u16 = 57;
 const HOLDS: u16 = 58;
 const CLOSING: u16 = 59;
 const BOOKED: u16 = 60;
+const CANCELLED: u16 = 55;
 /// Journal record types of the accounting notes.
-pub const KINDS: RangeInclusive<u16> = CLOCK..=BOOKED;
+pub const KINDS: RangeInclusive<u16> = CANCELLED..=BOOKED;
 
 /// Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -68,6 +69,8 @@ pub enum Note {
     Holds { job: u64, cores: u32 },
     /// Takes effect with the decision that ends the job, or the attempt of an array's task.
     Closing(Vec<Entry>),
+    /// The entry of a task that was cancelled by an earlier decision, and has ended since.
+    Cancelled { subtask: SubtaskId, entry: Box<Entry> },
     /// The database has this many more of the closed entries, oldest first.
     Booked { count: u32 },
 }
@@ -98,6 +101,11 @@ impl Note {
                 entries.iter().for_each(|entry| entry.encode(&mut w));
                 CLOSING
             }
+            Self::Cancelled { subtask, entry } => {
+                w.u32(subtask.0);
+                entry.encode(&mut w);
+                CANCELLED
+            }
             Self::Booked { count } => {
                 w.u32(*count);
                 BOOKED
@@ -116,6 +124,7 @@ impl Note {
                 let entries = std::iter::from_fn(|| (!r.rest().is_empty()).then(|| Entry::decode(r)));
                 Self::Closing(entries.collect::<Result<_, _>>()?)
             }
+            CANCELLED => Self::Cancelled { subtask: SubtaskId(r.u32()?), entry: Box::new(Entry::decode(r)?) },
             BOOKED => Self::Booked { count: r.u32()? },
             _ => return Err(DecodeError::Unknown("type of record")),
         };

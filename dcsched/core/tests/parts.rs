@@ -96,6 +96,7 @@ impl World {
 
     fn act(&mut self, action: Action) {
         match action {
+            Action::Interrupted { .. } => unreachable!("only scripts are interrupted"),
             Action::Append { seq, record } => {
                 self.log.push(record);
                 assert_eq!(seq as usize, self.log.len());

@@ -57,6 +57,8 @@ pub struct Books {
     pub trouble: Option<String>,
     /// CPU time and memory of the report that the core is deciding on.
     pub reported: Usage,
+    /// Entries of cancelled tasks that wait for the report with their usage.
+    pub cancelled: BTreeMap<(u64, dc_model::SubtaskId), Entry>,
 }
 
 impl Books {
@@ -65,7 +67,14 @@ impl Books {
         let done = Inbox::of_thread("books", move |post| {
             works.iter().for_each(|work| post.send(perform(&path, work)))
         })?;
-        Ok(Self { work, done, writing: Writing::Due(0), trouble: None, reported: Usage::default() })
+        Ok(Self {
+            work,
+            done,
+            writing: Writing::Due(0),
+            trouble: None,
+            reported: Usage::default(),
+            cancelled: BTreeMap::new(),
+        })
     }
 
     pub fn ready_fd(&self) -> BorrowedFd<'_> {

@@ -1,4 +1,4 @@
-//! Jobs are held, released, changed while they wait, and put back into the queue. A request applies to all
+//! Jobs are held, released, changed, and put back into the queue. A request applies to all
 //! jobs that it names, or to none.
 
 use super::authority::{self, Party, Verb};
@@ -8,6 +8,8 @@ use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{Change, Hold, ToClient};
 use dcsched_core::cluster::{Event, JobId};
 use tracing::info;
+
+const SECOND_NS: u64 = 1_000_000_000;
 
 impl Daemon {
     pub(super) fn on_change(
@@ -20,6 +22,7 @@ impl Daemon {
     ) -> Result<(), Failed> {
         let is_operator = authority::may(self.own_uid, party, Verb::Drain, None);
         let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
+        change.task_time_s = None;
         if let Some(begin_ns) = &mut change.begin_ns {
             *begin_ns = if *begin_ns > 0 { clock::of_day(*begin_ns) } else { 0 };
         }
@@ -34,21 +37,28 @@ impl Daemon {
                 Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
                     Err(format!("job {id} is held by an operator"))
                 }
-                _ => self.core.check_change(*id, &change),
+                _ if !is_operator && change.priority.is_some() => {
+                    Err("only an operator may change a job's priority".to_owned())
+                }
+                _ if !is_operator && self.extends_run(*id, &change) => {
+                    Err(format!("job {id} runs already: only an operator may raise its time limit"))
+                }
+                _ => self.core.check_change(*id, &self.change_for(*id, &change)),
             };
             if let Err(why) = checked {
                 self.refuse(link, request, &format!("{why}{others}"));
                 return Ok(());
             }
         }
-        if let Err(why) = self.core.check_transfers(jobs, &change) {
+        let changes: Vec<_> = jobs.iter().map(|id| (*id, self.change_for(*id, &change))).collect();
+        if let Err(why) = self.core.check_transfers(&changes) {
             self.refuse(link, request, &format!("{why}{others}"));
             return Ok(());
         }
         let mut lines = Vec::new();
-        for id in jobs {
+        for (id, change) in &changes {
             let owner = self.core.job(*id).map(|view| view.uid());
-            let mut change = change.clone();
+            let mut change = Box::new(change.clone());
             if change.held == Some(Hold::ByUser) && owner != party.uid() {
                 change.held = Some(Hold::ByOperator);
             }
@@ -62,11 +72,38 @@ impl Daemon {
             });
             let name = change.name.clone();
             self.step(Event::Change { job: *id, change })?;
+            self.tell_task_time(*id);
             if let Some((name, view)) = name.zip(self.core.job(*id)) {
                 self.known.on_renamed(*id, view.uuid(), name);
             }
         }
         self.answer_durably(link, &ToClient::Text { request, text: lines.join("\n") });
         Ok(())
+    }
+
+    /// The time limit of an array is that of each task.
+    fn change_for(&self, id: JobId, change: &Change) -> Change {
+        let mut change = change.clone();
+        if self.known.arrays.contains_key(&id)
+            && let Some(ns) = change.time_limit_ns.take()
+        {
+            change.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
+        }
+        change
+    }
+
+    fn extends_run(&self, id: JobId, change: &Change) -> bool {
+        let Some((view, new_ns)) = self.core.job(id).zip(change.time_limit_ns) else { return false };
+        let array = view.job().map(|job| &job.spec().options).filter(|options| options.array.is_some());
+        let old_ns =
+            array.map_or(view.time_limit_ns(), |it| Some(u64::from(it.failure.subtask_time_s?) * SECOND_NS));
+        self.core.runs(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
+    }
+
+    /// Passes a changed time limit on to an array's running tasks.
+    pub(super) fn tell_task_time(&mut self, id: JobId) {
+        if let Some(seconds) = self.core.job(id).and_then(|view| view.wants().task_time_s) {
+            self.signal_job(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
+        }
     }
 }

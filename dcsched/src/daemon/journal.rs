@@ -7,6 +7,7 @@
 use super::records;
 use dc_model::Pieces;
 use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::Position;
 use dcsched_store::{AppendError, Progress, Room, SnapshotError, Store, StoreError};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
@@ -53,6 +54,10 @@ pub struct News {
 #[derive(Debug)]
 pub struct Journal {
     store: Store,
+    /// Where this run began.
+    start: Position,
+    /// A node has seen records that it lacks.
+    pub is_old_copy: bool,
     /// Records that the store has not taken yet, in order.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
@@ -78,8 +83,11 @@ impl Journal {
     /// `last_record`: the number of the open store's last record.
     #[must_use]
     pub fn new(store: Store, last_record: u64, snapshot_bytes: u64) -> Self {
+        let history = u128::from_le_bytes(store.cluster().0) as u64;
         Self {
             store,
+            start: Position { history, run: super::clock::now(), record: last_record },
+            is_old_copy: false,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             marks: VecDeque::new(),
@@ -105,6 +113,11 @@ impl Journal {
     #[must_use]
     pub fn epoch(&self) -> u32 {
         self.store.epoch()
+    }
+
+    #[must_use]
+    pub fn start(&self) -> Position {
+        self.start
     }
 
     /// Appends a decision.

@@ -69,6 +69,9 @@ pub struct Known {
     pub reasons: BTreeMap<JobId, String>,
     /// For jobs whose starters since submission are all known: the nodes that had one.
     had: BTreeMap<JobId, BTreeSet<NodeId>>,
+    /// Orders of `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a crash has
+    /// erased would be repeated.
+    pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
     pub subtasks: u64,
 }
@@ -91,7 +94,7 @@ impl Known {
     pub fn count(&mut self, core: &Cluster) {
         for id in core.jobs() {
             let Some(view) = core.job(id) else { continue };
-            let Ok(record) = dc_spool::job::decode_needs(view.record()) else { continue };
+            let Ok(record) = dc_spool::job::decode_needs(&view.record()) else { continue };
             let outline = Outline::of(&record);
             self.outlines.insert(id, outline);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
@@ -123,10 +126,13 @@ impl Known {
             return Some(Arc::clone(described));
         }
         let view = core.job(job)?;
-        let record = dc_spool::job::decode(view.record()).ok()?;
+        let record = dc_spool::job::decode(&view.record()).ok()?;
         let inputs = RunInputs::decode(&view.wants().inputs).ok()?;
         let described = Arc::new(Described { record, inputs });
-        self.described.insert(job, Arc::clone(&described));
+        // A whole queue may be cancelled at once.
+        if view.ended().is_none() {
+            self.described.insert(job, Arc::clone(&described));
+        }
         Some(described)
     }
 
@@ -154,7 +160,7 @@ impl Known {
                 Tally { done: outline.subtasks, cells_done: outline.cells, cells: outline.cells }
             }
             Some(past) => *self.tallies.entry(id).or_insert_with(|| {
-                let (record, durable) = (dc_spool::job::decode_needs(view.record()), past.durable());
+                let (record, durable) = (dc_spool::job::decode_needs(&view.record()), past.durable());
                 let (Ok(record), Ok(durable)) = (record, durable) else { return Tally::default() };
                 Tally::of(record.subtasks.iter().map(|subtask| subtask.cells), &durable.entries)
             }),

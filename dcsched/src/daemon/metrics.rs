@@ -4,8 +4,8 @@ use super::http::{self, Page, Request};
 use super::inbox::Inbox;
 use super::journal::Holds;
 use super::{Daemon, Settings, clock, rows};
+use dc_model::EndState;
 use dc_model::cluster::NodeState;
-use dc_model::exit;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::os::fd::BorrowedFd;
@@ -23,8 +23,7 @@ impl Metrics {
             http::serve(place, settings.policy())
                 .map_err(|why| format!("scheduler.metrics of dc.toml, {place}: {why}"))
         });
-        let ended =
-            [exit::OK, exit::DC_ERROR, exit::CANCELLED, exit::TIME_LIMIT].map(|it| (exit::state(it), 0));
+        let ended = EndState::ALL.map(|state| (state.word(), 0));
         Ok(Self { started_s: clock::unix_ms() / 1000, ended: ended.into(), requests: requests.transpose()? })
     }
 
@@ -32,8 +31,8 @@ impl Metrics {
         self.requests.as_ref().map(Inbox::ready_fd)
     }
 
-    pub fn on_ended(&mut self, status: u8) {
-        *self.ended.entry(exit::state(status)).or_default() += 1;
+    pub fn on_ended(&mut self, state: EndState) {
+        *self.ended.entry(state.word()).or_default() += 1;
     }
 }
 

@@ -35,11 +35,13 @@ mod peers;
 mod perform;
 mod places;
 mod poller;
+mod position;
 mod progress;
 mod providers;
 mod queues;
 pub mod records;
 mod reload;
+mod remarks;
 mod rows;
 mod settings;
 mod signals;
@@ -55,7 +57,7 @@ mod warnings;
 mod why;
 
 pub use noted::Noted;
-pub use open::{check_config, open};
+pub use open::{check_config, open, replayed};
 pub use settings::Settings;
 
 pub(crate) use clock::now;

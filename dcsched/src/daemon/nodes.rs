@@ -29,6 +29,10 @@ pub struct NodeFacts {
     pub enforced: Option<Enforced>,
     /// State directories of dcds that were turned away for having its name, and that were logged.
     pub twins: BTreeSet<[u8; 16]>,
+    /// The newest version of the messages that its dcd speaks.
+    pub version: u16,
+    /// The journal position that it was sent last.
+    pub told_record: u64,
 }
 
 impl Daemon {
@@ -51,7 +55,10 @@ impl Daemon {
                 self.step(Event::Held { node, job, starter, held })?;
                 if let Some(id) = id {
                     self.plan_warning_again(id);
+                    self.tell_task_time(id);
                 }
+                // Kills must precede the answer to the next heartbeat, which resumes the ranks.
+                self.send_orders(node, job);
             }
             FromNode::Settled => {
                 self.step(Event::Settled { node })?;
@@ -61,6 +68,7 @@ impl Daemon {
                 let facts = self.facts.entry(node).or_default();
                 (facts.load_centi, facts.ranks) = (load_centi, ranks);
                 self.step(Event::Heard { node, number })?;
+                self.tell_position(node);
             }
             FromNode::Report { job, starter, seq, frame } => {
                 return self.on_report(node, job, starter, seq, frame);
@@ -70,7 +78,7 @@ impl Daemon {
             FromNode::Unfit { reason } => {
                 if self.core.node(node).is_some_and(|view| view.drained().is_none()) {
                     let reason = super::clients::one_line(&reason);
-                    warn!(node = self.node_name(node), reason, "drain");
+
                     self.step(Event::Drain { node, drain: true, reason })?;
                 }
             }
@@ -144,12 +152,16 @@ impl Daemon {
         if seq > newest && goes_on {
             self.passed_on.insert((job, node, starter), seq);
         }
-        let is_for_people = !matches!(report, FromStarter::Ready { .. } | FromStarter::Grouped { .. });
+        let is_for_people = !matches!(
+            report,
+            FromStarter::Ready { .. } | FromStarter::Grouped { .. } | FromStarter::Paused { .. }
+        );
         if is_new && is_for_people {
             self.pass_on(node, job, frame);
         }
-        if let FromStarter::Ended { usage, .. } = &report {
-            self.books.reported = *usage;
+        if let FromStarter::Ended { subtask, usage, .. } = report {
+            self.books.reported = usage;
+            id.map_or(Ok(()), |id| self.close_cancelled_task(id, subtask))?;
         }
         self.step(Event::Report { node, job, starter, seq, report: Box::new(report) })?;
         self.books.reported = Default::default();
@@ -192,7 +204,11 @@ impl Daemon {
                 Verb::Register.text()
             )));
         }
-        if let Err(why) = self.check_register(party, key_name.as_deref(), &register) {
+        if let Err(why) = self
+            .check_register(party, key_name.as_deref(), &register)
+            .and_then(|()| self.check_position(&register))
+            .and_then(|()| self.check_epoch(&register))
+        {
             return Ok(Err(why));
         }
         let threads = register.topology.cores.iter().map(|core| core.cpus.len() as u32).sum();
@@ -230,6 +246,8 @@ impl Daemon {
             ranks: 0,
             threads,
             twins: BTreeSet::new(),
+            version: self.version_of(link),
+            told_record: 0,
         };
         if let Some(it) = self.links.get_mut(link) {
             it.side = Side::Registering(side);
@@ -280,12 +298,16 @@ impl Daemon {
         if party == Some(Party::Node) && key_name.is_none() {
             return Err("a node without a name in the peers file".to_owned());
         }
-        let epoch = self.journal.epoch();
+        Ok(())
+    }
+
+    fn check_epoch(&self, register: &Register) -> Result<(), String> {
+        let (name, epoch) = (&register.name, self.journal.epoch());
         if register.epoch_seen > epoch {
             return Err(format!(
-                "node {name} has obeyed epoch {} of this cluster's scheduler, and this is epoch {epoch}: the state \
-                 directory is an older copy",
-                register.epoch_seen
+                "node {name} has obeyed epoch {} of this cluster's scheduler, and this is epoch {epoch}: {}",
+                register.epoch_seen,
+                super::position::OLD_COPY
             ));
         }
         Ok(())
@@ -344,7 +366,14 @@ impl Daemon {
             heartbeat_ms: self.settings.heartbeat_ms(),
         };
         self.send_node(node, &message);
+        if self.version_of(link) >= dc_model::VERSION_6 {
+            self.send_node(node, &dc_model::cluster::ToNode::Terms(self.settings.core.terms));
+        }
         self.tell_keys(node, keys);
+    }
+
+    fn version_of(&mut self, link: LinkId) -> u16 {
+        self.links.get_mut(link).and_then(|it| it.conn.session().theirs()).map_or(0, |theirs| theirs.newest)
     }
 
     /// Sends a message to a node, if it is connected.

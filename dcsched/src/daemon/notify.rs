@@ -2,6 +2,7 @@
 //! That submission is journalled ahead of the job's end, so a kill of dcsched neither loses nor repeats it.
 
 use super::{Daemon, Failed, clock};
+use dc_model::EndState;
 use dc_model::cluster::{ClusterRecord, Wants};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::job::{
@@ -110,13 +111,13 @@ impl Owed {
 }
 
 /// The job that runs the command, in the directory and with the environment of the job that ended.
-fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8) -> JobRecord {
+fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: EndState) -> JobRecord {
     let mut bytes = 0;
     let inherited = of.env.iter().filter(|var| !var.starts_with(b"DC_NOTIFY_")).take_while(|var| {
         bytes += var.len() + 4;
         bytes <= ENV_BYTES_MAX
     });
-    let own = notify::variables(Some(job), &of.name, status)
+    let own = notify::variables(Some(job), &of.name, status, state)
         .map(|(name, value)| format!("{name}={value}").into_bytes());
     let nowhere = Some(OutputTo::Nowhere);
     JobRecord {
@@ -139,7 +140,7 @@ fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8) -> JobRecord {
 
 impl Daemon {
     /// Call before the job's end is appended.
-    pub(super) fn owe_notification(&mut self, job: JobId, status: u8) -> Result<(), Failed> {
+    pub(super) fn owe_notification(&mut self, job: JobId, status: u8, state: EndState) -> Result<(), Failed> {
         let described = self.known.described(&self.core, job).filter(|it| !it.inputs.notify.is_empty());
         let (Some(described), Some(view)) = (described, self.core.job(job)) else { return Ok(()) };
         let wants = Wants {
@@ -149,7 +150,8 @@ impl Daemon {
             ticket: view.wants().ticket.clone(),
             ..Wants::default()
         };
-        let record = dc_spool::job::encode(&record(job, &described.record, &described.inputs.notify, status));
+        let record =
+            dc_spool::job::encode(&record(job, &described.record, &described.inputs.notify, status, state));
         self.note(owed(job, view.uid(), &wants, &record))
     }
 

@@ -61,7 +61,7 @@ fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
 }
 
 /// Replays the journal into the core.
-fn replayed(settings: &Settings, recovered: &Recovered) -> Result<(Cluster, Noted), Failed> {
+pub fn replayed(settings: &Settings, recovered: &Recovered) -> Result<(Cluster, Noted), Failed> {
     let broken = |what: String| Failed::Begin(format!("{}: {what}", settings.state.display()));
     let unreadable = |error| broken(format!("the snapshot cannot be understood: {error}"));
     let (state, mut noted) = Noted::split(&recovered.state).map_err(unreadable)?;

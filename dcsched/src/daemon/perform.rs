@@ -56,7 +56,13 @@ impl Daemon {
                     before,
                     after,
                 );
-                if let Some(launch) = launch {
+                if let Some((mut launch, wants)) = launch.zip(self.core.job(job).map(|view| view.wants())) {
+                    launch.given.time_s =
+                        wants.task_time_s.or(launch.given.time_s).filter(|seconds| *seconds > 0);
+                    if wants.no_requeue {
+                        self.known.launch_marks.insert(described.record.uuid, self.journal.mark());
+                    }
+                    self.remark_on_launch(node, job, subtask, attempt);
                     debug!(job, %subtask, %attempt, node, "launch");
                     self.plan_warning(job, described.record.options.failure.warning);
                     self.tell_nodes_of_job(node, job);
@@ -94,6 +100,7 @@ impl Daemon {
                 self.order(node, described.record.uuid, &ToStarter::Gang(Box::new(gang)));
             }
             Action::Stop { node, job, subtask, attempt, signal } => {
+                self.remark_on_stop(node, job, subtask, attempt);
                 self.order(node, job, &ToStarter::Stop { subtask, attempt, signal });
             }
             Action::Acknowledge { node, job, starter, seq } => {
@@ -107,6 +114,7 @@ impl Daemon {
                     nodes.remove(&node);
                 }
                 self.send_node(node, &ToNode::Close { job, remove });
+                self.tell_position(node);
             }
             Action::JobDurable { job, seq } => self.followers.on_durable(job, seq),
             Action::Merge { job } => {
@@ -145,11 +153,18 @@ impl Daemon {
                 warn!(node = self.node_name(*node), "lost: its lease has ended, its work goes to others");
             }
             ClusterRecord::NodeForgotten { node } => drop(self.facts.remove(node)),
+            ClusterRecord::NodeDrain { node, drain: true, reason } => {
+                warn!(node = self.node_name(*node), reason, "drained")
+            }
+            ClusterRecord::Paused { job, .. } | ClusterRecord::Changed { job, .. } => self.move_warning(*job),
             ClusterRecord::Submitted { .. }
+            | ClusterRecord::Interrupted { .. }
+            | ClusterRecord::Rerun { .. }
+            | ClusterRecord::Restored { .. }
+            | ClusterRecord::AllocationDrops { .. }
             | ClusterRecord::JobBegan { .. }
             | ClusterRecord::JobOver { .. }
             | ClusterRecord::WaitOver { .. }
-            | ClusterRecord::Changed { .. }
             | ClusterRecord::Requeued { .. }
             | ClusterRecord::FilesKept { .. }
             | ClusterRecord::Axis { .. }
@@ -195,10 +210,10 @@ impl Daemon {
         let (fresh, place) = (self.known.on_opened(job, node), self.place(node, job));
         let Some(view) = self.core.job(job) else { return };
         let uuid = view.uuid();
-        let is_script = view.wants().holds.is_some() || described.record.options.array.is_some();
+
         let memory = match view.wants().allocation.and_then(|id| self.core.job(id)?.job()) {
             Some(script) => ScriptMemory::OfParent(script.most().mem_bytes),
-            None if is_script => ScriptMemory::Own,
+            None if view.is_script() => ScriptMemory::Own,
             None => ScriptMemory::None,
         };
         let message = ToNode::Open {
@@ -227,7 +242,8 @@ impl Daemon {
 
     /// Queues a frame for a starter, to be sent with others of this turn.
     pub(super) fn order(&mut self, node: NodeId, job: JobUuid, message: &ToStarter) {
-        if !self.by_node.contains_key(&node) {
+        let version = self.facts.get(&node).map_or(0, |facts| facts.version);
+        if !self.by_node.contains_key(&node) || !message.is_known_to(version) {
             return;
         }
         let mut frame = Vec::new();
@@ -252,8 +268,13 @@ impl Daemon {
 
     /// Sends the queued frames of all starters.
     pub(super) fn send_all_orders(&mut self) {
+        self.known.launch_marks.retain(|_, mark| !self.journal.is_durable(*mark));
         for ((node, job), frames) in std::mem::take(&mut self.orders) {
-            self.send_node(node, &ToNode::Order { job, frames });
+            if self.known.launch_marks.contains_key(&job) {
+                self.orders.insert((node, job), frames);
+            } else {
+                self.send_node(node, &ToNode::Order { job, frames });
+            }
         }
     }
 

@@ -62,6 +62,23 @@ impl Daemon {
         self.step(self.settings.rules.event(&Zoned::now(), now))
     }
 
+    /// One line for each reason for which the rules hold jobs that they once admitted.
+    pub(super) fn unadmitted_jobs(&self) -> Vec<String> {
+        let mut reasons = std::collections::BTreeMap::new();
+        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.lost_admission(id)?))) {
+            reasons.entry(why).or_insert((id, 0)).1 += 1;
+        }
+        let line = |(why, (first, count))| {
+            let jobs = if count == 1 {
+                format!("job {first} is")
+            } else {
+                format!("{count} jobs from {first} on are")
+            };
+            format!("{jobs} held: {why}; dcctl update JOB queue=NAME or account=NAME moves a job")
+        };
+        reasons.into_iter().map(line).collect()
+    }
+
     /// One line for each name in dc.toml that is no user's.
     pub(super) fn unknown_users(&self) -> Vec<String> {
         let names = self.settings.rules.unknown_users.iter();
@@ -152,6 +169,8 @@ impl Daemon {
         if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
             return Err("only a batch script can be tried out".to_owned());
         }
+        // One task stands for an array; the ticket has their number.
+        submission::check_count(sent.wants.ticket.subtasks.into(), self.limits(sent.uid, &sent.wants))?;
         let checked = submission::check(self.limits(sent.uid, &sent.wants), sent, record, |_| false)?;
         self.core.try_out(checked.submission)
     }

@@ -5,6 +5,7 @@ use dc_model::cluster::{
     After, AllocationWants, Change, ClusterRecord, Consumed, NODE_NAME_BYTES_MAX, Wants,
 };
 use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::{Attempt, EndState, SubtaskId};
 use dc_model::{Counts, CpuSet, Device, JobUuid};
 use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescribed};
 use serde_json::{Value, json};
@@ -56,6 +57,11 @@ pub const FILES_KEPT: u16 = 43;
 pub const CHARGED: u16 = 48;
 /// A kernel's run time.
 pub const TIMED: u16 = 49;
+pub const PAUSED: u16 = 44;
+pub const INTERRUPTED: u16 = 45;
+pub const RERUN: u16 = 46;
+pub const RESTORED: u16 = 47;
+pub const ALLOCATION_DROPS: u16 = 50;
 
 /// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
 const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
@@ -110,11 +116,36 @@ fn put(record: &ClusterRecord, w: &mut Writer) -> u16 {
             w.u64(*at);
             JOB_BEGAN
         }
-        ClusterRecord::JobOver { job, at, reason } => {
+        ClusterRecord::JobOver { job, at, reason, state } => {
             w.u64(*job);
             w.u64(*at);
             w.bytes(reason.as_bytes());
+            state.iter().for_each(|state| w.u8(*state as u8));
             JOB_OVER
+        }
+        ClusterRecord::Paused { job, until, ns } => {
+            [job, until, ns].into_iter().for_each(|value| w.u64(*value));
+            PAUSED
+        }
+        ClusterRecord::Interrupted { job, subtask, attempt, node } => {
+            w.u64(*job);
+            [subtask.0, attempt.0, *node].into_iter().for_each(|value| w.u32(value));
+            INTERRUPTED
+        }
+        ClusterRecord::Rerun { job, subtask } => {
+            w.u64(*job);
+            w.u32(subtask.0);
+            RERUN
+        }
+        ClusterRecord::Restored { last_job, attempts } => {
+            w.u64(*last_job);
+            w.u32(*attempts);
+            RESTORED
+        }
+        ClusterRecord::AllocationDrops { allocation, node } => {
+            w.u64(*allocation);
+            w.u32(*node);
+            ALLOCATION_DROPS
         }
         ClusterRecord::Axis { boot, offset_ns } => {
             w.raw(boot);
@@ -234,9 +265,22 @@ pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
             return Ok(ClusterRecord::Job { job, record });
         }
         JOB_BEGAN => ClusterRecord::JobBegan { job: r.u64()?, at: r.u64()? },
-        JOB_OVER => {
-            ClusterRecord::JobOver { job: r.u64()?, at: r.u64()?, reason: text(r, END_REASON_BYTES_MAX)? }
-        }
+        JOB_OVER => ClusterRecord::JobOver {
+            job: r.u64()?,
+            at: r.u64()?,
+            reason: text(r, END_REASON_BYTES_MAX)?,
+            state: r.appended(|r| EndState::from_number(r.u8()?))?,
+        },
+        PAUSED => ClusterRecord::Paused { job: r.u64()?, until: r.u64()?, ns: r.u64()? },
+        INTERRUPTED => ClusterRecord::Interrupted {
+            job: r.u64()?,
+            subtask: SubtaskId(r.u32()?),
+            attempt: Attempt(r.u32()?),
+            node: r.u32()?,
+        },
+        RERUN => ClusterRecord::Rerun { job: r.u64()?, subtask: SubtaskId(r.u32()?) },
+        RESTORED => ClusterRecord::Restored { last_job: r.u64()?, attempts: r.u32()? },
+        ALLOCATION_DROPS => ClusterRecord::AllocationDrops { allocation: r.u64()?, node: r.u32()? },
         AXIS => ClusterRecord::Axis { boot: r.array()?, offset_ns: r.u64()? },
         CHARGED => ClusterRecord::Charged {
             account: text(r, NODE_NAME_BYTES_MAX)?,
@@ -375,8 +419,31 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         Ok(ClusterRecord::JobBegan { job, at }) => {
             named("job-began", vec![("job", json!(job)), ("at_ns", json!(at))])
         }
-        Ok(ClusterRecord::JobOver { job, at, reason }) => {
-            named("job-over", vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))])
+        Ok(ClusterRecord::JobOver { job, at, reason, state }) => {
+            let mut fields = vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))];
+            fields.extend(state.map(|state| ("state", json!(state.word()))));
+            named("job-over", fields)
+        }
+        Ok(ClusterRecord::Paused { job, until, ns }) => {
+            named("paused", vec![("job", json!(job)), ("until_ns", json!(until)), ("ns", json!(ns))])
+        }
+        Ok(ClusterRecord::Interrupted { job, subtask, attempt, node }) => named(
+            "interrupted",
+            vec![
+                ("job", json!(job)),
+                ("subtask", json!(subtask.0)),
+                ("attempt", json!(attempt.0)),
+                ("node", json!(node)),
+            ],
+        ),
+        Ok(ClusterRecord::Rerun { job, subtask }) => {
+            named("rerun", vec![("job", json!(job)), ("subtask", json!(subtask.0))])
+        }
+        Ok(ClusterRecord::Restored { last_job, attempts }) => {
+            named("restored", vec![("last_job", json!(last_job)), ("attempts", json!(attempts))])
+        }
+        Ok(ClusterRecord::AllocationDrops { allocation, node }) => {
+            named("allocation-drops", vec![("allocation", json!(allocation)), ("node", json!(node))])
         }
         Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
         Ok(ClusterRecord::Charged { account, uid, consumed }) => named(

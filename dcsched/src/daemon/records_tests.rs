@@ -11,6 +11,9 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         key: [0xee; 16],
         uid: 1000,
         wants: Box::new(Wants {
+            no_requeue: false,
+            priority: 0,
+            task_time_s: None,
             nodes: NodeWants { nodes_min: 1, nodes_max: 2, only: vec!["n1".into()], ..NodeWants::default() },
             time_limit_ns: Some(5),
             detached: true,
@@ -46,7 +49,7 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::NodeHome { node: 2, home: [5; 16] },
         ClusterRecord::NodeForgotten { node: 2 },
         ClusterRecord::JobBegan { job: 7, at: 5 },
-        ClusterRecord::JobOver { job: 7, at: 9, reason: "n1: no".into() },
+        ClusterRecord::JobOver { state: None, job: 7, at: 9, reason: "n1: no".into() },
         ClusterRecord::Axis { boot: *b"0123456789abcdef", offset_ns: 3 },
         ClusterRecord::Allocation {
             allocation: 8,
@@ -78,6 +81,12 @@ fn all() -> Vec<ClusterRecord> {
         },
         ClusterRecord::Requeued { job: 7 },
         ClusterRecord::FilesKept { job: 7 },
+        ClusterRecord::Paused { job: 7, until: 9, ns: 2 },
+        ClusterRecord::Interrupted { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
+        ClusterRecord::Rerun { job: 7, subtask: SubtaskId(1) },
+        ClusterRecord::Restored { last_job: 9, attempts: 2 },
+        ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
+        ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(EndState::NodeFailed) },
     ]
 }
 

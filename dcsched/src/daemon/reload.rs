@@ -57,9 +57,12 @@ impl Daemon {
         if config.providers != self.config.providers {
             lines.push("changes when dcsched is started again: [[provider]]".to_owned());
         }
-        let lease_ms = self.settings.lease_ms();
+        let lease = (self.settings.lease_ms(), self.settings.core.terms);
         self.settings.reload(&new);
         self.queues.calendar_due = 0;
+        // A journal that has failed also ends the daemon when its progress is read.
+        lines.extend(self.renew_rules().err().map(|error| error.to_string()));
+        lines.extend(self.unadmitted_jobs());
         lines.extend(self.unknown_users());
         lines.extend(self.unknown_nodes());
         self.core.set_config(self.settings.core);
@@ -70,16 +73,16 @@ impl Daemon {
         let waiting = in_force.into_iter().filter(|entry| diff.restart.contains(&entry.name()));
         let taken = config.entries.iter().filter(|entry| !diff.restart.contains(&entry.name())).cloned();
         self.config.entries = waiting.chain(taken).collect();
-        if self.settings.lease_ms() != lease_ms {
-            self.register_nodes_anew();
+        if (self.settings.lease_ms(), self.settings.core.terms) != lease {
+            self.register_nodes_anew("the lease has changed: register again");
         }
         true
     }
 
-    /// Makes nodes register again, because they keep the lease told at registration. Running work goes on.
-    fn register_nodes_anew(&mut self) {
+    /// Makes nodes register again. Running work goes on.
+    pub(super) fn register_nodes_anew(&mut self, why: &str) {
         for link in self.by_node.values().copied().collect::<Vec<_>>() {
-            self.doom(link, "the lease is another one now: register again");
+            self.doom(link, why);
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) fn state(view: &JobView<'_>) -> &'static str {
         JobPhase::Running => "waiting",
         JobPhase::Stopping(_) => "stopping",
         JobPhase::Merging | JobPhase::Merged => "merging",
-        JobPhase::Ended(_) => "ended",
+        JobPhase::Ended(status) => view.end_state(status).word(),
     }
 }
 
@@ -148,7 +148,7 @@ impl Daemon {
     pub(super) fn past_rows(&self, id: JobId, subtasks: impl Iterator<Item = SubtaskId>) -> Vec<SubtaskRow> {
         let view = self.core.job(id);
         let past = view.and_then(|view| Some((view.past()?.durable().ok()?, view.record())));
-        let Some((durable, Ok(record))) = past.map(|(state, bytes)| (state, dc_spool::job::decode(bytes)))
+        let Some((durable, Ok(record))) = past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
         else {
             return Vec::new();
         };

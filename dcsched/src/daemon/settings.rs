@@ -79,6 +79,10 @@ impl Settings {
             core: cluster::Config {
                 lease_ns: ns(it.lease),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
+                terms: dc_model::lease::LeaseTerms {
+                    on_end: it.on_lease_end,
+                    outage_max_ns: ns(it.outage_max),
+                },
                 client_lost_ns: ns(it.client_lost),
                 ended_max: count(it.ended_jobs_max),
                 ended_bytes_max: it.ended_jobs_bytes_max,

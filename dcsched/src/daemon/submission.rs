@@ -201,7 +201,7 @@ pub fn hello_frame(
     hello.place = place;
     match memory {
         ScriptMemory::None => {}
-        ScriptMemory::Own => hello.host.enforced.scripts = true,
+        ScriptMemory::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
         ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
     }
     hello.limits = record.limits.clone();

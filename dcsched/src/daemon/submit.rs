@@ -29,6 +29,10 @@ impl Daemon {
             return Ok(());
         }
         let Some(uid) = party.uid() else { return Ok(()) };
+        if self.journal.is_old_copy {
+            self.refuse(link, request, super::position::OLD_COPY);
+            return Ok(());
+        }
         if self.journal.is_full() && !self.journal.has_room() {
             self.refuse(
                 link,

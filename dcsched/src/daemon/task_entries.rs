@@ -3,6 +3,7 @@
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::books::{Entry, NOT_ENDED};
 use dc_model::job::Array;
+use dc_model::{EndState, Outcome};
 use dc_model::{Record, SubtaskId, exit};
 use dcsched_books::note::Note;
 use dcsched_core::cluster::JobId;
@@ -31,8 +32,9 @@ fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
     }
 }
 
-fn ended(task: Entry, status: u8) -> Entry {
-    Entry { status: status.into(), state: exit::state(status).to_owned(), ended_ms: clock::unix_ms(), ..task }
+fn ended(task: Entry, outcome: Outcome, ended_ms: u64) -> Entry {
+    let state = EndState::of_outcome(outcome, true).word().to_owned();
+    Entry { status: outcome.status().into(), state, ended_ms, ..task }
 }
 
 fn lists(array: &Entry, indices: Vec<u32>) -> Vec<Entry> {
@@ -46,42 +48,59 @@ impl Daemon {
     /// Notes the entry of a task whose last attempt this decision ends.
     pub(super) fn close_task(&mut self, job: JobId, record: &Record) -> Result<(), Failed> {
         let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
-        let (subtask, status) = match *record {
+        let (subtask, outcome) = match *record {
             _ if !self.known.arrays.contains_key(&job) => return Ok(()),
-            Record::Done { subtask, .. } => (subtask, Some(exit::OK)),
-            Record::AttemptFailed { subtask, outcome, retry, .. } => {
-                (subtask, (!retry).then(|| outcome.status()))
-            }
-            Record::GivenUp { subtask, .. } => (subtask, is_ending().then_some(exit::CANCELLED)),
+            Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
+            Record::AttemptFailed { subtask, outcome, retry, .. } => (subtask, (!retry).then_some(outcome)),
+            Record::GivenUp { subtask, .. } => (subtask, is_ending().then_some(Outcome::CANCELLED)),
             _ => return Ok(()),
         };
         if self.noted.ledger.attempt(job, subtask).is_none() {
             return Ok(());
         }
-        let task =
-            self.entry(job).and_then(|array| Some(ended(self.running_task(&array, subtask)?, status?)));
+        let ended_ms = clock::unix_ms().saturating_sub(self.books.reported.age_ns / 1_000_000);
+        let mut task = self
+            .entry(job)
+            .and_then(|array| Some(ended(self.running_task(&array, subtask)?, outcome?, ended_ms)));
+        if self.core.job(job).and_then(|view| view.job()?.running(subtask)).is_some() {
+            self.books.cancelled.extend(task.take().map(|task| ((job, subtask), task)));
+        }
         // An empty note replaces one whose decision was cut off the journal.
         self.note(Note::Closing(task.into_iter().collect()).encode())
     }
 
+    /// Notes the entry of a task that was cancelled while it ran, with the usage that its node reports.
+    pub(super) fn close_cancelled_task(&mut self, job: JobId, subtask: SubtaskId) -> Result<(), Failed> {
+        let Some(task) = self.books.cancelled.remove(&(job, subtask)) else { return Ok(()) };
+        let usage = std::mem::take(&mut self.books.reported);
+        let entry = Box::new(Entry { cpu_ms: usage.cpu_us / 1000, peak_bytes: usage.peak_bytes, ..task });
+        self.note(Note::Cancelled { subtask, entry }.encode())
+    }
+
     fn running_task(&self, array: &Entry, subtask: SubtaskId) -> Option<Entry> {
         let running = self.noted.ledger.attempt(array.id, subtask)?;
-        let job = self.core.job(array.id)?.job()?;
+        let view = self.core.job(array.id)?;
+        let job = view.job()?;
         let options = &job.spec().options;
         let index = options.array.as_ref()?.index(subtask)?;
         let node = job.durable().entries.get(subtask.index())?.node;
         let (cores, used) = (u64::from(options.cores.max(1)), running.used.unwrap_or_default());
         let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
         let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
+        let uncounted_ms =
+            self.books.reported.age_ns.saturating_add(self.books.reported.paused_ns) / 1_000_000;
         Some(Entry {
             state: "running".to_owned(),
-            started_ms: clock::unix_ms().saturating_sub(age_ms.max(elapsed_ms)).max(array.started_ms),
+            started_ms: clock::unix_ms()
+                .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))
+                .max(array.started_ms),
             elapsed_ms,
             limit_ms: u64::from(options.failure.subtask_time_s.unwrap_or(0)) * 1000,
             cores,
             nodes: 1,
             nodelist: if node == 0 { String::new() } else { self.node_name(node) },
             subtasks: 1,
+            restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
             cpu_ms: used.cpu_us / 1000,
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),
@@ -96,10 +115,13 @@ impl Daemon {
         let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
         for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
             let state = states.and_then(|states| states.get(subtask.index()));
-            let status = state.and_then(|state| state.last).map(|last| last.status());
+            let outcome = state.and_then(|state| state.last);
             match state.map_or(Phase::Waiting, |state| state.phase) {
                 Phase::Computed | Phase::Merging | Phase::Completed => {}
-                Phase::Failed if status != Some(exit::CANCELLED) => {}
+                Phase::Failed if outcome != Some(Outcome::CANCELLED) => {}
+                _ if self.books.cancelled.contains_key(&(array.id, subtask)) => {
+                    entries.push(self.books.cancelled[&(array.id, subtask)].clone())
+                }
                 Phase::Computing => entries.extend(self.running_task(array, subtask)),
                 _ if self.noted.ledger.was_stopped(array.id, subtask) => {}
                 Phase::Waiting | Phase::Granted if array.ended_ms == NOT_ENDED => waiting.push(index),
@@ -110,7 +132,7 @@ impl Daemon {
             lists(array, waiting).into_iter().map(|list| Entry { state: "waiting".to_owned(), ..list }),
         );
         // They end with their array: a time that changed between two pages would list them twice.
-        let cancel = |list| Entry { ended_ms: array.ended_ms, ..ended(list, exit::CANCELLED) };
+        let cancel = |list| ended(list, Outcome::CANCELLED, array.ended_ms);
         entries.extend(lists(array, cancelled).into_iter().map(cancel));
         entries
     }

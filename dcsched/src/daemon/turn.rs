@@ -42,16 +42,33 @@ enum Flow {
 impl Daemon {
     /// Runs until a signal ends it.
     pub fn run(mut self) -> Result<(), Failed> {
-        let mut ready = Vec::new();
+        let (mut ready, mut turned) = (Vec::new(), clock::now());
         loop {
             let wait = if self.again.is_empty() { self.wait_ns() } else { Some(0) };
             self.poller
                 .wait(wait, &mut ready)
                 .map_err(|errno| Failed::System(format!("epoll: {}", errno.desc())))?;
+            let last = std::mem::replace(&mut turned, clock::now());
+            self.check_for_stall(turned.saturating_sub(last))?;
             if matches!(self.turn(&ready)?, Flow::End) {
                 return self.end();
             }
         }
+    }
+
+    /// A long time between two turns means that this process, or its host, was suspended.
+    fn check_for_stall(&mut self, gap_ns: u64) -> Result<(), Failed> {
+        let core = self.settings.core;
+        if gap_ns <= core.lease_ns / 2 || !core.terms.keeps_ranks() {
+            return Ok(());
+        }
+        self.step(Event::Stalled)?;
+        if gap_ns > core.lease_ns {
+            // The nodes have hung up, and will repeat their unread reports with the true times.
+            self.register_nodes_anew("the scheduler has not run for a whole lease: register again");
+            self.close_doomed()?;
+        }
+        Ok(())
     }
 
     /// Time until the next deadline; `None` without one.
@@ -61,6 +78,7 @@ impl Daemon {
         let due = [
             self.core.due(),
             Some(self.queues.calendar_due),
+            Some(now + self.settings.core.lease_ns / 4),
             self.warnings.due(),
             self.links.due(),
             self.providers.due(),

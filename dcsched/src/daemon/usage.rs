@@ -40,26 +40,42 @@ impl Daemon {
                 self.note_holds(job, cores)
             }
             Record::Measured { subtask, ran_ns, kept_ns, .. } => {
-                let reported = std::mem::take(&mut self.books.reported);
+                let reported = self.take_reported();
                 self.note_used(job, subtask, ran_ns, Usage { kept_ns, ..reported })
             }
             Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
                 // Attempts that were lost, cancelled or timed out are not measured: the clock gives their run time.
                 let unreported = self.noted.ledger.attempt(job, subtask).filter(|it| it.used.is_none());
                 let Some(running) = unreported else { return Ok(()) };
-                let reported = std::mem::take(&mut self.books.reported);
-                self.note_used(job, subtask, clock::now().saturating_sub(running.since), reported)
+                let reported = self.take_reported();
+                self.note_used(
+                    job,
+                    subtask,
+                    clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since),
+                    reported,
+                )
             }
             Record::Ended { status } => {
-                self.owe_notification(job, status)?;
-                self.metrics.on_ended(status);
+                let Some(state) = self.core.job(job).map(|view| view.end_state(status)) else {
+                    return Ok(());
+                };
+                self.owe_notification(job, status, state)?;
+                self.metrics.on_ended(state);
                 let Some(entry) = self.final_entry(job, status) else { return Ok(()) };
                 let mut entries = self.open_tasks(&entry);
                 entries.push(entry);
+                self.books.cancelled.retain(|(of, _), _| *of != job);
                 self.note(Note::Closing(entries).encode())
             }
             _ => Ok(()),
         }
+    }
+
+    /// CPU time and memory count for one attempt only.
+    fn take_reported(&mut self) -> Usage {
+        let reported = self.books.reported;
+        self.books.reported = Usage { cpu_us: 0, peak_bytes: 0, kept_ns: 0, ..reported };
+        reported
     }
 
     fn note_clock(&mut self) -> Result<(), Failed> {
@@ -103,7 +119,11 @@ impl Daemon {
         let wants = view.wants();
         let parent = wants.allocation.and_then(|id| self.core.job(id));
         let ticket = &parent.unwrap_or(view).wants().ticket;
-        let limit_ns = wants.holds.as_ref().map_or(wants.time_limit_ns, |holds| holds.time_limit_ns);
+        let used = self.noted.ledger.entry(
+            job,
+            wants.allocation.unwrap_or(0),
+            view.ended().unwrap_or_else(clock::now),
+        );
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
         let mut nodelist = Vec::new();
@@ -118,7 +138,8 @@ impl Daemon {
         }
         Some(Entry {
             uid: view.uid().into(),
-            limit_ms: limit_ns.unwrap_or(0) / 1_000_000,
+            restarts: if view.is_script() { view.reruns() } else { used.restarts },
+            limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
             subtasks: record.subtasks.len().into(),
             asked_bytes: view.job().map_or(0, |job| job.most().mem_bytes),
             name: record.name.clone(),
@@ -131,12 +152,18 @@ impl Daemon {
             },
             state: rows::state(&view).to_owned(),
             nodelist: nodelist.join(","),
-            ..self.noted.ledger.entry(job, wants.allocation.unwrap_or(0), clock::now())
+            ..used
         })
     }
 
     fn final_entry(&mut self, job: JobId, status: u8) -> Option<Entry> {
-        let (entry, described) = (self.entry(job)?, self.known.described(&self.core, job)?);
+        let (mut entry, described) = (self.entry(job)?, self.known.described(&self.core, job)?);
+        let view = self.core.job(job)?;
+        let age_ms = clock::now().saturating_sub(view.ended()?) / 1_000_000;
+        entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);
+        if view.is_script() && status == exit::OK && entry.restarts == 0 && entry.lost_ms > 0 {
+            uncount_presumed_loss(&mut entry, view.wants().holds.is_some());
+        }
         let cells =
             described.record.subtasks.iter().map(|it| u128::from(it.cells)).filter(|cells| *cells > 0);
         let (most, sum, count) =
@@ -144,11 +171,20 @@ impl Daemon {
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
         Some(Entry {
             status: status.into(),
-            state: exit::state(status).to_owned(),
-            ended_ms: clock::unix_ms(),
+
             balance_permille: (most * count * 1000).checked_div(sum).unwrap_or(0) as u64,
             saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
             ..entry
         })
     }
+}
+
+/// Corrects the entry of a script that was given up with its node, and turned out to have ended in time.
+fn uncount_presumed_loss(entry: &mut Entry, holds_cores: bool) {
+    entry.elapsed_ms = entry.elapsed_ms.min(entry.ended_ms - entry.started_ms);
+    let lost_ms = std::mem::take(&mut entry.lost_ms);
+    let excess_ms =
+        if holds_cores { entry.core_ms.saturating_sub(entry.elapsed_ms * entry.cores) } else { lost_ms };
+    entry.core_ms = entry.core_ms.saturating_sub(excess_ms);
+    entry.charged_ms = entry.charged_ms.saturating_sub(excess_ms);
 }

@@ -51,6 +51,14 @@ impl Daemon {
         }
     }
 
+    /// A job's deadline has moved: so does a warning that is still to come.
+    pub(super) fn move_warning(&mut self, job: JobId) {
+        if let Some(Some((_, warning))) = self.warnings.jobs.get(&job).copied() {
+            self.warnings.on_ended(job);
+            self.plan_warning(job, Some(warning));
+        }
+    }
+
     /// Warns the jobs whose warnings are due.
     pub(super) fn warn_jobs(&mut self) {
         let now = clock::now();

@@ -20,7 +20,11 @@ impl Daemon {
         if let Some(line) = self.known.reasons.get(&id) {
             return line.clone();
         }
-        let line = self.first_failure(&view).unwrap_or_default();
+        let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
+        let line = self
+            .first_failure(&view)
+            .or_else(|| (view.status() == Some(exit::DC_ERROR)).then(by_command))
+            .unwrap_or_default();
         self.known.reasons.insert(id, line.clone());
         line
     }
@@ -30,7 +34,7 @@ impl Daemon {
         let mut failed = (0u32..).zip(&durable.entries).filter(|(_, entry)| entry.phase == Phase::Failed);
         let (subtask, entry) = failed.next()?;
         let outcome = entry.last.or_else(|| durable.gang.as_ref()?.last)?;
-        let record = dc_spool::job::decode(view.record()).ok()?;
+        let record = dc_spool::job::decode(&view.record()).ok()?;
         let how = match outcome {
             Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => {
                 format!(

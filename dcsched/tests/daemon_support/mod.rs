@@ -403,6 +403,7 @@ pub enum Told {
 
 pub fn registration(name: &str, start: u64, cores: u32) -> Register {
     Register {
+        position: None,
         name: name.to_owned(),
         incarnation: Incarnation { boot: [1; 16], start, home: [1; 16] },
         up_ns: 0,
@@ -474,6 +475,7 @@ impl Node {
 
     pub fn take(&mut self, kind: u8, body: &[u8]) -> Vec<Told> {
         match ToNode::decode(kind, body).unwrap() {
+            ToNode::Terms(_) | ToNode::Position(_) => Vec::new(),
             ToNode::Welcome { node, lease_ms, .. } => {
                 (self.number, self.lease_ms) = (node, lease_ms);
                 vec![Told::Welcome]

@@ -141,10 +141,16 @@ fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), Str
         if let Some(FromClient::Enrol(mut asked)) = asked {
             let request = asked.request;
             // The kernel names the user, whatever the command claims.
-            let answer = name_of(who.uid).and_then(|name| {
-                asked.user = name;
-                scheduler.ask(&FromClient::Enrol(asked))
-            });
+            let answer = match name_of(who.uid) {
+                Ok(name) => {
+                    asked.user = name;
+                    let is_in_job = asked.job.is_some();
+                    let answer = scheduler.ask(&FromClient::Enrol(asked));
+                    // A job's command tries again after a closed connection, but not after a refusal.
+                    if is_in_job { Ok(answer?) } else { answer }
+                }
+                Err(why) => Err(why),
+            };
             let answer = answer.unwrap_or_else(|why| {
                 warn!(uid = who.uid, "the scheduler could not be asked: {why}");
                 let text = format!("this host could not vouch for its user: {why}");

@@ -1,4 +1,4 @@
-//! Changes of a job that waits.
+//! Changes of a job that has not ended.
 
 use super::lists::{get_option, get_text, put_option, put_text};
 use super::{Hold, Ticket, Waits, Wants};
@@ -22,6 +22,9 @@ pub struct Change {
     pub name: Option<String>,
     /// Another queue or account. A command leaves a name empty to keep it; the journal has the complete ticket.
     pub ticket: Option<Ticket>,
+    pub priority: Option<u32>,
+    /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
+    pub task_time_s: Option<u32>,
 }
 
 impl Change {
@@ -35,6 +38,8 @@ impl Change {
         if let Some(ticket) = &self.ticket {
             wants.ticket.clone_from(ticket);
         }
+        wants.priority = self.priority.unwrap_or(wants.priority);
+        wants.task_time_s = self.task_time_s.or(wants.task_time_s);
         let waits = &mut wants.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);
@@ -52,6 +57,10 @@ impl Change {
         put_option(w, self.time_limit_ns, |w, ns| w.u64(ns));
         put_option(w, self.name.as_ref(), |w, name| put_text(w, name));
         put_option(w, self.ticket.as_ref(), |w, ticket| ticket.encode(w));
+        if self.priority.or(self.task_time_s).is_some() {
+            put_option(w, self.priority, Writer::u32);
+            put_option(w, self.task_time_s, Writer::u32);
+        }
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -63,6 +72,8 @@ impl Change {
             time_limit_ns: get_option(r, Reader::u64)?,
             name: get_option(r, |r| get_text(r, NAME_BYTES_MAX))?,
             ticket: get_option(r, Ticket::decode)?,
+            priority: r.appended(|r| get_option(r, Reader::u32))?.flatten(),
+            task_time_s: r.appended(|r| get_option(r, Reader::u32))?.flatten(),
         })
     }
 }

@@ -9,12 +9,14 @@
 //! registers anew. A starter's first lease is dcd's own. A starter numbers its reports and repeats them until
 //! they are acknowledged.
 
+use super::Position;
 use super::data::{NodeAddress, get_peers, put_peers};
 use super::lists::{get_list, get_option, get_text, get_texts, get_topology};
 use super::lists::{put_list, put_option, put_restart, put_text, put_texts, put_topology};
 use super::said::{Said, get_said, put_said};
 use super::{Kind, NODE_NAME_BYTES_MAX};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId, Topology};
 
 pub const FROM_NODE: &[Kind] = &[
@@ -39,6 +41,8 @@ pub const TO_NODE: &[Kind] = &[
     (0x25, "close", 64),
     (0x26, "peers", 8 << 20),
     (0x27, "keys", 15 << 20),
+    (0x28, "terms", 64),
+    (0x29, "position", 64),
 ];
 
 /// The longest line of a peers file, in bytes, with room to spare.
@@ -108,6 +112,8 @@ pub struct Register {
     pub version: String,
     /// Digest of the keys it last received ([`ToNode::Keys`]); zeros: none since its start.
     pub keys: [u8; 32],
+    /// The latest [`ToNode::Position`].
+    pub position: Option<Position>,
 }
 
 /// An attempt on a node.
@@ -193,6 +199,10 @@ pub enum ToNode {
     },
     /// The lease counts from the sending of this heartbeat.
     Lease { number: u64 },
+    /// Follows [`ToNode::Welcome`]. Since version 6.
+    Terms(LeaseTerms),
+    /// To be stored for the next [`Register`]. Since version 6.
+    Position(Position),
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,
@@ -273,6 +283,7 @@ impl Register {
         w.u32(self.load_centi);
         put_text(w, &self.version);
         w.raw(&self.keys);
+        self.position.iter().for_each(|position| position.encode(w));
     }
 
     fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -308,6 +319,7 @@ impl Register {
             load_centi: r.u32()?,
             version: get_text(r, 64)?,
             keys: r.array()?,
+            position: r.appended(Position::decode)?,
         })
     }
 }
@@ -417,6 +429,8 @@ impl ToNode {
             Self::Close { .. } => 0x25,
             Self::Peers { .. } => 0x26,
             Self::Keys { .. } => 0x27,
+            Self::Terms(_) => 0x28,
+            Self::Position(_) => 0x29,
         }
     }
 
@@ -431,6 +445,8 @@ impl ToNode {
                 w.u64(*heartbeat_ms);
             }
             Self::Lease { number } => w.u64(*number),
+            Self::Terms(terms) => terms.encode(w),
+            Self::Position(position) => position.encode(w),
             Self::Open { job, id, uid, record, hello } => {
                 w.raw(&job.0);
                 w.u64(*id);
@@ -479,6 +495,8 @@ impl ToNode {
             0x24 => Self::Acknowledge { job: JobUuid(r.array()?), starter: r.u64()?, seq: r.u64()? },
             0x25 => Self::Close { job: JobUuid(r.array()?), remove: r.bool()? },
             0x26 => Self::Peers { nodes: get_peers(r)? },
+            0x28 => Self::Terms(LeaseTerms::decode(r)?),
+            0x29 => Self::Position(Position::decode(r)?),
             0x27 => Self::Keys {
                 all: r.bool()?,
                 gone: get_texts(r, LINE_BYTES_MAX)?,

@@ -3,6 +3,7 @@
 //! not recorded: nodes report what they run.
 
 use super::{After, AllocationWants, Change, Wants};
+use crate::{Attempt, EndState, SubtaskId};
 use crate::{CpuSet, JobUuid, Record};
 use std::sync::Arc;
 
@@ -37,10 +38,21 @@ pub enum ClusterRecord {
         at: u64,
         /// A node's reason for the failure, for people; empty if the subtasks' outcomes explain it.
         reason: String,
+        /// `None`: as [`EndState::of_status`] says.
+        state: Option<EndState>,
     },
+    /// A job's ranks were paused for `ns`, up to `until` on the scheduler's axis. That time does not count.
+    Paused { job: u64, until: u64, ns: u64 },
+    /// An attempt of a script has begun on this node, and is given up by the next record.
+    Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    /// An interrupted script is launched again.
+    Rerun { job: u64, subtask: SubtaskId },
+    /// The state is an older copy: job numbers up to `last_job`, and `attempts` more attempts of each subtask, may have
+    /// been used since. All unfinished jobs are held.
+    Restored { last_job: u64, attempts: u32 },
     /// A job does not wait for this other one any more: that is as far as it must be.
     WaitOver { job: u64, after: After },
-    /// A job that waits is changed.
+    /// A job is changed.
     Changed { job: u64, change: Box<Change> },
     /// A job has been stopped, and waits again; its allocation holds nothing any more.
     Requeued { job: u64 },
@@ -69,6 +81,8 @@ pub enum ClusterRecord {
     },
     /// An allocation holds these CPUs of a node.
     AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::Device> },
+    /// A script's allocation gives up a failed node, and waits for another.
+    AllocationDrops { allocation: u64, node: u32 },
     /// An allocation holds everything it requested: its time limit counts from here.
     AllocationBegan {
         allocation: u64,

@@ -12,6 +12,9 @@ const JOB: JobUuid = JobUuid([7; 16]);
 
 fn wants() -> Box<Wants> {
     Box::new(Wants {
+        no_requeue: false,
+        priority: 0,
+        task_time_s: None,
         nodes: NodeWants {
             nodes_min: 1,
             nodes_max: 4,
@@ -50,6 +53,7 @@ fn said() -> Vec<Said> {
 
 fn from_node() -> Vec<FromNode> {
     let register = Register {
+        position: None,
         name: "n1".into(),
         incarnation: Incarnation { boot: [3; 16], start: 9, home: [5; 16] },
         up_ns: 11,
@@ -167,6 +171,8 @@ fn from_client() -> Vec<FromClient> {
             request: 1,
             jobs: vec![2],
             change: Box::new(Change {
+                priority: None,
+                task_time_s: None,
                 requeue: true,
                 held: Some(Hold::No),
                 begin_ns: Some(3),
@@ -321,16 +327,33 @@ fn the_bytes_are_these() {
         let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{kind:02x} {digits}\n")
     };
-    let mut text = format!("version {}\n", crate::VERSIONS.newest);
+    let mut text = "version 5\n".to_owned();
     from_node().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     to_node().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     from_client().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     to_client().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     from_peer().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     to_peer().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/golden.hex");
-    if std::env::var_os("DC_REWRITE").is_some() {
-        std::fs::write(path, &text).expect("the file can be written");
+    assert_eq!(text, include_str!("golden.hex"), "released bytes never change");
+}
+
+#[test]
+fn the_additions_of_version_6_are_these() {
+    let terms = crate::lease::LeaseTerms { on_end: crate::lease::OnLeaseEnd::Pause, outage_max_ns: 7 };
+    let position = super::Position { history: 1, run: 2, record: 3 };
+    let numbers = [1u64, 2, 3].map(u64::to_le_bytes).concat();
+    for (message, kind, body) in [
+        (ToNode::Terms(terms), 0x28, &[1, 7, 0, 0, 0, 0, 0, 0, 0][..]),
+        (ToNode::Position(position), 0x29, &numbers),
+    ] {
+        assert_eq!((message.kind(), &message.body()[..]), (kind, body));
+        assert_eq!(ToNode::decode(kind, body), Ok(message));
     }
-    assert_eq!(text, include_str!("golden.hex"), "set DC_REWRITE=1 to write them anew, with a new version");
+    let wants = Wants { no_requeue: true, priority: 2, task_time_s: Some(3), ..Wants::default() };
+    assert!(wants.to_bytes().ends_with(&[1, 2, 0, 0, 0, 1, 3, 0, 0, 0]));
+    assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+    let change = Box::new(super::Change { priority: Some(2), ..Default::default() });
+    let message = FromClient::Change { request: 1, jobs: Vec::new(), change };
+    assert!(message.body().ends_with(&[1, 2, 0, 0, 0, 0]));
+    assert_eq!(FromClient::decode(message.kind(), &message.body()), Ok(message));
 }

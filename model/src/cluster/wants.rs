@@ -47,6 +47,12 @@ pub struct Wants {
     pub waits: Waits,
     /// Its queue and account.
     pub ticket: Ticket,
+    /// A script that is lost with its node fails, instead of running again.
+    pub no_requeue: bool,
+    /// An operator's addition to its priority.
+    pub priority: u32,
+    /// Replaces the job record's time limit for each task of an array; 0: none.
+    pub task_time_s: Option<u32>,
 }
 
 /// What an allocation requires.
@@ -63,6 +69,13 @@ pub struct AllocationWants {
 }
 
 impl NodeWants {
+    /// Whether `-w` and `-x` leave this node.
+    #[must_use]
+    pub fn allows(&self, node: &str) -> bool {
+        let has = |names: &[String]| names.iter().any(|name| name == node);
+        (self.only.is_empty() || has(&self.only)) && !has(&self.except)
+    }
+
     fn encode(&self, w: &mut Writer) {
         [self.nodes_min, self.nodes_max, self.ranks_per_node].into_iter().for_each(|v| w.u32(v));
         put_texts(w, &self.only);
@@ -109,7 +122,8 @@ impl Wants {
         w.u8(u8::from(self.keep));
         w.bytes(&self.inputs);
         // The encoding of the first release ends here.
-        let has_ticket = self.ticket != Ticket::default();
+        let has_version_6 = self.no_requeue || self.priority > 0 || self.task_time_s.is_some();
+        let has_ticket = self.ticket != Ticket::default() || has_version_6;
         let has_waits = !self.waits.is_empty() || has_ticket;
         let has_holds = self.holds.is_some() || has_waits;
         let has_state = !self.state.is_empty() || has_holds;
@@ -127,6 +141,11 @@ impl Wants {
         }
         if has_ticket {
             self.ticket.encode(w);
+        }
+        if has_version_6 {
+            w.u8(u8::from(self.no_requeue));
+            w.u32(self.priority);
+            put_option(w, self.task_time_s, Writer::u32);
         }
     }
 
@@ -155,6 +174,10 @@ impl Wants {
         }
         if !r.rest().is_empty() {
             wants.ticket = Ticket::decode(r)?;
+        }
+        if !r.rest().is_empty() {
+            (wants.no_requeue, wants.priority) = (r.bool()?, r.u32()?);
+            wants.task_time_s = get_option(r, Reader::u32)?;
         }
         Ok(wants)
     }

@@ -18,6 +18,10 @@ pub struct Usage {
     pub peak_bytes: u64,
     /// For an attempt that did not succeed: its run time up to its newest checkpoint.
     pub kept_ns: u64,
+    /// The time since the attempt's end, in a report that is repeated.
+    pub age_ns: u64,
+    /// How long it was paused; its run time is without that.
+    pub paused_ns: u64,
 }
 
 impl Usage {
@@ -26,13 +30,19 @@ impl Usage {
         if self != Self::default() {
             [self.cpu_us, self.peak_bytes, self.kept_ns].into_iter().for_each(|number| w.u64(number));
         }
+        if self.age_ns > 0 || self.paused_ns > 0 {
+            w.u64(self.age_ns);
+            w.u64(self.paused_ns);
+        }
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         if r.rest().is_empty() {
             return Ok(Self::default());
         }
-        Ok(Self { cpu_us: r.u64()?, peak_bytes: r.u64()?, kept_ns: r.u64()? })
+        let (cpu_us, peak_bytes, kept_ns) = (r.u64()?, r.u64()?, r.u64()?);
+        let (age_ns, paused_ns) = r.appended(|r| Ok((r.u64()?, r.u64()?)))?.unwrap_or_default();
+        Ok(Self { cpu_us, peak_bytes, kept_ns, age_ns, paused_ns })
     }
 }
 
@@ -102,6 +112,11 @@ pub enum FromStarter {
     Notice {
         text: String,
     },
+    /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
+    Paused {
+        length_ns: u64,
+        age_ns: u64,
+    },
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.
@@ -121,6 +136,15 @@ pub enum FromStarter {
 }
 
 impl FromStarter {
+    /// The same report, this much later.
+    #[must_use]
+    pub fn aged(mut self, ns: u64) -> Self {
+        if let Self::Ended { usage, .. } = &mut self {
+            usage.age_ns = usage.age_ns.saturating_add(ns);
+        }
+        self
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Ready { pid } => frame(out, 65, |w| {
@@ -180,6 +204,10 @@ impl FromStarter {
             }),
             Self::Grouped { dir } => frame(out, 72, |w| w.bytes(dir)),
             Self::Notice { text } => frame(out, 69, |w| w.bytes(text.as_bytes())),
+            Self::Paused { length_ns, age_ns } => frame(out, 0x65, |w| {
+                w.u64(*length_ns);
+                w.u64(*age_ns);
+            }),
             Self::State(state) => state.encode(out),
             Self::Numbered { seq, report } => {
                 let mut inner = Vec::new();
@@ -249,6 +277,7 @@ impl FromStarter {
                 let report = Self::decode(kind, r.raw(r.rest().len())?)?;
                 Self::Numbered { seq, report: Box::new(report) }
             }
+            0x65 => Self::Paused { length_ns: r.u64()?, age_ns: r.u64()? },
             0x62 => Self::OutputFrom(OutputAt::get(r)?),
             0x63 => Self::Refused { text: String::from_utf8_lossy(r.bytes()?).into_owned() },
             _ => return Err(DecodeError::Unknown("message")),

@@ -45,6 +45,8 @@ pub struct Host {
     pub are_gpus_amd: bool,
     /// Whether a rank that was given no GPU sees none.
     pub hides_gpus: bool,
+    /// The job is a batch script or an array.
+    pub is_script: bool,
 }
 
 impl Enforced {
@@ -102,6 +104,9 @@ impl Host {
             put_option(w, gpu.file, |w, (major, minor)| [major, minor].into_iter().for_each(|n| w.u32(n)));
         }
         w.raw(&[self.are_gpus_amd, self.hides_gpus].map(u8::from));
+        if self.is_script {
+            w.u8(1);
+        }
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -110,6 +115,8 @@ impl Host {
             let id = std::str::from_utf8(r.bytes()?).map_err(|_| DecodeError::Impossible("name of a GPU"))?;
             gpus.push(Gpu { id: id.to_owned(), file: get_option(r, |r| Ok((r.u32()?, r.u32()?)))? });
         }
-        Ok(Self { enforced, step_bytes, gpus, are_gpus_amd: r.bool()?, hides_gpus: r.bool()? })
+        let (are_gpus_amd, hides_gpus) = (r.bool()?, r.bool()?);
+        let is_script = r.appended(Reader::u8)? == Some(1);
+        Ok(Self { enforced, step_bytes, gpus, are_gpus_amd, hides_gpus, is_script })
     }
 }

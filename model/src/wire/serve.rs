@@ -151,7 +151,7 @@ impl Known {
 
 impl StarterState {
     /// The kind of its frame.
-    pub(super) const KIND: u8 = 0x60;
+    pub const KIND: u8 = 0x60;
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         frame(out, Self::KIND, |w| {

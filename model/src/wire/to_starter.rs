@@ -3,6 +3,7 @@
 use super::values::{get_list, get_option, get_restart, put_list, put_option, put_restart};
 use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::lease::LeaseTerms;
 use crate::versions::VERSIONS;
 use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
 
@@ -164,6 +165,19 @@ pub enum ToStarter {
     },
     /// Kill everything and exit at once; unacknowledged reports and output are lost.
     Close,
+    Terms(LeaseTerms),
+    /// The scheduler has killed the attempts that it has given up: the others may go on after a lapse of the lease.
+    Resume,
+    /// A line for a script's standard error. It may precede the attempt's launch.
+    Remark {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        text: String,
+    },
+    /// Replaces the time limit of all attempts; 0: none.
+    TimeLimit {
+        seconds: u32,
+    },
 }
 
 fn put_launch(w: &mut Writer, launch: &Launch) {
@@ -202,6 +216,13 @@ fn get_launch(r: &mut Reader<'_>) -> Result<Launch, DecodeError> {
 }
 
 impl ToStarter {
+    /// Whether a starter or dcd of this version can read the message.
+    #[must_use]
+    pub fn is_known_to(&self, version: u16) -> bool {
+        version >= crate::VERSION_6
+            || !matches!(self, Self::Terms(_) | Self::Resume | Self::Remark { .. } | Self::TimeLimit { .. })
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Hello(hello) => frame(out, 1, |w| {
@@ -256,6 +277,14 @@ impl ToStarter {
             Self::Lease { until_boottime_ns } => frame(out, 0x22, |w| w.u64(*until_boottime_ns)),
             Self::AckOutput { offset } => frame(out, 0x23, |w| w.u64(*offset)),
             Self::Close => frame(out, 0x24, |_| {}),
+            Self::Terms(terms) => frame(out, 0x29, |w| terms.encode(w)),
+            Self::Resume => frame(out, 0x26, |_| {}),
+            Self::Remark { subtask, attempt, text } => frame(out, 0x27, |w| {
+                w.u32(subtask.0);
+                w.u32(attempt.0);
+                w.bytes(text.as_bytes());
+            }),
+            Self::TimeLimit { seconds } => frame(out, 0x28, |w| w.u32(*seconds)),
             Self::Nodes { first, names } => frame(out, 9, |w| {
                 w.u32(*first);
                 put_list(w, names);
@@ -308,6 +337,14 @@ impl ToStarter {
             0x22 => Self::Lease { until_boottime_ns: r.u64()? },
             0x23 => Self::AckOutput { offset: r.u64()? },
             0x24 => Self::Close,
+            0x29 => Self::Terms(LeaseTerms::decode(r)?),
+            0x26 => Self::Resume,
+            0x27 => Self::Remark {
+                subtask: SubtaskId(r.u32()?),
+                attempt: Attempt(r.u32()?),
+                text: String::from_utf8_lossy(r.bytes()?).into_owned(),
+            },
+            0x28 => Self::TimeLimit { seconds: r.u32()? },
             0x10 => Self::Input {
                 subtask: SubtaskId(r.u32()?),
                 attempt: Attempt(r.u32()?),

@@ -51,6 +51,7 @@ impl Job {
         &mut self,
         buried: Result<Vec<PathBuf>, String>,
         did_remove: bool,
+        ends: Vec<dc_model::wire::FromStarter>,
         now_ns: u64,
         wants: &mut Vec<Want>,
     ) {
@@ -66,9 +67,10 @@ impl Job {
                     return self.bury(false, wants);
                 }
                 self.state = State::Gone;
-                if !self.closing.is_some_and(|closing| closing.is_silent) {
-                    wants
-                        .push(Want::Tell(FromNode::Closed { job: self.uuid, asked: self.closing.is_some() }));
+                match self.closing {
+                    None => wants.push(Want::Left(ends)),
+                    Some(Closing { is_silent: true, .. }) => {}
+                    Some(_) => wants.push(Want::Tell(FromNode::Closed { job: self.uuid, asked: true })),
                 }
             }
             Err(why) => {

@@ -9,6 +9,7 @@ mod serve;
 use super::acts::Burial;
 use crate::starters::{Control, Site};
 use dc_model::cluster::node::FromNode;
+use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ const ORDERS_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub enum Want {
     Tell(FromNode),
+    /// The starter has died unasked, and has saved these ends.
+    Left(Vec<FromStarter>),
     /// Clean up after the starter outside the loop; then call [`Job::on_buried`].
     Bury(Burial),
     /// Connect to the starter outside the loop; then call [`Job::on_reached`].
@@ -104,6 +107,10 @@ pub struct Job {
     wants: BTreeMap<(SubtaskId, Attempt), FromStarter>,
     /// The starter's state has not been reported to dcsched yet.
     is_untold: bool,
+    /// The first heartbeat after that report. dcsched answers it after killing the attempts that it has given up.
+    reconciled_by: Option<u64>,
+    /// `None`: the starter keeps the terms that an earlier dcd gave it.
+    terms: Option<LeaseTerms>,
     /// A command was attached to the job's streams and has disconnected.
     had_reader: bool,
 }
@@ -111,11 +118,12 @@ pub struct Job {
 impl Job {
     /// A new job: a worker thread creates its directory and starter. The starter then gets `hello`.
     #[must_use]
-    pub fn opening(site: Site, number: u64, hello: Box<Hello>) -> Self {
+    pub fn opening(site: Site, number: u64, hello: Box<Hello>, terms: LeaseTerms) -> Self {
         let pending = Pending { hello: Some(hello), orders: Vec::new() };
         let mut job = Self::new(site, number, State::Opening(pending));
         // dcsched has just ordered the job and knows that nothing runs yet.
         job.is_untold = false;
+        job.terms = Some(terms);
         job
     }
 
@@ -150,6 +158,8 @@ impl Job {
             counted_seq: 0,
             wants: BTreeMap::new(),
             is_untold: true,
+            reconciled_by: None,
+            terms: None,
             had_reader: false,
         }
     }

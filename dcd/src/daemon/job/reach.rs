@@ -41,9 +41,7 @@ impl Job {
         match reached {
             Ok(socket) => {
                 let mut control = Control::over(socket, None);
-                if std::mem::take(&mut self.renews) {
-                    wants.push(Want::Renew);
-                }
+
                 if let Some(until_boottime_ns) = until_ns {
                     control.send(&ToStarter::Lease { until_boottime_ns });
                 }
@@ -66,7 +64,7 @@ impl Job {
     /// A new connection to dcsched: the starter is asked for its whole state again. Orders from the previous
     /// connection that are still queued are void.
     pub fn on_link_up(&mut self, now_ns: u64) {
-        self.is_untold = true;
+        (self.is_untold, self.reconciled_by, self.renews) = (true, None, false);
         if let State::Opening(pending) | State::Reaching { pending, .. } | State::Asking { pending, .. } =
             &mut self.state
         {

@@ -75,6 +75,28 @@ impl Job {
         }
     }
 
+    pub fn on_terms(&mut self, terms: dc_model::lease::LeaseTerms) {
+        self.terms = Some(terms);
+        if let State::Serving { control } = &mut self.state {
+            control.send(&ToStarter::Terms(terms));
+        }
+    }
+
+    pub fn on_heartbeat(&mut self, number: u64) {
+        if !self.is_untold {
+            self.reconciled_by.get_or_insert(number);
+        }
+    }
+
+    /// dcsched has answered a heartbeat.
+    pub fn on_answered(&mut self, number: u64) {
+        if self.reconciled_by.is_some_and(|first| first <= number)
+            && let State::Serving { control } = &mut self.state
+        {
+            control.send(&ToStarter::Resume);
+        }
+    }
+
     pub fn on_ready(&mut self, flags: nix::poll::PollFlags, now_ns: u64, wants: &mut Vec<Want>) {
         use nix::poll::PollFlags;
         {
@@ -115,6 +137,10 @@ impl Job {
             wants.push(Want::Log("its starter has another job".to_owned()));
             return self.bury(true, wants);
         }
+        // Only an answer shows that the starter lives: the socket of a dying one still accepts connections.
+        if std::mem::take(&mut self.renews) {
+            wants.push(Want::Renew);
+        }
         self.wants.clear();
         self.seen.clear();
         for known in state.attempts.iter().filter(|known| known.phase != KnownPhase::Ended) {
@@ -141,6 +167,7 @@ impl Job {
                 return;
             }
         }
+        self.terms.iter().for_each(|terms| control.send(&ToStarter::Terms(*terms)));
         if self.is_untold {
             let held = state.attempts.iter().map(|known| Held {
                 subtask: known.subtask,
@@ -200,7 +227,7 @@ impl Job {
             // If this message is lost, the cores become free with the report of the attempt's end.
             FromStarter::Vacated { .. } => self.tell(0, &said, wants),
             // If this message is lost, the starter repeats it.
-            FromStarter::Fence(_) => self.tell(0, &said, wants),
+            FromStarter::Fence(_) | FromStarter::Paused { .. } => self.tell(0, &said, wants),
             _ => {}
         }
     }

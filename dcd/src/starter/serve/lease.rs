@@ -2,12 +2,15 @@
 //! which also runs while the machine sleeps and which nobody can set. The table is in docs/starter-states.md,
 //! and a test compares the two.
 
+use super::freezer::Freezer;
 use super::suspension::Suspension;
 use super::watch::Watch;
 use crate::starter::words::words;
+use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::time::clock_gettime;
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// After the lease, the starter stays for this many lease lengths, so that its reports can be fetched.
@@ -22,6 +25,8 @@ words! {
         /// No lease was given yet.
         Awaited = "awaited",
         Held = "held",
+        /// The lease has run out: ranks are paused or run on, as the terms say, and none is launched.
+        Lapsed = "lapsed",
         /// The lease has run out: nothing runs.
         Over = "over",
         /// The starter is to exit: its reports were fetched, or the time for that is over.
@@ -34,6 +39,10 @@ words! {
         /// A new end of the lease was received.
         Renewed = "renewed",
         RanOut = "ran out",
+        /// The timer has fired under terms that keep the ranks.
+        Expired = "expired",
+        /// The scheduler has killed the attempts that it has given up, and the lease is valid.
+        Resumed = "resumed",
         /// No client is connected, nothing runs, and no kept report or output matters.
         Unneeded = "unneeded",
     }
@@ -48,6 +57,9 @@ words! {
         /// Set the timer to the end of the time in which reports can be fetched.
         Stay = "stay",
         End = "end",
+        /// Drop the attempts that have not begun, apply the terms to the others, and set the timer to their bound.
+        Pause = "pause",
+        Thaw = "thaw",
     }
 }
 
@@ -55,9 +67,20 @@ words! {
 pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
     match (state, event) {
         (State::Awaited | State::Held | State::Over, Event::Renewed) => (State::Held, &[Act::SetTimer]),
-        (State::Awaited | State::Held, Event::RanOut) => (State::Over, &[Act::KillAll, Act::Stay]),
-        (State::Over, Event::RanOut | Event::Unneeded) => (State::Ended, &[Act::End]),
-        (State::Awaited | State::Held, Event::Unneeded) | (State::Ended, _) => (state, &[]),
+        (State::Held, Event::Expired) => (State::Lapsed, &[Act::Pause]),
+        (State::Lapsed, Event::Resumed) => (State::Held, &[Act::SetTimer, Act::Thaw]),
+        (State::Awaited | State::Held, Event::RanOut | Event::Expired) => {
+            (State::Over, &[Act::KillAll, Act::Stay])
+        }
+        (State::Lapsed, Event::RanOut | Event::Expired) => {
+            (State::Over, &[Act::KillAll, Act::Thaw, Act::Stay])
+        }
+        (State::Over, Event::RanOut | Event::Expired) | (State::Lapsed | State::Over, Event::Unneeded) => {
+            (State::Ended, &[Act::End])
+        }
+        (State::Lapsed, Event::Renewed) | (_, Event::Unneeded | Event::Resumed) | (State::Ended, _) => {
+            (state, &[])
+        }
     }
 }
 
@@ -78,6 +101,7 @@ pub struct Lease {
     said_ns: u64,
     ends_ns: u64,
     length: Duration,
+    terms: LeaseTerms,
     watch: Watch,
     suspension: Suspension,
 }
@@ -93,7 +117,16 @@ impl Lease {
         let ends_ns = boottime_ns().saturating_add(nanoseconds(first));
         let suspension = Suspension::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
         let (state, watch) = (State::Awaited, Watch::start(suspension.clone())?);
-        let lease = Self { state, timer, said_ns: 0, ends_ns, length: first, watch, suspension };
+        let lease = Self {
+            state,
+            timer,
+            said_ns: 0,
+            ends_ns,
+            length: first,
+            terms: LeaseTerms::default(),
+            watch,
+            suspension,
+        };
         lease.set_to_end();
         Ok(lease)
     }
@@ -104,16 +137,43 @@ impl Lease {
         &self.timer
     }
 
-    /// Whether the lease has run out, so that nothing may run.
+    /// Whether the lease has run out, so that nothing may start.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        matches!(self.state, State::Over | State::Ended)
+        matches!(self.state, State::Lapsed | State::Over | State::Ended)
+    }
+
+    #[must_use]
+    pub fn has_lapsed(&self) -> bool {
+        self.state == State::Lapsed
+    }
+
+    /// Whether the latest end that was received is still to come.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        boottime_ns() < self.ends_ns || self.suspension.reprieve_ns().is_some()
+    }
+
+    #[must_use]
+    pub fn terms(&self) -> LeaseTerms {
+        self.terms
+    }
+
+    pub fn set_terms(&mut self, terms: LeaseTerms) {
+        self.terms = terms;
+        if !self.is_over() {
+            self.set_to_end();
+        }
+    }
+
+    pub fn freezer(&self) -> MutexGuard<'_, Freezer> {
+        self.watch.freezer()
     }
 
     /// Whether something may be launched. Looks at the clock too: the timer may have fired unnoticed.
     #[must_use]
     pub fn lets_launch(&self) -> bool {
-        !self.is_over() && (boottime_ns() < self.ends_ns || self.suspension.reprieve_ns().is_some())
+        !self.is_over() && self.is_valid()
     }
 
     /// Whether the timer has fired since it was set; resets that. After a suspension it is set again instead.
@@ -155,7 +215,14 @@ impl Lease {
     /// Sets the timer to the end of the lease.
     pub fn set_to_end(&self) {
         self.set(self.ends_ns);
-        self.watch.expect(self.ends_ns);
+        self.watch.expect(self.ends_ns, self.terms.on_end);
+    }
+
+    /// Sets the timer to the end of the time for which ranks outlive the lease.
+    pub fn set_to_bound(&self) {
+        let bound_ns = boottime_ns().saturating_add(self.terms.outage_max_ns);
+        self.set(bound_ns);
+        self.watch.expect(bound_ns, OnLeaseEnd::Kill);
     }
 
     /// Sets the timer to the end of the time in which reports can be fetched.

@@ -3,7 +3,9 @@
 
 mod begin;
 mod door;
+mod freezer;
 pub(super) mod lease;
+mod pause;
 mod suspension;
 mod watch;
 
@@ -14,6 +16,7 @@ use super::attempt::State;
 use super::{Ending, link};
 use crate::peer::theirs;
 use crate::sweep::strike_descendants;
+use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_spool::progress::Slots;
 use door::{Came, Door};
 use lease::Lease;
@@ -32,13 +35,25 @@ pub(super) struct Serve {
     pub(super) starter_inc: u64,
     /// The starter is to exit.
     is_ended: bool,
-    /// The lease has run out, and nothing was launched since.
-    has_lapsed: bool,
+    pause: pause::Pause,
+    /// Ends up to this report are on disk.
+    pub(super) saved_seq: u64,
+    /// Ranks were killed because the lease had run out, and nothing was launched since.
+    has_lost_ranks: bool,
 }
 
 impl Serve {
     fn new(dir: PathBuf, door: Door, lease: Lease, starter_inc: u64) -> Self {
-        Self { dir, door, lease, starter_inc, is_ended: false, has_lapsed: false }
+        Self {
+            dir,
+            door,
+            lease,
+            starter_inc,
+            is_ended: false,
+            pause: pause::Pause::default(),
+            saved_seq: 0,
+            has_lost_ranks: false,
+        }
     }
 
     /// The descriptor that is readable when there are new connections, or the lease has run out.
@@ -67,7 +82,8 @@ impl Starter {
         let Some(serve) = &mut self.serve else { return };
         let (came, dir) = (serve.door.take(), serve.dir.clone());
         if serve.lease.has_run_out() {
-            self.on_lease(lease::Event::RanOut);
+            let keeps_ranks = serve.lease.terms().keeps_ranks();
+            self.on_lease(if keeps_ranks { lease::Event::Expired } else { lease::Event::RanOut });
         }
         for came in came {
             match came {
@@ -88,9 +104,22 @@ impl Starter {
         for act in acts {
             let Some(serve) = &mut self.serve else { return };
             match act {
-                lease::Act::SetTimer => serve.lease.set_to_end(),
+                lease::Act::SetTimer => {
+                    serve.lease.set_to_end();
+                    // The watchdog may have stopped the ranks a moment ago.
+                    serve.lease.freezer().thaw();
+                }
+                lease::Act::Pause => {
+                    serve.lease.set_to_bound();
+                    let pauses = serve.lease.terms().on_end == OnLeaseEnd::Pause;
+                    self.drop_unstarted();
+                    if pauses {
+                        self.pause();
+                    }
+                }
+                lease::Act::Thaw => self.resume(),
                 lease::Act::KillAll => {
-                    serve.has_lapsed = true;
+                    serve.has_lost_ranks = true;
                     self.strike();
                     self.control.notice("the lease of this node is over: everything it ran was killed");
                 }
@@ -121,8 +150,23 @@ impl Starter {
 
     /// Takes a new end of the lease. A private starter's lease has no end in time.
     pub(super) fn renew_lease(&mut self, until_boottime_ns: u64) {
+        // A renewal must not hide a lapse that the loop has not seen: attempts may have been given up during it.
+        let is_late = |lease: &Lease| lease.terms().keeps_ranks() && !lease.is_over() && !lease.is_valid();
+        if self.serve.as_ref().is_some_and(|serve| is_late(&serve.lease)) {
+            self.on_lease(lease::Event::Expired);
+        }
         if self.serve.as_mut().is_some_and(|serve| serve.lease.takes(until_boottime_ns)) {
             self.on_lease(lease::Event::Renewed);
+        }
+    }
+
+    pub(super) fn on_terms(&mut self, terms: LeaseTerms) {
+        self.serve.iter_mut().for_each(|serve| serve.lease.set_terms(terms));
+    }
+
+    pub(super) fn on_resume(&mut self) {
+        if self.serve.as_ref().is_some_and(|serve| serve.lease.is_valid()) {
+            self.on_lease(lease::Event::Resumed);
         }
     }
 
@@ -130,14 +174,16 @@ impl Starter {
     pub(super) fn use_lease(&mut self) -> bool {
         self.serve.as_mut().is_none_or(|serve| {
             let is_held = serve.lease.lets_launch();
-            serve.has_lapsed &= !is_held;
+            serve.has_lost_ranks &= !is_held;
             is_held
         })
     }
 
     /// By the clock: the lease's timer may have fired unnoticed.
-    pub(super) fn is_lease_held(&self) -> bool {
-        self.serve.as_ref().is_none_or(|serve| serve.lease.lets_launch())
+    pub(super) fn may_watch_have_killed(&self) -> bool {
+        self.serve
+            .as_ref()
+            .is_some_and(|serve| !serve.lease.lets_launch() && serve.lease.terms().on_end != OnLeaseEnd::Run)
     }
 
     pub(super) fn is_lease_over(&self) -> bool {
@@ -165,7 +211,7 @@ impl Starter {
 
     /// Whether its output will never be read: the job ended without this node, and no command is attached.
     pub(super) fn is_given_up(&self) -> bool {
-        self.serve.as_ref().is_some_and(|serve| serve.has_lapsed) && self.output.socket().is_none()
+        self.serve.as_ref().is_some_and(|serve| serve.has_lost_ranks) && self.output.socket().is_none()
     }
 }
 

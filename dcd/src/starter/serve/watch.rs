@@ -1,14 +1,17 @@
 //! A thread that enforces the end of the lease if the loop does not. Mostly the loop is in time; if it hangs
-//! in a system call (a file system that does not answer) this thread kills the ranks.
+//! in a system call (a file system that does not answer) this thread kills or pauses the ranks.
 
+use super::freezer::Freezer;
 use super::lease::{boottime_ns, set_timer};
 use super::suspension::Suspension;
 use crate::sweep::strike_from_beside;
+use dc_model::lease::OnLeaseEnd;
 use nix::errno::Errno;
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
 use nix::unistd::read;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use std::time::Duration;
 
 /// How long after the lease's end the loop may take to kill the ranks itself.
@@ -20,8 +23,9 @@ const STACK_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 struct Shared {
     timer: TimerFd,
-    /// When this thread kills the ranks; 0: never.
-    at_ns: AtomicU64,
+    /// Locked while this thread acts, so that it does not act after a renewal.
+    deadline: Mutex<Option<(u64, OnLeaseEnd)>>,
+    freezer: Mutex<Freezer>,
     suspension: Suspension,
 }
 
@@ -38,7 +42,8 @@ impl Watch {
     /// When no thread or timer is available.
     pub fn start(suspension: Suspension) -> nix::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
-        let shared = Arc::new(Shared { timer, at_ns: AtomicU64::new(0), suspension });
+        let shared =
+            Arc::new(Shared { timer, deadline: Mutex::default(), freezer: Mutex::default(), suspension });
         let thread = std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK_BYTES);
         let its = Arc::clone(&shared);
         thread.spawn(move || its.run()).map_err(|_| Errno::EAGAIN)?;
@@ -46,15 +51,19 @@ impl Watch {
     }
 
     /// Sets the end of the lease, by CLOCK_BOOTTIME: the loop is expected to act on it.
-    pub fn expect(&self, lease_ends_ns: u64) {
+    pub fn expect(&self, lease_ends_ns: u64, on_end: OnLeaseEnd) {
         let at_ns = lease_ends_ns.saturating_add(LOOP_MAX.as_nanos() as u64);
-        self.shared.at_ns.store(at_ns, Ordering::Release);
+        *lock(&self.shared.deadline) = Some((at_ns, on_end));
         set_timer(&self.shared.timer, at_ns);
     }
 
     /// The loop has acted on the end of the lease: removes the deadline.
     pub fn rest(&self) {
-        self.shared.at_ns.store(0, Ordering::Release);
+        *lock(&self.shared.deadline) = None;
+    }
+
+    pub fn freezer(&self) -> MutexGuard<'_, Freezer> {
+        lock(&self.shared.freezer)
     }
 }
 
@@ -66,14 +75,26 @@ impl Shared {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(_) => return,
             }
-            // The lease may have been renewed, or its end handled, in this moment.
-            let is_due = || (1..=boottime_ns()).contains(&self.at_ns.load(Ordering::Acquire));
-            while is_due() {
-                if self.suspension.reprieve_ns().is_none() {
-                    strike_from_beside();
-                }
+            while self.enforce() {
                 std::thread::sleep(LOOK_AGAIN);
             }
         }
     }
+
+    /// Returns whether the deadline has passed.
+    fn enforce(&self) -> bool {
+        let deadline = lock(&self.deadline);
+        let Some((_, on_end)) = deadline.filter(|(at_ns, _)| *at_ns <= boottime_ns()) else { return false };
+        match on_end {
+            _ if self.suspension.reprieve_ns().is_some() => {}
+            OnLeaseEnd::Kill => strike_from_beside(),
+            OnLeaseEnd::Pause => lock(&self.freezer).stop_descendants(),
+            OnLeaseEnd::Run => {}
+        }
+        true
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -50,9 +50,11 @@ fn states(given: &str) -> Result<Vec<String>, Failed> {
         "f" => "failed",
         "ca" => "cancelled",
         "to" => "timeout",
+        "oom" | "out_of_memory" => "out-of-memory",
+        "nf" | "node_fail" => "node-failed",
         word => word,
     });
-    Ok(filter::words(&own.collect::<Vec<_>>().join(","), "job", &queue::STATES)?.into_iter().collect())
+    Ok(queue::states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
 }
 
 fn time(given: &str, now: &Zoned) -> Option<Timestamp> {

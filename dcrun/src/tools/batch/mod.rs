@@ -115,7 +115,12 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     for warning in slurm::warnings(&script.text, &record.env, &options) {
         said.complain(&format!("{}: {warning}", script.name))?;
     }
-    let wants = Wants { detached: true, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
+    let no_requeue = options.no_requeue && wire.version() >= dc_model::VERSION_6;
+    if no_requeue != options.no_requeue {
+        said.complain("--no-requeue is ignored: the scheduler must be upgraded for it")?;
+    }
+    let wants =
+        Wants { detached: true, no_requeue, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
     // The key makes it one job, however often it is sent.
     let hashed =
         |key: String| dc_spool::hash::identify_bytes("".as_ref(), key.as_bytes()).hash.0.to_le_bytes();

@@ -84,6 +84,12 @@ pub struct Options {
     /// Wait until dcctl release
     #[arg(short = 'H', long)]
     pub hold: bool,
+    /// End as node-failed when the script's node is lost, instead of running it again
+    #[arg(long, overrides_with = "requeue")]
+    pub no_requeue: bool,
+    /// Run the script again when its node is lost (the default)
+    #[arg(long)]
+    pub requeue: bool,
 }
 
 /// Options of sbatch that mean the same here and take a value, with their letters.
@@ -154,6 +160,8 @@ impl Options {
             dependency: self.dependency.or(others.dependency),
             begin: self.begin.or(others.begin),
             hold: self.hold || others.hold,
+            no_requeue: self.no_requeue || others.no_requeue && !self.requeue,
+            requeue: self.requeue || others.requeue && !self.no_requeue,
         }
     }
 }
@@ -185,7 +193,7 @@ pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<Str
             }
         };
         let is_known = SLURMS.iter().any(|(long, letter)| name == *long || name == *letter);
-        if ["--exclusive", "--hold", "-H"].contains(&word.as_str()) {
+        if ["--exclusive", "--hold", "-H", "--requeue", "--no-requeue"].contains(&word.as_str()) {
             obeyed.push(word);
         } else if is_known {
             let value = if has_value { None } else { words.next() };

@@ -24,7 +24,13 @@ pub fn of_script(
     let scheduler = target.is_named.then(|| target.shown());
     let from = record::From { cwd: std::env::current_dir()?, vars, scheduler, config };
     let (record, inputs) = record::make(&script, &[], options, &layout, array.as_ref(), &from)?;
-    let wants =
-        Wants { detached: true, inputs: inputs.encode(), waits, ticket, ..layout.request(array.as_ref()) };
+    let wants = Wants {
+        detached: true,
+        no_requeue: options.no_requeue,
+        inputs: inputs.encode(),
+        waits,
+        ticket,
+        ..layout.request(array.as_ref())
+    };
     Ok((wants, dc_spool::job::encode(&record)))
 }

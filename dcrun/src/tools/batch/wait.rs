@@ -1,10 +1,10 @@
-//! `-W`: waits for the end of a job, also over a restart of the scheduler.
+//! `-W`: waits for the end of a job, also over an outage of the scheduler.
 
-use super::{PATIENCE, PAUSE};
+use super::PAUSE;
 use crate::sched::{ClusterError, Target, Wire};
 use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{FromClient, ToClient};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const ATTACH: u64 = 3;
 const LIST: u64 = 4;
@@ -12,10 +12,9 @@ const TURN: Duration = Duration::from_secs(1);
 
 /// The status of the job, and the reason of a failure.
 pub fn until_ended(target: &Target, id: u64) -> Result<(u8, String), ClusterError> {
-    let mut lost = None;
     loop {
-        match follow(target, id, &mut lost) {
-            Err(error) if error.may_pass() && lost.get_or_insert_with(Instant::now).elapsed() < PATIENCE => {
+        match follow(target, id) {
+            Err(error) if error.may_pass() => {
                 std::thread::park_timeout(PAUSE);
             }
             ended => return ended,
@@ -23,11 +22,11 @@ pub fn until_ended(target: &Target, id: u64) -> Result<(u8, String), ClusterErro
     }
 }
 
-/// Follows the job on one connection; `lost`: since when there is none.
-fn follow(target: &Target, id: u64, lost: &mut Option<Instant>) -> Result<(u8, String), ClusterError> {
+/// Follows the job on one connection.
+fn follow(target: &Target, id: u64) -> Result<(u8, String), ClusterError> {
     let mut wire = Wire::dial(target)?;
     wire.ask(&FromClient::Attach { request: ATTACH, job: WhichJob::Id(id), after: 0 }, ATTACH, &())?;
-    *lost = None;
+
     let mut messages = Vec::new();
     loop {
         let turned = wire.turn(&mut messages);

@@ -5,22 +5,30 @@ use super::super::times::{Now, span};
 use super::super::{Failed, NOT_ALL, Said, document, filter, sum, table, watch};
 use super::Cli;
 use crate::tools::ask::Asker;
+use dc_model::EndState;
 use dc_model::cluster::JobRow;
-use dc_model::exit;
+
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All states of a job, as people see them.
-pub(in crate::tools) const STATES: [&str; 8] =
-    ["waiting", "running", "stopping", "merging", "completed", "failed", "cancelled", "timeout"];
-/// The states of jobs that have ended.
-const ENDED: [&str; 4] = ["completed", "failed", "cancelled", "timeout"];
+fn all_states() -> Vec<&'static str> {
+    [&["waiting", "running", "stopping", "merging"][..], &EndState::ALL.map(EndState::word)].concat()
+}
 
-/// A job's state: how it ended, once it has.
+/// Reads a list of states. `failed` includes the failures that have a state of their own.
+pub(in crate::tools) fn states(given: &str) -> Result<BTreeSet<String>, Failed> {
+    let mut states = filter::words(given, "job", &all_states())?;
+    if states.contains(EndState::Failed.word()) {
+        states.extend([EndState::OutOfMemory, EndState::NodeFailed].map(|state| state.word().to_owned()));
+    }
+    Ok(states)
+}
+
+/// A job's state. Schedulers before version 6 call every end "ended".
 pub(in crate::tools) fn state(row: &JobRow) -> &str {
     match row.status {
-        None => &row.state,
-        Some(status) => exit::state(status),
+        Some(status) if row.state == "ended" => EndState::of_status(status).word(),
+        _ => &row.state,
     }
 }
 
@@ -130,10 +138,11 @@ impl<'a> Wanted<'a> {
         let is_all = cli.all || states == Some("all");
         let states = match states {
             None | Some("all") => None,
-            Some(given) => Some(filter::words(given, "job", &STATES)?),
+            Some(given) => Some(self::states(given)?),
         };
-        let names_ended =
-            states.as_ref().is_some_and(|states| ENDED.iter().any(|state| states.contains(*state)));
+        let names_ended = states
+            .as_ref()
+            .is_some_and(|states| EndState::ALL.iter().any(|state| states.contains(state.word())));
         Ok(Self {
             // A job that is named is shown even if it has ended.
             ended: is_all || names_ended || !ids.is_empty(),
@@ -190,7 +199,10 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         let mut text = table::draw(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
             let count = |word: &'static str| (lines.iter().filter(|l| state(&l.row) == word).count(), word);
-            text += &format!("{}\n", sum("job", lines.len(), &STATES.map(count)));
+            text += &format!(
+                "{}\n",
+                sum("job", lines.len(), &all_states().into_iter().map(count).collect::<Vec<_>>())
+            );
             text += &super::runs::footer(cli, &mut asker)?;
         }
         Ok((text, status))
@@ -240,6 +252,6 @@ mod tests {
         let states = [None, Some(0), Some(3), Some(143), Some(124)]
             .map(|status| state(&line(1, status).row).to_owned());
         assert_eq!(states, ["running", "completed", "failed", "cancelled", "timeout"]);
-        assert!(states.iter().all(|state| STATES.contains(&state.as_str())));
+        assert!(states.iter().all(|state| super::states(state).is_ok()));
     }
 }

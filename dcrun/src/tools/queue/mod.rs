@@ -4,7 +4,7 @@ mod jobs;
 mod runs;
 mod subtasks;
 
-pub(super) use jobs::{STATES, state};
+pub(super) use jobs::{state, states};
 
 use super::{Failed, ListArgs, Said, SchedArgs};
 use clap::Parser;
@@ -40,7 +40,7 @@ pub struct Cli {
     #[arg(short = 'A', long, value_name = "ACCOUNTS", conflicts_with = "subtasks")]
     account: Option<String>,
     /// Those in these states alone; all: those too that have ended
-    #[arg(short = 't', long, value_name = "STATES")]
+    #[arg(short = 't', long, value_name = "states")]
     states: Option<String>,
     /// Those too that have ended
     #[arg(short, long, conflicts_with = "states")]

@@ -62,6 +62,29 @@ impl Cluster {
         Ok(&policy.queues[queue])
     }
 
+    /// Why a job's account or queue does not admit it any more. It is held for as long as that lasts.
+    #[must_use]
+    pub fn lost_admission(&self, id: JobId) -> Option<String> {
+        let kept = self
+            .durable
+            .jobs
+            .get(&id)
+            .filter(|kept| kept.over.is_none() && kept.wants.allocation.is_none())?;
+        let (policy, Ticket { account, queue, .. }) = (&self.order.policy, &kept.wants.ticket);
+        // A job from a time without queues is in the first.
+        let queue = if queue.is_empty() { &policy.queues[0].name } else { queue };
+        let (what, name, exists) = match policy.choose_account(kept.uid, account) {
+            Ok(account) if policy.choose_queue(kept.uid, account, queue).is_ok() => return None,
+            Ok(_) => ("queue", queue, policy.queue(queue).is_some()),
+            Err(_) if account.is_empty() => return Some("no account admits its user".to_owned()),
+            Err(_) => ("account", account, policy.account(account).is_some()),
+        };
+        Some(format!(
+            "{what} {name} {}",
+            if exists { "does not admit its user" } else { "is not in dc.toml" }
+        ))
+    }
+
     pub(super) fn nodes_of(&self, queue: usize) -> impl Iterator<Item = NodeId> + '_ {
         self.durable.nodes.keys().copied().filter(move |node| self.queue_has(queue, *node))
     }
@@ -75,6 +98,8 @@ impl Cluster {
 
     /// Completes the job's ticket and time limit, or refuses the job.
     pub(super) fn admit(&mut self, job: &mut Submission) -> Result<(), String> {
+        // Only a change sets these, after its own checks.
+        (job.wants.priority, job.wants.task_time_s) = (0, None);
         let outer = job.wants.allocation.filter(|_| job.wants.holds.is_none());
         match outer {
             Some(outer) => {
@@ -84,11 +109,12 @@ impl Cluster {
             }
             None => _ = self.enter_queue(job.uid, &mut job.wants, &job.told.spec().options)?,
         }
-        let line = self.order.line(job.uid, &job.wants.ticket.account, &job.wants.ticket.queue);
+        let line = self.order.line(job.uid, &job.wants);
         let line = &self.order.lines[line];
         job.wants.ticket.submitted = self.order.now;
         self.stamp(job, line.queue);
-        let load = Load { cores: job.wants.ticket.cores_min.into(), ..Load::of(&job.wants, &job.record) };
+        let load =
+            Load { cores: job.wants.ticket.cores_min.into(), ..Load::of(&job.wants, job.record.len()) };
         if outer.is_some() {
             return self.order.check_limits(&[line.step_tally], Load::default(), load);
         }
@@ -127,7 +153,9 @@ impl Cluster {
                 name.escape_debug()
             ));
         }
-        if let Some(task_s) = options.failure.subtask_time_s.filter(|s| *s > 0 && options.array.is_some()) {
+        if let Some(task_s) =
+            wants.task_time_s.or(options.failure.subtask_time_s).filter(|s| *s > 0 && options.array.is_some())
+        {
             return queue.check_time(Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
         }
         *limit = limit.or(queue.time_default_ns);

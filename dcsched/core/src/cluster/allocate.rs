@@ -33,8 +33,7 @@ impl Cluster {
         if !self.is_inside(id) && holds(&id) {
             return false;
         }
-        (wants.only.is_empty() || wants.only.contains(&seen.name))
-            && !wants.except.contains(&seen.name)
+        wants.allows(&seen.name)
             && self.is_in_queue(id, node)
             && !self.cannot_run(node, id)
             && self.outlasts(node, id)

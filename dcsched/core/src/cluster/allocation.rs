@@ -26,6 +26,17 @@ pub(super) struct LiveAllocation {
     pub jobs: BTreeSet<JobId>,
 }
 
+impl LiveAllocation {
+    /// Returns its cores to a node; false if it had none there.
+    fn give_back(&mut self, id: JobId, node_id: NodeId, node: &mut super::node::LiveNode) -> bool {
+        self.own.remove(&node_id);
+        let Some(cores) = self.cores.remove(&node_id) else { return false };
+        node.cores.join_again(&cores);
+        node.jobs.remove(&id);
+        true
+    }
+}
+
 impl Cluster {
     /// The pools that a job in an allocation takes cores from, by node.
     pub(super) fn pools(&self, id: JobId, allocation: JobId) -> Option<&BTreeMap<NodeId, Cores>> {
@@ -35,7 +46,8 @@ impl Cluster {
 
     /// Cores and memory in bytes that an allocation holds on each of its nodes; empty while one of them is away.
     pub(super) fn sizes_in(&self, allocation: JobId) -> Vec<(u32, u64)> {
-        let held = self.durable.allocations.get(&allocation).map_or(0, |held| held.holds.len());
+        let held =
+            self.durable.allocations.get(&allocation).map_or(0, |held| held.holds.len() + held.missing());
         let live = self.allocations.get(&allocation).filter(|live| live.cores.len() == held);
         let pools = live.into_iter().flat_map(|live| live.cores.values());
         pools.map(|cores| (cores.all_carved(), cores.memory_bytes())).collect()
@@ -63,6 +75,11 @@ impl Cluster {
     pub(super) fn allocation_of(&self, id: JobId) -> Option<JobId> {
         let wants = &self.durable.jobs.get(&id)?.wants;
         if wants.holds.is_some() { Some(id) } else { wants.allocation }
+    }
+
+    /// Whether a job runs in a script's allocation.
+    pub(super) fn is_step(&self, id: JobId) -> bool {
+        self.allocation_of(id).is_some_and(|outer| outer != id && self.durable.jobs.contains_key(&outer))
     }
 
     /// Whether cores are looked for within an allocation. For the number of an allocation that still waits for
@@ -180,7 +197,7 @@ impl Cluster {
         self.note_served(id);
         self.ask_sync(out);
         if has_begun {
-            // It only replaces a node that was forgotten.
+            // It only replaces a node that has failed.
             return true;
         }
         self.commit(ClusterRecord::AllocationBegan { allocation: id, at: now }, out);
@@ -245,14 +262,29 @@ impl Cluster {
     pub(super) fn lose_holds(&mut self, node_id: NodeId) {
         let Some(node) = self.nodes.get_mut(&node_id) else { return };
         for (id, live) in &mut self.allocations {
-            live.own.remove(&node_id);
-            if let Some(cores) = live.cores.remove(&node_id) {
-                node.cores.join_again(&cores);
-                node.jobs.remove(id);
+            if live.give_back(*id, node_id, node) {
                 self.hungry.touch(*id);
             }
         }
         self.note_room(node_id);
+    }
+
+    /// Has a script's allocation wait for another node in place of a failed one, unless something of it runs there.
+    pub(super) fn replace_node(&mut self, id: JobId, node: NodeId, out: &mut Vec<Action>) {
+        let is_held = self.holds(id).is_some_and(|holds| holds.contains_key(&node));
+        let is_there = |job: &JobId| self.jobs.get(job).is_some_and(|live| live.parts.cores_on(node) > 0);
+        let Some(live) =
+            self.allocations.get_mut(&id).filter(|live| is_held && !live.jobs.iter().any(is_there))
+        else {
+            return;
+        };
+        if let Some(there) = self.nodes.get_mut(&node) {
+            live.give_back(id, node, there);
+        }
+        self.commit(ClusterRecord::AllocationDrops { allocation: id, node }, out);
+        self.hungry.insert(id);
+        self.note_room(node);
+        self.is_dirty = true;
     }
 
     /// After a restart: restores allocations from the journal. They get their cores on a node when it
@@ -268,7 +300,25 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    fn limit_allocation(&mut self, id: JobId) {
+    /// The limit may have been extended since this deadline was set.
+    pub(super) fn on_allocation_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        if !self.is_overdue(now, id) || self.is_requeued(id) {
+            return;
+        }
+        if self.is_out_of_touch(now, id)
+            || self.must_move(id) && self.job(id).and_then(|it| it.job()).is_some_and(|job| job.is_idle())
+        {
+            self.due_jobs.insert((now + super::outage::DEFERRAL_NS, id));
+        } else {
+            self.on_free(now, id, StopReason::TimeLimit, out);
+        }
+    }
+
+    fn is_overdue(&self, now: Tick, id: JobId) -> bool {
+        self.durable.allocations.get(&id).and_then(|held| held.due()).is_some_and(|due| due <= now)
+    }
+
+    pub(super) fn limit_allocation(&mut self, id: JobId) {
         let Some(allocation) = self.durable.allocations.get(&id).filter(|it| !it.is_freed) else { return };
         if let Some(due) = allocation.due() {
             self.due_jobs.insert((due, id));
@@ -294,7 +344,8 @@ impl Cluster {
         }
         let freed = self.durable.allocations.iter().filter(|(_, allocation)| allocation.is_freed);
         for id in freed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.stop_allocation(now, id, StopReason::TimeLimit, out);
+            let reason = if self.is_overdue(now, id) { StopReason::TimeLimit } else { STOPPED };
+            self.stop_allocation(now, id, reason, out);
         }
     }
 

@@ -4,6 +4,7 @@
 use super::durable::Replayed;
 use super::job::LiveJob;
 use super::{Action, Cluster, JobId, NodeId};
+use crate::job::Rules;
 use crate::job::{Action as JobAction, Event as JobEvent, Job, JobPhase, Past};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
@@ -25,8 +26,18 @@ impl Cluster {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_none() && live.ended.is_none()) {
             self.wake(now, id, out);
         }
+        let must_move = self.must_move(id);
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
+        let Some(kept) = self.durable.jobs.get(&id) else { return };
+        job.set_rules(Rules {
+            is_script: kept.wants.holds.is_some() || job.spec().options.array.is_some(),
+            no_requeue: kept.wants.no_requeue,
+            is_held: live.is_held_back || must_move,
+            attempt_min: kept.incidents().attempt_min,
+        });
+        kept.wants.task_time_s.into_iter().for_each(|seconds| job.set_task_time(seconds));
+        self.unsettled_scripts.extend(kept.wants.holds.as_ref().map(|_| id));
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch);
         job.step_all(now.saturating_sub(live.began.unwrap_or(now)), events, &mut actions);
@@ -69,9 +80,15 @@ impl Cluster {
                     }
                     self.note_over(now, id, *status, out);
                 }
+                if let dc_model::Record::Launched { subtask, attempt, .. } = record {
+                    self.note_launched(id, subtask, attempt, out);
+                }
                 self.note_task_ended(id, &record);
                 self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.pending.push_back((self.seq, id, job_seq));
+            }
+            JobAction::Interrupted { subtask, attempt, node } => {
+                self.commit(ClusterRecord::Interrupted { job: id, subtask, attempt, node }, out);
             }
             JobAction::Sync => self.ask_sync(out),
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
@@ -129,8 +146,8 @@ impl Cluster {
         }
     }
 
-    /// Sets the deadline of a job that has begun. Time without a running scheduler counts too.
-    fn limit_time(&mut self, now: Tick, id: JobId) {
+    /// Sets the deadline of a job that has begun. Time without a running scheduler counts, unless the job was paused.
+    pub(super) fn limit_time(&mut self, now: Tick, id: JobId) {
         let Some(kept) = self.durable.jobs.get(&id) else { return };
         let (began, limit_ns) = (kept.began, kept.wants.time_limit_ns);
         let due = began.zip(limit_ns).map(|(began, ns)| began.min(now).saturating_add(ns));
@@ -196,15 +213,18 @@ impl Cluster {
     /// If a node has become usable or unusable for new work, tells the jobs that have cores there.
     pub(super) fn tell_withdrawn(&mut self, now: Tick, node: NodeId, out: &mut Vec<Action>) {
         self.note_room(node);
-        let is_withdrawn = !self.is_usable(node);
-        let Some(live) = self.nodes.get_mut(&node).filter(|live| live.is_withdrawn != is_withdrawn) else {
-            return;
-        };
-        live.is_withdrawn = is_withdrawn;
+        let usable = (self.is_ready(node), self.is_usable(node));
+        let Some(live) = self.nodes.get_mut(&node).filter(|live| live.told_usable != usable) else { return };
+        live.told_usable = usable;
         for id in live.jobs.iter().copied().collect::<Vec<_>>() {
-            self.step_job(now, id, JobEvent::Withdrawn { node, is_withdrawn }, out);
+            self.step_job(now, id, self.withdrawal(id, node), out);
         }
         self.is_dirty = true;
+    }
+
+    /// The event that tells a job whether it may launch on a node.
+    pub(super) fn withdrawal(&self, id: JobId, node: NodeId) -> JobEvent {
+        JobEvent::Withdrawn { node, is_withdrawn: !self.is_usable_for(id, node) || self.cannot_run(node, id) }
     }
 
     /// A job has ended, and that is on disk.
@@ -265,26 +285,11 @@ impl Cluster {
         let id = self.durable.by_uuid.get(&uuid).copied();
         let goes_on = |id: &JobId| self.jobs.get(id).is_some_and(|live| live.ended.is_none());
         let kept = id.and_then(|id| self.durable.jobs.get(&id));
-        id.filter(goes_on).ok_or(kept.is_none_or(|kept| !kept.keeps_files()))
+        // After a restore, an unknown job may be younger than the backup.
+        id.filter(goes_on).ok_or(kept.map_or(self.durable.restored == 0, |kept| !kept.keeps_files()))
     }
 
-    /// A node cannot run a job: it is not asked again until its dcd restarts.
-    pub(super) fn on_cannot_open(
-        &mut self,
-        now: Tick,
-        node: NodeId,
-        uuid: dc_model::JobUuid,
-        why: String,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(id) = self.durable.by_uuid.get(&uuid).copied() else { return };
-        if let (Some(live), Some(there)) = (self.jobs.get_mut(&id), self.nodes.get(&node)) {
-            live.refused_by.insert(node, (there.incarnation, why));
-        }
-        self.lose_starter(now, id, node, out);
-    }
-
-    fn lose_starter(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<Action>) {
+    pub(super) fn lose_starter(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<Action>) {
         self.lose_parts(now, id, node, GiveUp::StarterLost, out);
         self.give_up_unknown(now, id, Some(node), out);
     }

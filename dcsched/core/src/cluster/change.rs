@@ -17,9 +17,17 @@ impl Cluster {
         self
     }
 
+    /// Whether a job has had cores since it last waited.
+    #[must_use]
+    pub fn runs(&self, id: JobId) -> bool {
+        let has_begun = self.durable.allocations.get(&id).is_some_and(|held| held.began.is_some())
+            || self.job(id).is_some_and(|view| view.first_launch().is_some() || view.cores_and_nodes().0 > 0);
+        has_begun && !self.is_requeued(id)
+    }
+
     /// Whether a job can be changed. An error is one line.
     pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), String> {
-        let (Some(live), Some(kept)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
+        let Some(live) = self.jobs.get(&id) else {
             return Err(format!("there is no job {id}"));
         };
         if live.ended.is_some() {
@@ -29,9 +37,15 @@ impl Cluster {
         if !matches!(phase, JobPhase::New | JobPhase::Running) {
             return Err(format!("job {id} is ending"));
         }
-        let has_begun = self.durable.allocations.get(&id).is_some_and(|held| held.began.is_some());
-        let runs = (has_begun || kept.began.is_some() || !live.parts.is_empty()) && !self.is_requeued(id);
-        if runs && !change.requeue {
+        let runs = self.runs(id);
+        // A restore holds running jobs of any kind.
+        let may_hold = self.is_array(id) || live.is_held_back;
+        let needs_waiting = change.held.is_some() && !may_hold
+            || change.ticket.is_some() && self.lost_admission(id).is_none()
+            || change.begin_ns.is_some()
+            || change.others.is_some()
+            || change.name.is_some();
+        if runs && needs_waiting && !change.requeue {
             return Err(format!("job {id} runs already: dcctl requeue {id} stops it, and it waits again"));
         }
         if !runs && change.requeue {
@@ -39,17 +53,31 @@ impl Cluster {
         }
         change
             .time_limit_ns
-            .filter(|_| change.ticket.is_none())
+            .or(change.task_time_s.map(|seconds| u64::from(seconds) * 1_000_000_000))
+            .filter(|_| change.ticket.is_none() && (!runs || change.requeue))
             .map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
         self.check_waits(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 
     /// Changes a job that passes [`Cluster::check_change`] and [`Cluster::check_transfers`].
-    pub(super) fn on_change(&mut self, id: JobId, mut change: Box<Change>, out: &mut Vec<Action>) {
+    pub(super) fn on_change(&mut self, now: Tick, id: JobId, mut change: Box<Change>, out: &mut Vec<Action>) {
         if self.check_change(id, &change).is_ok() && self.transfer(id, &mut change, out).is_ok() {
             self.forget_name(id);
+            if change.priority.is_some() {
+                self.leave_line(id, out);
+            }
             self.commit(ClusterRecord::Changed { job: id, change }, out);
             self.hold_back(id);
+            self.limit_time(now, id);
+            self.limit_allocation(id);
+            self.apply_rules(now, id, out);
+        }
+    }
+
+    /// Lets a job that has begun act on its changed rules.
+    pub(super) fn apply_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        if self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
+            self.step_job_all(now, id, [], out);
         }
     }
 

@@ -1,11 +1,14 @@
 //! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
 
+use super::incidents::Incidents;
+use super::records::{Records, Stored};
 use super::{JobId, NodeId, Rename};
 use crate::job::{self, JobSpec};
+use dc_model::EndState;
+use dc_model::cluster::Hold;
 use dc_model::cluster::{AllocationWants, Change, ClusterRecord, Wants};
 use dc_model::{CpuSet, JobUuid, Tick};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// A record that contradicts the state before it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +25,8 @@ impl std::fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
+const NO_JOB: ReplayError = ReplayError { why: "no job has that number" };
+
 /// A job as the journal tells it.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
@@ -30,12 +35,41 @@ pub(super) struct Kept {
     pub uid: u32,
     pub wants: Box<Wants>,
     /// As it was submitted; without its lists once the job has ended.
-    pub record: Arc<[u8]>,
-    /// When its first attempt ran.
+    pub record: Stored,
+    pub incidents: Option<Box<Incidents>>,
+    /// When its first attempt ran, plus the time for which it was paused.
     pub began: Option<Tick>,
     pub over: Option<Over>,
     /// Its state after replay, until the live job takes it over.
     pub replayed: Option<Replayed>,
+}
+
+impl Kept {
+    pub fn incidents(&self) -> &Incidents {
+        static NONE: Incidents = Incidents {
+            paused_until: 0,
+            attempt_min: 0,
+            has_step_out_of_memory: false,
+            interruptions: BTreeMap::new(),
+        };
+        self.incidents.as_deref().unwrap_or(&NONE)
+    }
+
+    /// Holds an unfinished job after a restore, and skips attempt numbers.
+    fn on_restored(&mut self, attempts: u32) {
+        let used = match &self.replayed {
+            Some(Replayed::Open(open)) => {
+                open.1.entries.iter().map(|entry| entry.attempt.0).max().unwrap_or(0)
+            }
+            _ => 0,
+        };
+        let least = &mut self.incidents.get_or_insert_default().attempt_min;
+        *least = used.max(*least).saturating_add(attempts).min(u32::MAX / 2) + 1;
+        // Steps belong to their script, which runs on or is stopped with them.
+        if self.wants.waits.held == Hold::No && self.wants.allocation.is_none() {
+            self.wants.waits.held = Hold::ByUser;
+        }
+    }
 }
 
 /// An allocation as the journal tells it.
@@ -67,6 +101,11 @@ impl Allocation {
         }
     }
 
+    fn drop_node(&mut self, node: NodeId) {
+        self.holds.remove(&node);
+        self.devices.remove(&node);
+    }
+
     /// When its time limit ends.
     pub fn due(&self) -> Option<Tick> {
         self.began.zip(self.wants.time_limit_ns).map(|(began, ns)| began.saturating_add(ns))
@@ -85,6 +124,8 @@ pub(super) struct Over {
     pub at: Tick,
     /// What a node said of its failure; empty where its subtasks' ends say enough.
     pub reason: String,
+    /// `None`: it follows from the status.
+    pub state: Option<EndState>,
 }
 
 /// A job's state before it is taken up.
@@ -118,6 +159,9 @@ pub(super) struct Durable {
     /// The highest numbers given so far.
     pub last_job: JobId,
     pub last_node: NodeId,
+    /// `last_job` after the latest restore; 0: there was none.
+    pub restored: JobId,
+    pub records: Records,
     /// The longest lease that nodes may hold, in ns.
     pub lease_ns: u64,
     /// The boot of the scheduler's host, and the offset in ns from its CLOCK_BOOTTIME to the journal's times.
@@ -154,7 +198,8 @@ impl Durable {
                     key: *key,
                     uid: *uid,
                     wants: wants.clone(),
-                    record: Arc::clone(record),
+                    record: self.records.insert(record.clone()),
+                    incidents: None,
                     began: None,
                     over: None,
                     replayed,
@@ -163,9 +208,9 @@ impl Durable {
                 self.begin_allocation(*job);
             }
             ClusterRecord::Job { job, record } => {
-                let kept = self.job(*job)?;
+                let kept = self.jobs.get_mut(job).ok_or(NO_JOB)?;
                 if kept.replayed.is_none() {
-                    kept.replayed = spec(&kept.wants, &kept.record).map(before);
+                    kept.replayed = spec(&kept.wants, &self.records.get(&kept.record)).map(before);
                 }
                 let durable = match &mut kept.replayed {
                     Some(Replayed::Open(open)) => &mut open.1,
@@ -175,8 +220,38 @@ impl Durable {
                 durable.update(record).map_err(|_| ReplayError { why: "a decision cannot stand there" })?;
             }
             ClusterRecord::JobBegan { job, at } => self.job(*job)?.began = Some(*at),
-            ClusterRecord::JobOver { job, at, reason } => {
-                self.job(*job)?.over = Some(Over { at: *at, reason: reason.clone() });
+            ClusterRecord::JobOver { job, at, reason, state } => {
+                let kept = self.job(*job)?;
+                kept.over = Some(Over { at: *at, reason: reason.clone(), state: *state });
+                if let Some(script) = kept.wants.allocation.filter(|_| *state == Some(EndState::OutOfMemory))
+                    && let Ok(incidents) = self.incidents(script)
+                {
+                    incidents.has_step_out_of_memory = true;
+                }
+            }
+            ClusterRecord::Paused { job, until, ns } => {
+                self.incidents(*job)?.paused_until = *until;
+                let shift = |began: &mut Option<Tick>| *began = began.map(|at| at.saturating_add(*ns));
+                shift(&mut self.job(*job)?.began);
+                self.allocations.entry(*job).and_modify(|held| shift(&mut held.began));
+            }
+            ClusterRecord::Interrupted { job, subtask, attempt, node } => {
+                let lost = self.incidents(*job)?.interruptions.entry(*subtask).or_default();
+                (lost.attempt, lost.node) = (Some(*attempt), *node);
+            }
+            ClusterRecord::Rerun { job, subtask } => {
+                let incidents = self.incidents(*job)?;
+                incidents.has_step_out_of_memory = false;
+                let lost = incidents.interruptions.entry(*subtask).or_default();
+                (lost.attempt, lost.reruns) = (None, lost.reruns.saturating_add(1));
+            }
+            ClusterRecord::Restored { last_job, attempts } => {
+                self.last_job = self.last_job.max(*last_job);
+                self.restored = self.last_job;
+                self.jobs
+                    .values_mut()
+                    .filter(|kept| kept.over.is_none())
+                    .for_each(|kept| kept.on_restored(*attempts));
             }
             ClusterRecord::WaitOver { job, after } => {
                 self.job(*job)?.wants.waits.after.retain(|other| other != after);
@@ -196,7 +271,8 @@ impl Durable {
             }
             ClusterRecord::Timed { kernel, cells, ns } => self.history.on_timed(*kernel, (*cells, *ns)),
             ClusterRecord::Forgotten { job } => {
-                let kept = self.jobs.remove(job).ok_or(ReplayError { why: "no job has that number" })?;
+                let kept = self.jobs.remove(job).ok_or(NO_JOB)?;
+                self.records.remove(kept.record);
                 self.by_uuid.remove(&kept.uuid);
                 self.by_key.remove(&(kept.uid, kept.key));
             }
@@ -212,6 +288,9 @@ impl Durable {
                     self.allocation(*allocation)?.devices.insert(*node, devices.clone());
                 }
                 self.allocation(*allocation)?.holds.insert(*node, cpus.clone());
+            }
+            ClusterRecord::AllocationDrops { allocation, node } => {
+                self.allocation(*allocation)?.drop_node(*node)
             }
             ClusterRecord::AllocationBegan { allocation, at } => {
                 self.allocation(*allocation)?.began = Some(*at);
@@ -236,10 +315,7 @@ impl Durable {
                 }
                 let seen = self.nodes.remove(node);
                 seen.map(|seen| self.by_name.remove(&seen.name));
-                self.allocations.values_mut().for_each(|allocation| {
-                    allocation.holds.remove(node);
-                    allocation.devices.remove(node);
-                });
+                self.allocations.values_mut().for_each(|allocation| allocation.drop_node(*node));
             }
             ClusterRecord::LeaseTold { lease_ns } => self.lease_ns = *lease_ns,
             ClusterRecord::NodeDrain { node, drain, reason } => {
@@ -250,11 +326,11 @@ impl Durable {
     }
 
     fn change(&mut self, id: JobId, change: &Change) -> Result<(), ReplayError> {
-        let rename = self.rename;
-        let kept = self.job(id)?;
+        let kept = self.jobs.get_mut(&id).ok_or(NO_JOB)?;
         change.apply(&mut kept.wants);
-        let renamed = change.name.as_ref().and_then(|name| rename?(&kept.record, name));
-        kept.record = renamed.map_or_else(|| Arc::clone(&kept.record), Into::into);
+        if let Some((name, rename)) = change.name.as_ref().zip(self.rename) {
+            self.records.edit(&mut kept.record, |record| rename(record, name));
+        }
         let holds = kept.wants.holds.clone();
         if let Some((held, wants)) = self.allocations.get_mut(&id).zip(holds) {
             held.wants = wants;
@@ -284,7 +360,11 @@ impl Durable {
     }
 
     fn job(&mut self, job: JobId) -> Result<&mut Kept, ReplayError> {
-        self.jobs.get_mut(&job).map(Box::as_mut).ok_or(ReplayError { why: "no job has that number" })
+        self.jobs.get_mut(&job).map(Box::as_mut).ok_or(NO_JOB)
+    }
+
+    fn incidents(&mut self, job: JobId) -> Result<&mut Incidents, ReplayError> {
+        Ok(self.job(job)?.incidents.get_or_insert_default())
     }
 
     fn allocation(&mut self, allocation: JobId) -> Result<&mut Allocation, ReplayError> {

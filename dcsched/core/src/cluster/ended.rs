@@ -2,6 +2,7 @@
 
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::{Past, Phase};
+use dc_model::EndState;
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobUuid, LaunchStage, Outcome, Tick, exit};
 
@@ -35,6 +36,9 @@ impl Cluster {
     /// Records the time and reason of a job's end; the decision itself is the next record.
     pub(super) fn note_over(&mut self, now: Tick, id: JobId, status: u8, out: &mut Vec<Action>) {
         const CHARS_MAX: usize = 500;
+        let now = self.reported_end.unwrap_or(now);
+        let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
+        let state = state.filter(|state| *state != EndState::of_status(status));
         if status == exit::OK {
             self.note_time(now, id, out);
         }
@@ -43,7 +47,7 @@ impl Cluster {
         if status != exit::OK {
             self.keep_files(id, out);
         }
-        self.commit(ClusterRecord::JobOver { job: id, at: now, reason }, out);
+        self.commit(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
     }
 
     fn trouble_of(&self, id: JobId, status: u8) -> String {
@@ -57,6 +61,11 @@ impl Cluster {
             {
                 format!("{} cannot run it: {why}", self.name_of(*node))
             }
+            _ if status == exit::DC_ERROR
+                && live.job.as_ref().is_some_and(|job| job.has_lost_too_many_starters()) =>
+            {
+                "its starter died repeatedly: see the log of dcd on its nodes".to_owned()
+            }
             _ => live.trouble.clone(),
         }
     }
@@ -66,8 +75,8 @@ impl Cluster {
         let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
         let at = kept.over.as_ref().map_or(now, |over| over.at.min(now));
         let is_resumable = past.as_ref().is_some_and(|past| kept.is_resumable(past));
-        if let Some(short) = self.short_of.filter(|_| !is_resumable).and_then(|of| of(&kept.record)) {
-            kept.record = short.into();
+        if let Some(shorten) = self.short_of.filter(|_| !is_resumable) {
+            self.durable.records.edit(&mut kept.record, shorten);
         }
         if let Some(live) = self.jobs.get_mut(&id) {
             live.set_ended(at, past);

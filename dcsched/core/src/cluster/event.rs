@@ -95,6 +95,8 @@ pub enum Event {
     Begin,
     /// A point in time that [`super::Cluster::due`] named has come.
     Due,
+    /// The scheduler's process has not run for a large part of a lease, so silence says nothing about the nodes.
+    Stalled,
     /// The rules of the order; may come before [`Event::Begin`].
     Policy(Box<(super::Policy, super::Calendar)>),
     /// The journal holds every record up to this number, durably.

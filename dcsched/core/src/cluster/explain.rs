@@ -47,16 +47,13 @@ impl Cluster {
             return self.tasks_wait_for(id).unwrap_or_default();
         }
         let usable: Vec<NodeId> =
-            self.durable.nodes.keys().copied().filter(|node| self.is_usable(*node)).collect();
+            self.durable.nodes.keys().copied().filter(|node| self.is_usable_for(id, *node)).collect();
         if usable.is_empty() {
             return "no node is up".to_owned();
         }
         let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing() > 0);
         let wants = held.map_or(&kept.wants.nodes, |allocation| &allocation.wants.nodes);
-        let is_asked_for = |id: &&NodeId| {
-            let name = &self.durable.nodes[*id].name;
-            (wants.only.is_empty() || wants.only.contains(name)) && !wants.except.contains(name)
-        };
+        let is_asked_for = |id: &&NodeId| wants.allows(self.name_of(**id));
         let mut mine: Vec<_> =
             usable.iter().filter(is_asked_for).filter(|node| self.is_in_queue(id, **node)).collect();
         if mine.is_empty() {

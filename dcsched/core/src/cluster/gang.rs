@@ -64,13 +64,11 @@ pub(super) fn check_layout(
 impl Cluster {
     /// Cores and memory of the nodes that `-w` and `-x` leave; `unheard` for those that have not registered since a restart.
     pub(super) fn sizes_for(&self, queue: usize, wants: &NodeWants, unheard: (u32, u64)) -> Vec<(u32, u64)> {
-        let is_left =
-            |name| (wants.only.is_empty() || wants.only.contains(name)) && !wants.except.contains(name);
         let size = |id| match self.nodes.get(&id).map(|node| &node.cores) {
             Some(cores) if cores.all() > 0 => (cores.all(), cores.memory_bytes()),
             _ => unheard,
         };
-        let nodes = self.nodes_of(queue).filter(|id| is_left(&self.durable.nodes[id].name));
+        let nodes = self.nodes_of(queue).filter(|id| wants.allows(&self.durable.nodes[id].name));
         nodes
             .map(size)
             .chain(self.sizes_on_demand(queue).iter().copied().filter(|_| wants.only.is_empty()))

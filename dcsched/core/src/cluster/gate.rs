@@ -185,17 +185,20 @@ impl Cluster {
 
     /// Whether the cores of a subtask that has ended go back to the cluster, for the next pass to assign.
     pub(super) fn must_yield(&self, id: JobId, node: NodeId) -> bool {
+        (self.job_before(id).is_some() || self.is_ruled_out(id, node)) && self.is_yielding(id)
+    }
+
+    /// Whether the site's rules would refuse a job the cores that it has on a node.
+    pub(super) fn is_ruled_out(&self, id: JobId, node: NodeId) -> bool {
         let (order, Some(line)) = (&self.order, self.order.line_of(id)) else { return false };
         let is_over = |at: &usize| {
             order.tallies[*at].limits.cores.is_some_and(|max| order.tallies[*at].load.cores > max)
         };
-        let is_contested = self.job_before(id).is_some()
-            || order.calendar.opens(line.queue, order.now) > order.now
+        order.calendar.opens(line.queue, order.now) > order.now
             || order.budget_met(line).is_some()
             || line.tallies.iter().any(is_over)
             || !self.queue_has(line.queue, node)
-            || self.maintenance_before(id, node).is_some();
-        is_contested && self.is_yielding(id)
+            || self.maintenance_before(id, node).is_some()
     }
 
     /// The maintenance that keeps a job from starting on a node now.

@@ -42,6 +42,14 @@ pub(super) struct LiveJob {
     pub opened: BTreeSet<NodeId>,
     /// Nodes that cannot run it, as long as this run of their dcd lasts, and why.
     pub refused_by: BTreeMap<NodeId, (Incarnation, String)>,
+    /// Those of them that are not proven bad, with the subtask that has failed there; `None`: the whole job.
+    pub suspects: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
+    /// It has failed to start wherever it was tried.
+    pub is_at_fault: bool,
+    /// A script's running attempts that are known to have started.
+    pub started: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
+    /// The latest reported end of an attempt.
+    pub last_end: Tick,
     /// The last notice from a node about it, for people.
     pub notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
@@ -80,6 +88,10 @@ impl LiveJob {
             parts: Parts::default(),
             opened: BTreeSet::new(),
             refused_by: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+            is_at_fault: false,
+            started: BTreeMap::new(),
+            last_end: 0,
             notice: String::new(),
             trouble: String::new(),
             is_hungry: false,

@@ -1,7 +1,7 @@
 //! Leases: until when a node may run its work without contact to the scheduler.
 //!
 //! A node counts its lease from sending the heartbeat that is answered, by its own clock; the scheduler
-//! counts from its answer, which is later. So a node has killed all it ran before the scheduler reassigns
+//! counts from its answer, which is later. So a node has paused or killed all it ran before the scheduler reassigns
 //! that work, as long as its clock is slower by no more than the allowed drift.
 
 use super::{Action, Cluster, Config, NodeId};
@@ -16,6 +16,8 @@ pub(super) struct Leases {
     of: BTreeMap<NodeId, Tick>,
     /// When any lease was granted last.
     granted: Tick,
+    /// When any node was heard last, and how many had a lease then.
+    contact: (Tick, usize),
 }
 
 impl Leases {
@@ -46,11 +48,24 @@ impl Leases {
     /// Renews all leases if no node was heard for a third of one, where that means a suspension.
     pub fn outlast_suspension(&mut self, now: Tick, config: &Config) {
         if config.is_suspendable && now.saturating_sub(self.granted) > config.lease_ns / 3 {
-            for node in self.of.keys().copied().collect::<Vec<_>>() {
-                // Starters that wake up take a whole lease, up to that third later.
-                self.grant(now, node, config.lease_ns + config.lease_ns / 3, config);
-            }
+            // Starters that wake up take a whole lease, up to that third later.
+            self.renew_all(now, config.lease_ns + config.lease_ns / 3, config);
         }
+    }
+
+    pub fn renew_all(&mut self, now: Tick, lease_ns: u64, config: &Config) {
+        for node in self.of.keys().copied().collect::<Vec<_>>() {
+            self.grant(now, node, lease_ns, config);
+        }
+    }
+
+    pub fn on_contact(&mut self, now: Tick) {
+        self.contact = (now, self.of.len());
+    }
+
+    /// For how long all nodes have been silent, if they were several.
+    pub fn common_silence_ns(&self, now: Tick) -> Option<u64> {
+        (self.contact.1 > 1).then(|| now.saturating_sub(self.contact.0))
     }
 
     pub fn end(&mut self, node: NodeId) {
@@ -102,6 +117,8 @@ impl Cluster {
             self.lose_parts(now, job, id, dc_model::GiveUp::NodeLost, out);
         }
         self.lose_holds(id);
+        let holders = self.durable.allocations.iter().filter(|(_, held)| held.holds.contains_key(&id));
+        self.unsettled_scripts.extend(holders.map(|(script, _)| script));
         self.note_room(id);
         self.account_for(now, id, out);
     }

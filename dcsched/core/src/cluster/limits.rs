@@ -17,8 +17,8 @@ pub(super) struct Load {
 
 impl Load {
     /// Of a job without cores.
-    pub fn of(wants: &Wants, record: &[u8]) -> Self {
-        let bytes = (record.len() + wants.inputs.len() + wants.state.len()) as u64;
+    pub fn of(wants: &Wants, record_bytes: usize) -> Self {
+        let bytes = (record_bytes + wants.inputs.len() + wants.state.len()) as u64;
         Self { jobs: 1, subtasks: wants.ticket.subtasks.into(), bytes, cores: 0 }
     }
 

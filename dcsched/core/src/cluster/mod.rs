@@ -24,6 +24,7 @@ mod gang;
 mod gang_plan;
 mod gate;
 mod history;
+mod incidents;
 mod job;
 mod keep;
 mod lease;
@@ -31,6 +32,7 @@ mod limits;
 mod node;
 mod on_demand;
 mod order;
+mod outage;
 mod paired;
 mod parts;
 mod pass;
@@ -38,11 +40,14 @@ mod policy;
 mod predict;
 mod priority;
 mod reconcile;
+mod records;
 mod report;
 mod resume;
 mod room;
+mod script;
 mod share;
 mod standing;
+mod start_failure;
 mod state;
 mod stock;
 mod submit;
@@ -60,6 +65,7 @@ pub use durable::ReplayError;
 pub use ended::ShortOf;
 pub use event::{Action, AllocationRequest, Event, Registration, Request, Submission, Told, is_large};
 pub use gang_plan::plan_gang;
+pub use incidents::Interruption;
 pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
 pub use twin::Twin;
 pub use view::{JobView, NodeView};
@@ -67,8 +73,8 @@ pub use waiting::NameOf;
 
 use crate::job::JobSpec;
 use allocation::LiveAllocation;
+use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, Wants};
-use dc_model::{StopReason, Tick};
 use durable::Durable;
 use job::LiveJob;
 use lease::Leases;
@@ -89,6 +95,7 @@ pub type NodeId = u32;
 pub struct Config {
     /// Length of a lease: how long a node may run without contact, in ns.
     pub lease_ns: u64,
+    pub terms: dc_model::lease::LeaseTerms,
     /// How much slower a node's clock may run than the scheduler's, in thousandths.
     pub drift_permille: u32,
     /// Time on top of that before a lost node's work is given to others, in ns.
@@ -114,6 +121,7 @@ impl Default for Config {
         const SECOND: u64 = 1_000_000_000;
         Self {
             lease_ns: 60 * SECOND,
+            terms: Default::default(),
             drift_permille: 1,
             margin_ns: 2 * SECOND,
             is_suspendable: false,
@@ -168,6 +176,10 @@ pub struct Cluster {
     expected: BTreeSet<NodeId>,
     /// Jobs with attempts that are unaccounted for since the restart.
     uncertain: BTreeSet<JobId>,
+    /// Scripts that may have to move to other nodes.
+    unsettled_scripts: BTreeSet<JobId>,
+    /// While a report of an end is handled: the latest end among the attempts of its job.
+    reported_end: Option<Tick>,
     /// Jobs with a deadline: [`LiveJob::due`].
     due_jobs: BTreeSet<(Tick, JobId)>,
     ended: BTreeSet<(Tick, JobId)>,
@@ -217,6 +229,8 @@ impl Cluster {
             is_dirty: false,
             expected: BTreeSet::new(),
             uncertain: BTreeSet::new(),
+            unsettled_scripts: BTreeSet::new(),
+            reported_end: None,
             due_jobs: BTreeSet::new(),
             ended: BTreeSet::new(),
             ended_bytes: 0,
@@ -255,10 +269,15 @@ impl Cluster {
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         self.leases.outlast_suspension(now, &self.config);
         self.advance(now, out);
+        let is_contact = matches!(event, Event::Begin | Event::Registered(_) | Event::Heard { .. });
+        if is_contact && self.is_isolated(now) {
+            self.on_outage_over(now);
+        }
         let changes_nodes = matches!(event, Event::Begin | Event::Registered(_) | Event::Forget { .. });
         match event {
             Event::Begin => self.on_begin(now, out),
             Event::Due => {}
+            Event::Stalled => self.on_outage_over(now),
             Event::Policy(rules) => self.on_policy(rules.0, rules.1, out),
             Event::Durable { seq } => self.on_durable(now, seq, out),
             Event::Space { there_is } => self.on_space(there_is),
@@ -277,13 +296,16 @@ impl Cluster {
             Event::Submit { request, job } => self.on_submit(now, request, *job, out),
             Event::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
             Event::Free { allocation } => self.on_free(now, allocation, allocation::STOPPED, out),
-            Event::Followers { job, count } => self.on_followers(now, job, count),
+            Event::Followers { job, count } => {
+                self.on_followers(now, job, count);
+                self.abandon_merge(now, job, out);
+            }
             Event::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
             Event::Cancel { jobs } => self.on_cancel(now, jobs, out),
             Event::CancelTasks { job, subtasks } => {
                 self.step_job(now, job, crate::job::Event::Cancel { subtasks }, out);
             }
-            Event::Change { job, change } => self.on_change(job, change, out),
+            Event::Change { job, change } => self.on_change(now, job, change, out),
             Event::Axis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
                     self.commit(ClusterRecord::Axis { boot, offset_ns }, out);
@@ -301,6 +323,9 @@ impl Cluster {
             Event::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
             Event::Forget { node } => self.on_forget(node, out),
         }
+        if is_contact {
+            self.leases.on_contact(now);
+        }
         if changes_nodes {
             self.order.extents.take();
         }
@@ -309,6 +334,7 @@ impl Cluster {
             // How a job ended is not forgotten before those that wait for it are told.
             self.want_paired(now, out);
             self.want_waiting(now, out);
+            self.want_moves(now, out);
             self.forget_ended(now, out);
             self.want_cores(now, out);
             self.want_sync(out);
@@ -331,7 +357,11 @@ impl Cluster {
 
     fn on_due(&mut self, now: Tick, out: &mut Vec<Action>) {
         while let Some(node) = self.leases.take_due(now) {
-            self.on_lease_ended(now, node, out);
+            if self.is_reprieved(now, node) {
+                self.leases.grant(now, node, self.config.lease_ns, &self.config);
+            } else {
+                self.on_lease_ended(now, node, out);
+            }
         }
         while let Some((due, job)) = self.due_jobs.first().copied() {
             if due > now {
@@ -339,7 +369,7 @@ impl Cluster {
             }
             self.due_jobs.remove(&(due, job));
             if self.durable.allocations.contains_key(&job) {
-                self.on_free(now, job, StopReason::TimeLimit, out);
+                self.on_allocation_due(now, job, out);
             } else {
                 self.on_job_due(now, job, out);
             }

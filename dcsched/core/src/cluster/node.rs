@@ -13,6 +13,8 @@ pub(super) struct Link {
     /// It has reported all it has.
     pub settled: bool,
     pub heartbeats: u64,
+    /// When the host was booted.
+    pub booted: Tick,
     /// What it has reported so far, while it registers.
     pub held: BTreeMap<JobId, BTreeSet<SubtaskId>>,
 }
@@ -29,8 +31,10 @@ pub(super) struct LiveNode {
     pub up_seq: u64,
     /// The lease it was told, in ns; 0 once that has ended.
     pub lease_ns: u64,
-    /// Its jobs were told that nothing new starts here.
-    pub is_withdrawn: bool,
+    /// What its jobs were told: [`Cluster::is_ready`] and [`Cluster::is_usable`].
+    pub told_usable: (bool, bool),
+    /// Users whose jobs failed to start here and started elsewhere, and when.
+    pub blamed_by: BTreeMap<u32, Tick>,
     /// Empty before its first registration.
     pub cores: Cores,
     /// Its entry in `Cluster::rooms`.
@@ -57,7 +61,8 @@ impl LiveNode {
             heard: 0,
             up_seq: 0,
             lease_ns: 0,
-            is_withdrawn: true,
+            told_usable: (false, false),
+            blamed_by: BTreeMap::new(),
             cores: Cores::default(),
             room: None,
             speed_permille: 1000,
@@ -94,14 +99,20 @@ impl LiveNode {
         }
     }
 
+    pub fn is_rebooted(&self, registration: &Registration) -> bool {
+        self.incarnation.start > 0 && self.incarnation.boot != registration.incarnation.boot
+    }
+
     pub fn register(&mut self, now: Tick, registration: &Registration, lease_ns: u64) {
+        let booted =
+            if self.is_rebooted(registration) { now } else { now.saturating_sub(registration.up_ns) };
         self.incarnation = registration.incarnation;
         self.cores.set_topology(&registration.topology, registration.memory_max_bytes);
         self.cores.stock.set_all(&registration.devices);
         if registration.speed_permille > 0 {
             self.speed_permille = registration.speed_permille;
         }
-        self.link = Some(Link { settled: false, heartbeats: 0, held: BTreeMap::new() });
+        self.link = Some(Link { settled: false, heartbeats: 0, booted, held: BTreeMap::new() });
         self.heard = now;
         self.lease_ns = lease_ns;
     }
@@ -110,9 +121,21 @@ impl LiveNode {
 impl Cluster {
     /// Whether new work may start on a node.
     pub(super) fn is_usable(&self, id: NodeId) -> bool {
-        let is_ready = |node: &LiveNode| node.is_settled() && node.up_seq <= self.durable_seq;
-        let is_settled = self.nodes.get(&id).is_some_and(is_ready);
-        is_settled && self.durable.nodes.get(&id).is_some_and(|seen| seen.up && seen.drained.is_none())
+        self.is_ready(id) && self.is_in_service(id)
+    }
+
+    /// The steps of a running script may also start on a draining node: the script would never end without them.
+    pub(super) fn is_usable_for(&self, job: JobId, id: NodeId) -> bool {
+        self.is_ready(id) && (self.is_in_service(id) || self.is_step(job))
+    }
+
+    pub(super) fn is_ready(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.is_settled() && node.up_seq <= self.durable_seq)
+    }
+
+    /// Whether a node is neither lost nor drained.
+    pub(super) fn is_in_service(&self, id: NodeId) -> bool {
+        self.durable.nodes.get(&id).is_some_and(|seen| seen.up && seen.drained.is_none())
     }
 
     /// Records are on disk: nodes whose up record is among them may have become usable.

@@ -13,6 +13,7 @@ use super::priority::{FRONT_JOBS, Rank};
 use super::share::Payer;
 use super::{Action, Cluster, JobId};
 use dc_model::Tick;
+use dc_model::cluster::Wants;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -62,6 +63,8 @@ pub(super) struct Line {
     /// Index in [`Order::payers`].
     pub payer: usize,
     pub queue: usize,
+    /// An operator's addition to the priority. Such jobs have their own line, so that they pass their user's others.
+    pub boost: u32,
     /// Indices in [`Order::tallies`] of the limits that its jobs count against.
     pub tallies: Vec<usize>,
     /// The same for jobs in another job's allocation.
@@ -105,8 +108,8 @@ pub(super) struct Order {
     pub extents: OnceCell<Vec<Extent>>,
     pub members: BTreeMap<JobId, Member>,
     pub lines: Vec<Line>,
-    /// By payer and queue.
-    line_index: BTreeMap<(usize, usize), usize>,
+    /// By payer, queue and boost.
+    line_index: BTreeMap<(usize, usize, u32), usize>,
     pub payers: Vec<Payer>,
     /// By account and user.
     pub payer_index: BTreeMap<(usize, u32), usize>,
@@ -144,11 +147,12 @@ impl Order {
     }
 
     /// Finds or creates a line. An unknown queue stands for the first, an unknown account for the root.
-    pub fn line(&mut self, uid: u32, account: &str, queue: &str) -> usize {
+    pub fn line(&mut self, uid: u32, wants: &Wants) -> usize {
+        let (account, queue, boost) = (&wants.ticket.account, &wants.ticket.queue, wants.priority);
         let (account, queue) =
             (self.policy.account(account).unwrap_or(0), self.policy.queue(queue).unwrap_or(0));
         let payer = self.payer(account, uid);
-        if let Some(line) = self.line_index.get(&(payer, queue)) {
+        if let Some(line) = self.line_index.get(&(payer, queue, boost)) {
             return *line;
         }
         let mut scopes = vec![Scope::User(uid), Scope::UserIn(queue, uid), Scope::AccountIn(queue, account)];
@@ -156,6 +160,7 @@ impl Order {
         let line = Line {
             payer,
             queue,
+            boost,
             tallies: scopes.into_iter().map(|scope| self.tally(scope)).collect(),
             step_tally: self.tally(Scope::Steps(uid)),
             hungry: BTreeSet::new(),
@@ -164,7 +169,7 @@ impl Order {
             served: VecDeque::new(),
         };
         self.lines.push(line);
-        self.line_index.insert((payer, queue), self.lines.len() - 1);
+        self.line_index.insert((payer, queue, boost), self.lines.len() - 1);
         self.lines.len() - 1
     }
 
@@ -206,6 +211,12 @@ impl Cluster {
             self.hungry.touched.extend(self.order.members.keys());
             self.order = Order { policy, now: self.order.now, ..Order::default() };
             self.take_up_order(out);
+            for id in self.order.members.keys().copied().collect::<Vec<_>>() {
+                if self.lost_admission(id).is_some() {
+                    self.hold_back(id);
+                }
+                self.look_again(id);
+            }
         }
         (self.order.calendar, self.order.next_pass) = (calendar, 0);
     }
@@ -315,11 +326,10 @@ impl Cluster {
     fn new_member(&mut self, id: JobId) -> Option<Member> {
         let (line, is_step) = match self.durable.jobs.get(&id) {
             Some(kept) => {
-                let (ticket, is_step) =
-                    (&kept.wants.ticket, self.allocation_of(id).is_some_and(|it| it != id));
-                (self.order.line(kept.uid, &ticket.account, &ticket.queue), is_step)
+                let is_step = self.allocation_of(id).is_some_and(|it| it != id);
+                (self.order.line(kept.uid, &kept.wants), is_step)
             }
-            None => (self.order.line(self.durable.allocations.get(&id)?.uid, "", ""), false),
+            None => (self.order.line(self.durable.allocations.get(&id)?.uid, &Wants::default()), false),
         };
         Some(Member { line, load: Load::default(), since: 0, is_step, place: Place::Nowhere })
     }
@@ -333,7 +343,7 @@ impl Cluster {
             Some(_) if kept.is_some_and(|kept| kept.wants.allocation.is_some()) => 0,
             Some(live) => live.parts.cores(),
         };
-        let stored = kept.map_or_else(Load::default, |kept| Load::of(&kept.wants, &kept.record));
+        let stored = kept.map_or_else(Load::default, |kept| Load::of(&kept.wants, kept.record.len()));
         Load { jobs: 1, cores: cores.into(), ..stored }
     }
 }

@@ -39,11 +39,12 @@ pub(super) struct Terms {
     pub size: u64,
     pub share: u64,
     pub queue: u64,
+    pub boost: u64,
 }
 
 impl Terms {
     pub fn sum(self) -> u64 {
-        self.age + self.size + self.share + self.queue
+        self.age + self.size + self.share + self.queue + self.boost
     }
 }
 
@@ -115,6 +116,7 @@ impl Cluster {
             size: self.size_term(id, line),
             share: scaled(policy.share_weight, self.order.payers[line.payer].fair, 1000),
             queue: policy.queues[line.queue].priority,
+            boost: line.boost.into(),
         })
     }
 

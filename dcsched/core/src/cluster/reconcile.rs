@@ -2,6 +2,7 @@
 //! given up and run again; those the scheduler does not want there are killed.
 
 use super::node::LiveNode;
+use super::start_failure::{UNSTARTED, given_up};
 use super::{Action, Cluster, JobId, NodeId, Registration};
 use crate::job::Event as JobEvent;
 use dc_model::cluster::ClusterRecord;
@@ -48,13 +49,17 @@ impl Cluster {
             }
         };
         let live = self.nodes.entry(id).or_insert_with(LiveNode::unheard);
-        let is_other_boot =
-            live.incarnation.start > 0 && live.incarnation.boot != registration.incarnation.boot;
-        if is_other_boot || !live.cores.is_same(&registration.topology) {
-            // After a reboot all that ran there is dead; changed cores cannot be matched with the old ones.
+        let is_changed = !live.cores.is_same(&registration.topology);
+        if is_changed || live.is_rebooted(&registration) {
+            // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
+            // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
-                self.lose_parts(now, job, id, GiveUp::NodeLost, out);
+                if is_changed || !self.is_script(job) {
+                    self.lose_parts(now, job, id, GiveUp::NodeLost, out);
+                }
             }
+        }
+        if is_changed {
             self.lose_holds(id);
         }
         if let Some(live) = self.nodes.get_mut(&id) {
@@ -105,11 +110,17 @@ impl Cluster {
     ) {
         let id = match self.open_job(uuid) {
             Ok(id) => id,
-            Err(remove) => return out.push(Action::Close { node, job: uuid, remove }),
+            Err(remove) => {
+                for Held { subtask, attempt, .. } in held.into_iter().filter(|held| !held.ended) {
+                    out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+                }
+                return out.push(Action::Close { node, job: uuid, remove });
+            }
         };
         let _ = starter;
         self.wake(now, id, out);
         self.set_opened(id, node, true);
+        self.reinstate(now, node, id, &held, out);
         let mut known = BTreeSet::new();
         let mut owed = BTreeSet::new();
         let (mut adoptable, mut ran) = (Vec::new(), Vec::new());
@@ -230,24 +241,19 @@ impl Cluster {
         let Some(live) = self.nodes.get_mut(&node) else { return };
         let Some(link) = live.link.as_mut().filter(|link| !link.settled) else { return };
         link.settled = true;
+        let booted = link.booted;
         let held = std::mem::take(&mut link.held);
         live.outstanding.retain(|id, _| held.contains_key(id));
-        for id in live.jobs.iter().copied().collect::<Vec<_>>() {
-            let none = BTreeSet::new();
-            let known = held.get(&id).unwrap_or(&none);
-            let missing = self.missing(id, node, known);
-            for (subtask, attempt) in missing {
-                let given_up = JobEvent::Ended {
-                    subtask,
-                    attempt,
-                    outcome: Outcome::Signalled(SIGKILL),
-                    ran_ns: 0,
-                    stopped: true,
-                    checkpoint: None,
-                    progress_cells: 0,
-                    result: None,
+        for id in live.jobs.union(&self.uncertain).copied().collect::<Vec<_>>() {
+            let mut missing = self.attempts_on(id, node);
+            missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));
+            for attempt in missing {
+                let outcome = if self.was_lost_in_transit(id, attempt, booted) {
+                    UNSTARTED
+                } else {
+                    Outcome::Signalled(SIGKILL)
                 };
-                self.step_job(now, id, given_up, out);
+                self.step_job(now, id, given_up(attempt, outcome), out);
             }
         }
         let opened = self.nodes.get(&node).map_or_else(BTreeSet::new, |live| live.opened.clone());
@@ -259,14 +265,27 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// Attempts that should run on a node and that it did not report.
-    fn missing(&self, id: JobId, node: NodeId, known: &BTreeSet<SubtaskId>) -> Vec<(SubtaskId, Attempt)> {
+    /// Whether a script's attempt that its node knows nothing of has never begun. A node keeps the job's directory
+    /// otherwise, unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
+    fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
+        self.is_script(id)
+            && booted <= kept.wants.ticket.submitted
+            && attempt.0 >= kept.incidents().attempt_min
+            && live.started.get(&subtask) != Some(&attempt)
+    }
+
+    /// Attempts that should run on a node; of a script also those from before a restart.
+    pub(super) fn attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
         let Some(live) = self.jobs.get(&id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
         let is_there = |part: u32| live.parts.node_of(part) == Some(node);
-        let missing =
-            job.launched_in(is_there).into_iter().filter(|running| !known.contains(&running.subtask));
-        missing.map(|running| (running.subtask, running.attempt)).collect()
+        let unknown = if self.is_script(id) { job.unknown_on(node) } else { Vec::new() };
+        job.launched_in(is_there)
+            .into_iter()
+            .map(|running| (running.subtask, running.attempt))
+            .chain(unknown)
+            .collect()
     }
 
     /// After a restart: this node has reported what it runs, or is lost.

@@ -73,6 +73,13 @@ impl Cluster {
         match report {
             FromStarter::Started { subtask, attempt, from, .. } => {
                 self.step_job(now, id, JobEvent::Started { subtask, attempt, from }, out);
+                if self.is_script(id) {
+                    self.jobs.entry(id).and_modify(|live| _ = live.started.insert(subtask, attempt));
+                }
+                self.note_started(now, node, id, subtask, out);
+            }
+            FromStarter::Paused { length_ns, age_ns } => {
+                self.on_paused(now, node, id, (length_ns, age_ns), out)
             }
             // Cores cannot leave a job before the end of their subtask is reported.
             FromStarter::Vacated { subtask, attempt } if !self.must_yield(id, node) => {
@@ -90,13 +97,27 @@ impl Cluster {
                 usage,
                 ..
             } => {
+                if !stopped
+                    && outcome.is_start_failure()
+                    && self.retry_elsewhere(now, node, id, (subtask, attempt), outcome, out)
+                {
+                    return self.on_end_reported(now, node, id, (subtask, attempt), out);
+                }
+                let outcome = match stopped {
+                    true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED,
+                    true => outcome,
+                    false => self.judged(id, outcome),
+                };
                 if outcome.success() && !stopped {
                     self.measure(node, id, subtask, ran_ns);
                 } else if !stopped {
                     self.note_trouble(node, id, outcome);
                 }
-                if checkpoint.is_some() {
-                    self.jobs.entry(id).and_modify(|live| live.has_checkpoints = true);
+                if let Some(live) = self.jobs.get_mut(&id) {
+                    live.has_checkpoints |= checkpoint.is_some();
+                    live.started.remove(&subtask);
+                    live.last_end = live.last_end.max(now.saturating_sub(usage.age_ns));
+                    self.reported_end = Some(live.last_end);
                 }
                 self.tell_node_memory(now, id, outcome, out);
                 let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
@@ -123,6 +144,7 @@ impl Cluster {
                     was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
                     out,
                 );
+                self.reported_end = None;
                 self.on_end_reported(now, node, id, (subtask, attempt), out);
             }
             FromStarter::Notice { text } => {

@@ -82,7 +82,7 @@ impl Cluster {
                 (Reverse(cores.free()), Reverse(speed), *node)
             };
             let mut rooms: Vec<_> = cores.into_iter().flatten().map(room).collect();
-            rooms.retain(|(free, _, node)| free.0 > 0 && self.is_usable(*node));
+            rooms.retain(|(free, _, node)| free.0 > 0 && self.is_usable_for(id, *node));
             if id != allocation {
                 rooms.sort_unstable();
             }

@@ -121,12 +121,28 @@ impl Cluster {
 
     /// Journals a payer's usage, once it has grown by a core-second.
     pub(super) fn save_usage(&mut self, payer: usize, out: &mut Vec<Action>) {
+        if self.order.payers[payer].unsaved_ns(self.order.now) >= u128::from(SECOND_NS) && self.has_space {
+            self.charge(payer, 0, out);
+        }
+    }
+
+    /// Takes back the charge for a job's cores during this time.
+    pub(super) fn refund(&mut self, id: super::JobId, ns: u64, out: &mut Vec<Action>) {
+        if let Some(member) = self.order.members.get(&id).filter(|member| ns > 0 && member.load.cores > 0) {
+            self.charge(
+                self.order.lines[member.line].payer,
+                member.load.cores.saturating_mul(ns / MS_NS as u64),
+                out,
+            );
+        }
+    }
+
+    fn charge(&mut self, payer: usize, refund_ms: u64, out: &mut Vec<Action>) {
         let Order { now, policy, payers, .. } = &mut self.order;
         let payer = &mut payers[payer];
-        if payer.unsaved_ns(*now) < u128::from(SECOND_NS) || !self.has_space {
-            return;
-        }
-        let consumed = payer.consumed(*now, policy.half_life_ns);
+        let mut consumed = payer.consumed(*now, policy.half_life_ns);
+        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms);
+        consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
         (payer.saved, payer.unsaved_ns, payer.since) = (consumed, 0, *now);
         let (account, uid) = (policy.accounts[payer.account].name.clone(), payer.uid);
         self.commit(ClusterRecord::Charged { account, uid, consumed }, out);

@@ -59,7 +59,7 @@ impl Cluster {
     /// Lines about a job's queue, priority and predicted time.
     pub(super) fn explain_order(&self, id: JobId) -> Option<String> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
-        let terms @ Terms { age, size, share, queue } = self.terms(id)?;
+        let terms @ Terms { age, size, share, queue, boost } = self.terms(id)?;
         let (policy, ticket) = (&self.order.policy, &kept.wants.ticket);
         let line = self.order.line_of(id)?;
         let payer = &self.order.payers[line.payer];
@@ -72,7 +72,9 @@ impl Cluster {
         };
         let account =
             if ticket.account.is_empty() { String::new() } else { format!(" in account {}", ticket.account) };
-        let mut text = format!("priority {}\n", terms.sum());
+        let by_operator =
+            if boost > 0 { format!(", of which {boost} by an operator") } else { String::new() };
+        let mut text = format!("priority {}{by_operator}\n", terms.sum());
         for (name, value, why) in [
             ("age", age, shown(self.age_ns(id, line)).to_string()),
             (

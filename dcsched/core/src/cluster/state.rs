@@ -1,21 +1,24 @@
 //! The durable state of a cluster as bytes, for snapshots; and as text, in the order of its numbers, for tests.
 
 use super::durable::{Allocation, Durable, Kept, Over, Replayed, Seen};
+use super::incidents::Incidents;
 use super::job::{LiveJob, State};
 use super::{Cluster, Config, JobId};
 use crate::job::{self, JobSpec};
+use dc_model::EndState;
 use dc_model::cluster::{AllocationWants, Wants};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{CpuSet, Device, JobUuid, Pieces, Tick};
 use std::fmt::Write as _;
 
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
+/// Without restores, incidents and shared chunks of job records.
+const VERSION_2: u16 = 2;
 /// The first release's: without points in time, reasons of ends, and allocations.
 const VERSION_1: u16 = 1;
 
 impl Cluster {
-    /// The state after all records up to [`Cluster::seq`]. Job records are shared and not copied: those of a
-    /// hundred thousand jobs take some hundred MB.
+    /// The state after all records up to [`Cluster::seq`]. Large job records are shared and not copied.
     #[must_use]
     pub fn state(&self) -> Pieces {
         let mut state = Pieces::new();
@@ -28,6 +31,7 @@ impl Cluster {
         w.raw(&boot);
         w.u64(offset_ns);
         self.durable.history.encode(w);
+        w.u64(self.durable.restored);
         w.u32(self.durable.nodes.len() as u32);
         for (id, seen) in &self.durable.nodes {
             w.u32(*id);
@@ -38,6 +42,7 @@ impl Cluster {
             seen.home.iter().for_each(|home| w.raw(home));
         }
         w.u32(self.durable.jobs.len() as u32);
+        let mut put_record = self.durable.records.encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
         let mut live = self.jobs.iter().peekable();
         for (id, kept) in &self.durable.jobs {
@@ -47,11 +52,12 @@ impl Cluster {
             w.raw(&kept.key);
             w.u32(kept.uid);
             w.sized(|w| kept.wants.encode(w));
-            w.u32(kept.record.len() as u32);
-            state.push(&kept.record);
+            put_record(&mut state, &kept.record);
             put_times(state.writer(), kept);
             let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| &**live), kept);
             let w = state.writer();
+            w.u8(u8::from(kept.incidents.is_some()));
+            kept.incidents.iter().for_each(|incidents| incidents.encode(w));
             w.u8(u8::from(of_job.is_some()));
             match of_job {
                 Some(State::Open(durable)) => durable.encode(w),
@@ -90,6 +96,9 @@ impl Cluster {
             durable.axis = (axis != Default::default()).then_some(axis);
             durable.history = super::history::History::decode(r)?;
         }
+        if version > VERSION_2 {
+            durable.restored = r.u64()?;
+        }
         for _ in 0..r.count(13)? {
             let (id, name) = (r.u32()?, text(r)?);
             let (bits, reason) = (r.u8()?, text(r)?);
@@ -103,8 +112,12 @@ impl Cluster {
         for _ in 0..r.count(54)? {
             let (id, uuid, key, uid) = (r.u64()?, JobUuid(r.array()?), r.array()?, r.u32()?);
             let wants = Box::new(Wants::from_bytes(r.bytes()?)?);
-            let record: std::sync::Arc<[u8]> = r.bytes()?.into();
+            let records = &mut durable.records;
+            let record =
+                if version > VERSION_2 { records.decode(r)? } else { records.insert(r.bytes()?.into()) };
             let (began, over) = if version > VERSION_1 { get_times(r)? } else { (None, None) };
+            let incidents =
+                if version > VERSION_2 && r.bool()? { Some(Box::new(Incidents::decode(r)?)) } else { None };
             let state = if r.bool()? { Some(job::Durable::decode(r)?) } else { None };
             let past = state.as_ref().and_then(job::Past::of);
             let replayed = match state {
@@ -112,7 +125,8 @@ impl Cluster {
                 // A job that has ended decides nothing more, and its record is not decoded.
                 Some(_) if past.is_some() => past.map(Replayed::Past),
                 Some(state) => {
-                    let spec = spec(&wants, &record).ok_or(DecodeError::Impossible("job record"))?;
+                    let spec =
+                        spec(&wants, &records.get(&record)).ok_or(DecodeError::Impossible("job record"))?;
                     if spec.needs.len() != state.entries.len() || spec.is_gang() != state.gang.is_some() {
                         return Err(DecodeError::Impossible("state of a job"));
                     }
@@ -122,7 +136,7 @@ impl Cluster {
             if id > last.0 {
                 return Err(DecodeError::Impossible("number of a job"));
             }
-            durable.insert_job(id, Kept { uuid, key, uid, wants, record, began, over, replayed });
+            durable.insert_job(id, Kept { uuid, key, uid, wants, record, incidents, began, over, replayed });
         }
         if version > VERSION_1 {
             for _ in 0..r.count(50)? {
@@ -152,6 +166,7 @@ impl Cluster {
         for (id, kept) in &self.durable.jobs {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", kept.uuid, kept.key, kept.uid);
             let _ = writeln!(text, "began {:?} over {:?}", kept.began, kept.over);
+            text.extend(kept.incidents.iter().map(|incidents| format!("{incidents:?}\n")));
             match job_state(self.jobs.get(id).map(Box::as_ref), kept) {
                 Some(State::Open(durable)) => text += &durable.projection(),
                 Some(State::Past(past)) => {
@@ -198,9 +213,13 @@ fn get_allocation(r: &mut Reader<'_>) -> Result<(JobId, Allocation), DecodeError
 
 /// When a job began and ended, and why.
 fn put_times(w: &mut Writer, kept: &Kept) {
-    w.u8(u8::from(kept.began.is_some()) | u8::from(kept.over.is_some()) << 1);
+    let state = kept.over.as_ref().and_then(|over| over.state);
+    w.u8(u8::from(kept.began.is_some())
+        | u8::from(kept.over.is_some()) << 1
+        | u8::from(state.is_some()) << 2);
+    state.iter().for_each(|state| w.u8(*state as u8));
     kept.began.iter().for_each(|at| w.u64(*at));
-    if let Some(Over { at, reason }) = &kept.over {
+    if let Some(Over { at, reason, .. }) = &kept.over {
         w.u64(*at);
         w.bytes(reason.as_bytes());
     }
@@ -208,11 +227,12 @@ fn put_times(w: &mut Writer, kept: &Kept) {
 
 fn get_times(r: &mut Reader<'_>) -> Result<(Option<Tick>, Option<Over>), DecodeError> {
     let bits = r.u8()?;
-    if bits > 3 {
+    if bits > 7 {
         return Err(DecodeError::Impossible("times of a job"));
     }
+    let state = if bits & 4 != 0 { Some(EndState::from_number(r.u8()?)?) } else { None };
     let began = if bits & 1 != 0 { Some(r.u64()?) } else { None };
-    let over = if bits & 2 != 0 { Some(Over { at: r.u64()?, reason: text(r)? }) } else { None };
+    let over = if bits & 2 != 0 { Some(Over { at: r.u64()?, reason: text(r)?, state }) } else { None };
     Ok((began, over))
 }
 

@@ -2,6 +2,7 @@
 
 use super::allocation::LiveAllocation;
 use super::durable::Kept;
+use super::outage::DEFERRAL_NS;
 use super::{Action, Cluster, JobId, NodeId, Request, Submission, Told};
 use crate::job::{Event as JobEvent, Job, JobPhase, Most};
 use dc_model::cluster::ClusterRecord;
@@ -61,9 +62,20 @@ impl Cluster {
             record: job.record.clone(),
         };
         let Submission { uuid, key, uid, wants, record: bytes, told } = job;
+        let stored = self.durable.records.insert(bytes);
         self.durable.insert_job(
             id,
-            Kept { uuid, key, uid, wants, record: bytes, began: None, over: None, replayed: None },
+            Kept {
+                uuid,
+                key,
+                uid,
+                wants,
+                record: stored,
+                incidents: None,
+                began: None,
+                over: None,
+                replayed: None,
+            },
         );
         if self.durable.begin_allocation(id) {
             self.allocations.insert(id, LiveAllocation::default());
@@ -112,8 +124,18 @@ impl Cluster {
 
     /// Handles a job's deadlines that have passed.
     pub(super) fn on_job_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let may_be_paused = self.is_out_of_touch(now, id);
+        // A step's dcrun is paused with its script.
+        let may_be_cut_off = self.is_isolated(now)
+            || self.allocation_of(id).is_some_and(|script| self.is_out_of_touch(now, script));
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let is_due = |due: Option<Tick>| due.is_some_and(|due| due <= now);
+        if may_be_paused && is_due(live.time_due) {
+            live.time_due = Some(now + DEFERRAL_NS);
+        }
+        if may_be_cut_off && is_due(live.orphan_due) {
+            live.orphan_due = Some(now + self.config.client_lost_ns.max(DEFERRAL_NS));
+        }
         let (orphan, time) = (is_due(live.orphan_due), is_due(live.time_due));
         if orphan {
             live.orphan_due = None;
@@ -157,6 +179,15 @@ impl Cluster {
             live.trouble = why;
         }
         self.step_job(now, id, JobEvent::Stop { reason }, out);
+        self.abandon_merge(now, id, out);
+    }
+
+    /// A job that is being stopped does not wait for a merge that no command is doing.
+    pub(super) fn abandon_merge(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let unfollowed = self.job(id).filter(|view| view.waits_for_merge() && view.followers() == 0);
+        if unfollowed.is_some_and(|view| matches!(view.phase(), JobPhase::Stopping(_))) {
+            self.step_job(now, id, JobEvent::MergeEnded { status: exit::DC_ERROR }, out);
+        }
     }
 
     /// The disk is full, or has space again.
@@ -179,7 +210,9 @@ impl Cluster {
             // Whatever made it refuse jobs may be repaired.
             self.jobs.values_mut().for_each(|live| {
                 live.refused_by.remove(&node);
+                live.suspects.remove(&node);
             });
+            self.nodes.entry(node).and_modify(|there| there.blamed_by.clear());
             self.is_dirty = true;
         }
         if seen.drained.as_ref() == drain.then_some(&reason) {
@@ -242,7 +275,9 @@ impl Cluster {
             ));
         }
         let nodes_min = job.wants.holds.as_ref().map_or(wants.nodes_min, |holds| holds.nodes.nodes_min);
-        let held = allocation.and_then(|id| self.durable.allocations.get(&id)).map(|held| held.holds.len());
+        let held = allocation
+            .and_then(|id| self.durable.allocations.get(&id))
+            .map(|held| held.holds.len() + held.missing());
         let nodes = held.unwrap_or_else(|| self.extent(queue).nodes + self.sizes_on_demand(queue).len());
         if nodes_min as usize > nodes {
             return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));

@@ -7,11 +7,11 @@ use dc_model::cluster::{Change, Ticket};
 use std::collections::BTreeMap;
 
 impl Cluster {
-    /// Whether all these jobs together can get the queue and account of a change. An error is one line.
-    pub fn check_transfers(&mut self, jobs: &[JobId], change: &Change) -> Result<(), String> {
-        let Some(named) = &change.ticket else { return Ok(()) };
+    /// Whether all these jobs together can get the queue and account of their changes. An error is one line.
+    pub fn check_transfers(&mut self, changes: &[(JobId, Change)]) -> Result<(), String> {
         let mut arrived = BTreeMap::new();
-        jobs.iter().try_for_each(|id| {
+        changes.iter().try_for_each(|(id, change)| {
+            let Some(named) = &change.ticket else { return Ok(()) };
             let checked = self
                 .resubmission(*id, change, named)
                 .and_then(|job| self.check_arrival(*id, &job, &mut arrived));
@@ -41,8 +41,9 @@ impl Cluster {
             return Err(format!("it has the queue and account of its allocation {outer}"));
         }
         let awake = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
-        let spec =
-            awake.or_else(|| self.spec_of?(&kept.wants, &kept.record)).ok_or("its record cannot be read")?;
+        let spec = awake
+            .or_else(|| self.spec_of?(&kept.wants, &self.durable.records.get(&kept.record)))
+            .ok_or("its record cannot be read")?;
         let (mut wants, old) = (kept.wants.clone(), &kept.wants.ticket);
         change.apply(&mut wants);
         let [queue, account] = [(&named.queue, &old.queue), (&named.account, &old.account)]
@@ -52,11 +53,11 @@ impl Cluster {
         let queue = self.enter_queue(kept.uid, &mut wants, &spec.options)?;
         if spec.options.array.is_some() && time_limit_ns(&wants) != limit_ns {
             return Err(format!(
-                "its tasks have no time limit, and queue {} needs one: add time=TIME for the whole array",
+                "its tasks have no time limit, and queue {} needs one: add time=TIME",
                 wants.ticket.queue
             ));
         }
-        let (record, told) = (kept.record.clone(), Told::Small(Box::new(spec)));
+        let (record, told) = (self.durable.records.get(&kept.record), Told::Small(Box::new(spec)));
         let mut job = Submission { uuid: kept.uuid, key: kept.key, uid: kept.uid, wants, record, told };
         self.stamp(&mut job, queue);
         self.check_fits(&job)?;
@@ -70,8 +71,8 @@ impl Cluster {
         job: &Submission,
         arrived: &mut BTreeMap<usize, Load>,
     ) -> Result<(), String> {
-        let (ticket, load) = (&job.wants.ticket, Load::of(&job.wants, &job.record));
-        let line = self.order.line(job.uid, &ticket.account, &ticket.queue);
+        let (ticket, load) = (&job.wants.ticket, Load::of(&job.wants, job.record.len()));
+        let line = self.order.line(job.uid, &job.wants);
         let (line, old) = (&self.order.lines[line], self.order.line_of(id));
         for at in line.tallies.iter().filter(|at| old.is_none_or(|old| !old.tallies.contains(at))) {
             let before = arrived.entry(*at).or_default();

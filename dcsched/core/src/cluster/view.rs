@@ -9,6 +9,7 @@ use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{NodeState, Wants};
 use dc_model::codec::Writer;
 use dc_model::{Counts, CpuSet, JobUuid, Tick};
+use dc_model::{EndState, SubtaskId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ pub struct JobView<'a> {
     pub id: JobId,
     kept: &'a Kept,
     live: &'a LiveJob,
+    records: &'a super::records::Records,
 }
 
 impl<'a> JobView<'a> {
@@ -39,8 +41,36 @@ impl<'a> JobView<'a> {
 
     /// Its job record, as spool has it.
     #[must_use]
-    pub fn record(&self) -> &'a Arc<[u8]> {
-        &self.kept.record
+    pub fn record(&self) -> Arc<[u8]> {
+        self.records.get(&self.kept.record)
+    }
+
+    /// Whether it is a batch script, or an array that has begun and not ended.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        self.wants().holds.is_some() || self.job().is_some_and(|job| job.spec().options.array.is_some())
+    }
+
+    #[must_use]
+    pub fn time_limit_ns(&self) -> Option<u64> {
+        super::predict::time_limit_ns(self.wants())
+    }
+
+    #[must_use]
+    pub fn interruption(&self, subtask: SubtaskId) -> Option<super::Interruption> {
+        self.kept.incidents().interruptions.get(&subtask).copied()
+    }
+
+    /// How often a script, or any task of an array, was launched again after an interruption.
+    #[must_use]
+    pub fn reruns(&self) -> u64 {
+        self.kept.incidents().interruptions.values().map(|it| u64::from(it.reruns)).sum()
+    }
+
+    /// Its state, given the status of its end.
+    #[must_use]
+    pub fn end_state(&self, status: u8) -> EndState {
+        self.kept.over.as_ref().and_then(|over| over.state).unwrap_or(EndState::of_status(status))
     }
 
     /// Its state machine, once it has begun and until it has ended.
@@ -98,7 +128,7 @@ impl<'a> JobView<'a> {
 
     #[must_use]
     pub fn ended(&self) -> Option<Tick> {
-        self.live.ended
+        self.live.ended.or(self.kept.over.as_ref().map(|over| over.at))
     }
 
     /// Cores it has, and the number of nodes they are on.
@@ -204,7 +234,12 @@ impl<'a> NodeView<'a> {
 impl Cluster {
     #[must_use]
     pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
-        Some(JobView { id, kept: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
+        Some(JobView {
+            id,
+            kept: self.durable.jobs.get(&id)?,
+            live: self.jobs.get(&id)?,
+            records: &self.durable.records,
+        })
     }
 
     /// What an allocation holds, by node; `None` once it has ended.
@@ -231,10 +266,22 @@ impl Cluster {
         self.durable.by_uuid.get(&uuid).copied()
     }
 
-    /// Whether all connected nodes have refused this job.
+    /// The highest job number given so far.
     #[must_use]
-    pub fn is_refused(&self, id: JobId) -> bool {
-        self.nodes().filter(NodeView::is_connected).all(|node| self.cannot_run(node.id, id))
+    pub fn last_job(&self) -> JobId {
+        self.durable.last_job
+    }
+
+    /// The time of the newest submission among the jobs that are kept.
+    #[must_use]
+    pub fn last_submission(&self) -> Option<Tick> {
+        self.durable.jobs.values().map(|kept| kept.wants.ticket.submitted).max()
+    }
+
+    /// [`Cluster::last_job`] after the latest restore; 0: there was none.
+    #[must_use]
+    pub fn restored(&self) -> JobId {
+        self.durable.restored
     }
 
     /// All jobs that are known, by number.

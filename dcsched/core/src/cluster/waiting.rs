@@ -82,12 +82,16 @@ impl Cluster {
         let named = self.user_and_name(id);
         self.waiting.names.extend(named);
         self.note_pairs(id);
+        let is_barred = self.lost_admission(id).is_some();
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
             return false;
         };
         // One that was held back is let go by `want_waiting`.
         let waits = &kept.wants.waits;
-        live.is_held_back |= waits.is_requeued || !waits.is_empty() && kept.began.is_none();
+        live.is_held_back |= waits.is_requeued
+            || is_barred
+            || waits.held != Hold::No
+            || !waits.is_empty() && kept.began.is_none();
         if !live.is_held_back {
             return false;
         }
@@ -120,7 +124,7 @@ impl Cluster {
     /// A job's user and name, unless it is in another job's allocation.
     fn user_and_name(&self, id: JobId) -> Option<Named> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
-        Some((kept.uid, (self.waiting.name_of?)(&kept.record)?, id))
+        Some((kept.uid, (self.waiting.name_of?)(&self.durable.records.get(&kept.record))?, id))
     }
 
     /// A job has begun: others may wait for that.
@@ -167,7 +171,7 @@ impl Cluster {
             if let Some(why) = never {
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if self.waits_for(id).is_none() {
-                self.let_go(id);
+                self.let_go(now, id, out);
             }
         }
     }
@@ -192,13 +196,16 @@ impl Cluster {
     }
 
     /// A job that waited gets its place in the queue.
-    fn let_go(&mut self, id: JobId) {
+    fn let_go(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_held_back = false;
         if live.job.is_none() {
             self.fall_asleep(id);
         } else {
-            self.note_appetite(id);
+            self.apply_rules(now, id, out);
+        }
+        if self.lacks_nodes(id) && self.runs(id) {
+            self.hungry.insert(id);
         }
     }
 
@@ -212,6 +219,9 @@ impl Cluster {
             Hold::No => {}
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
             Hold::ByOperator => return Some("held by an operator".to_owned()),
+        }
+        if let Some(why) = self.lost_admission(id) {
+            return Some(format!("held: {why}; dcctl update {id} queue=NAME or account=NAME moves it"));
         }
         if let Some(after) = waits.after.iter().find(|after| !self.is_paired(id, after)) {
             let others = match waits.after.len() - 1 {

@@ -6,8 +6,6 @@ use super::on::SIGTERM;
 use super::{Job, JobPhase, Phase, is_unfinished};
 use dc_model::{Outcome, Record, SubtaskId};
 
-pub(super) const CANCELLED: Outcome = Outcome::Signalled(SIGTERM);
-
 impl Job {
     pub(super) fn on_cancel(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
         if self.durable.phase != JobPhase::Running || self.gang.is_some() {
@@ -16,7 +14,7 @@ impl Job {
         for subtask in subtasks.iter().copied() {
             let entry = self.durable.entries.get(subtask.index()).filter(|entry| is_unfinished(entry.phase));
             let Some(attempt) = entry.map(|entry| entry.attempt) else { continue };
-            let (outcome, checkpoint) = (CANCELLED, None);
+            let (outcome, checkpoint) = (Outcome::CANCELLED, None);
             self.commit(
                 Record::AttemptFailed {
                     subtask,

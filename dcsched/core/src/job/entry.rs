@@ -1,6 +1,5 @@
 //! One subtask's durable state, and the only place where a record changes it (docs/job-states.md).
 
-use super::cancel::CANCELLED;
 use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -120,14 +119,16 @@ impl Entry {
             (Phase::Merging, Record::Epoch { .. }) => Phase::Computed,
             (phase, Record::Epoch { .. }) => phase,
 
-            (Phase::Waiting, Record::Granted { attempt, .. })
-                if self.attempt.0.checked_add(1) == Some(attempt.0) =>
-            {
+            (Phase::Waiting, Record::Granted { attempt, .. }) if *attempt > self.attempt => {
                 self.attempt = *attempt;
                 Phase::Granted
             }
-            (Phase::Granted, Record::Launched { attempt, rank, node, .. }) if is_current(attempt) => {
-                (self.rank, self.node) = (*rank, *node);
+            // In a cluster, an attempt that was given up may turn out to have ended.
+            (phase @ (Phase::Waiting | Phase::Granted), Record::Launched { attempt, rank, node, .. })
+                if phase == Phase::Granted && is_current(attempt)
+                    || *node != 0 && (Attempt(1)..=self.attempt).contains(attempt) =>
+            {
+                (self.attempt, self.rank, self.node) = (*attempt, *rank, *node);
                 self.last = None;
                 self.set_from(None);
                 Phase::Computing
@@ -152,9 +153,9 @@ impl Entry {
             }
             (
                 Phase::Waiting | Phase::Granted,
-                Record::AttemptFailed { attempt, outcome: CANCELLED, retry: false, .. },
+                Record::AttemptFailed { attempt, outcome: Outcome::CANCELLED, retry: false, .. },
             ) if is_current(attempt) => {
-                self.last = Some(CANCELLED);
+                self.last = Some(Outcome::CANCELLED);
                 Phase::Failed
             }
             // It is unknown whether it was launched.

@@ -130,6 +130,12 @@ pub enum Event {
         cpus: CpuSet,
         node: u32,
     },
+    /// A node announces the end of a script's attempt that was given up. It counts again if its subtask still waits.
+    Reinstated {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        node: u32,
+    },
     /// Every node has reported or is lost: attempts still unknown since [`Event::TakeUp`] are not running.
     GiveUpUnknown {
         /// Only attempts whose launch on this node is in the journal; `None`: all.
@@ -209,6 +215,12 @@ pub enum Action {
         part: u32,
         /// Indices into the cores of its topology, rising.
         cores: Vec<u32>,
+    },
+    /// A script's attempt has begun, and the next record gives it up. Only in a cluster.
+    Interrupted {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        node: u32,
     },
     StartStarter,
     Merge,

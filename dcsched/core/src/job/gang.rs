@@ -198,7 +198,7 @@ impl Job {
         let count = gang.subtasks();
         if count > 0 && self.live.queue().waiting_count() == count {
             while let Some(subtask) = self.live.queue().first_waiting() {
-                let attempt = self.durable.entries[subtask.index()].attempt.next();
+                let attempt = self.next_attempt(subtask);
                 self.commit(Record::Granted { subtask, attempt }, out);
                 self.live.on_granted(subtask, self.durable.seq);
             }

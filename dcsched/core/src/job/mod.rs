@@ -28,6 +28,7 @@ mod pause;
 mod queue;
 mod resize;
 mod restart;
+mod rules;
 mod running;
 mod sizes;
 mod spec;
@@ -43,6 +44,7 @@ pub use gang_lists::lists;
 pub use parts::{Appetite, Spread};
 pub use past::Past;
 pub use restart::is_worthwhile;
+pub(crate) use rules::Rules;
 pub use running::Running;
 pub use spec::{JobSpec, Most, Need};
 
@@ -92,6 +94,11 @@ pub struct Job {
     failed: usize,
     finished: bool,
     is_paused: bool,
+    rules: Rules,
+    /// The highest attempt of each subtask that has gone back to an earlier one.
+    superseded: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
+    /// Why the job was stopped, once it has ended.
+    stopped_for: Option<dc_model::StopReason>,
     /// See [`Event::Yield`].
     yields: bool,
     most: Most,
@@ -164,6 +171,9 @@ impl Job {
             failed: 0,
             finished: false,
             is_paused: false,
+            rules: Rules::default(),
+            stopped_for: None,
+            superseded: Default::default(),
             yields: false,
             observed: resize::Observed::default(),
         };
@@ -255,6 +265,7 @@ impl Job {
             Event::Ran { subtask, attempt, rank, cpus, node } => {
                 self.on_ran((subtask, attempt), rank, cpus, node, out)
             }
+            Event::Reinstated { subtask, attempt, node } => self.on_reinstated(subtask, attempt, node, out),
             Event::GiveUpUnknown { node } => self.on_give_up_unknown(node, out),
         }
     }

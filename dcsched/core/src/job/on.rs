@@ -84,6 +84,9 @@ impl Job {
             return self.on_gang_ended(subtask, end.clone(), out);
         }
         let further = self.live.on_reached(subtask, end.progress_cells);
+        if end.stopped && end.outcome.is_start_failure() {
+            return self.put_back(subtask, attempt, GiveUp::Stopped, out);
+        }
         if end.stopped {
             return self.give_up(subtask, attempt, GiveUp::Stopped, out);
         }
@@ -199,7 +202,7 @@ impl Job {
 
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
-    pub(super) fn is_heard(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub(crate) fn is_heard(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.is_running(subtask, attempt) && !self.is_cancelled(subtask) && !self.has_ended_in_gang(subtask)
             || self.is_unknown(subtask, attempt)
                 && self.durable.entries[subtask.index()].phase == super::Phase::Computing

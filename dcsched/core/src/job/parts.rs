@@ -83,7 +83,7 @@ impl Job {
     /// How much more it could use now. Looks at a few numbers only.
     #[must_use]
     pub fn appetite(&self) -> Appetite {
-        if self.durable.phase != JobPhase::Running {
+        if self.durable.phase != JobPhase::Running || self.rules.is_held {
             return Appetite::default();
         }
         if let Some(gang) = &self.gang {
@@ -124,10 +124,14 @@ impl Job {
         }
         if why == GiveUp::StarterLost {
             self.live.starter_losses += 1;
-            if self.live.starter_losses > STARTER_LOSSES_MAX {
+            if self.has_lost_too_many_starters() {
                 self.on_stop(StopReason::Error, out);
             }
         }
+    }
+
+    pub(crate) fn has_lost_too_many_starters(&self) -> bool {
+        self.live.starter_losses > STARTER_LOSSES_MAX
     }
 
     pub(super) fn on_yield(&mut self, node: Option<u32>, out: &mut Vec<Action>) {
@@ -145,7 +149,7 @@ impl Job {
         if !self.spec.releases {
             return;
         }
-        let is_over = self.durable.phase != JobPhase::Running || self.is_paused;
+        let is_over = self.durable.phase != JobPhase::Running || self.is_paused || self.rules.is_held;
         let released = match &mut self.gang {
             Some(gang) => gang.release(is_over || self.live.is_drained()),
             None => self.live.release(is_over),

@@ -142,6 +142,18 @@ impl Job {
         if self.is_cancelled(subtask) {
             return self.live.on_ended(subtask);
         }
+        if !self.on_interrupted(subtask, out) {
+            self.put_back(subtask, attempt, why, out);
+        }
+    }
+
+    pub(super) fn put_back(
+        &mut self,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        why: GiveUp,
+        out: &mut Vec<Action>,
+    ) {
         self.live.on_ended(subtask);
         self.commit(Record::GivenUp { subtask, attempt, why }, out);
         self.live.wait(&self.spec, subtask);

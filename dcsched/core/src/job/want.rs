@@ -14,7 +14,9 @@ impl Job {
     /// Makes all proposals.
     pub(super) fn want(&mut self, out: &mut Vec<Action>) {
         if self.durable.phase == JobPhase::Running && !self.is_paused {
-            if self.gang.is_some() {
+            if self.rules.is_held {
+                // Only the merge may follow.
+            } else if self.gang.is_some() {
                 self.want_gang(out);
             } else {
                 self.want_postponed();
@@ -36,7 +38,7 @@ impl Job {
             return;
         }
         while let Some(subtask) = self.live.next_to_grant() {
-            let attempt = self.durable.entries[subtask.index()].attempt.next();
+            let attempt = self.next_attempt(subtask);
             self.commit(Record::Granted { subtask, attempt }, out);
             self.live.on_granted(subtask, self.durable.seq);
         }
@@ -121,7 +123,10 @@ impl Job {
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
             JobPhase::Running if self.live.is_drained() => self.status_of_subtasks(),
-            JobPhase::Stopping(reason) => self.status_of(reason),
+            JobPhase::Stopping(reason) => {
+                self.stopped_for = Some(reason);
+                self.status_of(reason)
+            }
             JobPhase::Merged => exit::OK,
             JobPhase::Merging => match self.live.merge_failed {
                 Some(status) => status,

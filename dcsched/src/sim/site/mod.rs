@@ -236,7 +236,7 @@ impl Site {
 
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
         let Some(view) = self.core.job(job) else { return };
-        let Some(work) = Work::decode(view.record()) else { return };
+        let Some(work) = Work::decode(&view.record()) else { return };
         let running = Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()) };
         self.running.insert((self.now.saturating_add(work.takes_ns), view.uuid(), subtask), running);
         self.seen.push((self.now, Seen::Launched(job, node)));

@@ -1,0 +1,63 @@
+//! Suspends all descendants of the starter: by the freezer of cgroup v2, which they cannot notice, else by SIGSTOP.
+//! The freezer of cgroup v1 is not used, because its processes do not die of SIGKILL.
+
+use crate::process::calls::PidFd;
+use crate::process::{children, work};
+use nix::libc::{SIGCONT, SIGSTOP};
+use nix::unistd::{Pid, getpid};
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+/// Passes over the process tree in search of processes that were forked meanwhile.
+const PASSES_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub struct Freezer {
+    groups: Vec<PathBuf>,
+    /// Without the processes that were stopped already: they stay so.
+    stopped: HashSet<Pid>,
+}
+
+impl Freezer {
+    /// Returns whether the group is frozen. This process must not be in it.
+    pub fn freeze(&mut self, group: &Path) -> bool {
+        let file = group.join("cgroup.freeze");
+        std::fs::write(&file, "1").map(|()| self.groups.push(file)).is_ok()
+    }
+
+    /// Parents are stopped first and continued last, so that shells do not see their children stop.
+    pub fn stop_descendants(&mut self) {
+        for _ in 0..PASSES_MAX {
+            let count = self.stopped.len();
+            for pid in children::descendants(getpid()) {
+                if !work::is_stopped(pid) && signal(pid, SIGSTOP) {
+                    self.stopped.insert(pid);
+                }
+            }
+            if self.stopped.len() == count {
+                return;
+            }
+        }
+    }
+
+    pub fn thaw(&mut self) {
+        for file in self.groups.drain(..) {
+            // Fails if the group is gone.
+            let _ = std::fs::write(file, "0");
+        }
+        let stopped = std::mem::take(&mut self.stopped);
+        if !stopped.is_empty() {
+            for pid in children::descendants(getpid()).into_iter().rev().filter(|pid| stopped.contains(pid)) {
+                signal(pid, SIGCONT);
+            }
+        }
+    }
+}
+
+/// The pid may have been reused, so the process is opened first and then checked to be a descendant.
+fn signal(pid: Pid, signal: i32) -> bool {
+    PidFd::open(pid).is_ok_and(|process| {
+        let mut ancestors = std::iter::successors(children::parent_of(pid), |pid| children::parent_of(*pid));
+        ancestors.any(|ancestor| ancestor == getpid()) && process.signal(signal).is_ok()
+    })
+}

@@ -1,0 +1,183 @@
+//! Jobs that fail to start on a node are tried on others. If they start there, the first node is to blame, and it is
+//! drained once that has happened to several users. docs/cluster-states.md has the table.
+
+use super::{Action, Cluster, JobId, NodeId};
+use crate::job::Event as JobEvent;
+use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
+
+/// After failing on so many nodes, the job is taken to be at fault.
+const NODES_TRIED_MAX: usize = 8;
+const USERS_TO_DRAIN: usize = 2;
+/// How long a failure counts against a node.
+const BLAME_NS: u64 = 3_600_000_000_000;
+/// Keeps the reason of a drain within its record.
+const WHY_CHARS_MAX: usize = 200;
+
+/// Stands for an attempt that was ordered and never executed.
+pub(super) const UNSTARTED: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
+
+/// The end of an attempt that does not count as a failure.
+pub(super) fn given_up((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome) -> JobEvent {
+    JobEvent::Ended {
+        subtask,
+        attempt,
+        outcome,
+        ran_ns: 0,
+        stopped: true,
+        checkpoint: None,
+        progress_cells: 0,
+        result: None,
+    }
+}
+
+impl Cluster {
+    /// Whether the nodes that have not refused a job are too few for it, or too many have.
+    #[must_use]
+    pub fn is_refused(&self, id: JobId) -> bool {
+        !self.has_other_nodes(id, |_| true)
+    }
+
+    fn has_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
+        let Some(most) = live.job.as_ref().map(|job| job.most()) else { return false };
+        let wants = kept.wants.holds.as_ref().map_or(&kept.wants.nodes, |holds| &holds.nodes);
+        let is_step = self.is_step(id);
+        let cores = |(node, there): (&NodeId, &super::node::LiveNode)| {
+            let pool = if is_step { self.pool(id, *node)? } else { &there.cores };
+            let cores = if is_step { pool.all_carved() } else { pool.all() };
+            let is_in_queue = || self.order.line_of(id).is_none_or(|line| self.queue_has(line.queue, *node));
+            let suits = (is_step || self.is_in_service(*node) && is_in_queue())
+                && wants.allows(self.name_of(*node))
+                && !self.cannot_run(*node, id)
+                && self.is_equipped(id, *node)
+                && cores >= most.cores
+                && pool.memory_bytes() >= most.mem_bytes;
+            (suits && counts(*node)).then_some(u64::from(cores - cores % most.cores))
+        };
+        let (nodes, cores) =
+            self.nodes.iter().filter_map(cores).fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it));
+        live.suspects.len() < NODES_TRIED_MAX
+            && nodes >= wants.nodes_min.max(1)
+            && cores >= kept.wants.ticket.cores_min.into()
+    }
+
+    /// Keeps a job off a node. `subtask`: the one that has failed there; `None`: the whole job.
+    pub(super) fn avoid(&mut self, id: JobId, node: NodeId, subtask: Option<SubtaskId>, why: String) {
+        let is_new = !self.cannot_run(node, id);
+        if is_new && let (Some(live), Some(there)) = (self.jobs.get_mut(&id), self.nodes.get(&node)) {
+            live.refused_by.insert(node, (there.incarnation, why));
+            live.suspects.insert(node, subtask);
+        }
+    }
+
+    /// An attempt has failed to start. Returns whether it waits for another node; else the failure counts.
+    pub(super) fn retry_elsewhere(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        attempt: (SubtaskId, Attempt),
+        outcome: Outcome,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
+        let Outcome::NotLaunched { stage, .. } = outcome else { return false };
+        // A shortage of processes or descriptors passes, and other jobs than scripts have restarts for it.
+        let is_passing = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !self.is_script(id);
+        if is_passing
+            || live.is_at_fault
+            || !live.job.as_ref().is_some_and(|job| job.is_heard(attempt.0, attempt.1))
+        {
+            return false;
+        }
+        let has_notice = stage == LaunchStage::Files && !live.notice.is_empty();
+        let (why, is_detached) =
+            (if has_notice { live.notice.clone() } else { outcome.to_string() }, kept.wants.detached);
+        self.avoid(id, node, Some(attempt.0), why);
+        // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
+        let is_ready = |node| {
+            is_detached
+                || self.pool(id, node).is_some_and(|pool| pool.free() > 0)
+                || self.jobs[&id].parts.cores_on(node) > 0
+        };
+        let is_blamed = !self.jobs[&id].suspects.contains_key(&node);
+        if is_blamed || self.has_other_nodes(id, is_ready) {
+            self.step_job_all(
+                now,
+                id,
+                [JobEvent::Withdrawn { node, is_withdrawn: true }, given_up(attempt, outcome)],
+                out,
+            );
+            self.is_dirty = true;
+            return true;
+        }
+        self.acquit_nodes(now, id, out);
+        false
+    }
+
+    /// The job starts nowhere, so its other subtasks may use these nodes again.
+    fn acquit_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        live.is_at_fault = true;
+        let suspects = std::mem::take(&mut live.suspects);
+        live.refused_by.retain(|node, _| suspects.get(node).is_none_or(Option::is_none));
+        let events: Vec<_> = suspects.into_keys().map(|node| self.withdrawal(id, node)).collect();
+        self.step_job_all(now, id, events, out);
+        self.is_dirty = true;
+    }
+
+    /// A subtask has started: the nodes on which it has failed are to blame.
+    pub(super) fn note_started(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        subtask: SubtaskId,
+        out: &mut Vec<Action>,
+    ) {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else { return };
+        let (uid, mut blamed) = (kept.uid, Vec::new());
+        live.is_at_fault = false;
+        live.suspects.retain(|suspect, failed| {
+            let is_proven = *suspect != node && failed.is_none_or(|failed| failed == subtask);
+            blamed.extend(
+                live.refused_by.get(suspect).filter(|_| is_proven).map(|(_, why)| (*suspect, why.clone())),
+            );
+            !is_proven
+        });
+        self.nodes.entry(node).and_modify(|there| _ = there.blamed_by.remove(&uid));
+        for (node, why) in blamed {
+            let Some(users) = self.nodes.get_mut(&node).map(|there| &mut there.blamed_by) else { continue };
+            users.retain(|_, at| now.saturating_sub(*at) < BLAME_NS);
+            users.insert(uid, now);
+            if users.len() >= USERS_TO_DRAIN && self.is_in_service(node) {
+                let why: String = why.chars().filter(|it| !it.is_control()).take(WHY_CHARS_MAX).collect();
+                let reason =
+                    format!("jobs of several users fail to start here and start elsewhere; job {id}: {why}");
+                self.on_drain(now, node, true, reason, out);
+            }
+        }
+    }
+
+    /// A node cannot open a job: it is not asked again until its dcd restarts or it is resumed.
+    pub(super) fn on_cannot_open(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        uuid: dc_model::JobUuid,
+        why: String,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(id) = self.durable.by_uuid.get(&uuid).copied() else { return };
+        self.avoid(id, node, None, why);
+        if self.is_script(id) {
+            let ends = self.attempts_on(id, node).into_iter().map(|attempt| given_up(attempt, UNSTARTED));
+            self.step_job_all(now, id, [self.withdrawal(id, node)].into_iter().chain(ends), out);
+        }
+        self.lose_starter(now, id, node, out);
+        if let Some(script) = self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_in_service(node))
+        {
+            self.replace_node(script, node, out);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The lines that the scheduler adds to a script's output. Each is sent ahead of the order that it explains.
+
+use super::Daemon;
+use dc_model::wire::ToStarter;
+use dc_model::{Attempt, JobUuid, StopReason, SubtaskId};
+use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::job::JobPhase;
+
+impl Daemon {
+    pub(super) fn remark_on_launch(&mut self, node: NodeId, id: JobId, subtask: SubtaskId, attempt: Attempt) {
+        let Some(view) = self.core.job(id) else { return };
+        let Some(lost) = view.interruption(subtask) else { return };
+        let (here, there) = (self.node_name(node), self.node_name(lost.node));
+        let text = format!("rerun {} of job {id} on {here}: the run on {there} was interrupted", lost.reruns);
+        self.order(node, view.uuid(), &ToStarter::Remark { subtask, attempt, text });
+    }
+
+    pub(super) fn remark_on_stop(
+        &mut self,
+        node: NodeId,
+        job: JobUuid,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    ) {
+        let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) else { return };
+        if view.is_script() && view.phase() == JobPhase::Stopping(StopReason::TimeLimit) {
+            let text = format!("job {} has reached its time limit (-t), and is stopped", view.id);
+            self.order(node, job, &ToStarter::Remark { subtask, attempt, text });
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The journal position that a node has seen. It exposes a scheduler that runs on an older copy of its state.
+
+use crate::codec::{DecodeError, Reader, Writer};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Position {
+    /// Differs between clusters, and changes with each restore.
+    pub history: u64,
+    /// Differs between runs of dcsched.
+    pub run: u64,
+    /// The number of a record that is on disk.
+    pub record: u64,
+}
+
+impl Position {
+    /// Whether a scheduler that began its run at `start` lacks records up to this position.
+    #[must_use]
+    pub fn is_missing_from(self, start: Self) -> bool {
+        self.history == start.history && self.run != start.run && self.record > start.record
+    }
+
+    pub fn encode(self, w: &mut Writer) {
+        [self.history, self.run, self.record].into_iter().for_each(|number| w.u64(number));
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { history: r.u64()?, run: r.u64()?, record: r.u64()? })
+    }
+}

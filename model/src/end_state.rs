@@ -1,0 +1,63 @@
+//! The state of an ended job. It follows from the cause of the end: a script may exit with any status.
+
+use crate::{LaunchStage, Outcome, exit};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[repr(u8)]
+pub enum EndState {
+    Completed = 0,
+    Failed = 1,
+    Cancelled = 2,
+    Timeout = 3,
+    OutOfMemory = 4,
+    NodeFailed = 5,
+}
+
+impl EndState {
+    /// In the order of their stored numbers.
+    pub const ALL: [Self; 6] =
+        [Self::Completed, Self::Failed, Self::Cancelled, Self::Timeout, Self::OutOfMemory, Self::NodeFailed];
+
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::Timeout => "timeout",
+            Self::OutOfMemory => "out-of-memory",
+            Self::NodeFailed => "node-failed",
+        }
+    }
+
+    pub fn from_number(number: u8) -> Result<Self, crate::codec::DecodeError> {
+        Self::ALL
+            .get(usize::from(number))
+            .copied()
+            .ok_or(crate::codec::DecodeError::Unknown("state of a job"))
+    }
+
+    /// The best guess where the cause was not recorded.
+    #[must_use]
+    pub fn of_status(status: u8) -> Self {
+        match status {
+            exit::OK => Self::Completed,
+            exit::TIME_LIMIT => Self::Timeout,
+            exit::CANCELLED => Self::Cancelled,
+            _ => Self::Failed,
+        }
+    }
+
+    /// The state after a subtask's last attempt. Only the tasks of an array are cancelled singly.
+    #[must_use]
+    pub fn of_outcome(outcome: Outcome, is_task: bool) -> Self {
+        match outcome {
+            Outcome::Exited(0) => Self::Completed,
+            Outcome::CANCELLED if is_task => Self::Cancelled,
+            Outcome::NODE_FAILED => Self::NodeFailed,
+            Outcome::OutOfMemory => Self::OutOfMemory,
+            Outcome::NotLaunched { stage: LaunchStage::Time, .. } => Self::Timeout,
+            _ => Self::Failed,
+        }
+    }
+}
