@@ -2,3 +2,6 @@
 
 pub mod schedule;
 pub mod tables;
+
+#[cfg(test)]
+mod days_tests;

@@ -40,7 +40,9 @@ impl Schedule {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
         match parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(text) {
             Ok(cron) => Ok(Self::Fields(Box::new(cron), zone)),
-            Err(error) => Err(format!("{text} is no schedule (minute hour day month weekday): {error}")),
+            Err(error) => {
+                Err(format!("{} is no schedule (minute hour day month weekday): {error}", shown(text)))
+            }
         }
     }
 
@@ -62,6 +64,28 @@ impl Schedule {
         };
         next().ok_or_else(|| "no date matches its schedule".to_owned())
     }
+}
+
+/// Splits off the weekday field if a day field is a step such as `*/2` and the other is not `*`. cronie then
+/// wants both fields to match, and croner either.
+fn with_day_step(text: &str) -> Option<(String, &str)> {
+    let fields: Vec<_> = text.split_whitespace().collect();
+    let [minute, hour, day, month, weekday] = fields[..] else { return None };
+    let weekday = weekday.strip_prefix('+').unwrap_or(weekday);
+    let days = [day, weekday];
+    let has_step = days.iter().any(|field| field.starts_with('*')) && !days.contains(&"*");
+    has_step.then(|| ([minute, hour, day, month].join(" "), weekday))
+}
+
+/// The form in which a new schedule is stored: with cronie's rule for the day fields spelled out by croner's
+/// `+`. Schedules that were stored without it keep their meaning.
+pub fn stored(text: &str) -> String {
+    with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))
+}
+
+/// A stored schedule without the mark that [`stored`] adds.
+pub fn shown(text: &str) -> String {
+    with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} {weekday}"))
 }
 
 /// croner's own adapter is for another major version of jiff.

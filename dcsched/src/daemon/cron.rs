@@ -4,7 +4,7 @@ use super::authority::{self, Party, Verb};
 use super::clients::one_line;
 use super::links::LinkId;
 use super::{Daemon, Failed, clock, submission};
-use crate::cron::schedule::Schedule;
+use crate::cron::schedule::{self, Schedule};
 use crate::cron::tables::{self, Past, Previous, Verdict};
 use dc_model::cluster::cron::{Ask, ENTRIES_MAX, Entry, NextRun, Table};
 use dc_model::cluster::{After, ToClient, When};
@@ -62,7 +62,8 @@ impl Daemon {
             Ask::Show { .. } => {}
             Ask::Remove { .. } if text.is_empty() => {}
             Ask::Remove { .. } => self.note(tables::installed(uid, now_s, &Table::default()))?,
-            Ask::Install(table) => {
+            Ask::Install(mut table) => {
+                table.entries.iter_mut().for_each(|entry| entry.schedule = schedule::stored(&entry.schedule));
                 let full = self
                     .journal
                     .is_full()
@@ -97,7 +98,7 @@ impl Daemon {
             next_s: progress.next_s.as_ref().map_or(0, |at| *at),
             last_job: progress.past.job,
             name: dc_spool::job::name_of(&entry.record).unwrap_or_default(),
-            schedule: entry.schedule.clone(),
+            schedule: schedule::shown(&entry.schedule),
             zone: entry.zone.clone(),
             note: progress.next_s.as_ref().err().unwrap_or(&progress.past.note).clone(),
         });
