@@ -15,6 +15,8 @@ struct Work {
     request: u64,
     limits: Limits,
     sent: Sent,
+    /// Whether the job was submitted before, so that the limits on subtasks do not apply.
+    is_known: bool,
 }
 
 #[derive(Debug)]
@@ -37,19 +39,19 @@ impl Aside {
     pub fn start() -> Result<Self, Errno> {
         let (work, works) = channel::<Work>();
         let done = Inbox::of_thread("submissions", move |post| {
-            for Work { link, request, limits, sent } in works {
+            for Work { link, request, limits, sent, is_known } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
-                let checked = submission::check(limits, sent, record, |_| true).map(Box::new);
+                let checked = submission::check(limits, sent, record, |_| is_known).map(Box::new);
                 post.send(Done { link, request, checked });
             }
         })?;
         Ok(Self { work, done })
     }
 
-    pub fn check(&self, link: LinkId, request: u64, limits: Limits, sent: Sent) {
+    pub fn check(&self, link: LinkId, request: u64, limits: Limits, sent: Sent, is_known: bool) {
         // Cannot fail: the thread lives as long as this does.
-        let _ = self.work.send(Work { link, request, limits, sent });
+        let _ = self.work.send(Work { link, request, limits, sent, is_known });
     }
 
     /// Readable when a submission was checked.

@@ -8,7 +8,7 @@ use dc_model::job::RunInputs;
 use dc_model::wire::Hello;
 use dc_model::wire::Place;
 use dc_model::{JobUuid, Topology, size};
-use dc_spool::header::HeaderError;
+use dc_spool::header::{FileKind, Header, HeaderError};
 use dcsched_core::cluster::{Submission, Told, is_large};
 use dcsched_core::job::JobSpec;
 use std::ffi::OsStr;
@@ -60,6 +60,12 @@ pub fn read_at_once(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
     (!is_large).then_some(record)
 }
 
+/// The UUID of a job record, from its header alone.
+#[must_use]
+pub fn uuid_of(bytes: &[u8]) -> Option<JobUuid> {
+    Header::decode(FileKind::Job, bytes).ok().map(|(header, ..)| header.job)
+}
+
 /// Limits for a job record.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -67,6 +73,8 @@ pub struct Limits {
     pub bytes_max: usize,
     /// The most subtasks: what the cluster's limit leaves.
     pub subtasks_left: u64,
+    /// The most subtasks of one user. The core applies this limit too, but only after the job was built.
+    pub user_subtasks_max: Option<u64>,
     /// The time limit for the tasks of an array that has none.
     pub task_time_s: Option<u32>,
 }
@@ -90,6 +98,12 @@ pub fn spec_of_bytes(wants: &Wants, bytes: &[u8]) -> Option<JobSpec> {
 
 /// Checks the number of subtasks against the limit; an error is one line.
 pub fn check_count(subtasks: u64, limits: Limits) -> Result<(), String> {
+    if let Some(max) = limits.user_subtasks_max.filter(|max| subtasks > *max) {
+        return Err(format!(
+            "the job needs {subtasks} subtasks, and a user may have {max} subtasks (limits.subtasks in dc.toml): \
+             submit a smaller one"
+        ));
+    }
     if subtasks <= limits.subtasks_left {
         return Ok(());
     }

@@ -36,7 +36,7 @@ fn check_bytes(
 }
 
 fn checked(record: &JobRecord, wants: Box<Wants>) -> Result<Checked, String> {
-    let limits = Limits { task_time_s: None, bytes_max: 1 << 20, subtasks_left: 10 };
+    let limits = Limits { task_time_s: None, user_subtasks_max: None, bytes_max: 1 << 20, subtasks_left: 10 };
     check_bytes(limits, wants, dc_spool::job::encode(record), false)
 }
 
@@ -65,7 +65,7 @@ fn bad_ones_are_refused_in_one_line() {
     refused(&|_, wants| wants.inputs = vec![1], "treated");
     refused(&|record, _| record.options.mpi = Some(dc_model::MpiFamily::OpenMpi), "launcher");
     refused(&|_, wants| wants.nodes.only = vec!["n".into(); 70_000], "too long");
-    let limits = Limits { task_time_s: None, bytes_max: 1 << 20, subtasks_left: 10 };
+    let limits = Limits { task_time_s: None, user_subtasks_max: None, bytes_max: 1 << 20, subtasks_left: 10 };
     let mut bytes = dc_spool::job::encode(&record());
     bytes[70] ^= 1;
     let why = check_bytes(limits, wants(), bytes, false).unwrap_err();
@@ -74,7 +74,7 @@ fn bad_ones_are_refused_in_one_line() {
 
 #[test]
 fn one_that_was_taken_is_not_refused_for_want_of_room() {
-    let limits = Limits { task_time_s: None, bytes_max: 1 << 20, subtasks_left: 0 };
+    let limits = Limits { task_time_s: None, user_subtasks_max: None, bytes_max: 1 << 20, subtasks_left: 0 };
     let bytes = dc_spool::job::encode(&record());
     assert!(check_bytes(limits, wants(), bytes.clone(), true).is_ok());
     assert!(check_bytes(limits, wants(), bytes, false).is_err());
@@ -84,7 +84,8 @@ fn one_that_was_taken_is_not_refused_for_want_of_room() {
 fn what_is_taken_can_be_opened() {
     let mut big = record();
     big.env = (0..160).map(|_| vec![b'x'; 100 << 10]).collect();
-    let limits = Limits { task_time_s: None, bytes_max: 20 << 20, subtasks_left: 10 };
+    let limits =
+        Limits { task_time_s: None, user_subtasks_max: None, bytes_max: 20 << 20, subtasks_left: 10 };
     let why = check_bytes(limits, wants(), dc_spool::job::encode(&big), false).unwrap_err();
     assert!(why.contains("sent to nodes"), "{why}");
     big.env.truncate(140);

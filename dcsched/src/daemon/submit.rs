@@ -54,14 +54,15 @@ impl Daemon {
             *begin_ns = clock::of_day(*begin_ns);
         }
         let (limits, sent) = (self.limits(uid, &wants), Sent { uid, key, wants, record });
+        let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
         let Some(record) = submission::read_at_once(&sent.record) else {
             if let Some(it) = self.links.get_mut(link) {
                 it.parked = Some(Parked::Checked);
-                self.aside.check(link, request, limits, sent);
+                let is_known = submission::uuid_of(&sent.record).is_some_and(is_known);
+                self.aside.check(link, request, limits, sent, is_known);
             }
             return Ok(());
         };
-        let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
         match submission::check(limits, sent, record, is_known) {
             Ok(checked) => self.submit(link, request, checked),
             Err(why) => {
@@ -102,6 +103,7 @@ impl Daemon {
             bytes_max: self.settings.submit_bytes_max,
             task_time_s: default_ns.map(|ns| (ns / 1_000_000_000) as u32),
             subtasks_left: self.settings.subtasks_max.saturating_sub(self.known.subtasks),
+            user_subtasks_max: self.settings.rules.policy.user.subtasks,
         }
     }
 

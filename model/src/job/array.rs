@@ -57,31 +57,49 @@ impl Array {
     pub fn parse(text: &str) -> Result<Self, ArrayError> {
         let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
         let number = |word: &str| word.trim().parse().map_err(|_| ArrayError::Form);
-        let mut indices = Vec::new();
+        let mut items: Vec<Range> = Vec::new();
         for item in text.split(',') {
             let (first, rest) = item.split_once('-').unwrap_or((item, item));
             let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
-            let range = Range::new(indices.len() as u32, number(first)?, number(last)?, number(step)?)?;
-            indices.extend(range.indices());
+            let before = items.last().map_or(0, Range::end);
+            items.push(Range::new(before, number(first)?, number(last)?, number(step)?)?);
         }
-        Self::of(indices)
+        items.sort_unstable_by_key(|item| item.first);
+        // Only items that overlap are expanded to their indices.
+        if !items.is_sorted_by(|a, b| a.last < b.first) {
+            return Self::of(items.into_iter().flat_map(Range::indices).collect());
+        }
+        let mut array = Self { ranges: Vec::new() };
+        for item in items {
+            // After three indices the last range has the item's step, so the others only extend it.
+            item.indices().take(3).try_for_each(|index| array.push(index))?;
+            if let Some(range) = array.ranges.last_mut() {
+                range.last = item.last - (item.last - item.first) % item.step;
+            }
+        }
+        Ok(array)
     }
 
     pub fn of(mut indices: Vec<u32>) -> Result<Self, ArrayError> {
         indices.sort_unstable();
         indices.dedup();
-        let mut ranges: Vec<Range> = Vec::new();
-        for (before, index) in (0..).zip(indices) {
-            let single = Range::new(before, index, index, 1)?;
-            match ranges
-                .last_mut()
-                .filter(|range| range.first == range.last || index - range.last == range.step)
-            {
-                Some(range) => (range.step, range.last) = (index - range.last, index),
-                None => ranges.push(single),
-            }
+        let mut array = Self { ranges: Vec::new() };
+        indices.into_iter().try_for_each(|index| array.push(index))?;
+        if array.ranges.is_empty() { Err(ArrayError::Form) } else { Ok(array) }
+    }
+
+    /// Adds an index that is higher than all others.
+    fn push(&mut self, index: u32) -> Result<(), ArrayError> {
+        let single = Range::new(self.count(), index, index, 1)?;
+        match self
+            .ranges
+            .last_mut()
+            .filter(|range| range.first == range.last || index - range.last == range.step)
+        {
+            Some(range) => (range.step, range.last) = (index - range.last, index),
+            None => self.ranges.push(single),
         }
-        if ranges.is_empty() { Err(ArrayError::Form) } else { Ok(Self { ranges }) }
+        Ok(())
     }
 
     #[must_use]
@@ -175,6 +193,15 @@ mod tests {
         }
         assert_eq!(read("7,0-4294967294"), Err(ArrayError::TooMany));
         assert_eq!(Array::parse("1-100000:3").unwrap().ranges.len(), 1);
+    }
+
+    #[test]
+    fn ranges_give_the_same_array_as_their_indices() {
+        proptest::proptest!(|(items in proptest::collection::vec((0..60u32, 0..16u32, 1..4usize), 1..4))| {
+            let text: Vec<_> = items.iter().map(|(at, len, step)| format!("{at}-{}:{step}", at + len)).collect();
+            let indices = items.iter().flat_map(|&(at, len, step)| (at..=at + len).step_by(step));
+            assert_eq!(Array::parse(&text.join(",")), Array::of(indices.collect()));
+        });
     }
 
     #[test]

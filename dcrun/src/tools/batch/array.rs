@@ -33,10 +33,13 @@ impl Tasks {
     }
 
     pub fn subtasks(&self, each: &Subtask) -> Subtasks {
-        let line = |task| self.lines.get(task as usize).cloned().unwrap_or_default();
-        let tasks = (0..self.indices.count()).map(|task| Subtask { args: line(task), ..each.clone() });
+        let tasks = if self.lines.is_empty() {
+            Subtasks::plain(self.indices.count(), 1, 1).map(|all| all.map(|_| each.clone()))
+        } else {
+            Subtasks::from_list(self.lines.iter().map(|line| Subtask { args: line.clone(), ..each.clone() }))
+        };
         // An array has no more tasks than a job may have subtasks.
-        Subtasks::from_list(tasks).unwrap_or_default()
+        tasks.unwrap_or_default()
     }
 
     /// The shell command that sets a task's variables, under dc's names and Slurm's.
