@@ -174,6 +174,9 @@ fn session(victim: &str, words: &[String], what: &str) -> bool {
     let (started, ended) = (noted("start"), noted("end"));
     assert!(started == ended && ended.len() == SUBTASKS, "{started:?} {ended:?}\n{}", said(&place));
     let is_clean = within(DEADLINE, || {
+        // The kill may come while the ended jobs are closed, which takes both daemons.
+        dcsched.keep();
+        dcd.keep();
         let alive = place.alive();
         alive.iter().all(|one| ["dcsched", "dcd", "strace"].contains(&one.name.as_str())).then_some(())
     });
