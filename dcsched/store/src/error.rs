@@ -28,6 +28,13 @@ pub enum StoreError {
         /// The owner, as the lock file says.
         owner: String,
     },
+    /// It was copied from a scheduler that had not stopped cleanly.
+    #[error(
+        "{} is a copy of a running scheduler's state, so finished jobs could run again and job numbers repeat: \
+         run dcsched restore --in-place",
+        shown(.dir)
+    )]
+    Copied { dir: PathBuf },
     /// A file's header is not accepted.
     #[error("{}: {error}", shown(.path))]
     Header {

@@ -3,7 +3,7 @@
 
 use crate::read::{self, Tail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
-use crate::{ClusterUuid, FORMAT_VERSION, StoreError, identity, layout, owner, snapshot};
+use crate::{ClusterUuid, FORMAT_VERSION, StoreError, identity, layout, owner, running, snapshot};
 use dc_spool::files::{Dir, FileError, Op, TMP_PREFIX};
 use dc_spool::journal::frame;
 use std::fmt;
@@ -49,6 +49,8 @@ pub struct Report {
     pub cluster: ClusterUuid,
     /// The process that has it open; the report may be outdated then.
     pub held_by: Option<String>,
+    /// Whether a scheduler refuses it as a copy.
+    pub is_copy: bool,
     pub snapshots: Vec<SnapshotReport>,
     /// Segments from the newest valid snapshot on.
     pub segments: Vec<SegmentReport>,
@@ -73,7 +75,7 @@ pub fn check(path: &Path) -> Result<Report, StoreError> {
     check_in(&dir)
 }
 
-fn open(path: &Path) -> Result<Dir, StoreError> {
+pub(crate) fn open(path: &Path) -> Result<Dir, StoreError> {
     match Dir::open(path) {
         Err(error) if error.is_not_found() => Err(StoreError::NotMade { dir: path.to_owned() }),
         other => Ok(other?),
@@ -112,6 +114,7 @@ fn check_in(dir: &Dir) -> Result<Report, StoreError> {
     Ok(Report {
         cluster,
         held_by: owner::holder(dir),
+        is_copy: running::is_copy(dir)?,
         snapshots,
         segments,
         segments_older: found.segments.iter().filter(|number| **number < first_read).count(),
@@ -166,6 +169,10 @@ pub fn repair(path: &Path) -> Result<Vec<String>, StoreError> {
         let aside = format!("cut.{name}.{at}");
         let cut = cut.get(..usize::try_from(bytes).unwrap_or(usize::MAX)).unwrap_or(cut);
         dir.replace(&aside, |out| out.write_all(cut))?;
+        // The segment becomes another file, which must not make the directory look like a copy.
+        if !running::is_copy(&dir)? {
+            running::unmark(&dir)?;
+        }
         dir.replace(&name, |out| out.write_all(kept))?;
         done.push(format!(
             "{name}: cut at byte {at}; the {bytes} bytes behind it, never acknowledged, are in {aside}"
@@ -224,6 +231,11 @@ impl fmt::Display for Report {
             writeln!(f, "{}", self.tail)?;
         }
         match &self.damage {
+            None if self.is_copy => writeln!(
+                f,
+                "it is a copy with {} records after the snapshot, and opens after dcsched restore --in-place",
+                self.records
+            ),
             None => writeln!(f, "it opens: {} records after the snapshot", self.records),
             Some(damage) => {
                 writeln!(f, "DAMAGED: {}", damage.error)?;

@@ -4,7 +4,9 @@
 use std::ffi::OsStr;
 
 /// The identity; a directory with this file is a state directory.
-pub(crate) const CLUSTER: &str = "cluster";
+pub const CLUSTER: &str = "cluster";
+/// Exists from the start of a scheduler to its clean stop.
+pub(crate) const RUNNING: &str = "running";
 pub(crate) const DIR_MODE: u32 = 0o700;
 /// Mode of every file in it.
 pub(crate) const FILE_MODE: u32 = 0o600;

@@ -2,6 +2,7 @@
 //! directory holds a journal in segments, and snapshots of the state; `docs/journal-format.md` shows every
 //! byte. Records and state are opaque bytes in this crate.
 
+mod backup;
 mod clean;
 mod dump;
 mod error;
@@ -12,16 +13,19 @@ mod layout;
 mod owner;
 mod queue;
 mod read;
+mod running;
 mod segment;
 mod snapshot;
 mod snapshot_thread;
 mod store;
 mod writer;
 
+pub use backup::{Stopped, copy, is_copied, lock};
 pub use dump::{Described, Describer, DumpFormat, dump, undescribed};
 pub use error::{AppendError, SnapshotError, StoreError};
 pub use fsck::{Damage, Report, SegmentReport, SnapshotReport, check, repair};
 pub use identity::{ClusterUuid, FORMAT_VERSION, identity, init, init_on};
+pub use layout::CLUSTER;
 pub use queue::Room;
 pub use read::{RecordRef, Records, Tail};
 pub use segment::{PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST};

@@ -7,7 +7,7 @@ use crate::segment::{SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload
 use crate::writer::Writer;
 use crate::{
     AppendError, ClusterUuid, STATE_BYTES_MAX, SnapshotError, StoreError, identity, journal_thread, layout,
-    owner, snapshot_thread,
+    owner, running, snapshot_thread,
 };
 use dc_model::Pieces;
 use dc_spool::files::{Dir, Disk, FileError, Linux, Op};
@@ -32,6 +32,8 @@ pub struct Options {
     pub chunk_bytes: u64,
     /// How often a full disk is asked again, in nanoseconds.
     pub retry_ns: u64,
+    /// Whether the directory is marked while it is open, so that copies taken meanwhile are refused.
+    pub marks: bool,
 }
 
 impl Default for Options {
@@ -42,6 +44,7 @@ impl Default for Options {
             pending_bytes: 8 << 20,
             chunk_bytes: 4 << 20,
             retry_ns: 1_000_000_000,
+            marks: true,
         }
     }
 }
@@ -139,6 +142,9 @@ impl Store {
         let cluster = identity::identity(&dir)?;
         identity::check_mode(&dir)?;
         let owner = owner::take(&dir)?;
+        if running::is_copy(&dir)? {
+            return Err(StoreError::Copied { dir: path.to_owned() });
+        }
         let found = read::read(&dir, cluster);
         if let Some(error) = found.error {
             return Err(error);
@@ -163,6 +169,14 @@ impl Store {
         let seq = writer.commit(&batch)?;
         if let Some(full) = writer.full() {
             notes.push(format!("only ends and cancels can be recorded until there is space: {full}"));
+        }
+        if options.marks {
+            match running::mark(&dir, writer.segment()) {
+                Err(error) if error.is_full() => {
+                    notes.push(format!("only nodes can detect a copy of this run's state: {error}"))
+                }
+                other => other?,
+            }
         }
 
         let descriptor = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
@@ -289,11 +303,12 @@ impl Store {
         Ok(())
     }
 
-    /// Makes all that was appended durable, waits for a snapshot in progress, and releases the directory.
+    /// Makes all that was appended durable, waits for a snapshot in progress, and releases the directory,
+    /// which may then be moved to another disk.
     pub fn close(mut self) -> Result<(), StoreError> {
         self.end();
         let failed = self.queue.lock().failed.clone();
-        failed.map_or(Ok(()), Err)
+        failed.map_or_else(|| Ok(running::unmark(&self.dir)?), Err)
     }
 
     fn end(&mut self) {

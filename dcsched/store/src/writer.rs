@@ -102,7 +102,6 @@ impl Writer {
         self.active.allocated_bytes - self.active.durable_bytes - self.buffer.len() as u64
     }
 
-    #[cfg(test)]
     pub fn segment(&self) -> u32 {
         self.active.number
     }

@@ -1,5 +1,6 @@
 //! Tests of the whole store, in the files below, and what they share.
 
+mod copies;
 mod damage;
 mod disks;
 mod life;
@@ -23,6 +24,8 @@ pub(super) fn small() -> Options {
         pending_bytes: 4096,
         chunk_bytes: 1024,
         retry_ns: 1_000_000,
+        // Crashes are simulated by copying files.
+        marks: false,
     }
 }
 
