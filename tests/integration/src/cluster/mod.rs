@@ -98,9 +98,22 @@ impl Cluster {
         let dcds = plan.hosts.iter().map(|_| None).collect();
         let cluster = Self { net, ledger, plan, dcsched: None, dcds };
         fs::write(cluster.config(), cluster.plan.config(&cluster.net)).unwrap();
+        if let Some(release) = &cluster.plan.release {
+            for program in fs::read_dir(release).unwrap().map(|entry| entry.unwrap().path()) {
+                (0..cluster.len()).for_each(|index| cluster.install(index, &program));
+            }
+        }
         let state = cluster.plan.state(&cluster.net);
         let _ = cluster.ask(0, "dcsched").arg("init").arg(&state).run().ends_with(0);
         Some(cluster)
+    }
+
+    /// Puts a program first in a host's `PATH`. An earlier one is replaced by a rename, as packages do.
+    pub fn install(&self, index: usize, program: &Path) {
+        let bin = self.host(index).outside(self.host(index).own().join("bin"));
+        fs::create_dir_all(&bin).unwrap();
+        fs::copy(program, bin.join("new")).unwrap();
+        fs::rename(bin.join("new"), bin.join(program.file_name().unwrap())).unwrap();
     }
 
     #[must_use]
@@ -147,6 +160,18 @@ impl Cluster {
         self.dcds[index] = Some(self.ask(index, "dcd").words(self.plan.dcd_words).start());
     }
 
+    /// Stops dcsched with SIGTERM, and starts it again.
+    pub fn restart_dcsched(&mut self) {
+        stop(&self.dcsched.take().expect("a dcsched"));
+        self.start_dcsched();
+    }
+
+    /// Stops a host's dcd with SIGTERM, and starts it again.
+    pub fn restart_dcd(&mut self, index: usize) {
+        stop(self.dcd(index));
+        self.start_dcd(index);
+    }
+
     /// Kills dcsched alone with SIGKILL.
     pub fn kill_dcsched(&mut self) {
         self.dcsched.take().expect("a dcsched").kill();
@@ -187,6 +212,12 @@ impl Cluster {
         self.rows("dcqueue", "--all --json", "jobs")
     }
 
+    /// The rows of dcacct for all jobs, steps and tasks.
+    #[must_use]
+    pub fn books(&self) -> Option<Vec<Value>> {
+        self.rows("dcacct", "-a -S now-7days --json", "jobs")
+    }
+
     fn rows(&self, program: &str, words: &str, what: &str) -> Option<Vec<Value>> {
         let ended = self.ask(0, program).words(words).run();
         (ended.code == 0).then(|| rows(&ended.out, what))
@@ -225,9 +256,7 @@ impl Cluster {
     pub fn ends_clean(mut self) {
         self.nothing_runs();
         for daemon in self.dcds.iter().flatten().chain(&self.dcsched) {
-            daemon.signal(Signal::SIGTERM);
-            let code = daemon.ends_within(crate::DEADLINE);
-            assert!(code == Some(0), "a daemon ended with {code:?}\n{}", daemon.said());
+            stop(daemon);
         }
         self.dcds.clear();
         self.dcsched = None;
@@ -268,4 +297,11 @@ impl Cluster {
         });
         start.elapsed()
     }
+}
+
+#[track_caller]
+fn stop(daemon: &Inside) {
+    daemon.signal(Signal::SIGTERM);
+    let code = daemon.ends_within(crate::DEADLINE);
+    assert!(code == Some(0), "a daemon ended with {code:?}\n{}", daemon.said());
 }

@@ -22,6 +22,8 @@ pub struct Plan {
     pub dcsched_words: &'static str,
     /// The arguments that make `dcd` run as a daemon.
     pub dcd_words: &'static str,
+    /// A directory of programs that are installed on each host, and used instead of the built ones.
+    pub release: Option<PathBuf>,
 }
 
 impl Plan {
@@ -39,6 +41,7 @@ impl Plan {
             port: 7100,
             dcsched_words: "",
             dcd_words: "",
+            release: None,
         }
     }
 

@@ -78,12 +78,16 @@ impl Cluster {
     /// Waits until all jobs, at least `count`, have ended; returns those that did not end as `completed`.
     #[track_caller]
     pub fn all_end(&self, count: usize, limit: Duration) -> Vec<serde_json::Value> {
-        let is_over = |state: &str| ["completed", "failed", "cancelled", "timeout"].contains(&state);
+        let is_over = |job: &serde_json::Value| !job["status"].is_null();
         let all = within(limit, || {
             let jobs = self.jobs()?;
-            (jobs.len() >= count && jobs.iter().all(|job| is_over(&field(job, "state")))).then_some(jobs)
+            (jobs.len() >= count && jobs.iter().all(is_over)).then_some(jobs)
         });
-        let Some(jobs) = all else { panic!("not all jobs end: {:?}\n{}", self.jobs(), self.said()) };
+        let Some(jobs) = all else {
+            let left = self.jobs().unwrap_or_default().into_iter().filter(|job| !is_over(job));
+            let left: String = left.map(|job| format!("{job}\n")).collect();
+            panic!("not all of {count} jobs end:\n{left}{}", self.said())
+        };
         jobs.into_iter().filter(|job| field(job, "state") != "completed").collect()
     }
 

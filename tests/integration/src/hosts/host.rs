@@ -109,7 +109,7 @@ impl Host {
         env.retain(|(name, _)| !["PATH", "HOME", "HOSTNAME"].contains(&name.as_str()));
         let path = std::env::var("PATH").unwrap_or_default();
         let mut set = |name: &str, value: String| env.push((name.to_owned(), value));
-        set("PATH", format!("{}:{path}", directory().display()));
+        set("PATH", format!("{}/bin:{}:{path}", own.display(), directory().display()));
         for (name, dir) in [("HOME", "home"), ("XDG_STATE_HOME", "state"), ("TMPDIR", "tmp")] {
             set(name, own.join(dir).display().to_string());
         }
