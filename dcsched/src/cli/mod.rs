@@ -1,15 +1,20 @@
 //! The command line of dcsched: which subcommands there are, how they end, and what their errors look like.
 
+mod archive;
+mod backup;
 mod check_config;
 mod dump;
 mod fsck;
 mod init;
 mod place;
 mod relay;
+mod restore;
 mod run;
 mod simulate;
 mod token;
 mod trust;
+mod unpack;
+mod verify;
 mod vouch;
 
 use clap::{Parser, Subcommand};
@@ -49,6 +54,10 @@ enum Command {
     Vouch(vouch::Args),
     /// Make a state directory, a key and a peers file, for a new cluster
     Init(init::Args),
+    /// Write state, books, keys and configuration to an archive; the scheduler may be running
+    Backup(backup::Args),
+    /// Make a state directory from a backup, or repair one that was copied back
+    Restore(restore::Args),
     /// Read all of a state directory and say what is damaged; status 1 where something is
     Fsck(fsck::Args),
     /// Print the journal, one record a line
@@ -85,6 +94,8 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Relay(args)) => relay::run(args),
         Some(Command::Vouch(args)) => vouch::run(args),
         Some(Command::Init(args)) => init::run(&args, &mut out),
+        Some(Command::Backup(args)) => backup::run(&args, &mut out),
+        Some(Command::Restore(args)) => restore::run(&args, &mut out),
         Some(Command::Fsck(args)) => fsck::run(&args, &mut out),
         Some(Command::Dump(args)) => dump::run(&args, &mut out),
         Some(Command::Simulate(args)) => simulate::run(&args, &mut out),

@@ -21,6 +21,11 @@ pub struct Place {
     pub key: PathBuf,
     pub peers: PathBuf,
     pub tokens: PathBuf,
+    pub books: PathBuf,
+    /// The dc.toml that names these files.
+    pub config: Option<PathBuf>,
+    /// Where that configuration's scheduler answers.
+    pub addresses: Vec<dc_config::Place>,
     /// Known only if this is the scheduler that dc.toml names.
     pub says: Option<Says>,
 }
@@ -45,30 +50,53 @@ impl Place {
     pub fn below(state: &Path) -> Self {
         let at = |name: &str| state.join(name);
         let (key, peers, tokens) = (at("key"), at("peers"), at("tokens"));
-        Self { state: state.to_owned(), key, peers, tokens, says: None }
+        Self {
+            state: state.to_owned(),
+            key,
+            peers,
+            tokens,
+            books: at("books.sqlite"),
+            config: None,
+            addresses: Vec::new(),
+            says: None,
+        }
     }
 
     /// The files that a configuration names.
     pub fn of(config: &Config) -> Self {
         let it = config.scheduler.clone();
         let says = Some(Says::of(config));
-        Self { state: it.state, key: it.key, peers: it.peers, tokens: it.tokens, says }
+        Self {
+            state: it.state,
+            key: it.key,
+            peers: it.peers,
+            tokens: it.tokens,
+            books: it.books,
+            config: config.file.clone(),
+            addresses: vec![dc_config::Place::Unix(it.socket), it.address],
+            says,
+        }
     }
 }
 
 impl PlaceArgs {
     /// The files that the arguments name. Root continues as the user who owns the state.
     pub fn place(&self) -> Result<Place, Failed> {
-        let place = match &self.state {
+        let place = self.find()?;
+        dc_link::become_owner(&place.state)?;
+        Ok(place)
+    }
+
+    /// The same files, without a change of user.
+    pub fn find(&self) -> Result<Place, Failed> {
+        Ok(match &self.state {
             Some(state) => {
                 // An invalid dc.toml does not matter here.
                 let config = load(None).ok().filter(|config| is_same(&config.scheduler.state, state));
                 Place { says: config.as_ref().map(Says::of), ..Place::below(state) }
             }
             None => Place::of(&load(self.config.as_deref())?),
-        };
-        dc_link::become_owner(&place.state)?;
-        Ok(place)
+        })
     }
 }
 

@@ -132,6 +132,17 @@ impl Tables {
         })
     }
 
+    /// The notes that skip all runs up to this time: they may have been submitted since a backup was taken.
+    pub fn skip_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
+        let due = self.queue.iter().take_while(|(at, ..)| *at <= now_s);
+        let notes = due.filter_map(|&(_, uid, index)| {
+            let job = self.by_user.get(&uid)?.1.get(index)?.past.job;
+            let note = "skipped: the scheduler was restored".to_owned();
+            Some(ran(uid, index, &Past { until_s: now_s, job, note }))
+        });
+        notes.collect()
+    }
+
     /// As the notes that rebuild it.
     pub fn encode(&self, w: &mut Writer) {
         w.u32(self.by_user.len() as u32);

@@ -14,11 +14,11 @@ use super::signals::Signals;
 use super::submission::spec_of_bytes;
 use super::{Daemon, Failed, Options, Settings, settings};
 use dc_config::{Config, Surroundings};
-use dcsched_core::cluster::{Cluster, Event};
-use dcsched_store::{ClusterUuid, Options as StoreOptions, Recovered, Store, StoreError};
+use dcsched_core::cluster::{self, Cluster, Event};
+use dcsched_store::{ClusterUuid, Options as StoreOptions, Records, Recovered, Store, StoreError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tracing::{info, warn};
@@ -60,22 +60,27 @@ fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
     opened.map_err(|error| Failed::Begin(error.to_string()))
 }
 
-/// Replays the journal into the core.
-pub fn replayed(settings: &Settings, recovered: &Recovered) -> Result<(Cluster, Noted), Failed> {
-    let broken = |what: String| Failed::Begin(format!("{}: {what}", settings.state.display()));
+/// Replays a snapshot's state and the records after it. `dir` is named in errors.
+pub fn replayed(
+    config: cluster::Config,
+    dir: &Path,
+    state: &[u8],
+    records: &Records,
+) -> Result<(Cluster, Noted), Failed> {
+    let broken = |what: String| Failed::Begin(format!("{}: {what}", dir.display()));
     let unreadable = |error| broken(format!("the snapshot cannot be understood: {error}"));
-    let (state, mut noted) = Noted::split(&recovered.state).map_err(unreadable)?;
+    let (state, mut noted) = Noted::split(state).map_err(unreadable)?;
     let mut core = if state.is_empty() {
-        Cluster::new(settings.core)
+        Cluster::new(config)
     } else {
-        Cluster::state_from_bytes(settings.core, state, &mut spec_of_bytes).map_err(unreadable)?
+        Cluster::state_from_bytes(config, state, &mut spec_of_bytes).map_err(unreadable)?
     }
     .with_specs(spec_of_bytes)
     .with_names(dc_spool::job::name_of)
     .with_rename(dc_spool::job::renamed)
     .with_short_records(dc_spool::job::shorten);
     let mut assembler = Assembler::default();
-    for record in recovered.records.iter() {
+    for record in records.iter() {
         let decision = noted
             .on_record(record.kind, record.payload)
             .and_then(|()| assembler.push(record))
@@ -115,7 +120,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
     recovered.notes.iter().for_each(|note| warn!("{note}"));
     let cluster: ClusterUuid = store.cluster();
     // The store's epoch record of this run is not among the recovered ones.
-    let (mut core, noted) = replayed(&settings, &recovered)?;
+    let (mut core, noted) = replayed(settings.core, &settings.state, &recovered.state, &recovered.records)?;
     // Only this run's epoch record is on disk beyond them.
     let last_record = store.progress().durable_seq;
     core.set_last_seq(last_record);

@@ -1,0 +1,36 @@
+//! Copies and checks the database for `dcsched backup` and `dcsched restore`.
+
+use crate::database::{Error, has_table, open};
+use rusqlite::Connection;
+use rusqlite::backup::{Backup, StepResult};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+/// How long a copy waits for a write of the scheduler to end.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Copies a database that may be in use, as of one moment. Writers wait meanwhile.
+pub fn copy(from: &Path, to: &Path) -> Result<(), Error> {
+    let (from, mut to) = (open(from)?, Connection::open(to)?);
+    from.busy_timeout(PATIENCE)?;
+    // All pages in one step: a write between two steps would restart the copy.
+    match Backup::new(&from, &mut to)?.step(-1)? {
+        StepResult::Done => Ok(()),
+        _ => Err(io::Error::other("another process keeps the database locked").into()),
+    }
+}
+
+/// Checks all pages and indexes. Gives the highest job number; 0 if there is none.
+pub fn check(path: &Path) -> Result<u64, Error> {
+    let connection = open(path)?;
+    let verdict: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
+    if verdict != "ok" {
+        return Err(io::Error::other(format!("it is damaged ({})", verdict.replace('\n', " "))).into());
+    }
+    if !has_table(&connection)? {
+        return Ok(0);
+    }
+    let last: i64 = connection.query_row("SELECT coalesce(max(id), 0) FROM jobs", [], |row| row.get(0))?;
+    Ok(last.try_into().unwrap_or(0))
+}

@@ -1,0 +1,36 @@
+//! Checks that a scheduler could start from a set of files, for backup and restore.
+
+use super::Failed;
+use super::backup::exists;
+use super::place::Place;
+use dc_link::{ClusterId, KeyPair};
+use dc_spool::files::shown;
+use dcsched::daemon::{Noted, replayed};
+use dcsched_core::cluster::{Cluster, Config};
+use dcsched_store::Stopped;
+
+pub struct Verified {
+    pub store: Stopped,
+    pub core: Cluster,
+    pub noted: Noted,
+    /// The highest job number in the journal or the books.
+    pub last_job: u64,
+}
+
+/// Locks and replays the state, and reads the key, peers and books that exist.
+pub fn verify(place: &Place) -> Result<Verified, Failed> {
+    let store = Stopped::open(&place.state)?;
+    let (core, noted) = replayed(Config::default(), &place.state, store.state(), store.records())?;
+    dc_link::may_know(&place.peers, ClusterId(store.cluster().0))?;
+    if exists(&place.key)? {
+        KeyPair::read(&place.key)?;
+    }
+    let booked = if exists(&place.books)? { dcsched_books::backup::check(&place.books) } else { Ok(0) };
+    let booked = booked.map_err(|error| {
+        Failed::own(format!(
+            "{}: {error}; repair the books with sqlite3, or move them away",
+            shown(&place.books)
+        ))
+    })?;
+    Ok(Verified { last_job: core.last_job().max(booked), store, core, noted })
+}
