@@ -1,0 +1,183 @@
+//! Compares the ledger of a run under faults with the jobs' states, books and output.
+
+use crate::faults::{Absence, Kind, LEASE_MS, Submitted, TASKS};
+use crate::{read, results};
+use dc_integration::cluster::field;
+use dc_integration::ledger::Entry;
+use dc_integration::{Cluster, DEADLINE, Ledger};
+use serde_json::Value;
+
+const LEASE_NS: u64 = LEASE_MS * 1_000_000;
+
+macro_rules! ensure {
+    ($holds:expr, $($why:tt)+) => {
+        let holds: bool = $holds;
+        if !holds {
+            return Err(format!($($why)+));
+        }
+    };
+}
+
+pub struct Audit<'a> {
+    cluster: &'a Cluster,
+    absences: &'a [Absence],
+    entries: Vec<Entry>,
+    books: Vec<Value>,
+}
+
+impl<'a> Audit<'a> {
+    pub fn new(cluster: &'a Cluster, absences: &'a [Absence]) -> Self {
+        let (mut entries, jobs) = (cluster.ledger.entries(), cluster.jobs().unwrap());
+        // The kernel in C logs its job's UUID, scripts log names.
+        for entry in &mut entries {
+            if let Some(job) = jobs.iter().find(|job| job["uuid"] == entry.job) {
+                entry.job = field(job, "name");
+            }
+        }
+        Self { cluster, absences, entries, books: cluster.books().unwrap() }
+    }
+
+    /// Panics with all that is wrong; else returns counts of what has happened.
+    pub fn check(&self, jobs: &[Submitted]) -> String {
+        let mut wrongs = dc_integration::ledger::wrongs(&self.entries);
+        let journal = self.cluster.journal();
+        for job in jobs {
+            let Err(why) = self.job(job) else { continue };
+            let name = job.name.as_str();
+            let entries = self.entries.iter().filter(|entry| entry.job.split('-').next() == Some(name));
+            let entries: String = entries.map(|entry| format!("  {entry:?}\n")).collect();
+            let records = journal.iter().filter(|row| row["fields"]["job"] == job.id);
+            let records: String = records.map(|row| format!("  {row}\n")).collect();
+            let out = read(self.cluster, &format!("{name}.0.out"));
+            wrongs.push(format!("{name}: {why}\n  {}\n  {out:?}\n{entries}{records}", self.booked(name)));
+        }
+        assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
+        let is_repeated = |entry: &&Entry| self.runs(&entry.job, entry.subtask).last() != Some(entry);
+        let repeated: Vec<_> = self.entries.iter().filter(is_repeated).collect();
+        format!(
+            "{} absences of nodes, {} processes, {} repeated, {} of these had finished on an absent node, {} node failures",
+            self.absences.len(),
+            self.entries.len(),
+            repeated.len(),
+            repeated.iter().filter(|entry| entry.has_ended).count(),
+            self.books.iter().filter(|row| row["state"] == "node-failed").count(),
+        )
+    }
+
+    fn booked(&self, name: &str) -> &Value {
+        let rows: Vec<_> =
+            self.books.iter().filter(|row| row["name"] == name && row["tasks"].is_null()).collect();
+        assert_eq!(rows.len(), 1, "{name} in the books: {rows:?}");
+        rows[0]
+    }
+
+    fn runs(&self, name: &str, task: u32) -> Vec<&Entry> {
+        self.entries.iter().filter(|entry| entry.job == name && entry.subtask == task).collect()
+    }
+
+    /// The first absence of a run's node that may have cut it short, or kept its end from the scheduler.
+    fn absence_of(&self, run: &Entry) -> Option<&Absence> {
+        let absence = self.absences.iter().find(|it| it.host == run.host && run.start_ns < it.to_ns)?;
+        (!run.has_ended || absence.from_ns < run.alive_ns + LEASE_NS).then_some(absence)
+    }
+
+    fn job(&self, job: &Submitted) -> Result<(), String> {
+        let (name, row) = (job.name.as_str(), self.booked(&job.name));
+        let runs = self.runs(name, 0);
+        match &job.kind {
+            Kind::Script(status) => self.script(name, 1, *status),
+            Kind::Array => self.script(name, TASKS, 0),
+            Kind::NoRequeue => {
+                ensure!(runs.len() <= 1, "began twice in spite of --no-requeue");
+                if row["state"] != "node-failed" {
+                    return self.script(name, 1, 0);
+                }
+                let ended_ns = job.at_ns
+                    + (row["ended_ms"].as_u64().unwrap() - row["submitted_ms"].as_u64().unwrap()) * 1_000_000;
+                let is_cause = |it: &Absence| {
+                    row["nodelist"] == it.host && (it.from_ns..it.to_ns + LEASE_NS).contains(&ended_ns)
+                };
+                ensure!(self.absences.iter().any(is_cause), "a node failure, but its node was there");
+                Ok(())
+            }
+            Kind::After(other) if self.booked(other)["status"] != 0 => {
+                ensure!(runs.is_empty() && row["status"] == 125, "released although {other} has failed");
+                Ok(())
+            }
+            Kind::After(other) => {
+                self.script(name, 1, 0)?;
+                ensure!(self.is_over(other, runs[0].start_ns), "began before the end of {other}");
+                Ok(())
+            }
+            Kind::Step => {
+                self.script(name, 1, 0)?;
+                let step = |run: &Entry| format!("{name}-step{}", run.attempt);
+                for pair in runs.windows(2) {
+                    ensure!(
+                        self.is_over(&step(pair[0]), pair[1].start_ns),
+                        "a rerun beside the earlier run's step"
+                    );
+                }
+                let last = step(runs[runs.len() - 1]);
+                let merged = read(self.cluster, &format!("{name}-step.merged"));
+                ensure!(merged == results(&last, 0..2), "its step has merged {merged:?}");
+                (0..2).try_for_each(|rank| self.repeats(&self.runs(&last, rank)))
+            }
+            Kind::Dcrun(job, dcrun) => {
+                ensure!(
+                    dcrun.ends_within(DEADLINE) == Some(0) && row["state"] == "completed",
+                    "{}",
+                    dcrun.said()
+                );
+                let merged = read(self.cluster, &format!("{name}.merged"));
+                let wrongs = Ledger::wrongs_of_merged(&merged, TASKS, |_| job.steps);
+                ensure!(wrongs.is_empty(), "{wrongs:?}");
+                (0..TASKS).try_for_each(|subtask| self.repeats(&self.runs(name, subtask)))
+            }
+        }
+    }
+
+    fn is_over(&self, name: &str, at_ns: u64) -> bool {
+        self.entries.iter().all(|entry| entry.job != name || entry.alive_ns <= at_ns)
+    }
+
+    /// The last run of a task has finished, and each earlier one has lost its node.
+    fn repeats(&self, runs: &[&Entry]) -> Result<(), String> {
+        ensure!(runs.last().is_some_and(|run| run.has_ended), "its last run has not finished");
+        for pair in runs.windows(2) {
+            let was_absent = self.absence_of(pair[0]).is_some_and(|it| it.from_ns < pair[1].start_ns);
+            ensure!(was_absent, "repeated although its node was there: {:?}", pair[0]);
+        }
+        Ok(())
+    }
+
+    fn script(&self, name: &str, tasks: u32, status: u64) -> Result<(), String> {
+        let (row, state) = (self.booked(name), if status == 0 { "completed" } else { "failed" });
+        ensure!(row["status"] == status && row["state"] == state, "has not {state} with status {status}");
+        // An attempt may be lost between its launch and its first line in the ledger.
+        let (mut least, mut most) = (0, 0);
+        for task in 0..tasks {
+            let runs = self.runs(name, task);
+            self.repeats(&runs)?;
+            for pair in runs.windows(2) {
+                let (run, next) = (pair[0], pair[1]);
+                // A node tells its ends before it gets work: the next attempt must have been launched before that.
+                let is_late = |it: &Absence| next.host == run.host || next.start_ns > it.to_ns + LEASE_NS;
+                let was_known = self.absence_of(run).is_some_and(|it| it.exited.contains(run) && is_late(it));
+                ensure!(
+                    !was_known || next.attempt > run.attempt + 1,
+                    "repeated after its node was back: {run:?}"
+                );
+            }
+            let reruns = runs.len() - 1..=runs[runs.len() - 1].attempt as usize - 1;
+            let out = read(self.cluster, &format!("{name}.{task}.out"));
+            let named = out.lines().filter(|line| line.contains("rerun")).count();
+            ensure!(reruns.contains(&named), "{named} of {reruns:?} reruns are named in {out:?}");
+            ensure!(out.ends_with(&results(name, [task])), "no result at the end of {out:?}");
+            (least, most) = (least + named, most + reruns.end());
+        }
+        let counted = row["restarts"].as_u64().unwrap() as usize;
+        ensure!((least..=most).contains(&counted), "{counted} of {least} to {most} reruns are counted");
+        Ok(())
+    }
+}

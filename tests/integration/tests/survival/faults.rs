@@ -1,0 +1,180 @@
+//! Mixed jobs under random faults. Each round submits some jobs, injects two faults that may overlap, and
+//! waits until all nodes are up again. `DC_JOBS` (42) is the number of jobs; `DC_TEST_SEED` repeats jobs and
+//! faults, though not their exact timing.
+
+use crate::audit::Audit;
+use crate::{submit, two_ranks};
+use dc_integration::hosts::Inside;
+use dc_integration::ledger::Entry;
+use dc_integration::random::{Random, count};
+use dc_integration::{Cluster, DEADLINE, Job, Ledger, Plan, until};
+use std::time::{Duration, Instant};
+
+pub const LEASE_MS: u64 = 2000;
+pub const TASKS: u32 = 3;
+const JOBS_A_ROUND: usize = 14;
+
+pub enum Kind {
+    /// A script that exits with this status.
+    Script(u64),
+    NoRequeue,
+    Array,
+    /// A script that waits for the success of the job with this name.
+    After(String),
+    /// A script with a step.
+    Step,
+    /// An attached dcrun with checkpoints.
+    Dcrun(Job, Inside),
+}
+
+pub struct Submitted {
+    pub name: String,
+    pub id: u64,
+    pub kind: Kind,
+    pub at_ns: u64,
+}
+
+fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) -> Submitted {
+    let (name, at_ns) = (format!("j{}", earlier.len()), Ledger::now_ns());
+    // Some end before a fault, some within the last lease, and some are paused.
+    let ticks = 1 + random.below(18);
+    let text = format!("begin {name} $DC_CPUS; work {ticks}; end");
+    let batch = |options: &str, text: &str| submit(cluster, &name, options, text);
+    let (id, kind) = match earlier.len() % 7 {
+        0 => {
+            let (job, name) = (Job::new(&name, TASKS, 40 * ticks), name.as_str());
+            let dcrun = job.start(cluster, 0, "-n 3");
+            let id = until(name, || cluster.jobs()?.iter().find(|row| row["name"] == name)?["id"].as_u64());
+            (id, Kind::Dcrun(job, dcrun))
+        }
+        1 => (batch("--no-requeue", &text), Kind::NoRequeue),
+        2 => (batch(&format!("-a 0-{}", TASKS - 1), &text), Kind::Array),
+        3 => {
+            let rank = format!("begin {name}-step$1 $DC_CPUS; work {ticks}; end");
+            let step = two_ranks(cluster, &format!("{name}-step"), &rank);
+            let text = format!("begin {name}; work {}; dcrun {step} $DC_ATTEMPT; end", random.below(6));
+            (batch(&format!("-n 2 -N {}", 1 + random.below(2)), &text), Kind::Step)
+        }
+        4 => {
+            let other = &earlier[earlier.len().saturating_sub(1 + random.below(7) as usize)];
+            (batch(&format!("-d afterok:{}", other.id), &text), Kind::After(other.name.clone()))
+        }
+        _ => {
+            let status = if random.below(4) == 0 { 1 + random.below(100) } else { 0 };
+            (batch("", &format!("{text}; exit {status}")), Kind::Script(status))
+        }
+    };
+    Submitted { name, id, kind, at_ns }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    SchedulerKilled,
+    SchedulerDown,
+    DcdKilled,
+    DcdDown,
+    Partition,
+    PowerOff,
+}
+use Fault::{DcdDown, DcdKilled, Partition, PowerOff, SchedulerDown, SchedulerKilled};
+
+/// A time in which the scheduler may have given a node up: the only excuse for running anything again.
+pub struct Absence {
+    pub host: String,
+    /// The first fault of its round.
+    pub from_ns: u64,
+    /// When all nodes were up again.
+    pub to_ns: u64,
+    /// Processes that had exited by themselves before the node came back, so that it knows their ends.
+    pub exited: Vec<Entry>,
+}
+
+/// The processes of a host that wrote their end between these times, and are gone.
+fn exited(cluster: &Cluster, index: usize, times: std::ops::Range<u64>) -> Vec<Entry> {
+    let host = cluster.host(index);
+    let mut entries = cluster.ledger.entries();
+    entries.retain(|it| it.has_ended && it.host == host.name() && times.contains(&it.alive_ns));
+    entries.retain(|it| !host.outside(format!("/proc/{}", it.pid)).exists());
+    entries
+}
+
+/// Injects two faults, and repairs them. Host 0 has the scheduler and the commands; faults of nodes hit others.
+fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
+    let first = random.below(3) as usize;
+    let mut events = Vec::new();
+    for (fault, host) in faults.into_iter().zip([1 + first, 1 + (first + 1) % 3]) {
+        let begin_ms = random.below(LEASE_MS / 2);
+        // The scheduler gives a node up 2 s after its lease: most long faults last beyond that.
+        let is_short = matches!(fault, SchedulerKilled | DcdKilled);
+        let length_ms = if is_short { 0 } else { LEASE_MS + 1000 + random.below(3000) };
+        events.extend([(begin_ms, true, fault, host), (begin_ms + length_ms, false, fault, host)]);
+    }
+    events.sort_by_key(|event| event.0);
+    let (began, from_ns) = (Instant::now(), Ledger::now_ns());
+    let (mut absent, mut scheduler_faults) = (Vec::new(), 0);
+    for (at_ms, begins, fault, host) in events {
+        std::thread::sleep(Duration::from_millis(at_ms).saturating_sub(began.elapsed()));
+        let now_ns = Ledger::now_ns();
+        let place = if matches!(fault, SchedulerKilled | SchedulerDown) { 1 } else { host + 1 };
+        println!("{now_ns}: {fault:?} {} on n{place}", if begins { "begins" } else { "ends" });
+        match (fault, begins) {
+            (DcdDown | Partition, false) => absent.push((host, exited(cluster, host, 0..now_ns))),
+            // The newest ends may not be on disk.
+            (PowerOff, true) => absent.push((host, exited(cluster, host, 0..now_ns - LEASE_MS * 500_000))),
+            _ => {}
+        }
+        match (fault, begins) {
+            (SchedulerKilled | SchedulerDown, _) => {
+                scheduler_faults += if begins { 1 } else { -1 };
+                match (scheduler_faults, begins) {
+                    (1, true) => cluster.kill_dcsched(),
+                    (0, false) => cluster.start_dcsched(),
+                    _ => {}
+                }
+            }
+            (DcdKilled | DcdDown, true) => cluster.kill_dcd(host),
+            (DcdKilled | DcdDown, false) => cluster.start_dcd(host),
+            (Partition, true) => match random.below(3) {
+                0 => cluster.net.cut(host),
+                1 => cluster.net.cut_from(host),
+                _ => cluster.net.cut_to(host),
+            },
+            (Partition, false) => cluster.net.heal(host),
+            (PowerOff, true) => cluster.host(host).power_off(),
+            (PowerOff, false) => cluster.power_on(host),
+        }
+    }
+    // A node is still listed as up when a partition was short: only a job shows that it is back.
+    cluster.until_up(&[0, 1, 2, 3]);
+    for (host, _) in &absent {
+        let dcbatch = cluster.ask(0, "dcbatch").words("-W -J probe -o /dev/null --wrap true -w");
+        dcbatch.arg(cluster.host(*host).name()).run().ends_with(0);
+    }
+    let to_ns = Ledger::now_ns();
+    let absence =
+        |(host, exited)| Absence { host: cluster.host(host).name().to_owned(), from_ns, to_ns, exited };
+    absent.into_iter().map(absence).collect()
+}
+
+#[test]
+fn mixed_jobs_agree_with_their_ledger() {
+    let (what, total) = ("mixed jobs under random faults", count("DC_JOBS", 42) as usize);
+    let Some(mut cluster) = Cluster::start(what, Plan::new(4, 6).lease_ms(LEASE_MS)) else { return };
+    let mut random = Random::of_this_run(what);
+    let (mut jobs, mut absences, mut deck) = (Vec::new(), Vec::new(), Vec::new());
+    while jobs.len() < total {
+        for _ in 0..JOBS_A_ROUND.min(total - jobs.len()) {
+            jobs.push(submit_next(&cluster, &jobs, &mut random));
+        }
+        // Three rounds have each fault once.
+        if deck.is_empty() {
+            deck = vec![SchedulerKilled, SchedulerDown, DcdKilled, DcdDown, Partition, PowerOff];
+        }
+        let faults = [(); 2].map(|()| deck.swap_remove(random.below(deck.len() as u64) as usize));
+        absences.extend(round(&mut cluster, faults, &mut random));
+    }
+    cluster.all_end(total, 2 * DEADLINE);
+    let counts = Audit::new(&cluster, &absences).check(&jobs);
+    cluster.ends_clean();
+    println!("trust: {what}, seed {}: {total} jobs, {counts}", random.seed());
+}

@@ -1,0 +1,45 @@
+//! Running work survives outages, faults and upgrades, and finished work is not repeated. The evidence is a
+//! ledger that the jobs write themselves, on hosts in namespaces.
+
+mod audit;
+mod faults;
+mod outage;
+mod upgrade;
+mod work;
+
+use dc_integration::{Cluster, root};
+use std::fs;
+
+/// Writes the script `NAME.sh`, which has the functions of `fixtures/ledger.sh`; returns the file's name.
+fn script(cluster: &Cluster, name: &str, text: &str) -> String {
+    let (file, functions) = (format!("{name}.sh"), root().join("tests/integration/fixtures/ledger.sh"));
+    let text = format!("#!/bin/sh\nset -eu\n. '{}'\n{text}\n", functions.display());
+    fs::write(cluster.net.shared().join(&file), text).unwrap();
+    file
+}
+
+/// Submits a script whose output goes to `NAME.TASK.out`; returns the job's number.
+fn submit(cluster: &Cluster, name: &str, options: &str, text: &str) -> u64 {
+    let task = if options.starts_with("-a ") { "%a" } else { "0" };
+    let dcbatch =
+        cluster.ask(0, "dcbatch").words(&format!("--parsable -J {name} -o {name}.{task}.out {options}"));
+    dcbatch.arg(script(cluster, name, text)).run().ends_with(0).out.trim().parse().unwrap()
+}
+
+/// The arguments of a dcrun of two ranks of this script, whose results are merged into `NAME.merged`.
+fn two_ranks(cluster: &Cluster, name: &str, text: &str) -> String {
+    format!(
+        "-q -n 2 -J {name} --result stdout --merge concat:{name}.merged sh {}",
+        script(cluster, name, text)
+    )
+}
+
+/// What these ranks or tasks print at their ends.
+fn results(name: &str, tasks: impl IntoIterator<Item = u32>) -> String {
+    tasks.into_iter().map(|task| format!("result of {name} {task}\n")).collect()
+}
+
+/// A file of the shared directory; empty if it is missing.
+fn read(cluster: &Cluster, file: &str) -> String {
+    fs::read_to_string(cluster.net.shared().join(file)).unwrap_or_default()
+}
