@@ -4,6 +4,7 @@
 mod audit;
 mod faults;
 mod outage;
+mod reboot;
 mod upgrade;
 mod work;
 
