@@ -75,7 +75,8 @@ fn a_restored_cluster_repeats_neither_work_nor_numbers() {
     out(&small, "dcsched backup saved; touch go");
     until_printed(&small, "dcqueue -h", "");
     // The nodes keep the directory of this job, which the backup does not know, for a resume.
-    assert_eq!(shell(&small, "dcrun -n 1 --restarts 0 sh -c 'echo $DC_SPOOL >spool; exit 3'").0, 3);
+    let kernel = "echo $DC_SPOOL >spool; echo state | dcspool save --step 1; exit 3";
+    assert_eq!(shell(&small, &format!("dcrun -n 1 --restarts 0 sh -c '{kernel}'")).0, 3);
 
     let (mut last_job, mut last_epoch) = (4, taken_s);
     for restore in ["dcsched restore saved", "cat saved | dcsched restore -"] {
@@ -231,4 +232,24 @@ fn a_directory_that_was_moved_after_a_clean_stop_opens() {
     out(&small, "mv moved scheduler");
     small.start_dcsched();
     assert_eq!(submit(&small, "--wrap true"), 2);
+}
+
+#[test]
+fn a_copy_that_only_nodes_notice_is_repaired_in_place() {
+    let mut small = Small::start();
+    kill(small.pids()[0], Signal::SIGTERM).unwrap();
+    out(&small, "flock scheduler/lock cp -a scheduler copy");
+    small.kill_dcsched();
+    small.start_dcsched();
+    until_printed(&small, "dcinfo -h -o state", "up\nup");
+    assert_eq!(submit(&small, "-W -N 2 --wrap true"), 1);
+    lose_state(&mut small);
+    out(&small, "mv copy scheduler");
+    small.spawn("dcsched", &[]);
+    until("the remedy", || small.log().contains("dcsched restore --in-place").then_some(()));
+    small.kill_dcsched();
+    out(&small, "dcsched restore --in-place --skip-jobs 10");
+    small.start_dcsched();
+    until_printed(&small, "dcinfo -h -o state", "up\nup");
+    assert_eq!(submit(&small, "-W -N 2 --wrap true"), 11);
 }
