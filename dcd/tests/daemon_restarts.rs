@@ -86,7 +86,7 @@ fn a_dcd_that_is_asked_to_end_leaves_its_ranks() {
     let pid = talk.started(job.uuid, 0, 1);
     node.signal(Signal::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
-    node.says("live on until the lease's end");
+    node.says("ranks live on");
     assert!(runs(pid));
     node.again();
     let (mut talk, _, told) = sched.settle(1);

@@ -165,7 +165,7 @@ fn killed_at_every_system_call_every_acknowledged_job_is_there() {
             let request = client.number();
             client.send(&FromClient::ListJobs { request, ids: vec![told[&3]], ended: true }).unwrap();
             let ToClient::Jobs { jobs, .. } = client.answer().unwrap() else { panic!() };
-            assert!(["stopping", "ended"].contains(&&*jobs[0].state), "call {at}: {:?}", jobs[0]);
+            assert!(["stopping", "cancelled"].contains(&&*jobs[0].state), "call {at}: {:?}", jobs[0]);
         }
         let mut client = daemon.client();
         assert!(

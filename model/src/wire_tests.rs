@@ -210,7 +210,8 @@ fn messages_read_what_they_write() {
         message.encode(&mut bytes);
         let (kind, body) = only_frame(&bytes);
         assert_eq!(FromStarter::decode(kind, &body), Ok(message.clone()));
-        let newer = [&body[..], b"a field of a later version"].concat();
+        // A later version writes the fields of version 6 first.
+        let newer = [&body[..], &[0; 16], b"a field of a later version"].concat();
         assert_eq!(FromStarter::decode(kind, &newer), Ok(message));
     }
 }

@@ -105,6 +105,7 @@ impl Starter {
         key: AttemptKey,
         streams: &mut [Option<StreamKey>; 2],
     ) -> Result<RankEnds, Trouble> {
+        let is_first_run = self.is_first_run(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &mut self.job) else {
             return Err(Errno::EINVAL.into());
         };
@@ -132,7 +133,7 @@ impl Starter {
                     theirs
                 }
                 Sink::Null => open("/dev/null", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?,
-                Sink::File(_) => match job.files.open(stderr, launch)? {
+                Sink::File(_) => match job.files.open(stderr, launch, is_first_run)? {
                     Opened::Own(file) => {
                         let theirs = file.share()?;
                         own.push(file);

@@ -174,7 +174,7 @@ impl Files {
     ///
     /// # Errors
     /// When it cannot be opened, or its first line not be written.
-    pub fn open(&mut self, stderr: bool, launch: &Launch) -> Result<Opened, FileTrouble> {
+    pub fn open(&mut self, stderr: bool, launch: &Launch, is_first_run: bool) -> Result<Opened, FileTrouble> {
         let nameless = || FileTrouble::new("use the pattern", b"", Errno::EINVAL);
         let pattern = if stderr { &self.stderr } else { &self.stdout };
         let pattern = pattern.as_ref().ok_or_else(nameless)?;
@@ -187,13 +187,16 @@ impl Files {
         let is_new = !is_subtasks && !self.seen.contains(&name);
         let is_first = is_new && self.plan.fresh;
         let old = match () {
+            () if is_subtasks && is_first_run && !is_first_attempt => Old::GoesBefore(self.plan.since_ns),
             () if is_subtasks => Old::goes_if(is_first_attempt),
             () if is_nodes => Old::goes_if(is_first),
             // Another node may have written there already. A name with the job's number has no old content.
             () if is_first && !pattern.has_job() => Old::GoesBefore(self.plan.since_ns),
             () => Old::Stays,
         };
-        let marks = old != Old::Goes && (!is_first_attempt || (is_new && is_nodes && !self.plan.fresh));
+        let marks = old != Old::Goes
+            && !is_first_run
+            && (!is_first_attempt || (is_new && is_nodes && !self.plan.fresh));
         // Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
         let own = (by_subtask || by_rank) && !self.plan.label;
         let mark =

@@ -50,7 +50,7 @@ impl Starter {
                 ToStarter::FenceTooLarge(id) => self.on_fence_too_large(id),
                 ToStarter::KillAll if self.is_serving() => self.strike(),
                 ToStarter::KillAll => return Ok(Taken::Ending(Ending::KillAll)),
-                ToStarter::Bye => self.bye = true,
+                ToStarter::Bye => self.on_bye(),
                 ToStarter::Ack { seq } => {
                     self.control
                         .on_ack(seq)

@@ -16,7 +16,7 @@ const SAVE_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub struct Scripts {
-    /// Lines for subtasks that are about to be launched.
+    /// The lines of reruns that are about to be launched.
     remarks: HashMap<SubtaskId, String>,
 }
 
@@ -30,6 +30,12 @@ impl Starter {
             Some(key) => self.remark(key, &text),
             None => drop(self.scripts.remarks.insert(subtask, text)),
         }
+    }
+
+    /// Whether this is a script's first run. Its attempt may have any number, after failures to start.
+    pub(super) fn is_first_run(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
     }
 
     /// Keeps a script's standard error for dc's own lines.

@@ -93,7 +93,7 @@ fn only_the_current_attempt_is_heard() {
         }
     }
     let mut waiting = Entry { attempt: Attempt(3), ..Entry::new(1) };
-    for attempt in [Attempt(3), Attempt(5)] {
+    for attempt in [Attempt(2), Attempt(3)] {
         assert!(waiting.update(&Record::Granted { subtask: SubtaskId(0), attempt }).is_err());
     }
 }

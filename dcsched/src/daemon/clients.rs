@@ -11,6 +11,37 @@ use dcsched_core::cluster::{Event, JobId};
 use tracing::info;
 
 impl Daemon {
+    /// Puts a request off, and with it the connection's later ones.
+    pub(super) fn park(&mut self, link: LinkId, request: FromClient) {
+        if let Some(it) = self.links.get_mut(link) {
+            it.parked = Some(super::links::Parked::Request(Box::new(request)));
+            self.parked.push_back(link);
+        }
+    }
+
+    /// Whether a command would size its job by nodes that are still reconnecting after a restart.
+    pub(super) fn awaits_nodes(&self, request: &FromClient) -> bool {
+        let expected = self.core.expected();
+        match request {
+            FromClient::ListHeld { allocation, .. } => self
+                .core
+                .holds(*allocation)
+                .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
+            FromClient::Inquire { inquiry: dc_model::cluster::Inquiry::Nodes(_), .. } => {
+                self.nodes_due().is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// Until when nodes are waited for after a restart. They dial at least every tenth of a lease.
+    pub(super) fn nodes_due(&self) -> Option<u64> {
+        const SECOND_NS: u64 = 1_000_000_000;
+        let due =
+            self.journal.start().run + (self.settings.core.lease_ns / 10).min(10 * SECOND_NS) + SECOND_NS;
+        (!self.core.expected().is_empty() && super::clock::now() < due).then_some(due)
+    }
+
     /// Handles a command's message. An error is the reason to close the connection.
     pub(super) fn on_client(
         &mut self,
@@ -29,6 +60,10 @@ impl Daemon {
             it.party
         };
         let Some(party) = party else { return Ok(Err("the user is unknown".to_owned())) };
+        if self.awaits_nodes(&message) {
+            self.park(link, message);
+            return Ok(Ok(()));
+        }
         match message {
             FromClient::Submit { request, key, wants, record } => {
                 self.on_submit(link, party, request, key, wants, record)?;

@@ -332,7 +332,7 @@ impl Daemon {
                 )
             }
             Twin::HasLease => format!(
-                "node {name} had another state directory, and what was begun there may run until its lease ends: this dcd \
+                "node {name} had another state directory or boot, and what was begun there may run until its lease ends: this dcd \
                  is taken then; if there are two nodes, one must {rename}"
             ),
         };

@@ -198,6 +198,12 @@ fn a_dump_says_what_records_mean() {
         "changed",
         "requeued",
         "files-kept",
+        "paused",
+        "interrupted",
+        "rerun",
+        "restored",
+        "allocation-drops",
+        "job-over",
     ];
     assert_eq!(names, wanted);
     let fields = said(&all()[1]).fields;

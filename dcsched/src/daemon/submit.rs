@@ -42,11 +42,7 @@ impl Daemon {
             return Ok(());
         }
         if !self.journal.has_room_for(uid) {
-            if let Some(it) = self.links.get_mut(link) {
-                let submit = FromClient::Submit { request, key, wants, record };
-                it.parked = Some(Parked::Request(Box::new(submit)));
-                self.parked.push_back(link);
-            }
+            self.park(link, FromClient::Submit { request, key, wants, record });
             return Ok(());
         }
         (wants.waits.is_requeued, wants.waits.awaits_resume) = (false, false);

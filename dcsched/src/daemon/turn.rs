@@ -88,6 +88,7 @@ impl Daemon {
             life,
             self.keys_due(),
             self.peers_due,
+            self.nodes_due(),
         ];
         let due = due.into_iter().flatten().min()?;
         Some(due.saturating_sub(now))
@@ -199,8 +200,10 @@ impl Daemon {
     /// Retries submissions that waited for room in the journal.
     fn take_parked(&mut self) -> Result<(), Failed> {
         for link in std::mem::take(&mut self.parked) {
-            let uid = self.links.get(link).and_then(|it| it.party?.uid());
-            if uid.is_some_and(|uid| !self.journal.has_room_for(uid)) {
+            let Some(it) = self.links.get(link) else { continue };
+            if it.party.and_then(|party| party.uid()).is_some_and(|uid| !self.journal.has_room_for(uid))
+                || matches!(&it.parked, Some(Parked::Request(request)) if self.awaits_nodes(request))
+            {
                 self.parked.push_back(link);
                 continue;
             }

@@ -319,7 +319,7 @@ impl Register {
             load_centi: r.u32()?,
             version: get_text(r, 64)?,
             keys: r.array()?,
-            position: r.appended(Position::decode)?,
+            position: r.appended(Position::decode)?.filter(|position| *position != Position::default()),
         })
     }
 }

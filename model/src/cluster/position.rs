@@ -6,7 +6,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 pub struct Position {
     /// Differs between clusters, and changes with each restore.
     pub history: u64,
-    /// Differs between runs of dcsched.
+    /// When this run of dcsched began, on its time axis.
     pub run: u64,
     /// The number of a record that is on disk.
     pub record: u64,

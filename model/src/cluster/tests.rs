@@ -299,7 +299,8 @@ pub(super) fn check<M: PartialEq + std::fmt::Debug>(
         for cut in 0..body.len() {
             assert!(decode(kind, &body[..cut]).is_err(), "{message:?} cut at {cut}");
         }
-        let newer = [&body[..], b"a field of a later version"].concat();
+        // A later version writes the fields of version 6 first.
+        let newer = [&body[..], &[0; 24], b"a field of a later version"].concat();
         assert_eq!(decode(kind, &newer).as_ref(), Ok(message));
         let (_, name, bytes_max) = table.iter().find(|row| row.0 == kind).expect("in the table");
         assert!(body.len() <= *bytes_max, "{name} is capped below what it takes");
@@ -313,7 +314,8 @@ pub(super) fn check<M: PartialEq + std::fmt::Debug>(
 #[test]
 fn every_message_is_what_it_was() {
     check(&from_node(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
-    check(&to_node(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
+    let added = vec![ToNode::Terms(Default::default()), ToNode::Position(Default::default())];
+    check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
     check(&from_client(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
     check(&to_client(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
     check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);

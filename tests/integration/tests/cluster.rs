@@ -29,7 +29,8 @@ fn the_harness_writes_a_right_dc_toml() {
 /// run elsewhere.
 #[test]
 fn hosts_that_joined_work_together_until_they_are_trusted_no_more() {
-    let Some(cluster) = Cluster::start("hosts that joined by tokens", Plan::new(3, 2)) else { return };
+    let plan = Plan { scheduler: "outage_max = \"5s\"".to_owned(), ..Plan::new(3, 2) };
+    let Some(cluster) = Cluster::start("hosts that joined by tokens", plan) else { return };
     for (index, dir) in [(0, "node"), (1, "node"), (1, "state/dc/client")] {
         let dir = cluster.net.path().join("hosts").join(cluster.host(index).name()).join(dir);
         let peers = dc_link::PeersFile::open(&dir.join("peers")).unwrap().peers();

@@ -43,6 +43,14 @@ fn until_elsewhere(cluster: &Cluster, lost: &BTreeSet<(u32, u32)>, host: usize, 
     since.elapsed()
 }
 
+fn takes_work_again(cluster: &Cluster, host: usize) {
+    let attempts =
+        || cluster.ledger.entries().iter().filter(|it| it.host == cluster.host(host).name()).count();
+    let (before, again) = (attempts(), Job::new("again", 16, 20));
+    again.is_done(cluster, again.start(cluster, 0, "-n 16 -N 4"));
+    assert!(attempts() > before);
+}
+
 /// An unreachable node: its ranks die before their replacements start; the job ends; the node returns.
 fn out_of_reach(what: &str, cut: fn(&mut dc_integration::hosts::Net)) {
     let Some((mut cluster, job, dcrun)) = four_at_work(what) else { return };
@@ -57,11 +65,7 @@ fn out_of_reach(what: &str, cut: fn(&mut dc_integration::hosts::Net)) {
     cluster.ledger.is_right();
     cluster.net.heal(2);
     cluster.until_up(&[0, 1, 2, 3]);
-    // The node takes work again.
-    let again = Job::new("again", 16, 20);
-    let dcrun = again.start(&cluster, 0, "-n 16");
-    cluster.until_computing_on(&[2]);
-    again.is_done(&cluster, dcrun);
+    takes_work_again(&cluster, 2);
     cluster.ledger.is_right();
     cluster.ends_clean();
 }
@@ -123,10 +127,7 @@ fn a_host_that_is_switched_off() {
     cluster.ledger.is_right();
     cluster.power_on(2);
     cluster.until_up(&[0, 1, 2, 3]);
-    let again = Job::new("again", 16, 20);
-    let dcrun = again.start(&cluster, 0, "-n 16");
-    cluster.until_computing_on(&[2]);
-    again.is_done(&cluster, dcrun);
+    takes_work_again(&cluster, 2);
     cluster.ends_clean();
 }
 

@@ -76,7 +76,10 @@ fn the_package_in_a_clean_root() {
         return;
     }
     let made = place.ask(root().join("tools/deb")).arg(place.path("")).env("RELEASE", directory());
-    made.env("DPKG_DEB_COMPRESSOR_TYPE", "none").run().ends_with(0);
+    made.env("DPKG_DEB_COMPRESSOR_TYPE", "none")
+        .start()
+        .finish_within(5 * dc_integration::DEADLINE)
+        .ends_with(0);
     let package = fs::read_dir(place.path("")).unwrap().map(|e| e.unwrap().path()).next().unwrap();
     fs::create_dir(place.path("clean")).unwrap();
     let unshare = place.ask("unshare").words("-m sh -eu -c").arg(IN_CLEAN_ROOT).arg("sh");

@@ -38,7 +38,7 @@ pub(super) struct Serve {
     pause: pause::Pause,
     /// Ends up to this report are on disk.
     pub(super) saved_seq: u64,
-    /// Ranks were killed because the lease had run out, and nothing was launched since.
+    /// Ranks were given up because the lease had run out, and nothing was launched since.
     has_lost_ranks: bool,
 }
 
@@ -162,6 +162,12 @@ impl Starter {
 
     pub(super) fn on_terms(&mut self, terms: LeaseTerms) {
         self.serve.iter_mut().for_each(|serve| serve.lease.set_terms(terms));
+    }
+
+    pub(super) fn on_bye(&mut self) {
+        self.bye = true;
+        // The job has ended without this node.
+        self.serve.iter_mut().for_each(|serve| serve.has_lost_ranks |= serve.lease.has_lapsed());
     }
 
     pub(super) fn on_resume(&mut self) {

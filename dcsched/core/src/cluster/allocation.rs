@@ -152,7 +152,7 @@ impl Cluster {
         let (wants, cores) = (allocation.wants.nodes.clone(), allocation.wants.cores);
         let resources = allocation.wants.resources.clone();
         let (count, has_begun) = (allocation.missing(), allocation.began.is_some());
-        if count == 0 {
+        if count == 0 || self.durable.jobs.get(&id).is_some_and(|script| script.over.is_some()) {
             self.note_served(id);
             return true;
         }
@@ -306,7 +306,7 @@ impl Cluster {
             return;
         }
         if self.is_out_of_touch(now, id)
-            || self.must_move(id) && self.job(id).and_then(|it| it.job()).is_some_and(|job| job.is_idle())
+            || self.job(id).and_then(|it| it.job()).is_some_and(|job| job.is_idle())
         {
             self.due_jobs.insert((now + super::outage::DEFERRAL_NS, id));
         } else {

@@ -196,7 +196,7 @@ fn a_script_waits_for_all_its_nodes_and_can_be_cancelled_then() {
 }
 
 #[test]
-fn a_script_whose_node_is_lost_begins_again_on_another_of_its_nodes() {
+fn a_script_whose_node_is_lost_waits_for_all_its_nodes_again() {
     let mut world = World::new();
     let (a, b) = (world.node("a", 2), world.node("b", 2));
     let script = submit_script(&mut world, 1, 2, 2, None);
@@ -205,13 +205,13 @@ fn a_script_whose_node_is_lost_begins_again_on_another_of_its_nodes() {
     world.wait(61 * SECOND);
     world.step(Event::Heard { node: b, number: 1 });
     world.wait(2 * SECOND);
-    assert_eq!((world.state(a), world.nodes_of(script)), ("lost", vec![b]));
-    // The lost node stays the allocation's when it is back.
+    assert_eq!((world.state(a), world.cluster.node(b).unwrap().cores()), ("lost", (2, 0)));
+    world.launched.clear();
     world.register("a", 2, 2);
     world.step(Event::Settled { node: a });
     world.sync();
     let outside = world.submit(2, &[1]);
-    assert_eq!((world.nodes_of(outside), world.nodes_of(script)), (vec![], vec![b]));
+    assert_eq!((world.nodes_of(outside), world.nodes_of(script)), (vec![], vec![a]));
     world.ends(script, 0, Outcome::Exited(0));
     assert_eq!(world.nodes_of(outside).len(), 1);
 }

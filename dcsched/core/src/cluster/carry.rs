@@ -129,6 +129,7 @@ impl Cluster {
         let node = live.parts.node_of(part)?;
         live.parts.on_launch(part, now);
         live.window.on_launch();
+        self.credit_delayed_launch(now, id, out);
         self.note_begun(now, id, out);
         if self.set_opened(id, node, true) {
             out.push(Action::Open { node, job: id });
@@ -237,6 +238,7 @@ impl Cluster {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let past = live.job.as_ref().and_then(|job| Past::of(job.durable()));
         let mut opened = std::mem::take(&mut live.opened);
+        opened.append(&mut live.left_on);
         self.put_away(now, id, past);
         out.push(Action::Ended { job: id, status });
         if was_resumed && remove {
@@ -274,7 +276,10 @@ impl Cluster {
             return;
         }
         match self.open_job(uuid) {
-            Ok(id) => self.lose_starter(now, id, node, out),
+            Ok(id) => {
+                self.jobs.entry(id).and_modify(|live| _ = live.left_on.insert(node));
+                self.lose_starter(now, id, node, out);
+            }
             // The node still has the directory of a job that has ended.
             Err(remove) => out.push(Action::Close { node, job: uuid, remove }),
         }

@@ -40,6 +40,8 @@ pub(super) struct LiveJob {
     pub parts: Parts,
     /// Nodes that were asked for a starter for it.
     pub opened: BTreeSet<NodeId>,
+    /// Nodes where its starter has died and has left a directory.
+    pub left_on: BTreeSet<NodeId>,
     /// Nodes that cannot run it, as long as this run of their dcd lasts, and why.
     pub refused_by: BTreeMap<NodeId, (Incarnation, String)>,
     /// Those of them that are not proven bad, with the subtask that has failed there; `None`: the whole job.
@@ -87,6 +89,7 @@ impl LiveJob {
             past: None,
             parts: Parts::default(),
             opened: BTreeSet::new(),
+            left_on: BTreeSet::new(),
             refused_by: BTreeMap::new(),
             suspects: BTreeMap::new(),
             is_at_fault: false,

@@ -357,7 +357,7 @@ impl Cluster {
 
     fn on_due(&mut self, now: Tick, out: &mut Vec<Action>) {
         while let Some(node) = self.leases.take_due(now) {
-            if self.is_reprieved(now, node) {
+            if self.are_nodes_reprieved(now) {
                 self.leases.grant(now, node, self.config.lease_ns, &self.config);
             } else {
                 self.on_lease_ended(now, node, out);

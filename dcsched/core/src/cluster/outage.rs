@@ -39,6 +39,16 @@ impl Cluster {
         }
     }
 
+    /// A script's time limit counts from its launch, which an outage may have delayed or lost.
+    pub(super) fn credit_delayed_launch(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let began = self.durable.allocations.get(&id).and_then(|held| held.began);
+        let ns = began.map_or(0, |began| now.saturating_sub(began));
+        if ns >= DEFERRAL_NS && !self.is_array(id) {
+            self.commit(ClusterRecord::Paused { job: id, until: now, ns }, out);
+            self.limit_allocation(id);
+        }
+    }
+
     /// Whether the job may be paused, or may have ended, without the scheduler knowing.
     pub(super) fn is_out_of_touch(&self, now: Tick, id: JobId) -> bool {
         let is_away = |node: &NodeId| {
@@ -59,12 +69,12 @@ impl Cluster {
         terms.keeps_ranks() && self.leases.common_silence_ns(now).is_some_and(|ns| silence.contains(&ns))
     }
 
-    /// Whether a node keeps its work although its lease has ended.
-    pub(super) fn is_reprieved(&self, now: Tick, node: NodeId) -> bool {
+    /// Whether nodes stay up although their leases have ended. Idle ones do too: a restarted scheduler needs several
+    /// silent nodes to see that it is still isolated.
+    pub(super) fn are_nodes_reprieved(&self, now: Tick) -> bool {
         let runs = |id: &JobId| self.job(*id).is_some_and(|job| job.phase() == JobPhase::Running);
         self.is_isolated(now)
-            && (self.nodes.get(&node).is_some_and(|node| node.jobs.iter().any(runs))
-                || self.expected.contains(&node) && self.uncertain.iter().any(runs))
+            && self.nodes.values().flat_map(|node| &node.jobs).chain(&self.uncertain).any(runs)
     }
 
     /// The scheduler was stalled or isolated: nodes and commands get their whole time to come back.

@@ -269,8 +269,10 @@ impl Cluster {
     /// otherwise, unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
     fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
+        // Pauses move `began`, so then only the submission is known to precede every launch.
+        let first_launch = kept.began.filter(|_| kept.incidents().paused_until == 0);
         self.is_script(id)
-            && booted <= kept.wants.ticket.submitted
+            && booted <= first_launch.unwrap_or(kept.wants.ticket.submitted)
             && attempt.0 >= kept.incidents().attempt_min
             && live.started.get(&subtask) != Some(&attempt)
     }
@@ -331,7 +333,9 @@ impl Cluster {
         owed.remove(&attempt);
         if owed.is_empty() {
             live.outstanding.remove(&id);
-            self.give_up_unknown(now, id, Some(node), out);
+            // Until then, `on_settled` has yet to tell lost launches from lost runs.
+            let settled = live.is_settled().then_some(node);
+            self.give_up_unknown(now, id, settled, out);
         }
     }
 }

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 
 #[path = "ended_tests.rs"]
 mod ended;
+#[path = "failure_tests.rs"]
+mod failure;
 #[path = "reconcile_tests.rs"]
 mod reconcile;
 

@@ -266,6 +266,12 @@ impl Cluster {
         self.durable.by_uuid.get(&uuid).copied()
     }
 
+    /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
+    #[must_use]
+    pub fn expected(&self) -> &std::collections::BTreeSet<NodeId> {
+        &self.expected
+    }
+
     /// The highest job number given so far.
     #[must_use]
     pub fn last_job(&self) -> JobId {

@@ -313,8 +313,15 @@ impl Job {
     /// All have ended: either all are done, or the failed one counts as a failure and the others are given
     /// up.
     pub(super) fn on_gang_over(&mut self, out: &mut Vec<Action>) {
-        let Some(flight) = self.take_flight() else { return };
-        let attempt = flight.attempt;
+        let Some(mut flight) = self.take_flight() else { return };
+        let (attempt, count) = (flight.attempt, flight.ends.len());
+        // Some may have been recorded as done before a crash.
+        flight.ends.retain(|id, _| {
+            !matches!(
+                self.durable.entries[id.index()].phase,
+                super::Phase::Computed | super::Phase::Completed
+            )
+        });
         if flight.ends.values().all(|end| end.outcome.success() && !end.stopped) {
             self.live.starter_losses = 0;
             for (subtask, end) in flight.ends {
@@ -322,6 +329,9 @@ impl Job {
                 self.live.on_done(subtask, self.durable.seq);
             }
             return;
+        }
+        if flight.ends.len() < count {
+            return self.begin_gang_anew(out);
         }
         let is_stopping = self.durable.phase != JobPhase::Running || self.is_paused;
         let why = flight.given_up.unwrap_or(if is_stopping { GiveUp::Stopped } else { GiveUp::Gang });

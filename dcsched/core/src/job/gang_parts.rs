@@ -124,26 +124,36 @@ impl Job {
         let is_open =
             |subtask: &&SubtaskId| matches!(entry(subtask).phase, Phase::Granted | Phase::Computing);
         let open = subtasks.iter().filter(is_open).count();
+        // A crash may have kept only the first records of a success: the starters still have the other ends.
+        let is_done =
+            |subtask: &&SubtaskId| matches!(entry(subtask).phase, Phase::Computed | Phase::Completed);
+        let done: Vec<SubtaskId> = subtasks.iter().filter(is_done).copied().collect();
         if open == 0 {
             self.level_gang(out);
-        } else if open == subtasks.len() {
+        } else if open + done.len() == subtasks.len() {
             let attempt = entry(&subtasks[0]).attempt;
             let launched = subtasks.iter().filter(|subtask| entry(subtask).phase == Phase::Computing);
             gang.take_over(launched.map(|subtask| (*subtask, entry(subtask).rank)), &self.spec.needs);
-            gang.flight = Some(Flight::new(attempt, vec![None; gang.lists.len()]));
-            for subtask in subtasks {
+            let flight = gang.flight.insert(Flight::new(attempt, vec![None; gang.lists.len()]));
+            let success = End { outcome: Outcome::Exited(0), stopped: false, ..End::lost() };
+            flight.ends.extend(done.into_iter().map(|subtask| (subtask, success.clone())));
+            for subtask in subtasks.into_iter().filter(|subtask| !flight.ends.contains_key(subtask)) {
                 let entry = &self.durable.entries[subtask.index()];
                 let node = (entry.phase == Phase::Computing).then_some(entry.node);
                 self.live.unknown.insert(subtask, node, None);
             }
         } else {
-            let phase = self.durable.phase;
-            self.on_begin(out);
-            if let JobPhase::Stopping(reason) = phase {
-                self.on_stop(reason, out);
-            }
+            self.begin_gang_anew(out);
         }
         true
+    }
+
+    pub(super) fn begin_gang_anew(&mut self, out: &mut Vec<Action>) {
+        let phase = self.durable.phase;
+        self.on_begin(out);
+        if let JobPhase::Stopping(reason) = phase {
+            self.on_stop(reason, out);
+        }
     }
 
     /// A node reports that it runs this subtask of the gang. A rank has the same cores for all its subtasks.

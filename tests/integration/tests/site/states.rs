@@ -1,0 +1,73 @@
+//! A job's state names the cause of its end.
+
+use super::*;
+use dc_model::wire::Enforced;
+
+/// A grandchild takes 20 MB and 0.3 s of CPU time, and is never waited for.
+const WORKS: &str = "python3 -c \"import time; a = b'x' * 20000000\nwhile time.process_time() < 0.3: pass\n\
+                     print(1, file=open('began', 'a'), flush=True); time.sleep(600)\"; true";
+
+#[test]
+fn a_scripts_own_status_is_a_failure() {
+    let mut small = cluster("");
+    for script in ["exit 124", "exit 143", "exit 253", "kill -TERM $$"] {
+        assert_eq!(end_of(&small, &submit(&small, "", script)), "failed|0", "{script}");
+        assert_eq!(end_of(&small, &submit(&small, "-a 1", script)), "failed|0 failed|0", "{script}");
+    }
+    small.kill_dcsched();
+    small.start_dcsched();
+    assert_eq!(ok(&small, "dcqueue", "-h -t failed").lines().count(), 8);
+    for place in ["--local", "-q"] {
+        let told = format!("echo $DC_NOTIFY_STATE >told{place}");
+        small.run("dcrun", &[place, "-n", "1", "--notify", &told, "sh", "-c", "exit 124"]);
+        assert_eq!(
+            until("the notification", || Some(read(&small, &format!("told{place}")))
+                .filter(|it| !it.is_empty())),
+            "failed\n"
+        );
+    }
+}
+
+#[test]
+fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
+    let small = cluster("");
+    let stops = [
+        ("", "dcctl", "update 1 time=1s", "timeout"),
+        ("-a 1", "dcctl", "update 2 time=1s", "timeout"),
+        ("", "dccancel", "3", "cancelled"),
+        ("-a 1", "dccancel", "4", "cancelled"),
+        ("-a 1", "dccancel", "5_1", "cancelled"),
+    ];
+    for (count, (options, command, args, state)) in (1..).zip(stops) {
+        let job = submit(&small, &format!("-o out{count} {options}"), WORKS);
+        pid_in(&small, "began", count);
+        ok(&small, command, args);
+        assert_eq!(
+            end_of(&small, &job),
+            vec![format!("{state}|0"); 1 + usize::from(!options.is_empty())].join(" ")
+        );
+        assert!(booked(&small, &job, "cpu_ms").iter().all(|ms| *ms >= 250), "{args}");
+        assert!(booked(&small, &job, "peak_bytes").iter().all(|bytes| *bytes >= 20_000_000), "{args}");
+        assert_eq!(read(&small, &format!("out{count}")).contains("time limit"), state == "timeout", "{args}");
+    }
+}
+
+#[test]
+fn a_memory_kill_inside_a_script_does_not_release_afterok() {
+    if !dcd::cgroup::homes::of_node(Enforced::ALL, false).scripts {
+        dc_skip::skip!("no control groups with limits can be made here");
+        return;
+    }
+    let small = cluster("");
+    for (options, by) in [("", ""), ("-a 1", ""), ("", "dcrun -n 1")] {
+        let job = submit(
+            &small,
+            &format!("--mem 60M {options}"),
+            &format!("{by} dd if=/dev/zero of=/dev/null bs=200M count=1; true"),
+        );
+        let next = submit(&small, &format!("-d afterok:{job}"), "true");
+        assert!(end_of(&small, &job).starts_with("out-of-memory"), "{options} {by}");
+        assert_eq!(end_of(&small, &next), "failed|0");
+    }
+    assert!(read(&small, "dc-1.out").contains("dc: out of memory"));
+}
