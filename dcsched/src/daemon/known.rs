@@ -69,7 +69,7 @@ pub struct Known {
     pub reasons: BTreeMap<JobId, String>,
     /// For jobs whose starters since submission are all known: the nodes that had one.
     had: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// Orders of `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a crash has
+    /// Orders of reruns and `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a crash has
     /// erased would be repeated.
     pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.

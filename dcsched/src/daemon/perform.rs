@@ -59,7 +59,10 @@ impl Daemon {
                 if let Some((mut launch, wants)) = launch.zip(self.core.job(job).map(|view| view.wants())) {
                     launch.given.time_s =
                         wants.task_time_s.or(launch.given.time_s).filter(|seconds| *seconds > 0);
-                    if wants.no_requeue {
+                    // A restarted scheduler must know whether these launches were sent.
+                    if wants.no_requeue
+                        || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())
+                    {
                         self.known.launch_marks.insert(described.record.uuid, self.journal.mark());
                     }
                     self.remark_on_launch(node, job, subtask, attempt);

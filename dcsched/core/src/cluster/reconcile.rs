@@ -24,6 +24,13 @@ impl Cluster {
             let lease_ns = self.durable.lease_ns.max(self.config.lease_ns);
             self.leases.grant(now, id, lease_ns, &self.config);
         }
+        // A crash may have kept an allocation's cores without its beginning.
+        let torn = self.durable.allocations.iter().filter(|(_, it)| {
+            it.began.is_none() && !it.is_freed && !it.holds.is_empty() && it.missing() == 0
+        });
+        for allocation in torn.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.commit(ClusterRecord::AllocationBegan { allocation, at: now }, out);
+        }
         self.take_up_allocations();
         for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
             self.take_up(now, id, out);
@@ -269,10 +276,12 @@ impl Cluster {
     /// otherwise, unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
     fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
+        // Such a launch waits for the disk, and so for the record of the beginning.
+        let is_unsent = kept.wants.no_requeue && kept.began.is_none();
         // Pauses move `began`, so then only the submission is known to precede every launch.
         let first_launch = kept.began.filter(|_| kept.incidents().paused_until == 0);
         self.is_script(id)
-            && booted <= first_launch.unwrap_or(kept.wants.ticket.submitted)
+            && (is_unsent || booted <= first_launch.unwrap_or(kept.wants.ticket.submitted))
             && attempt.0 >= kept.incidents().attempt_min
             && live.started.get(&subtask) != Some(&attempt)
     }

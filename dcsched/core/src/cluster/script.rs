@@ -43,7 +43,12 @@ impl Cluster {
                     .interruption(held.subtask)
                     .is_none_or(|it| it.attempt.is_some_and(|lost| lost <= held.attempt))
         };
-        let event = |held: &Held| JobEvent::Reinstated { subtask: held.subtask, attempt: held.attempt, node };
+        let event = |held: &Held| JobEvent::Reinstated {
+            subtask: held.subtask,
+            attempt: held.attempt,
+            node,
+            is_last_sent: view.interruption(held.subtask).is_some(),
+        };
         let events: Vec<_> = held.iter().rev().filter(is_latest).map(event).collect();
         if !events.is_empty() {
             self.uncertain.insert(id);

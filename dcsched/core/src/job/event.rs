@@ -132,6 +132,8 @@ pub enum Event {
     },
     /// A node announces the end of a script's attempt that was given up. It counts again if its subtask still waits.
     Reinstated {
+        /// The journal shows that no later attempt was sent to a node.
+        is_last_sent: bool,
         subtask: SubtaskId,
         attempt: Attempt,
         node: u32,

@@ -265,7 +265,9 @@ impl Job {
             Event::Ran { subtask, attempt, rank, cpus, node } => {
                 self.on_ran((subtask, attempt), rank, cpus, node, out)
             }
-            Event::Reinstated { subtask, attempt, node } => self.on_reinstated(subtask, attempt, node, out),
+            Event::Reinstated { subtask, attempt, node, is_last_sent } => {
+                self.on_reinstated(subtask, attempt, node, is_last_sent, out)
+            }
             Event::GiveUpUnknown { node } => self.on_give_up_unknown(node, out),
         }
     }

@@ -62,17 +62,18 @@ impl Job {
         subtask: SubtaskId,
         attempt: Attempt,
         node: u32,
+        is_last_sent: bool,
         out: &mut Vec<Action>,
     ) {
         let Some(entry) = self.durable.entries.get(subtask.index()) else { return };
-        let waits =
-            matches!(entry.phase, Phase::Waiting | Phase::Granted) && !self.live.unknown.contains(subtask);
+        let waits = matches!(entry.phase, Phase::Waiting | Phase::Granted)
+            && (is_last_sent || !self.live.unknown.contains(subtask));
         if waits && self.durable.phase == JobPhase::Running && (Attempt(1)..=entry.attempt).contains(&attempt)
         {
             let (rank, cpus) = (entry.rank, CpuSet::new());
             let used = self.superseded.entry(subtask).or_insert(entry.attempt);
             *used = entry.attempt.max(*used);
-            if !self.live.blocked.remove(&subtask) {
+            if self.live.unknown.remove(subtask).is_none() && !self.live.blocked.remove(&subtask) {
                 self.live.queue().remove(&self.spec, subtask);
             }
             self.live.unknown.insert(subtask, Some(node), None);
