@@ -184,6 +184,12 @@ impl Daemon {
         }
         self.account_for(record)?;
         self.journal.append(seq, record)?;
+        // After a crash that lost this record, the new run would be stopped too.
+        if let ClusterRecord::Requeued { job } = record
+            && let Some(view) = self.core.job(*job)
+        {
+            self.known.launch_marks.insert(view.uuid(), self.journal.mark());
+        }
         Ok(())
     }
 

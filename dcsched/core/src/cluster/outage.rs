@@ -22,7 +22,9 @@ impl Cluster {
     ) {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
         let has_cores = live.parts.cores_on(node) > 0;
-        let Some(began) = kept.began.filter(|_| has_cores || self.uncertain.contains(&id)) else { return };
+        // A crash may have lost the record of a script's launch.
+        let began = kept.began.or_else(|| self.durable.allocations.get(&id)?.began);
+        let Some(began) = began.filter(|_| has_cores || self.uncertain.contains(&id)) else { return };
         let until = now.saturating_sub(age_ns);
         let ns = length_ns.min(until.saturating_sub(began.max(kept.incidents().paused_until)));
         if ns < PAUSE_MIN_NS {

@@ -358,6 +358,9 @@ impl Job {
             }
         }
         for subtask in flight.ends.into_keys().filter(|subtask| Some(*subtask) != culprit) {
+            // If the launch is not in the journal it is unknown whether the subtask was launched.
+            let is_granted = self.durable.entries[subtask.index()].phase == super::Phase::Granted;
+            let why = if is_granted { GiveUp::NodeLost } else { why };
             self.commit(Record::GivenUp { subtask, attempt, why }, out);
             self.live.wait(&self.spec, subtask);
         }
