@@ -71,13 +71,24 @@ impl Cluster {
             this.dir.path().display()
         );
         fs::write(this.config(), text).map_err(BenchError::io("write", &this.config()))?;
-        let mut command = this.command("dcsched")?;
-        this.scheduler = Some(Daemon::start(&mut command, "listens at")?.0);
+        this.start_scheduler()?;
         for number in 0..nodes {
             this.nodes.push(None);
             this.start_node(number)?;
         }
         Ok(this)
+    }
+
+    /// Kills the one that runs first.
+    pub fn start_scheduler(&mut self) -> Result<(), BenchError> {
+        self.scheduler = None;
+        self.scheduler = Some(Daemon::start(&mut self.command("dcsched")?, "listens at")?.0);
+        Ok(())
+    }
+
+    pub fn scheduler_peak_mb(&self) -> f64 {
+        let bytes = self.scheduler.as_ref().and_then(|it| crate::usage::peak_bytes(it.child.id() as i32));
+        bytes.map_or(f64::NAN, |bytes| bytes as f64 / 1e6)
     }
 
     fn config(&self) -> PathBuf {

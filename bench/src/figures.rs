@@ -7,6 +7,7 @@ pub mod enforce;
 pub mod flood;
 pub mod gang;
 pub mod gather;
+pub mod held;
 pub mod kills;
 pub mod launch;
 pub mod many;

@@ -132,6 +132,8 @@ pub enum Figure {
     Flood,
     /// Submissions to a scheduler, beside a write and a sync; and its start with 100,000 of them
     Submit,
+    /// The scheduler's memory with 100,000 held scripts
+    Held,
     /// Queries of dcacct out of a million jobs, beside awk
     Books,
     /// One user's submissions during another's flood; a million waiting jobs on a thousand nodes
@@ -215,6 +217,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Kills => ("kills", figures::kills::measure(&setting)?),
             Figure::Restart => ("restart", figures::restart::measure(&setting)?),
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
+            Figure::Held => ("held", figures::held::measure(&setting)?),
             Figure::Submit => ("submit", figures::submit::measure(&setting)?),
             Figure::Books => ("books", figures::books::measure(&setting)?),
             Figure::Order => ("order", figures::order::measure(&setting)?),

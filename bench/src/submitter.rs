@@ -39,6 +39,8 @@ pub fn record(number: u64) -> JobRecord {
 pub struct Submitter {
     conn: Conn,
     began: Instant,
+    pub wants: Wants,
+    pub record: fn(u64) -> JobRecord,
 }
 
 fn lost(error: impl std::fmt::Display) -> BenchError {
@@ -56,7 +58,9 @@ impl Submitter {
             ..Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).map_err(lost)?))
         };
         let session = Session::local(credentials, settings, 0);
-        let mut this = Self { conn: Conn::new(Socket::Unix(stream), session), began: Instant::now() };
+        let wants = Wants { detached: true, inputs: RunInputs::default().encode(), ..Wants::default() };
+        let mut this =
+            Self { wants, record, conn: Conn::new(Socket::Unix(stream), session), began: Instant::now() };
         while !this.conn.session().is_up() {
             this.go_on()?;
         }
@@ -103,17 +107,15 @@ impl Submitter {
         numbers: std::ops::Range<u64>,
         at_once: u64,
     ) -> Result<Vec<Duration>, BenchError> {
-        let inputs = RunInputs::default();
-        let wants = Wants { detached: true, inputs: inputs.encode(), ..Wants::default() };
         let (mut sent, mut done, mut took) = (numbers.start, numbers.start, Vec::new());
         let mut sent_at = Instant::now();
         while done < numbers.end {
             while sent < numbers.end && sent - done < at_once {
-                let record = record(sent);
+                let record = (self.record)(sent);
                 let message = FromClient::Submit {
                     request: sent,
                     key: record.uuid.0,
-                    wants: Box::new(wants.clone()),
+                    wants: Box::new(self.wants.clone()),
                     record: dc_spool::job::encode(&record),
                 };
                 let body = message.body();

@@ -93,7 +93,10 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     arrays.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
     let done = match signal {
         None => {
-            let jobs = targets.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>().into_iter().collect();
+            // In this order no job begins because one of an earlier batch has ended.
+            let mut jobs: Vec<u64> = targets.iter().map(|(id, _)| *id).collect();
+            jobs.sort_by_key(|id| (rows.get(id).is_some_and(|row| row.cores > 0), std::cmp::Reverse(*id)));
+            jobs.dedup();
             let mut done = cancel(&mut asker, jobs, states.into_iter().flatten().collect(), is_named)?;
             cancel_tasks(&mut asker, arrays, &mut done)?;
             done
@@ -177,12 +180,17 @@ fn cancel(
     states: Vec<String>,
     is_named: bool,
 ) -> Result<Done, ClusterError> {
+    /// The scheduler needs some kilobytes for each job of a request, and serves no other command meanwhile.
+    const BATCH_JOBS: usize = 1000;
     let mut done = Done::default();
-    if jobs.is_empty() {
-        return Ok(done);
+    let (mut uid, mut outcomes) = (0, BTreeMap::new());
+    for batch in jobs.chunks(BATCH_JOBS) {
+        let (by, answers) =
+            asker.cancel(BTreeSet::from_iter(batch).into_iter().copied().collect(), states.clone())?;
+        uid = by;
+        outcomes.extend(answers);
     }
-    let (uid, jobs) = asker.cancel(jobs, states)?;
-    for (id, what) in jobs {
+    for (id, what) in outcomes {
         let why = match what {
             Cancelled::Stopping => {
                 done.lines.push(format!("job {id} is being stopped"));

@@ -111,7 +111,7 @@ fn next_second() -> u64 {
 
 /// Drops the tokens and records the restore in the journal; gives the report.
 fn renew(args: &Args, place: &Place, verified: Verified, taken_s: u64) -> Result<String, Failed> {
-    let Verified { store, noted, last_job, .. } = verified;
+    let Verified { store, core, noted, last_job } = verified;
     let (cluster, now_s) = (store.cluster(), next_second());
     let epoch_min = u32::try_from(now_s)
         .map_err(|_| Failed::own("this host's clock is past the year 2106: set it, then restore"))?;
@@ -123,6 +123,15 @@ fn renew(args: &Args, place: &Place, verified: Verified, taken_s: u64) -> Result
         last_job.saturating_add(args.skip_jobs.unwrap_or(JOBS_SKIPPED + JOBS_SKIPPED_PER_S * age_s));
     let attempts = args.skip_attempts.unwrap_or(ATTEMPTS_SKIPPED + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
     let mut records = records::encode(&ClusterRecord::Restored { last_job, attempts });
+    // Whether running jobs went on after the backup is unknown, so that time counts as a pause.
+    let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
+    for (job, began) in core.launched() {
+        records.extend(records::encode(&ClusterRecord::Paused {
+            job,
+            until,
+            ns: until.saturating_sub(taken.max(began)),
+        }));
+    }
     records.extend(noted.cron.skip_until(now_s));
     // A token in the copy may have been used since.
     if exists(&place.tokens)? {

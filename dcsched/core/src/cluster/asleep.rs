@@ -58,9 +58,7 @@ impl Cluster {
         self.hungry.remove(&id);
         self.jobs.entry(id).and_modify(|live| live.is_hungry = false);
         let kept = self.durable.jobs.get(&id);
-        let spec = kept
-            .zip(self.spec_of)
-            .and_then(|(kept, of)| of(&kept.wants, &self.durable.records.get(&kept.record)));
+        let spec = kept.zip(self.spec_of).and_then(|(kept, of)| of(&kept.wants, &kept.record.bytes()));
         let (Some(spec), Some(live)) = (spec, self.jobs.get_mut(&id)) else { return };
         live.set_job(Job::new(spec));
         self.step_job(now, id, JobEvent::Begin, out);

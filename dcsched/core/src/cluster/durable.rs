@@ -1,7 +1,7 @@
 //! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
 
 use super::incidents::Incidents;
-use super::records::{Records, Stored};
+use super::records::{Bases, Stored};
 use super::{JobId, NodeId, Rename};
 use crate::job::{self, JobSpec};
 use dc_model::EndState;
@@ -161,7 +161,7 @@ pub(super) struct Durable {
     pub last_node: NodeId,
     /// `last_job` after the latest restore; 0: there was none.
     pub restored: JobId,
-    pub records: Records,
+    pub bases: Bases,
     /// The longest lease that nodes may hold, in ns.
     pub lease_ns: u64,
     /// The boot of the scheduler's host, and the offset in ns from its CLOCK_BOOTTIME to the journal's times.
@@ -198,7 +198,7 @@ impl Durable {
                     key: *key,
                     uid: *uid,
                     wants: wants.clone(),
-                    record: self.records.insert(record.clone()),
+                    record: self.bases.store(*uid, record.clone()),
                     incidents: None,
                     began: None,
                     over: None,
@@ -208,9 +208,9 @@ impl Durable {
                 self.begin_allocation(*job);
             }
             ClusterRecord::Job { job, record } => {
-                let kept = self.jobs.get_mut(job).ok_or(NO_JOB)?;
+                let kept = self.job(*job)?;
                 if kept.replayed.is_none() {
-                    kept.replayed = spec(&kept.wants, &self.records.get(&kept.record)).map(before);
+                    kept.replayed = spec(&kept.wants, &kept.record.bytes()).map(before);
                 }
                 let durable = match &mut kept.replayed {
                     Some(Replayed::Open(open)) => &mut open.1,
@@ -272,7 +272,8 @@ impl Durable {
             ClusterRecord::Timed { kernel, cells, ns } => self.history.on_timed(*kernel, (*cells, *ns)),
             ClusterRecord::Forgotten { job } => {
                 let kept = self.jobs.remove(job).ok_or(NO_JOB)?;
-                self.records.remove(kept.record);
+                drop(kept.record);
+                self.bases.prune(kept.uid);
                 self.by_uuid.remove(&kept.uuid);
                 self.by_key.remove(&(kept.uid, kept.key));
             }
@@ -328,8 +329,9 @@ impl Durable {
     fn change(&mut self, id: JobId, change: &Change) -> Result<(), ReplayError> {
         let kept = self.jobs.get_mut(&id).ok_or(NO_JOB)?;
         change.apply(&mut kept.wants);
-        if let Some((name, rename)) = change.name.as_ref().zip(self.rename) {
-            self.records.edit(&mut kept.record, |record| rename(record, name));
+        if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&kept.record.bytes(), name))
+        {
+            kept.record = self.bases.store(kept.uid, renamed.into());
         }
         let holds = kept.wants.holds.clone();
         if let Some((held, wants)) = self.allocations.get_mut(&id).zip(holds) {

@@ -75,8 +75,9 @@ impl Cluster {
         let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
         let at = kept.over.as_ref().map_or(now, |over| over.at.min(now));
         let is_resumable = past.as_ref().is_some_and(|past| kept.is_resumable(past));
-        if let Some(shorten) = self.short_of.filter(|_| !is_resumable) {
-            self.durable.records.edit(&mut kept.record, shorten);
+        if let Some(short) = self.short_of.filter(|_| !is_resumable).and_then(|of| of(&kept.record.bytes())) {
+            kept.record = super::records::Stored::whole(short.into());
+            self.durable.bases.prune(kept.uid);
         }
         if let Some(live) = self.jobs.get_mut(&id) {
             live.set_ended(at, past);

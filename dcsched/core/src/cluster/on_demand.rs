@@ -104,7 +104,7 @@ impl Cluster {
                 Demand { pieces, cores: appetite.piece, mem_bytes: live.mem_bytes_max, ..demand }
             }
             None => {
-                let spec = self.spec_of?(&kept.wants, &self.durable.records.get(&kept.record))?;
+                let spec = self.spec_of?(&kept.wants, &kept.record.bytes())?;
                 of_all_ranks(&spec, Most::of(&spec.needs), demand)
             }
         })

@@ -133,8 +133,7 @@ impl Cluster {
         };
         let archived = || {
             let kept = self.durable.jobs.get(&id)?;
-            let array =
-                (self.spec_of?)(&kept.wants, &self.durable.records.get(&kept.record))?.options.array?;
+            let array = (self.spec_of?)(&kept.wants, &kept.record.bytes())?.options.array?;
             Some((Cow::Owned(array), Cow::Owned(live?.past.as_ref()?.durable().ok()?)))
         };
         match live {

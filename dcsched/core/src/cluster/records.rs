@@ -1,157 +1,137 @@
-//! Job records, with their common bytes stored once. Most of a record is its environment and its script, which many
-//! jobs share except for a few variables. So records are cut into chunks at places that depend on their content alone.
+//! Job records, with their common bytes stored once. Most of a record is its environment and its script, which a user's
+//! jobs share except for a few variables. So a record is kept as its differences from an earlier one, its *base*.
 
-use dc_model::codec::{DecodeError, Reader};
+use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::pieces::Pieces;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Shorter records gain nothing; longer ones are lists of subtasks, and would take long to join.
-const CHUNKED_BYTES: std::ops::RangeInclusive<usize> = 1024..=256 << 10;
-const CHUNK_BYTES_MIN: usize = 128;
-const CHUNK_BYTES_MAX: usize = 1024;
-/// One place in 2^this ends a chunk.
-const BOUNDARY_BITS: u32 = 7;
+/// Shorter records gain nothing; longer ones are lists of subtasks, and would take long to rebuild.
+const SHARED_BYTES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
+/// Bases of one user that a new record is compared with.
+const BASES_MAX: usize = 16;
+/// So many equal bytes end a difference.
+const MATCH_BYTES: usize = 16;
+/// The longest single difference.
+const GAP_BYTES_MAX: usize = 512;
 
-/// Each is counted in its chunks until [`Records::remove`].
 #[derive(Clone, Debug)]
-pub(super) enum Stored {
-    Whole(Arc<[u8]>),
-    Chunked { len: u32, chunks: Box<[u32]> },
+pub(super) struct Stored {
+    base: Arc<[u8]>,
+    /// Pairs of own bytes and a range of the base; empty: the record is the base.
+    delta: Box<[u8]>,
 }
 
 impl Stored {
+    pub fn whole(base: Arc<[u8]>) -> Self {
+        Self { base, delta: Box::default() }
+    }
+
+    fn for_each_piece(&self, mut take: impl FnMut(&[u8])) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(&self.delta);
+        if self.delta.is_empty() {
+            take(&self.base);
+        }
+        while !r.rest().is_empty() {
+            take(r.bytes()?);
+            take(self.base.get(r.u32()? as usize..r.u32()? as usize).ok_or(BAD_DELTA)?);
+        }
+        Ok(())
+    }
+
     pub fn len(&self) -> usize {
-        match self {
-            Self::Whole(bytes) => bytes.len(),
-            Self::Chunked { len, .. } => *len as usize,
+        let mut len = 0;
+        self.for_each_piece(|piece| len += piece.len()).map_or(0, |()| len)
+    }
+
+    pub fn bytes(&self) -> Arc<[u8]> {
+        if self.delta.is_empty() {
+            return Arc::clone(&self.base);
         }
+        let mut bytes = Vec::with_capacity(self.len());
+        // The delta was checked when it was read.
+        let _ = self.for_each_piece(|piece| bytes.extend_from_slice(piece));
+        bytes.into()
     }
 }
 
+const BAD_DELTA: DecodeError = DecodeError::Impossible("differences of a job record");
+
+/// `None` if the two differ in more than a quarter, or in a long stretch.
+fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
+    let (mut w, mut rest, mut at) = (Writer::new(), record, 0);
+    while !rest.is_empty() {
+        let found = rest.chunks(MATCH_BYTES).take(GAP_BYTES_MAX / MATCH_BYTES).enumerate().find_map(
+            |(count, wanted)| {
+                let wanted = wanted.first_chunk::<MATCH_BYTES>()?;
+                let mut near = base[at..].windows(MATCH_BYTES).take(GAP_BYTES_MAX);
+                Some((count * MATCH_BYTES, at + near.position(|it| it.first_chunk() == Some(wanted))?))
+            },
+        );
+        let (own, from) = found.or((rest.len() <= GAP_BYTES_MAX).then_some((rest.len(), at)))?;
+        let common = rest[own..].iter().zip(&base[from..]).take_while(|(a, b)| a == b).count();
+        w.bytes(&rest[..own]);
+        (rest, at) = (&rest[own + common..], from + common);
+        w.u32(from as u32);
+        w.u32(at as u32);
+        if w.bytes.len() > record.len() / 4 {
+            return None;
+        }
+    }
+    Some(w.bytes[..].into())
+}
+
+/// Each user's bases, the most recently used last.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Records {
-    /// Each with the number of its uses.
-    chunks: Vec<(Arc<[u8]>, u64)>,
-    by_content: BTreeMap<Arc<[u8]>, u32>,
-    unused: Vec<u32>,
+pub(super) struct Bases(BTreeMap<u32, Vec<Arc<[u8]>>>);
+
+impl Bases {
+    pub fn store(&mut self, uid: u32, record: Arc<[u8]>) -> Stored {
+        if !SHARED_BYTES.contains(&record.len()) {
+            return Stored::whole(record);
+        }
+        let bases = self.0.entry(uid).or_default();
+        let found = (0..bases.len()).rev().find_map(|at| Some((at, delta(&bases[at], &record)?)));
+        let stored =
+            found.map_or(Stored::whole(record), |(at, delta)| Stored { base: bases.remove(at), delta });
+        bases.push(Arc::clone(&stored.base));
+        bases.drain(..bases.len().saturating_sub(BASES_MAX));
+        stored
+    }
+
+    /// Drops the bases that no job uses: the environment of an ended job is not kept.
+    pub fn prune(&mut self, uid: u32) {
+        self.0.entry(uid).and_modify(|bases| bases.retain(|base| Arc::strong_count(base) > 1));
+    }
 }
 
-fn first_chunk(bytes: &[u8]) -> &[u8] {
-    let bytes = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
-    let is_boundary = |end: &usize| {
-        let window = bytes[..*end].last_chunk().map_or(0, |last| u64::from_le_bytes(*last));
-        window.wrapping_mul(0x9e37_79b9_7f4a_7c15).leading_zeros() >= BOUNDARY_BITS
-    };
-    &bytes[..(CHUNK_BYTES_MIN..bytes.len()).find(is_boundary).unwrap_or(bytes.len())]
+/// Writes records into a snapshot. Bases are numbered in the order of their first use, which has their bytes.
+pub(super) fn encoder() -> impl FnMut(&mut Pieces, &Stored) {
+    let mut numbers = BTreeMap::new();
+    move |state, Stored { base, delta }| {
+        let count = numbers.len() as u32;
+        let number = *numbers.entry(base.as_ptr()).or_insert(count);
+        state.writer().u32(number);
+        if number == count {
+            state.writer().u32(base.len() as u32);
+            state.push(base);
+        }
+        state.writer().bytes(delta);
+    }
 }
 
-impl Records {
-    pub fn insert(&mut self, record: Arc<[u8]>) -> Stored {
-        if !CHUNKED_BYTES.contains(&record.len()) {
-            return Stored::Whole(record);
+pub(super) fn decoder() -> impl FnMut(&mut Reader<'_>) -> Result<Stored, DecodeError> {
+    let mut bases: Vec<Arc<[u8]>> = Vec::new();
+    move |r| {
+        let number = r.u32()? as usize;
+        if number == bases.len() {
+            bases.push(r.bytes()?.into());
         }
-        let (mut rest, mut chunks) = (&record[..], Vec::new());
-        while !rest.is_empty() {
-            let chunk = first_chunk(rest);
-            let index = self.index_of(chunk);
-            self.chunks[index as usize].1 += 1;
-            chunks.push(index);
-            rest = &rest[chunk.len()..];
-        }
-        Stored::Chunked { len: record.len() as u32, chunks: chunks.into() }
-    }
-
-    /// Finds or adds a chunk.
-    fn index_of(&mut self, chunk: &[u8]) -> u32 {
-        if let Some(index) = self.by_content.get(chunk) {
-            return *index;
-        }
-        let index = self.unused.pop().unwrap_or_else(|| {
-            self.chunks.push(Default::default());
-            self.chunks.len() as u32 - 1
-        });
-        let chunk: Arc<[u8]> = chunk.into();
-        self.by_content.insert(Arc::clone(&chunk), index);
-        self.chunks[index as usize] = (chunk, 0);
-        index
-    }
-
-    pub fn remove(&mut self, record: Stored) {
-        let Stored::Chunked { chunks, .. } = record else { return };
-        for index in chunks {
-            let (chunk, uses) = &mut self.chunks[index as usize];
-            *uses -= 1;
-            if *uses == 0 {
-                self.by_content.remove(&std::mem::take(chunk));
-                self.unused.push(index);
-            }
-        }
-    }
-
-    /// Replaces a record by the result of `edit`, if there is one.
-    pub fn edit(&mut self, record: &mut Stored, edit: impl FnOnce(&[u8]) -> Option<Vec<u8>>) {
-        if let Some(edited) = edit(&self.get(record)) {
-            let old = std::mem::replace(record, self.insert(edited.into()));
-            self.remove(old);
-        }
-    }
-
-    pub fn get(&self, record: &Stored) -> Arc<[u8]> {
-        match record {
-            Stored::Whole(bytes) => Arc::clone(bytes),
-            Stored::Chunked { len, chunks } => {
-                let mut bytes = Vec::with_capacity(*len as usize);
-                chunks.iter().for_each(|index| bytes.extend_from_slice(&self.chunks[*index as usize].0));
-                bytes.into()
-            }
-        }
-    }
-
-    /// Writes records into a snapshot. Chunks are numbered in the order of their first use, which has their bytes.
-    pub fn encoder(&self) -> impl FnMut(&mut Pieces, &Stored) {
-        let (mut numbers, mut count) = (vec![None; self.chunks.len()], 0);
-        move |state, record| match record {
-            Stored::Whole(bytes) => {
-                state.writer().u32(0);
-                state.writer().u32(bytes.len() as u32);
-                state.push(bytes);
-            }
-            Stored::Chunked { chunks, .. } => {
-                let w = state.writer();
-                w.u32(chunks.len() as u32);
-                for index in chunks.iter().map(|index| *index as usize) {
-                    let number = *numbers[index].get_or_insert(count);
-                    w.u32(number);
-                    if number == count {
-                        w.bytes(&self.chunks[index].0);
-                        count += 1;
-                    }
-                }
-            }
-        }
-    }
-
-    /// Reads a snapshot's next record into a store that has only its earlier ones.
-    pub fn decode(&mut self, r: &mut Reader<'_>) -> Result<Stored, DecodeError> {
-        let (mut len, mut chunks) = (0, Vec::new());
-        for _ in 0..r.count(4)? {
-            let index = r.u32()?;
-            if index as usize == self.chunks.len() {
-                self.index_of(r.bytes()?);
-            }
-            let (chunk, uses) =
-                self.chunks.get_mut(index as usize).ok_or(DecodeError::Impossible("chunk"))?;
-            *uses += 1;
-            len += chunk.len();
-            chunks.push(index);
-        }
-        match len {
-            _ if chunks.is_empty() => Ok(Stored::Whole(r.bytes()?.into())),
-            len if CHUNKED_BYTES.contains(&len) => {
-                Ok(Stored::Chunked { len: len as u32, chunks: chunks.into() })
-            }
-            _ => Err(DecodeError::Impossible("length of a job record")),
+        let stored = Stored { base: bases.get(number).ok_or(BAD_DELTA)?.clone(), delta: r.bytes()?.into() };
+        if stored.delta.is_empty() || SHARED_BYTES.contains(&stored.len()) {
+            Ok(stored)
+        } else {
+            Err(BAD_DELTA)
         }
     }
 }
@@ -160,28 +140,32 @@ impl Records {
 mod tests {
     use super::*;
 
+    /// Three environments in turn, with a variable of changing length at a changing place.
     fn record(job: u32) -> Arc<[u8]> {
-        let variable =
-            |n| if n == 200 { format!("SAMPLE={job}\0") } else { format!("VARIABLE_{n}=/opt/{}\0", n * n) };
+        let variable = |n| {
+            if n == job {
+                format!("SAMPLE={}\0", job * job)
+            } else {
+                format!("V{n}=/opt{}/{}\0", job % 3, n * n)
+            }
+        };
         (format!("job {job}") + &(0..400).map(variable).collect::<String>()).into_bytes().into()
     }
 
     #[test]
     fn similar_records_share_their_bytes_in_memory_and_in_a_snapshot() {
-        let mut records = Records::default();
-        let stored: Vec<_> = (0..200).map(|job| records.insert(record(job))).collect();
-        let mut state = Pieces::new();
-        let mut encode = records.encoder();
+        let (mut bases, mut state) = (Bases::default(), Pieces::new());
+        let stored: Vec<_> = (0..400).map(|job| bases.store(1, record(job))).collect();
+        let (mut encode, mut decode) = (encoder(), decoder());
         stored.iter().for_each(|record| encode(&mut state, record));
-        assert!(state.len() < 200 * record(0).len() / 5, "{}", state.len());
-
-        let (bytes, mut read) = (state.to_vec(), Records::default());
+        assert!(state.len() < 400 * record(0).len() / 25, "{}", state.len());
+        let bytes = state.to_vec();
         let r = &mut Reader::new(&bytes);
-        let again: Vec<_> = (0..200).map(|_| read.decode(r).unwrap()).collect();
-        for (job, stored) in (0..).zip(again) {
-            assert_eq!(read.get(&stored), record(job));
-            read.remove(stored);
-        }
-        assert!(read.by_content.is_empty());
+        (0..400).for_each(|job| assert_eq!(decode(r).unwrap().bytes(), record(job)));
+
+        assert!(bases.store(2, record(0)).delta.is_empty(), "users share nothing");
+        drop((stored, state));
+        bases.prune(1);
+        assert!(bases.0[&1].is_empty());
     }
 }

@@ -12,7 +12,7 @@ use dc_model::{CpuSet, Device, JobUuid, Pieces, Tick};
 use std::fmt::Write as _;
 
 const VERSION: u16 = 3;
-/// Without restores, incidents and shared chunks of job records.
+/// Without restores, incidents and shared bytes of job records.
 const VERSION_2: u16 = 2;
 /// The first release's: without points in time, reasons of ends, and allocations.
 const VERSION_1: u16 = 1;
@@ -42,7 +42,7 @@ impl Cluster {
             seen.home.iter().for_each(|home| w.raw(home));
         }
         w.u32(self.durable.jobs.len() as u32);
-        let mut put_record = self.durable.records.encoder();
+        let mut put_record = super::records::encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
         let mut live = self.jobs.iter().peekable();
         for (id, kept) in &self.durable.jobs {
@@ -109,12 +109,16 @@ impl Cluster {
             let drained = (bits & 2 != 0).then_some(reason);
             durable.insert_node(id, Seen { name, up: bits & 1 != 0, drained, home });
         }
+        let mut get_record = super::records::decoder();
         for _ in 0..r.count(54)? {
             let (id, uuid, key, uid) = (r.u64()?, JobUuid(r.array()?), r.array()?, r.u32()?);
             let wants = Box::new(Wants::from_bytes(r.bytes()?)?);
-            let records = &mut durable.records;
-            let record =
-                if version > VERSION_2 { records.decode(r)? } else { records.insert(r.bytes()?.into()) };
+
+            let record = if version > VERSION_2 {
+                get_record(r)?
+            } else {
+                durable.bases.store(uid, r.bytes()?.into())
+            };
             let (began, over) = if version > VERSION_1 { get_times(r)? } else { (None, None) };
             let incidents =
                 if version > VERSION_2 && r.bool()? { Some(Box::new(Incidents::decode(r)?)) } else { None };
@@ -125,8 +129,7 @@ impl Cluster {
                 // A job that has ended decides nothing more, and its record is not decoded.
                 Some(_) if past.is_some() => past.map(Replayed::Past),
                 Some(state) => {
-                    let spec =
-                        spec(&wants, &records.get(&record)).ok_or(DecodeError::Impossible("job record"))?;
+                    let spec = spec(&wants, &record.bytes()).ok_or(DecodeError::Impossible("job record"))?;
                     if spec.needs.len() != state.entries.len() || spec.is_gang() != state.gang.is_some() {
                         return Err(DecodeError::Impossible("state of a job"));
                     }

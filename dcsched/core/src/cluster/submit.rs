@@ -62,7 +62,7 @@ impl Cluster {
             record: job.record.clone(),
         };
         let Submission { uuid, key, uid, wants, record: bytes, told } = job;
-        let stored = self.durable.records.insert(bytes);
+        let stored = self.durable.bases.store(uid, bytes);
         self.durable.insert_job(
             id,
             Kept {

@@ -42,7 +42,7 @@ impl Cluster {
         }
         let awake = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
         let spec = awake
-            .or_else(|| self.spec_of?(&kept.wants, &self.durable.records.get(&kept.record)))
+            .or_else(|| self.spec_of?(&kept.wants, &kept.record.bytes()))
             .ok_or("its record cannot be read")?;
         let (mut wants, old) = (kept.wants.clone(), &kept.wants.ticket);
         change.apply(&mut wants);
@@ -57,7 +57,7 @@ impl Cluster {
                 wants.ticket.queue
             ));
         }
-        let (record, told) = (self.durable.records.get(&kept.record), Told::Small(Box::new(spec)));
+        let (record, told) = (kept.record.bytes(), Told::Small(Box::new(spec)));
         let mut job = Submission { uuid: kept.uuid, key: kept.key, uid: kept.uid, wants, record, told };
         self.stamp(&mut job, queue);
         self.check_fits(&job)?;

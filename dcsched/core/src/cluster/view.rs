@@ -18,7 +18,6 @@ pub struct JobView<'a> {
     pub id: JobId,
     kept: &'a Kept,
     live: &'a LiveJob,
-    records: &'a super::records::Records,
 }
 
 impl<'a> JobView<'a> {
@@ -42,7 +41,7 @@ impl<'a> JobView<'a> {
     /// Its job record, as spool has it.
     #[must_use]
     pub fn record(&self) -> Arc<[u8]> {
-        self.records.get(&self.kept.record)
+        self.kept.record.bytes()
     }
 
     /// Whether it is a batch script, or an array that has begun and not ended.
@@ -234,12 +233,7 @@ impl<'a> NodeView<'a> {
 impl Cluster {
     #[must_use]
     pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
-        Some(JobView {
-            id,
-            kept: self.durable.jobs.get(&id)?,
-            live: self.jobs.get(&id)?,
-            records: &self.durable.records,
-        })
+        Some(JobView { id, kept: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
     }
 
     /// What an allocation holds, by node; `None` once it has ended.
@@ -270,6 +264,15 @@ impl Cluster {
     #[must_use]
     pub fn expected(&self) -> &std::collections::BTreeSet<NodeId> {
         &self.expected
+    }
+
+    /// The unfinished jobs that have been launched, and when. Works before [`super::Event::Begin`].
+    pub fn launched(&self) -> impl Iterator<Item = (JobId, Tick)> {
+        self.durable
+            .jobs
+            .iter()
+            .filter(|(_, kept)| kept.over.is_none())
+            .filter_map(|(id, kept)| Some((*id, kept.began?)))
     }
 
     /// The highest job number given so far.

@@ -124,7 +124,7 @@ impl Cluster {
     /// A job's user and name, unless it is in another job's allocation.
     fn user_and_name(&self, id: JobId) -> Option<Named> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
-        Some((kept.uid, (self.waiting.name_of?)(&self.durable.records.get(&kept.record))?, id))
+        Some((kept.uid, (self.waiting.name_of?)(&kept.record.bytes())?, id))
     }
 
     /// A job has begun: others may wait for that.

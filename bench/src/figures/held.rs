@@ -1,0 +1,61 @@
+//! The scheduler's memory with many held scripts that differ in one variable, after a restart, and when all are cancelled.
+
+use crate::daemon::Cluster;
+use crate::error::BenchError;
+use crate::submitter::{Submitter, record};
+use crate::target::Target;
+use crate::{Setting, table};
+use dc_model::cluster::{AllocationWants, Hold, NodeWants};
+use dc_model::job::JobRecord;
+use serde_json::{Value, json};
+
+const JOBS: u64 = 100_000;
+const PEAK: Target = Target::at_most("peak memory with 100,000 held scripts, MB", 300.0);
+
+/// With an environment of about 9 kB.
+fn script(number: u64) -> JobRecord {
+    let variables = (0..150u64).map(|i| {
+        format!("PACKAGE_{i}_ROOT=/opt/software/{:016x}/share/doc", i.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    });
+    JobRecord {
+        env: variables.chain([format!("SAMPLE={number}")]).map(String::into_bytes).collect(),
+        ..record(number)
+    }
+}
+
+pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+    let jobs = if setting.quick { JOBS / 10 } else { JOBS };
+    let mut cluster = Cluster::start(setting, 0, 1, 60)?;
+    let mut submitter = Submitter::connect(&cluster.socket())?;
+    let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
+    submitter.wants.holds = Some(Box::new(AllocationWants { nodes, cores: 1, ..AllocationWants::default() }));
+    (submitter.wants.waits.held, submitter.record) = (Hold::ByUser, script);
+    submitter.submit(0..jobs, 64)?;
+    let held = cluster.scheduler_peak_mb();
+    cluster.start_scheduler()?;
+    let restarted = cluster.scheduler_peak_mb();
+    // The second command is answered after the ends are handled.
+    for (program, word) in [("dccancel", "--me"), ("dcctl", "ping")] {
+        let done = cluster
+            .command(program)?
+            .arg(word)
+            .output()
+            .map_err(BenchError::io("start", program.as_ref()))?;
+        if !done.status.success() {
+            let words = String::from_utf8_lossy(&done.stderr).into_owned();
+            return Err(BenchError::Failed {
+                program: program.to_owned(),
+                how: "has failed".to_owned(),
+                words,
+            });
+        }
+    }
+    let cancelled = cluster.scheduler_peak_mb();
+    let submitted = (dc_spool::job::encode(&script(0)).len() as u64 * jobs) as f64 / 1e6;
+    let row = [submitted, held, restarted, cancelled].map(|mb| format!("{mb:.0}"));
+    table::print(&["submitted MB", "peak: held", "restarted", "cancelled"], &[row.to_vec()]);
+    let targets = [PEAK.judge(held.max(cancelled), 0)];
+    Ok(
+        json!({ "targets": targets, "submitted_mb": submitted, "held_mb": held, "restarted_mb": restarted, "cancelled_mb": cancelled }),
+    )
+}
