@@ -1,6 +1,7 @@
 //! Opens jobs' directories and cleans up after dead starters. These functions may wait for the disk or for
 //! processes to die, so they run outside the loop.
 
+use super::agent::{Burial, Refusal};
 use super::job_files::Files;
 use crate::privileged::PrivilegedError;
 use crate::starters::{self, Life, Site, StartError};
@@ -25,20 +26,6 @@ const FILE_BYTES_A_SECOND: u64 = 16 << 20;
 /// How often, and at which interval, to check whether a starter that is ending has ended.
 const ENDING_LOOKS_MAX: u32 = 20;
 const ENDING_LOOK: Duration = Duration::from_millis(50);
-
-/// Why a job is not opened.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refusal {
-    pub why: String,
-    /// The job's user may not run jobs on nodes such as this one.
-    pub of_user: bool,
-}
-
-impl From<String> for Refusal {
-    fn from(why: String) -> Self {
-        Self { why, of_user: false }
-    }
-}
 
 impl From<StartError> for Refusal {
     fn from(error: StartError) -> Self {
@@ -205,16 +192,6 @@ pub fn sweep_words(words: &Path, jobs: &Path) {
             let _ = std::fs::remove_file(entry.path());
         }
     }
-}
-
-/// Cleaning up after a job's starter.
-#[derive(Clone, Debug)]
-pub struct Burial {
-    /// The job's directory on this node.
-    pub site: Site,
-    /// Kill the starter if it is alive.
-    pub by_force: bool,
-    pub remove: bool,
 }
 
 /// Kills everything a starter left, then removes the directory if requested. After success nothing of the job

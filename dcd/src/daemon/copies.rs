@@ -4,7 +4,7 @@
 //! starter.
 
 use super::uplink::Identities;
-use super::{Answer, Daemon, Settings, StateDir};
+use super::{Answer, Daemon, Settings, StateDir, System};
 use crate::peer::copies::{Copies, Store};
 use crate::peer::reach::Reach;
 use crate::starters::Sites;
@@ -76,6 +76,21 @@ pub(super) fn begin(settings: &Settings, state: &StateDir, sites: Sites, own: Op
 }
 
 impl Daemon {
+    /// The fetch has finished: passes on the orders that waited for it.
+    pub(super) fn on_brought(&mut self, job: JobUuid, number: u64, now: u64) {
+        if self.system.waiting.by_job.get(&job).is_none_or(|queue| queue.number != number) {
+            return;
+        }
+        let Some(mut queue) = self.system.waiting.by_job.remove(&job) else { return };
+        let later = queue.orders.split_off(queue.first.min(queue.orders.len()));
+        self.agent.pass_on(&mut self.system, job, queue.orders.into(), now);
+        if !later.is_empty() {
+            self.agent.on_ordered(&mut self.system, job, later.into(), now);
+        }
+    }
+}
+
+impl System {
     /// The shared directory for checkpoints and results, if they are kept there.
     pub(super) fn shared_dir(&self) -> Option<PathBuf> {
         self.settings.shared_dir.clone().filter(|_| self.settings.keep == Keep::Shared)
@@ -86,8 +101,12 @@ impl Daemon {
         Store::new(self.state.path())
     }
 
-    /// Handles orders from dcsched for a job: at once, or after checkpoints were fetched for them.
-    pub(super) fn on_ordered(&mut self, job: JobUuid, orders: Vec<ToStarter>, now: u64) {
+    /// Returns orders that need no checkpoints from other nodes, and queues the others.
+    pub(super) fn await_checkpoints(
+        &mut self,
+        job: JobUuid,
+        orders: Vec<ToStarter>,
+    ) -> Option<Vec<ToStarter>> {
         if let Some(queue) = self.waiting.by_job.get_mut(&job) {
             // Launches, and the node lists sent for them, can wait; orders that end something should not.
             let waits = |order: &ToStarter| {
@@ -102,12 +121,13 @@ impl Daemon {
             if !orders.iter().all(waits) {
                 queue.hurry.store(true, Ordering::Relaxed);
             }
-            return queue.orders.extend(orders);
+            queue.orders.extend(orders);
+            return None;
         }
         let launches: Vec<_> = orders.iter().flat_map(again).collect();
         let bring =
             if launches.is_empty() { None } else { self.copies.bring(self.waiting.resumed.contains(&job)) };
-        let Some(bring) = bring else { return self.on_orders(job, orders, now) };
+        let Some(bring) = bring else { return Some(orders) };
         self.waiting.numbers += 1;
         let number = self.waiting.numbers;
         let hurry = Arc::new(AtomicBool::new(false));
@@ -118,18 +138,6 @@ impl Daemon {
             bring.bring(job, &launches, all, &hurry);
             Answer::Brought { job, number }
         });
-    }
-
-    /// The fetch has finished: passes on the orders that waited for it.
-    pub(super) fn on_brought(&mut self, job: JobUuid, number: u64, now: u64) {
-        if self.waiting.by_job.get(&job).is_none_or(|queue| queue.number != number) {
-            return;
-        }
-        let Some(mut queue) = self.waiting.by_job.remove(&job) else { return };
-        let later = queue.orders.split_off(queue.first.min(queue.orders.len()));
-        self.on_orders(job, queue.orders.into(), now);
-        if !later.is_empty() {
-            self.on_ordered(job, later.into(), now);
-        }
+        None
     }
 }

@@ -2,9 +2,8 @@
 //! node. docs/node-states.md has the table.
 
 use super::hook::Hook;
-use super::{Answer, Daemon};
+use super::{Answer, Daemon, System};
 use dc_model::JobUuid;
-use dc_model::cluster::node::FromNode;
 use dc_spool::files::{Dir, FileError};
 use dc_spool::layout::{DIR_MODE, FILE_MODE};
 use nix::unistd::User;
@@ -30,8 +29,6 @@ pub struct State {
     /// When the last health check ended.
     checked_ns: Option<u64>,
     epilogs: BTreeSet<JobUuid>,
-    /// A failure that dcsched may not have received, and the heartbeat that was last sent behind it.
-    failure: Option<(String, Option<u64>)>,
 }
 
 impl State {
@@ -42,14 +39,41 @@ impl State {
     pub fn is_in_epilog(&self, job: JobUuid) -> bool {
         self.epilogs.contains(&job)
     }
-
-    /// dcsched has answered a heartbeat, so it has read everything before it.
-    pub fn on_answered(&mut self, heartbeat: u64) {
-        self.failure.take_if(|(_, behind)| *behind == Some(heartbeat));
-    }
 }
 
 impl Daemon {
+    /// Runs the epilogs of jobs that ended while no dcd ran.
+    pub(super) fn run_missed_epilogs(&mut self) {
+        for note in fs::read_dir(self.system.state.path().join(EPILOGS)).into_iter().flatten().flatten() {
+            let job = note.file_name().to_str().and_then(JobUuid::parse);
+            if let Some(job) = job.filter(|job| !self.agent.jobs.contains_key(job)) {
+                self.system.run_epilog(job);
+            }
+        }
+    }
+
+    pub(super) fn on_hooked(&mut self, purpose: Purpose, ended: Result<(), String>, now: u64) {
+        if let Err(reason) = &ended {
+            warn!("{reason}");
+            self.agent.on_unfit(&mut self.system, reason.clone(), now);
+        }
+        match (purpose, ended) {
+            (Purpose::Prolog(_), Ok(())) => {}
+            (Purpose::Prolog(job), Err(reason)) => {
+                self.agent.on_opened(&mut self.system, job, Err(reason.into()), now);
+            }
+            (Purpose::Epilog(job), _) => {
+                self.system.hooks.epilogs.remove(&job);
+                self.agent.open_again(&mut self.system, job, now);
+            }
+            (Purpose::Health, _) => {
+                (self.system.hooks.is_checking, self.system.hooks.checked_ns) = (false, Some(now))
+            }
+        }
+    }
+}
+
+impl System {
     fn hook(&self, name: String, program: Option<&PathBuf>) -> Option<Hook> {
         Some(Hook {
             name,
@@ -103,16 +127,6 @@ impl Daemon {
         });
     }
 
-    /// Runs the epilogs of jobs that ended while no dcd ran.
-    pub(super) fn run_missed_epilogs(&mut self) {
-        for note in fs::read_dir(self.state.path().join(EPILOGS)).into_iter().flatten().flatten() {
-            let job = note.file_name().to_str().and_then(JobUuid::parse);
-            if let Some(job) = job.filter(|job| !self.jobs.contains_key(job)) {
-                self.run_epilog(job);
-            }
-        }
-    }
-
     pub(super) fn health_due_ns(&self) -> Option<u64> {
         let hooks = &self.settings.hooks;
         let due = self.hooks.checked_ns.map_or(0, |last| last + hooks.health_interval_ms * 1_000_000);
@@ -125,38 +139,6 @@ impl Daemon {
         {
             self.hooks.is_checking = true;
             self.works.start_long(move || Answer::Hooked(Purpose::Health, check.run()));
-        }
-    }
-
-    pub(super) fn on_hooked(&mut self, purpose: Purpose, ended: Result<(), String>, now: u64) {
-        if let Err(reason) = &ended {
-            warn!("{reason}");
-            self.hooks.failure.get_or_insert((reason.clone(), None));
-            self.beat(now);
-        }
-        match (purpose, ended) {
-            (Purpose::Prolog(_), Ok(())) => {}
-            (Purpose::Prolog(job), Err(reason)) => {
-                self.with_job(job, now, |job, wants| job.on_opened(Err(reason.into()), now, wants));
-            }
-            (Purpose::Epilog(job), _) => {
-                self.hooks.epilogs.remove(&job);
-                if !self.jobs.contains_key(&job)
-                    && let Some(open) = self.reopen.remove(&job)
-                {
-                    self.open(job, open, now);
-                }
-            }
-            (Purpose::Health, _) => (self.hooks.is_checking, self.hooks.checked_ns) = (false, Some(now)),
-        }
-    }
-
-    /// Sends an unconfirmed failure ahead of this heartbeat.
-    pub(super) fn tell_unfit(&mut self, heartbeat: u64, now: u64) {
-        if let Some((reason, behind)) = &mut self.hooks.failure {
-            *behind = Some(heartbeat);
-            let message = FromNode::Unfit { reason: reason.clone() };
-            self.send(&message, now);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! They are put into the job's directory before its ranks start, and the ranks are told their paths. In
 //! another user's directory the job's starter stores them.
 
-use super::Daemon;
+use super::System;
 use crate::peer::broadcast::{Blobs, JOB_FILES, have, job_files};
 use crate::peer::reach::Reach;
 use crate::peer::theirs::put_files;
@@ -80,7 +80,7 @@ impl Files {
     }
 }
 
-impl Daemon {
+impl System {
     /// This node's store of files by content.
     pub(super) fn blobs(&self) -> Blobs {
         Blobs::new(self.state.path(), self.settings.blobs_bytes_max, self.exec.is_some())

@@ -5,6 +5,7 @@
 //! Starters keep running when dcd dies or is stopped, and the next dcd finds them.
 
 mod acts;
+pub mod agent;
 mod backoff;
 pub(crate) mod clock;
 mod copies;
@@ -12,18 +13,13 @@ mod error;
 mod facts;
 mod hook;
 mod hooks;
-mod job;
 mod job_files;
-mod jobs;
-mod lease;
-mod left;
 mod mailbox;
-mod orders;
 mod reload;
 mod settings;
 mod state_dir;
 mod streams;
-mod talk;
+mod system;
 mod turn;
 mod uplink;
 mod vouch;
@@ -43,21 +39,16 @@ use crate::peer::copies::Copies;
 use crate::privileged::Privileged;
 use crate::starters::{self, ConnectError, Life, Sites};
 use crate::topology::Found;
+use agent::{Agent, Inherited};
 use dc_link::Name;
 use dc_model::JobUuid;
-use dc_model::cluster::files::JobFile;
-use dc_model::wire::ToStarter;
 use facts::Facts;
-use job::Job;
-use lease::Lease;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use streams::Streams;
-use tracing::{info, warn};
 use uplink::{Identities, Uplink};
 use works::Works;
 
@@ -67,7 +58,7 @@ enum Answer {
     /// Opening a job has succeeded or failed.
     Opened {
         job: JobUuid,
-        opened: Result<u64, acts::Refusal>,
+        opened: Result<u64, agent::Refusal>,
     },
     /// Cleaning up after a starter has succeeded or failed.
     Buried {
@@ -93,37 +84,17 @@ enum Answer {
     LookedUp(Result<Vec<SocketAddr>, String>),
 }
 
-/// An order to open a job.
-#[derive(Debug)]
-struct Open {
-    id: u64,
-    uid: u32,
-    record: Vec<u8>,
-    /// The job's own directory for checkpoints and results, if it has one.
-    named: Option<std::path::PathBuf>,
-    hello: Box<dc_model::wire::Hello>,
-    /// Files that the job needs on this node.
-    files: Vec<JobFile>,
-    orders: Vec<ToStarter>,
-}
-
-/// State of the connection to a scheduler.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Talk {
-    Down,
-    Registered,
-    Welcome {
-        heartbeat_ns: u64,
-        next_heartbeat_ns: u64,
-        /// All jobs on this node were reported.
-        is_settled: bool,
-        /// From this time on the node reports itself settled even if jobs are still unreported.
-        settle_by_ns: u64,
-    },
-}
-
 #[derive(Debug)]
 pub struct Daemon {
+    agent: Agent<System>,
+    system: System,
+    configured: Option<reload::Configured>,
+    signals: SignalFd,
+}
+
+/// The node's files, sockets and threads: the agent's [`agent::Host`].
+#[derive(Debug)]
+struct System {
     settings: Settings,
     state: StateDir,
     facts: Facts,
@@ -132,16 +103,8 @@ pub struct Daemon {
     exec: Option<Privileged>,
     identities: Option<Identities>,
     uplink: Uplink,
-    talk: Talk,
-    lease: Lease,
-    jobs: BTreeMap<JobUuid, Job>,
-    /// Jobs to open again once their previous starter here is cleaned up.
-    reopen: BTreeMap<JobUuid, Open>,
-    left: BTreeMap<JobUuid, left::Left>,
-    terms: dc_model::lease::LeaseTerms,
     works: Works<Answer>,
     hooks: hooks::State,
-    configured: Option<reload::Configured>,
     streams: Streams,
     copies: Copies,
     /// Launches that wait for checkpoints.
@@ -150,13 +113,6 @@ pub struct Daemon {
     address: String,
     /// The variable that leads jobs to the service of `vouch.rs`.
     vouch: Option<String>,
-    signals: SignalFd,
-    /// Number of starters started by this run of dcd.
-    starters: u64,
-    /// Number of subtasks that have succeeded since dcd started.
-    done: u64,
-    /// The last reason for a lost connection to dcsched, so that it is logged once.
-    last_lost: Option<String>,
 }
 
 /// The signals that dcd answers.
@@ -204,7 +160,9 @@ impl Daemon {
         let sites = Sites::new(state.jobs(), exec.as_ref());
         let copies = copies::begin(&settings, &state, sites, identities.as_ref());
         let vouch = vouch::start(&settings, state.path());
-        let mut daemon = Self {
+        let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
+        let agent = Agent::new(state.start(), facts.allowed(), close_wait_ns);
+        let mut system = System {
             settings,
             state,
             facts,
@@ -212,69 +170,39 @@ impl Daemon {
             exec,
             identities,
             uplink,
-            talk: Talk::Down,
-            lease: Lease::default(),
-            jobs: BTreeMap::new(),
-            reopen: BTreeMap::new(),
-            left: BTreeMap::new(),
-            terms: Default::default(),
             works,
             hooks: hooks::State::default(),
-            configured: None,
             streams: Streams::default(),
             copies,
             waiting: copies::Waiting::default(),
             address: String::new(),
             vouch,
-            signals,
-            starters: 0,
-            done: 0,
-            last_lost: None,
         };
-        daemon.address = daemon.open_port()?;
+        system.address = system.open_port()?;
+        let mut daemon = Self { agent, system, configured: None, signals };
         daemon.find_starters()?;
         daemon.run_missed_epilogs();
         Ok(daemon)
     }
 
     fn find_starters(&mut self) -> Result<(), DaemonError> {
-        let found = starters::find_with(self.state.jobs(), self.exec.as_ref())
-            .map_err(|source| DaemonError::Jobs { path: acts::escaped(self.state.jobs()), source })?;
-        acts::sweep_words(&self.state.words(), self.state.jobs());
+        let Self { agent, system, .. } = self;
+        let found = starters::find_with(system.state.jobs(), system.exec.as_ref())
+            .map_err(|source| DaemonError::Jobs { path: acts::escaped(system.state.jobs()), source })?;
+        acts::sweep_words(&system.state.words(), system.state.jobs());
         let now = clock::boottime_ns();
-        let mut wants = Vec::new();
-        for starters::Found { job, site, life } in found {
-            match life {
-                Life::Absent => {
-                    self.left.insert(job, left::Left { ends: starters::ends::load(&site), since_ns: now });
-                }
+        for starters::Found { site, life, .. } in found {
+            let starter = match life {
+                Life::Absent => Inherited::Absent(starters::ends::load(&site)),
                 Life::Alive => {
-                    info!(%job, "found its starter");
-                    let number =
-                        acts::number(&site, &self.state.words()).unwrap_or_else(|| self.next_number());
-                    self.copies.on_job(&site);
-                    self.jobs.insert(job, Job::found(site, number, now));
+                    system.copies.on_job(&site);
+                    Inherited::Alive { number: acts::number(&site, &system.state.words()) }
                 }
-                Life::Dead => {
-                    warn!(%job, "its starter is dead: what it left is killed");
-                    let dead = Job::dead(site, None, &mut wants);
-                    self.jobs.insert(job, dead);
-                    self.perform(job, &mut wants, now);
-                }
-            }
+                Life::Dead => Inherited::Dead,
+            };
+            agent.inherit(system, site, starter, now);
         }
         Ok(())
-    }
-
-    /// The next starter number: rises over all starts of dcd with this state directory.
-    fn next_number(&mut self) -> u64 {
-        self.starters += 1;
-        (self.state.start() << 20) + self.starters
-    }
-
-    /// Jobs that have a starter or are getting one.
-    fn uuids(&self) -> BTreeSet<JobUuid> {
-        self.jobs.keys().copied().collect()
     }
 }
 

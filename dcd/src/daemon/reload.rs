@@ -28,6 +28,18 @@ impl Daemon {
         self
     }
 
+    /// Reads the peers file again.
+    fn reload_peers(&mut self, now: u64) {
+        let Some(identities) = &mut self.system.identities else { return };
+        match identities.peers.maybe_reload() {
+            Ok(has_changed) => info!(has_changed, "read the peers file"),
+            Err(error) => return warn!("the peers file stays as it was: {error}"),
+        }
+        let mut events = Vec::new();
+        self.system.uplink.recheck(identities, now, &mut events);
+        self.on_up_events(events, now);
+    }
+
     pub(super) fn reload(&mut self, now: u64) {
         self.reload_peers(now);
         let Some(configured) = &mut self.configured else { return };
@@ -54,16 +66,20 @@ impl Daemon {
             "read the configuration; changed: {}",
             if diff.live.is_empty() { "nothing".to_owned() } else { diff.live.join(", ") }
         );
-        let new = Settings::of_node(&node, self.settings.synthetic);
-        let is_told = (self.settings.speed_permille, self.settings.memory_max_bytes)
+        let new = Settings::of_node(&node, self.system.settings.synthetic);
+        let is_told = (self.system.settings.speed_permille, self.system.settings.memory_max_bytes)
             != (new.speed_permille, new.memory_max_bytes);
-        self.settings.speed_permille = new.speed_permille;
-        self.settings.memory_max_bytes = new.memory_max_bytes;
-        self.settings.retry_max = new.retry_max;
-        self.uplink.set_retry_max(new.retry_max);
-        self.settings.hooks = new.hooks;
+        self.system.settings.speed_permille = new.speed_permille;
+        self.system.settings.memory_max_bytes = new.memory_max_bytes;
+        self.system.settings.retry_max = new.retry_max;
+        self.system.uplink.set_retry_max(new.retry_max);
+        self.system.settings.hooks = new.hooks;
         if is_told {
-            self.lose("begun anew, to tell what has changed of this node".to_owned(), now);
+            self.agent.lose(
+                &mut self.system,
+                "begun anew, to tell what has changed of this node".to_owned(),
+                now,
+            );
         }
     }
 }

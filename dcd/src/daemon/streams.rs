@@ -4,7 +4,7 @@
 use super::clock;
 use super::mailbox::Mailbox;
 use super::works::Sends;
-use super::{Answer, Daemon};
+use super::{Answer, Daemon, System};
 use crate::peer::{Listen, Port, PortError, Serving, ToStream};
 use dc_config::HostPort;
 use dc_link::LocalPolicy;
@@ -67,7 +67,7 @@ impl Daemon {
     pub(super) fn on_peer(&mut self, ask: PeerAsk) {
         match ask {
             PeerAsk::Attach { job, number, to } => {
-                let attached = self.streams.0.entry(job).or_default();
+                let attached = self.system.streams.0.entry(job).or_default();
                 if let Some((_, before)) = attached.last() {
                     before.send(ToStream::Replaced);
                 }
@@ -75,14 +75,14 @@ impl Daemon {
                 self.ask_again(job);
             }
             PeerAsk::Detach { job, number } => {
-                let Some(attached) = self.streams.0.get_mut(&job) else { return };
+                let Some(attached) = self.system.streams.0.get_mut(&job) else { return };
                 let had_streams = attached.last().is_some_and(|(last, _)| *last == number);
                 attached.retain(|(of, _)| *of != number);
-                if let Some(job) = self.jobs.get_mut(&job) {
+                if let Some(job) = self.agent.jobs.get_mut(&job) {
                     job.on_reader_gone(clock::boottime_ns());
                 }
                 match attached.last() {
-                    None => drop(self.streams.0.remove(&job)),
+                    None => drop(self.system.streams.0.remove(&job)),
                     Some((_, next)) if had_streams => {
                         next.send(ToStream::Returned);
                         self.ask_again(job);
@@ -91,7 +91,7 @@ impl Daemon {
                 }
             }
             PeerAsk::Input { job, input } => {
-                if let Some(job) = self.jobs.get_mut(&job) {
+                if let Some(job) = self.agent.jobs.get_mut(&job) {
                     job.on_input(&input);
                 }
             }
@@ -100,11 +100,13 @@ impl Daemon {
 
     /// Repeats open input requests to the command that has the streams.
     fn ask_again(&self, job: JobUuid) {
-        for want in self.jobs.get(&job).into_iter().flat_map(|job| job.wanted()) {
-            self.streams.want(job, want.clone());
+        for want in self.agent.jobs.get(&job).into_iter().flat_map(|job| job.wanted()) {
+            self.system.streams.want(job, want.clone());
         }
     }
+}
 
+impl System {
     /// Opens the peer port and returns its address for others; empty if there is none.
     pub(super) fn open_port(&self) -> Result<String, PortError> {
         let serving = Serving {

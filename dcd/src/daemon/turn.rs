@@ -1,14 +1,14 @@
 //! The event loop: what it waits for, and how it handles each event.
 
-use super::job::Job;
-use super::uplink::WantDial;
-use super::{Answer, Daemon, Talk, acts, clock};
+use super::uplink::{UpEvent, WantDial};
+use super::{Answer, Daemon, acts, clock, system};
 use dc_model::JobUuid;
+use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use std::net::ToSocketAddrs;
-use tracing::{error, info};
+use tracing::{debug, error, info, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
@@ -29,14 +29,14 @@ enum Who {
 impl Daemon {
     /// Serves until a signal asks for the end. Starters and ranks keep running.
     pub fn serve(mut self) -> Ending {
-        info!(node = %self.settings.name, state = %acts::escaped(self.state.path()), start = self.state.start(), "begins");
+        info!(node = %self.system.settings.name, state = %acts::escaped(self.system.state.path()), start = self.system.state.start(), "begins");
         loop {
             if let Some(ending) = self.turn() {
-                let jobs = self.jobs.len();
+                let jobs = self.agent.jobs.len();
                 match ending {
                     Ending::Asked(signal @ Signal::SIGUSR1) => {
                         info!(%signal, jobs, "ends, with all that runs here");
-                        self.jobs.values().for_each(Job::kill);
+                        self.kill_all();
                     }
                     Ending::Asked(signal) => {
                         info!(%signal, jobs, "ends; starters and their ranks live on, and the next dcd finds them");
@@ -62,43 +62,38 @@ impl Daemon {
                 Who::Bell => self.on_answers(now),
                 Who::Uplink => {
                     let mut events = Vec::new();
-                    self.uplink.on_ready(flags, now, &mut events);
+                    self.system.uplink.on_ready(flags, now, &mut events);
                     self.on_up_events(events, now);
                 }
-                Who::Job(uuid) => {
-                    self.with_job(uuid, now, |job, wants| job.on_ready(flags, now, wants));
-                }
+                Who::Job(uuid) => self.on_starter_ready(uuid, flags, now),
             }
         }
         ending
     }
 
     fn wait(&mut self) -> Result<Vec<(Who, PollFlags)>, Errno> {
-        let is_held_up = self.uplink.is_congested();
-        let close_wait_ns = self.close_wait_ns();
-        let mut deadline = self.uplink.deadline_ns();
-        let mut sooner = |at: Option<u64>| deadline = deadline.into_iter().chain(at).min();
-        if let Talk::Welcome { next_heartbeat_ns, is_settled, settle_by_ns, .. } = self.talk {
-            sooner(Some(next_heartbeat_ns));
-            sooner(Some(self.lease.silent_ns()));
-            sooner((!is_settled && !self.hooks.awaits_first_check()).then_some(settle_by_ns));
-        }
-        sooner(self.health_due_ns());
+        let is_held_up = self.system.uplink.is_congested();
+        let deadlines = [
+            self.system.uplink.deadline_ns(),
+            self.agent.deadline_ns(&self.system),
+            self.system.health_due_ns(),
+        ];
+        let deadline = deadlines.into_iter().flatten().min();
         let mut who = vec![Who::Signals, Who::Bell];
         let mut fds = vec![
             PollFd::new(std::os::fd::AsFd::as_fd(&self.signals), PollFlags::POLLIN),
-            PollFd::new(self.works.bell(), PollFlags::POLLIN),
+            PollFd::new(self.system.works.bell(), PollFlags::POLLIN),
         ];
-        if let Some((fd, flags)) = self.uplink.wants() {
+        if let Some((fd, flags)) = self.system.uplink.wants() {
             who.push(Who::Uplink);
             fds.push(PollFd::new(fd, flags));
         }
-        for (uuid, job) in &self.jobs {
-            sooner(job.deadline_ns(close_wait_ns));
-            if let Some((fd, flags)) = job.wants(is_held_up) {
-                who.push(Who::Job(*uuid));
-                fds.push(PollFd::new(fd, flags));
-            }
+        for (uuid, control) in self.agent.channels() {
+            let mut flags = PollFlags::empty();
+            flags.set(PollFlags::POLLIN, control.want_read() && !is_held_up);
+            flags.set(PollFlags::POLLOUT, control.want_write());
+            who.push(Who::Job(uuid));
+            fds.push(PollFd::new(control.as_fd(), flags));
         }
         match poll(&mut fds, timeout(deadline, clock::boottime_ns())) {
             Ok(_) => {}
@@ -109,41 +104,63 @@ impl Daemon {
         Ok(who.into_iter().zip(flags).filter(|(_, flags)| !flags.is_empty()).collect())
     }
 
-    fn close_wait_ns(&self) -> u64 {
-        u64::try_from(self.settings.close_wait.as_nanos()).unwrap_or(u64::MAX)
+    /// Kills all starters and their ranks.
+    fn kill_all(&self) {
+        for (uuid, job) in &self.agent.jobs {
+            if let Err(error) = job.site().bury(true) {
+                warn!(job = %uuid, "what it runs cannot be killed: {error}");
+            }
+        }
+    }
+
+    fn on_starter_ready(&mut self, uuid: JobUuid, flags: PollFlags, now: u64) {
+        let Some(job) = self.agent.jobs.get_mut(&uuid) else { return };
+        let Some(control) = job.control_mut() else { return };
+        if flags.contains(PollFlags::POLLOUT) {
+            control.on_writable();
+        }
+        if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
+            control.on_readable();
+            control.take_progress().into_iter().for_each(|file| job.set_progress_file(file));
+        }
+        self.agent.on_received(&mut self.system, uuid, now);
+    }
+
+    pub(super) fn on_up_events(&mut self, events: Vec<UpEvent>, now: u64) {
+        let Self { agent, system, .. } = self;
+        for event in events {
+            match event {
+                UpEvent::Up(who) => {
+                    debug!(%who, "dcsched is reached");
+                    agent.on_link_up(now);
+                    let mut register =
+                        system.facts.register(&system.settings, &system.address, &system.state);
+                    register.keys =
+                        system.identities.as_ref().map(|own| own.trust.digest()).unwrap_or_default();
+                    agent.send(system, &FromNode::Register(Box::new(register)), now);
+                }
+                UpEvent::Message(message) if system.uplink.is_up() => agent.on_message(system, message, now),
+                // Its connection was dropped in the meantime.
+                UpEvent::Message(_) => {}
+                UpEvent::Lost(why) => agent.on_link_lost(system, &why),
+            }
+        }
     }
 
     fn on_time(&mut self, now: u64) {
         let mut events = Vec::new();
         if let Some(WantDial::LookUp(host, port)) =
-            self.uplink.on_time(self.identities.as_ref(), now, &mut events)
+            self.system.uplink.on_time(self.system.identities.as_ref(), now, &mut events)
         {
-            self.works.start(move || {
+            self.system.works.start(move || {
                 let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
                 let name = host.escape_debug();
                 Answer::LookedUp(found.map_err(|error| format!("{name} is not known: {error}")))
             });
         }
         self.on_up_events(events, now);
-        if let Talk::Welcome { next_heartbeat_ns, .. } = self.talk {
-            if self.lease.silent_ns() <= now {
-                self.lose("nothing came from it for a whole lease".to_owned(), now);
-            } else if next_heartbeat_ns <= now {
-                self.beat(now);
-            }
-        }
-        let (close_wait_ns, until) = (self.close_wait_ns(), self.lease.until_ns(now));
-        for uuid in self.uuids() {
-            let is_due = |job: &Job| job.deadline_ns(close_wait_ns).is_some_and(|at| at <= now);
-            if self.jobs.get(&uuid).is_some_and(is_due) {
-                let is_attached = self.streams.has(uuid);
-                self.with_job(uuid, now, |job, wants| {
-                    job.on_time(now, close_wait_ns, until, is_attached, wants);
-                });
-            }
-        }
-        self.maybe_check_health(now);
-        self.maybe_settle(now);
+        self.system.maybe_check_health(now);
+        self.agent.on_time(&mut self.system, now);
     }
 
     fn on_signals(&mut self, now: u64) -> Option<Ending> {
@@ -159,25 +176,22 @@ impl Daemon {
     }
 
     fn on_answers(&mut self, now: u64) {
-        self.works.on_bell();
-        while let Some(answer) = self.works.next() {
+        self.system.works.on_bell();
+        while let Some(answer) = self.system.works.next() {
             match answer {
-                Answer::Opened { job, opened } => {
-                    self.with_job(job, now, |job, wants| job.on_opened(opened, now, wants));
-                }
+                Answer::Opened { job, opened } => self.agent.on_opened(&mut self.system, job, opened, now),
                 Answer::Buried { job, did_remove, buried, ends } => {
-                    self.with_job(job, now, |job, wants| job.on_buried(buried, did_remove, ends, now, wants));
+                    self.agent.on_buried(&mut self.system, job, buried, did_remove, ends, now);
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
                 Answer::Reached { job, reached } => {
-                    let until = self.lease.until_ns(now);
-                    self.with_job(job, now, |job, wants| job.on_reached(reached, now, until, wants));
+                    self.agent.on_reached(&mut self.system, job, reached.map(system::control), now);
                 }
                 Answer::Peer(ask) => self.on_peer(ask),
                 Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
                 Answer::LookedUp(found) => {
                     let mut events = Vec::new();
-                    self.uplink.on_looked_up(found, self.identities.as_ref(), now, &mut events);
+                    self.system.uplink.on_looked_up(found, self.system.identities.as_ref(), now, &mut events);
                     self.on_up_events(events, now);
                 }
             }

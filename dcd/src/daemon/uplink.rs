@@ -269,19 +269,22 @@ impl Uplink {
     }
 
     /// Drops the connection; redials after a delay, or at once if the host has another address.
-    pub fn lose(&mut self, why: String, now_ns: u64, events: &mut Vec<UpEvent>) {
+    pub fn close(&mut self, now_ns: u64) {
         let wait_ns = if self.addresses.is_empty() { self.backoff.wait_ns() } else { 0 };
         self.state = State::Waiting { again_ns: now_ns.saturating_add(wait_ns) };
+    }
+
+    fn lose(&mut self, why: String, now_ns: u64, events: &mut Vec<UpEvent>) {
+        self.close(now_ns);
         events.push(UpEvent::Lost(why));
     }
 
-    /// Tells dcsched the reason, then closes the connection.
-    pub fn refuse(&mut self, why: &str, now_ns: u64, events: &mut Vec<UpEvent>) {
+    /// Tells dcsched why the connection is about to be closed.
+    pub fn tell_why(&mut self, why: &str, now_ns: u64) {
         if let State::Connected { conn, .. } = &mut self.state {
             conn.session().close(why);
             let _ = conn.on_writable(now_ns);
         }
-        self.lose(why.to_owned(), now_ns, events);
     }
 
     pub fn on_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UpEvent>) {
@@ -326,13 +329,11 @@ impl Uplink {
 
     /// Queues a message and sends what the socket takes. Dropped when the connection is down: the next
     /// connection reports everything anew.
-    pub fn send(&mut self, message: &FromNode, now_ns: u64, events: &mut Vec<UpEvent>) {
-        let State::Connected { conn, is_up: true } = &mut self.state else { return };
+    pub fn send(&mut self, message: &FromNode, now_ns: u64) -> Result<(), String> {
+        let State::Connected { conn, is_up: true } = &mut self.state else { return Ok(()) };
         let sent = conn.send(message.kind(), &message.body()).map_err(|error| error.to_string());
         let sent = sent.and_then(|()| conn.on_writable(now_ns).map_err(|error| error.to_string()));
-        if let Err(why) = sent {
-            self.lose(why, now_ns, events);
-        }
+        sent.inspect_err(|_| self.close(now_ns))
     }
 
     /// After a change of the peers file: closes the connection if the scheduler's key is no longer accepted.

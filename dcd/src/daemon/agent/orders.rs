@@ -3,7 +3,7 @@
 
 use dc_model::codec::DecodeError;
 use dc_model::wire::FromStarter;
-use dc_model::wire::{FrameBuffer, Launch, ToStarter};
+use dc_model::wire::{FrameBuffer, Hello, Launch, ToStarter};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use thiserror::Error;
 
@@ -71,5 +71,19 @@ pub fn refusals(order: &ToStarter) -> Vec<FromStarter> {
         ToStarter::Launch(launch) => vec![refusal(launch)],
         ToStarter::Gang(gang) => gang.ranks.iter().flatten().map(refusal).collect(),
         _ => Vec::new(),
+    }
+}
+
+/// Reads a starter's first message, which must fill the frame.
+pub fn read_hello(frame: &[u8]) -> Result<Box<Hello>, DecodeError> {
+    let mut buffer = FrameBuffer::default();
+    buffer.push(frame);
+    let hello = match buffer.next_frame()? {
+        Some((kind, body)) => ToStarter::decode(kind, body)?,
+        None => return Err(DecodeError::Short),
+    };
+    match hello {
+        ToStarter::Hello(hello) if !buffer.is_partial() => Ok(hello),
+        _ => Err(DecodeError::Unknown("first message")),
     }
 }

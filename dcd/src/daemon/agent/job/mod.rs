@@ -6,8 +6,8 @@ mod progress;
 mod reach;
 mod serve;
 
-use super::acts::Burial;
-use crate::starters::{Control, Site};
+use super::{Burial, Channel};
+use crate::starters::Site;
 use dc_model::cluster::node::FromNode;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
@@ -25,7 +25,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Limit of orders queued for a starter that is not connected yet; further ones are dropped.
 const ORDERS_MAX: usize = 1 << 16;
 
-/// An action that a job asks of the daemon's loop.
+/// An action that a job asks of the agent.
 #[derive(Debug)]
 pub enum Want {
     Tell(FromNode),
@@ -33,7 +33,7 @@ pub enum Want {
     Left(Vec<FromStarter>),
     /// Clean up after the starter outside the loop; then call [`Job::on_buried`].
     Bury(Burial),
-    /// Connect to the starter outside the loop; then call [`Job::on_reached`].
+    /// Connect to the starter; then call [`Job::on_reached`].
     Reach(Site),
     /// A rank wants input: tell the attached command.
     Input(FromStarter),
@@ -46,15 +46,15 @@ pub enum Want {
 }
 
 #[derive(Debug)]
-enum State {
+enum State<C> {
     /// A worker thread creates the directory and starts the starter.
     Opening(Pending),
     /// The starter is running; connect to it.
     Reaching { pending: Pending, again_ns: u64, since_ns: u64 },
     /// Connected; waiting for the starter's state.
-    Asking { control: Control, pending: Pending, since_ns: u64 },
+    Asking { control: C, pending: Pending, since_ns: u64 },
     /// The starter's state is known, and it has the job.
-    Serving { control: Control },
+    Serving { control: C },
     /// The starter has ended: a worker thread kills what it left.
     Burying,
     /// The cleanup failed and will be retried.
@@ -87,7 +87,7 @@ struct Closing {
 }
 
 #[derive(Debug)]
-pub struct Job {
+pub struct Job<C> {
     uuid: JobUuid,
     site: Site,
     /// A worker thread is connecting to the starter.
@@ -96,7 +96,7 @@ pub struct Job {
     renews: bool,
     /// The starter's number, unique among all starters that the job had on this node.
     number: u64,
-    state: State,
+    state: State<C>,
     closing: Option<Closing>,
     running: BTreeSet<(SubtaskId, Attempt)>,
     /// Progress of the running ranks.
@@ -115,7 +115,7 @@ pub struct Job {
     had_reader: bool,
 }
 
-impl Job {
+impl<C: Channel> Job<C> {
     /// A new job: a worker thread creates its directory and starter. The starter then gets `hello`.
     #[must_use]
     pub fn opening(site: Site, number: u64, hello: Box<Hello>, terms: LeaseTerms) -> Self {
@@ -144,7 +144,7 @@ impl Job {
         job
     }
 
-    fn new(site: Site, number: u64, state: State) -> Self {
+    fn new(site: Site, number: u64, state: State<C>) -> Self {
         Self {
             uuid: site.job(),
             site,
@@ -188,18 +188,18 @@ impl Job {
         self.is_untold && !matches!(self.state, State::Gone)
     }
 
-    /// The starter's connection, for poll; `is_held_up`: dcsched accepts no more data at the moment.
-    #[must_use]
-    pub fn wants(&self, is_held_up: bool) -> Option<(std::os::fd::BorrowedFd<'_>, nix::poll::PollFlags)> {
-        use nix::poll::PollFlags;
-        let control = self.control()?;
-        let mut flags = PollFlags::empty();
-        flags.set(PollFlags::POLLIN, control.want_read() && !is_held_up);
-        flags.set(PollFlags::POLLOUT, control.want_write());
-        Some((control.as_fd(), flags))
+    pub fn site(&self) -> &Site {
+        &self.site
     }
 
-    fn control(&self) -> Option<&Control> {
+    pub fn control_mut(&mut self) -> Option<&mut C> {
+        match &mut self.state {
+            State::Asking { control, .. } | State::Serving { control } => Some(control),
+            _ => None,
+        }
+    }
+
+    pub fn control(&self) -> Option<&C> {
         match &self.state {
             State::Asking { control, .. } | State::Serving { control } => Some(control),
             _ => None,
@@ -235,23 +235,12 @@ impl Job {
         }
     }
 
-    pub fn on_time(
-        &mut self,
-        now_ns: u64,
-        close_wait_ns: u64,
-        until_ns: Option<u64>,
-        is_attached: bool,
-        wants: &mut Vec<Want>,
-    ) {
+    pub fn on_time(&mut self, now_ns: u64, close_wait_ns: u64, is_attached: bool, wants: &mut Vec<Want>) {
         let close_wait_ns = self.close_wait_ns(close_wait_ns);
         match &mut self.state {
             State::Reaching { again_ns, .. } if *again_ns <= now_ns && !self.is_dialling => {
-                if self.site.is_others() {
-                    self.is_dialling = true;
-                    wants.push(Want::Reach(self.site.clone()));
-                } else {
-                    self.on_reached(self.site.connect(), now_ns, until_ns, wants);
-                }
+                self.is_dialling = true;
+                wants.push(Want::Reach(self.site.clone()));
             }
             State::Asking { since_ns, .. } if since_ns.saturating_add(MUTE_NS) <= now_ns => {
                 wants

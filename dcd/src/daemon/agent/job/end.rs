@@ -1,12 +1,13 @@
 //! The end of a job on this node: requested, or detected.
 
 use super::{BURY_AGAIN_NS, Closing, Job, State, Want};
-use crate::daemon::acts::{Burial, escaped};
+use crate::daemon::acts::escaped;
+use crate::daemon::agent::{Burial, Channel};
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 use std::path::PathBuf;
 
-impl Job {
+impl<C: Channel> Job<C> {
     /// dcsched closes the job.
     pub fn on_close(&mut self, remove: bool, now_ns: u64) {
         let is_new = self.closing.is_none();
@@ -28,13 +29,6 @@ impl Job {
         let is_idle = self.running.is_empty();
         if let Some(closing) = &mut self.closing {
             closing.idle_since_ns = is_idle.then(|| closing.idle_since_ns.unwrap_or(now_ns));
-        }
-    }
-
-    /// Kills the starter and all its ranks.
-    pub fn kill(&self) {
-        if let Err(error) = self.site.bury(true) {
-            tracing::warn!(job = %self.uuid, "what it runs cannot be killed: {error}");
         }
     }
 

@@ -2,6 +2,7 @@
 //! has changed.
 
 use super::Job;
+use crate::daemon::agent::Channel;
 use dc_model::cluster::node::FromNode;
 use dc_model::cluster::{SAID_MAX, Said};
 use dc_model::wire::{Launch, ToStarter};
@@ -19,11 +20,6 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// The starter has sent its progress file. An invalid one is ignored: only the progress display suffers.
-    pub fn set_file(&mut self, fd: OwnedFd) {
-        self.file = Afar::new(fd).ok();
-    }
-
     /// An attempt was ordered, or found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
         self.lanes.insert((subtask, attempt), (rank, (0, 0)));
@@ -58,7 +54,12 @@ impl Seen {
     }
 }
 
-impl Job {
+impl<C: Channel> Job<C> {
+    /// The starter has sent its progress file. An invalid one is ignored: only the progress display suffers.
+    pub fn set_progress_file(&mut self, fd: OwnedFd) {
+        self.seen.file = Afar::new(fd).ok();
+    }
+
     /// Progress that has not been sent yet.
     pub fn progress(&mut self) -> Option<FromNode> {
         let said = self.seen.news();

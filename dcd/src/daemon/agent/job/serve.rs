@@ -1,13 +1,13 @@
 //! Traffic between dcsched and a job's starter: orders and input to the starter, reports from it.
 
 use super::{Closing, Job, ORDERS_MAX, State, WAITING_BYTES_MAX, Want};
-use crate::daemon::orders;
-use crate::starters::Event;
+use crate::daemon::agent::{Channel, orders};
+use crate::starters::{Event, Site};
 use dc_model::cluster::node::{FromNode, Held};
 use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};
 
-impl Job {
+impl<C: Channel> Job<C> {
     /// Decoded orders from dcsched.
     pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, wants: &mut Vec<Want>) {
         for order in orders {
@@ -64,7 +64,7 @@ impl Job {
         if starter == self.number
             && let State::Serving { control } = &mut self.state
         {
-            control.ack(seq);
+            control.send(&ToStarter::Ack { seq });
         }
     }
 
@@ -97,24 +97,9 @@ impl Job {
         }
     }
 
-    pub fn on_ready(&mut self, flags: nix::poll::PollFlags, now_ns: u64, wants: &mut Vec<Want>) {
-        use nix::poll::PollFlags;
-        {
-            let (State::Asking { control, .. } | State::Serving { control }) = &mut self.state else {
-                return;
-            };
-            if flags.contains(PollFlags::POLLOUT) {
-                control.on_writable();
-            }
-            if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
-                control.on_readable();
-                control.take_progress().into_iter().for_each(|file| self.seen.set_file(file));
-            }
-        }
-        loop {
-            let (State::Asking { control, .. } | State::Serving { control }) = &mut self.state else {
-                return;
-            };
+    /// Handles the messages that have come from the starter.
+    pub fn on_received(&mut self, is_alive: impl FnOnce(&Site) -> bool, now_ns: u64, wants: &mut Vec<Want>) {
+        while let Some(control) = self.control_mut() {
             match control.next_event() {
                 Ok(Some(Event::State(state))) => self.on_state(&state, now_ns, wants),
                 Ok(Some(Event::Report { seq, report } | Event::Again { seq, report })) => {
@@ -122,7 +107,7 @@ impl Job {
                 }
                 Ok(Some(Event::Said(said))) => self.on_said(said, wants),
                 Ok(None) => return,
-                Err(lost) => return self.on_lost(&lost, now_ns, wants),
+                Err(lost) => return self.on_lost(&lost, is_alive, now_ns, wants),
             }
         }
     }

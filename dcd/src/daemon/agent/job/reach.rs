@@ -1,13 +1,12 @@
 //! Connecting to a job's starter, and reconnecting when the connection is lost.
 
 use super::{AGAIN_NS, Job, MUTE_NS, Pending, State, Want};
-use crate::daemon::acts::Refusal;
-use crate::starters::{ConnectError, Control, Life, Lost, life};
+use crate::daemon::agent::{Channel, Refusal};
+use crate::starters::{ConnectError, Lost, Site};
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
-use std::os::fd::OwnedFd;
 
-impl Job {
+impl<C: Channel> Job<C> {
     /// The worker thread has opened the job, or failed.
     pub fn on_opened(&mut self, opened: Result<u64, Refusal>, now_ns: u64, wants: &mut Vec<Want>) {
         let State::Opening(pending) = &mut self.state else { return };
@@ -29,7 +28,7 @@ impl Job {
     /// The connection to the starter was made, or failed.
     pub fn on_reached(
         &mut self,
-        reached: Result<OwnedFd, ConnectError>,
+        reached: Result<C, ConnectError>,
         now_ns: u64,
         until_ns: Option<u64>,
         wants: &mut Vec<Want>,
@@ -37,11 +36,8 @@ impl Job {
         self.is_dialling = false;
         let State::Reaching { pending, since_ns, .. } = &mut self.state else { return };
         let (pending, since_ns) = (std::mem::take(pending), *since_ns);
-        // `None`: the starter must repeat every report that dcsched has not acknowledged.
         match reached {
-            Ok(socket) => {
-                let mut control = Control::over(socket, None);
-
+            Ok(mut control) => {
                 if let Some(until_boottime_ns) = until_ns {
                     control.send(&ToStarter::Lease { until_boottime_ns });
                 }
@@ -88,7 +84,13 @@ impl Job {
         }
     }
 
-    pub(super) fn on_lost(&mut self, lost: &Lost, now_ns: u64, wants: &mut Vec<Want>) {
+    pub(super) fn on_lost(
+        &mut self,
+        lost: &Lost,
+        is_alive: impl FnOnce(&Site) -> bool,
+        now_ns: u64,
+        wants: &mut Vec<Want>,
+    ) {
         if matches!((&self.state, lost), (State::Asking { .. }, Lost::Refused(_))) {
             // It is of another release and will never accept this dcd.
             wants.push(Want::Log(format!("{lost}: it is killed with all it runs")));
@@ -107,7 +109,7 @@ impl Job {
             self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns };
             return;
         }
-        let is_alive = !self.site.is_others() && life(self.site.dir()).is_ok_and(|life| life == Life::Alive);
+        let is_alive = !self.site.is_others() && is_alive(&self.site);
         if self.closing.is_none() || is_alive {
             wants.push(Want::Log(format!("{lost}")));
         }

@@ -72,12 +72,6 @@ impl Lease {
     pub fn silent_ns(&self) -> u64 {
         self.heard_ns.saturating_add(self.lease_ns.max(1_000_000_000))
     }
-
-    /// The length of a lease, in ns.
-    #[must_use]
-    pub fn lease_ns(&self) -> u64 {
-        self.lease_ns
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,222 @@
+//! Carries out the agent's decisions with this node's sockets, files and worker threads.
+
+use super::agent::{Burial, Channel, Host, Refusal};
+use super::{Answer, System, acts, facts, job_files};
+use crate::starters::{self, ConnectError, Control, Event, Life, Lost, Site};
+use dc_link::PeersChange;
+use dc_model::JobUuid;
+use dc_model::cluster::files::JobFile;
+use dc_model::cluster::node::{FromNode, ToNode};
+use dc_model::wire::{FromStarter, Hello, ToStarter};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use tracing::debug;
+
+/// A job that is ready to be opened.
+#[derive(Debug)]
+pub struct Prepared {
+    id: u64,
+    uid: u32,
+    record: Vec<u8>,
+    /// The job's own directory for checkpoints and results, if it has one.
+    named: Option<PathBuf>,
+    /// Files that the job needs on this node.
+    files: Vec<JobFile>,
+}
+
+impl Channel for Control {
+    fn send(&mut self, message: &ToStarter) {
+        Control::send(self, message);
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        Control::waiting_bytes(self)
+    }
+
+    fn next_event(&mut self) -> Result<Option<Event>, Lost> {
+        Control::next_event(self)
+    }
+}
+
+/// A connection on which the starter repeats every report that dcsched has not acknowledged.
+pub fn control(socket: std::os::fd::OwnedFd) -> Control {
+    Control::over(socket, None)
+}
+
+impl Host for System {
+    type Channel = Control;
+    type Opening = Prepared;
+
+    fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String> {
+        self.uplink.send(message, now)
+    }
+
+    fn hang_up(&mut self, why: &str, tells_why: bool, now: u64) {
+        if tells_why {
+            self.uplink.tell_why(why, now);
+        }
+        self.uplink.close(now);
+    }
+
+    fn epoch_seen(&self) -> u32 {
+        self.state.epoch_seen()
+    }
+
+    fn obey(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String> {
+        self.state.see_epoch(epoch).map_err(|error| error.to_string())?;
+        self.uplink.on_success();
+        self.uplink.set_lease_ns(lease_ns);
+        Ok(())
+    }
+
+    fn prepare(
+        &mut self,
+        id: u64,
+        uid: u32,
+        record: Vec<u8>,
+        hello: &mut Hello,
+    ) -> Result<Prepared, Refusal> {
+        let (uuid, own) = (hello.job, nix::unistd::geteuid().as_raw());
+        if uid != own && self.exec.is_none() {
+            let why = format!(
+                "it is user {uid}'s, and this node's dcd runs everything as user {own}: for jobs of other users it needs node.exec"
+            );
+            return Err(Refusal { why, of_user: true });
+        }
+        hello.env.extend(self.vouch.clone().map(String::into_bytes));
+        if hello.env.iter().any(|var| var.starts_with(super::RESUMED_VARIABLE.as_bytes())) {
+            self.waiting.resumed.insert(uuid);
+        }
+        let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
+        hello.host.enforced.memory |= asked.enforced.memory;
+        hello.host.is_script = asked.is_script;
+        if hello.host.enforced.scripts {
+            hello.host.enforced.memory |= asked.enforced.scripts;
+            hello.host.step_bytes = asked.step_bytes;
+        }
+        let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
+        if named.is_none() {
+            let dir = self.state.job(uuid);
+            let spool = self.shared_dir().map_or(dir, |shared| shared.join(uuid.to_string()));
+            hello.spool = spool.as_os_str().as_bytes().to_vec();
+        }
+        let files = job_files::take(hello, &self.state.job(uuid))?;
+        Ok(Prepared { id, uid, record, named, files })
+    }
+
+    fn open(&mut self, uuid: JobUuid, open: Prepared, number: u64) -> Site {
+        let exe = self.starter.clone();
+        let by = self.exec.as_ref().map(|exec| (exec, open.uid));
+        let site = Site::new(uuid, self.state.job(uuid), by);
+        let opening = acts::Opening {
+            site: site.clone(),
+            words: self.state.words(),
+            record: open.record,
+            number,
+            exe,
+            binds: !self.settings.synthetic,
+            shared: self.shared_dir().filter(|_| open.named.is_none()),
+            named: open.named,
+        };
+        if !site.is_others() {
+            self.copies.on_job(&site);
+        }
+        let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
+        self.after_prolog(uuid, open.id, open.uid, move || {
+            let opened = acts::open(&opening, &files);
+            if opened.is_ok() && opening.site.is_others() {
+                copies.on_job(&opening.site);
+            }
+            Answer::Opened { job: uuid, opened }
+        });
+        site
+    }
+
+    fn site(&self, job: JobUuid) -> Option<Site> {
+        Site::of(job, self.state.job(job), self.exec.as_ref()).ok()
+    }
+
+    fn reach(&mut self, site: Site) -> Option<Result<Control, ConnectError>> {
+        if !site.is_others() {
+            return Some(site.connect().map(control));
+        }
+        self.works.start(move || Answer::Reached { job: site.job(), reached: site.connect() });
+        None
+    }
+
+    fn is_alive(&self, site: &Site) -> bool {
+        starters::life(site.dir()).is_ok_and(|life| life == Life::Alive)
+    }
+
+    fn bury(&mut self, burial: Burial) {
+        let (words, shared) = (self.state.words(), self.shared_dir());
+        self.works.start(move || {
+            let (job, did_remove) = (burial.site.job(), burial.remove);
+            let buried = acts::bury(&burial, &words);
+            if let (Some(shared), true, true) = (shared, did_remove, buried.is_ok()) {
+                acts::remove_shared(&shared, job);
+            }
+            let ends = if did_remove { Vec::new() } else { starters::ends::load(&burial.site) };
+            Answer::Buried { job, did_remove, buried, ends }
+        });
+    }
+
+    fn is_congested(&mut self) -> bool {
+        self.uplink.is_congested()
+    }
+
+    fn load(&self) -> (u32, u64) {
+        (facts::load_centi(), facts::memory_free_bytes())
+    }
+
+    fn store(&mut self, message: ToNode) -> Result<(), String> {
+        match (message, &self.identities) {
+            (ToNode::Position(position), _) => {
+                if let Err(error) = self.state.see_position(position) {
+                    debug!("{error}");
+                }
+            }
+            (ToNode::Peers { nodes }, _) => self.copies.set_peers(nodes),
+            (ToNode::Keys { all, gone, lines }, Some(own)) => {
+                let told = own.trust.on_told(all, &PeersChange { gone, lines });
+                told.map_err(|why| format!("it sent keys that cannot be read: {why}"))?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
+        self.await_checkpoints(job, orders)
+    }
+
+    fn drop_orders(&mut self) {
+        self.waiting.clear();
+    }
+
+    fn on_close(&mut self, job: JobUuid, remove: bool) {
+        self.waiting.drop_job(job);
+        self.copies.on_closed(job, remove);
+    }
+
+    fn on_gone(&mut self, job: JobUuid) {
+        self.run_epilog(job);
+    }
+
+    fn is_in_epilog(&self, job: JobUuid) -> bool {
+        self.hooks.is_in_epilog(job)
+    }
+
+    fn awaits_health_check(&self) -> bool {
+        self.hooks.awaits_first_check()
+    }
+
+    fn is_attached(&self, job: JobUuid) -> bool {
+        self.streams.has(job)
+    }
+
+    fn want_input(&mut self, job: JobUuid, want: FromStarter) {
+        self.streams.want(job, want);
+    }
+}
