@@ -18,8 +18,8 @@ use std::time::Duration;
 /// The file with the number of the last starter started in a directory.
 pub const NUMBER: &str = "starter";
 const NUMBER_BYTES_MAX: u64 = 64;
-/// A starter that receives no lease ends after this time.
-const FIRST_LEASE: Duration = Duration::from_secs(60);
+/// A starter that receives no lease ends after this time: its dcd died, and the next one looked before it listened.
+const FIRST_LEASE: Duration = Duration::from_secs(30);
 /// Lowest expected speed of copying a job's files to its starter: extends the time until the first lease.
 const FILE_BYTES_A_SECOND: u64 = 16 << 20;
 
@@ -133,8 +133,16 @@ fn begin(what: &Opening) -> Result<u64, String> {
     let dir = Dir::open(path).map_err(|error| error.to_string())?;
     note(&dir, NUMBER, what.number)?;
     let starting = starters::start_with(&what.exe, job, path, FIRST_LEASE, what.binds);
-    starting.and_then(starters::Starting::wait).map_err(|error| error.to_string())?;
+    or_rival(what, starting.and_then(starters::Starting::wait)).map_err(|error| error.to_string())?;
     Ok(what.number)
+}
+
+/// A starter that an earlier dcd spawned just before it died may win the lock. It has no job yet, and serves as well.
+fn or_rival(what: &Opening, started: Result<(), StartError>) -> Result<(), StartError> {
+    match started {
+        Err(StartError::Ended { .. }) if what.site.life().is_ok_and(|life| life == Life::Alive) => Ok(()),
+        started => started,
+    }
 }
 
 /// Like `begin`, for another user's job: the starter creates the directory's content. The job's record stays
@@ -152,7 +160,7 @@ fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusa
     let words = Dir::open(&what.words).map_err(|error| error.to_string())?;
     note(&words, &name, what.number)?;
     let first_lease = FIRST_LEASE + Duration::from_secs(bytes / FILE_BYTES_A_SECOND);
-    let begun = match what.site.start_as_user(first_lease) {
+    let begun = match what.site.start_as_user(first_lease).map(|started| or_rival(what, started)) {
         Some(Ok(())) => {
             let placed = files.place(&what.site).inspect_err(|_| drop(what.site.bury(true)));
             placed.map_err(Refusal::from)
@@ -186,7 +194,7 @@ pub fn number(site: &Site, words: &Path) -> Option<u64> {
 /// Removes notes on starters of jobs without a directory: left if dcd was killed between the two removals.
 pub fn sweep_words(words: &Path, jobs: &Path) {
     for entry in std::fs::read_dir(words).into_iter().flatten().flatten() {
-        if std::fs::symlink_metadata(jobs.join(entry.file_name()))
+        if std::fs::symlink_metadata(jobs.join(entry.file_name()).with_extension(""))
             .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
         {
             let _ = std::fs::remove_file(entry.path());

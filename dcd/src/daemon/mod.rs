@@ -191,12 +191,18 @@ impl Daemon {
             .map_err(|source| DaemonError::Jobs { path: acts::escaped(system.state.jobs()), source })?;
         acts::sweep_words(&system.state.words(), system.state.jobs());
         let now = clock::boottime_ns();
-        for starters::Found { site, life, .. } in found {
+        for starters::Found { job, site, life } in found {
             let starter = match life {
-                Life::Absent => Inherited::Absent(starters::ends::load(&site)),
+                Life::Absent => {
+                    system.forget_reader(job);
+                    Inherited::Absent(starters::ends::load(&site))
+                }
                 Life::Alive => {
                     system.copies.on_job(&site);
-                    Inherited::Alive { number: acts::number(&site, &system.state.words()) }
+                    Inherited::Alive {
+                        number: acts::number(&site, &system.state.words()),
+                        had_reader: system.reader_note(job).exists(),
+                    }
                 }
                 Life::Dead => Inherited::Dead,
             };

@@ -10,7 +10,11 @@ use dc_config::HostPort;
 use dc_link::LocalPolicy;
 use dc_model::JobUuid;
 use dc_model::wire::{FromStarter, ToStarter};
+use dc_spool::layout::FILE_MODE;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 use tracing::warn;
 
 /// Socket name of the peer port in the state directory, used without a key.
@@ -72,6 +76,9 @@ impl Daemon {
                     before.send(ToStream::Replaced);
                 }
                 attached.push((number, to));
+                if self.agent.jobs.contains_key(&job) {
+                    self.system.note_reader(job);
+                }
                 self.ask_again(job);
             }
             PeerAsk::Detach { job, number } => {
@@ -107,6 +114,20 @@ impl Daemon {
 }
 
 impl System {
+    /// The file that tells the next dcd that a command has attached to a job.
+    pub(super) fn reader_note(&self, job: JobUuid) -> PathBuf {
+        self.state.words().join(format!("{job}.read"))
+    }
+
+    /// Without the note, the next dcd only keeps the job's last output for longer.
+    pub(super) fn note_reader(&self, job: JobUuid) {
+        let _ = File::options().append(true).create(true).mode(FILE_MODE).open(self.reader_note(job));
+    }
+
+    pub(super) fn forget_reader(&self, job: JobUuid) {
+        let _ = std::fs::remove_file(self.reader_note(job));
+    }
+
     /// Opens the peer port and returns its address for others; empty if there is none.
     pub(super) fn open_port(&self) -> Result<String, PortError> {
         let serving = Serving {

@@ -106,6 +106,9 @@ impl Host for System {
     }
 
     fn open(&mut self, uuid: JobUuid, open: Prepared, number: u64) -> Site {
+        if self.streams.has(uuid) {
+            self.note_reader(uuid);
+        }
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
         let site = Site::new(uuid, self.state.job(uuid), by);
@@ -201,6 +204,7 @@ impl Host for System {
     }
 
     fn on_gone(&mut self, job: JobUuid) {
+        self.forget_reader(job);
         self.run_epilog(job);
     }
 

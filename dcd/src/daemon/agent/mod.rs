@@ -51,6 +51,8 @@ pub enum Inherited {
     Absent(Vec<FromStarter>),
     Alive {
         number: Option<u64>,
+        /// A command was attached to the job's streams.
+        had_reader: bool,
     },
     Dead,
 }
@@ -103,10 +105,10 @@ impl<H: Host> Agent<H> {
         let job = site.job();
         match starter {
             Inherited::Absent(ends) => drop(self.left.insert(job, Left { ends, since_ns: now })),
-            Inherited::Alive { number } => {
+            Inherited::Alive { number, had_reader } => {
                 info!(%job, "found its starter");
                 let number = number.unwrap_or_else(|| self.next_number());
-                self.jobs.insert(job, Job::found(site, number, now));
+                self.jobs.insert(job, Job::found(site, number, had_reader, now));
             }
             Inherited::Dead => {
                 warn!(%job, "its starter is dead: what it left is killed");

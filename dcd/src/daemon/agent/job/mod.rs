@@ -129,9 +129,9 @@ impl<C: Channel> Job<C> {
 
     /// A job whose starter was found running.
     #[must_use]
-    pub fn found(site: Site, number: u64, now_ns: u64) -> Self {
+    pub fn found(site: Site, number: u64, had_reader: bool, now_ns: u64) -> Self {
         let state = State::Reaching { pending: Pending::default(), again_ns: now_ns, since_ns: now_ns };
-        Self::new(site, number, state)
+        Self { had_reader, ..Self::new(site, number, state) }
     }
 
     /// A job without a starter, only to be cleaned up.
