@@ -67,6 +67,12 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use orphans::Orphans;
 use output::OutputSocket;
 pub use serve::serve;
+
+/// The parts of a starter that the cluster simulator runs.
+pub mod rules {
+    pub use super::ledger::Ledger;
+    pub use super::serve::lease::{Act, Event, STORY_LEASES, State, next};
+}
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::ExitCode;

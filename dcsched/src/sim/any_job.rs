@@ -111,10 +111,10 @@ pub(super) fn any_model(random: &mut Random) -> CostModel {
         0 => return model,
         1 => 1_000,
         2 => 1,
-        _ => random.next() >> random.below(64),
+        _ => random.bits() >> random.below(64),
     };
     for _ in 0..random.between(1, 20) {
-        let cells = if random.chance(50) { random.next() } else { random.below(50) };
+        let cells = if random.chance(50) { random.bits() } else { random.below(50) };
         model.observe(cells, cells.saturating_mul(ns_a_cell));
     }
     model

@@ -148,7 +148,7 @@ fn tear(random: &mut Random, path: &Path, start: u64, end: u64) -> std::io::Resu
         0 => return Ok(()), // It all reached the disk.
         1 => return file.set_len(at),
         2 => rest.fill(0),
-        3 => rest.iter_mut().for_each(|byte| *byte = random.next() as u8),
+        3 => rest.iter_mut().for_each(|byte| *byte = random.bits() as u8),
         _ => {
             // One sector of the write did not arrive, though later ones did.
             let hole = rest.len().min(SECTOR_BYTES as usize);

@@ -3,7 +3,6 @@
 
 mod any_job;
 mod check;
-pub mod cluster;
 mod disk;
 mod faults;
 mod queue;
@@ -15,4 +14,6 @@ mod world;
 
 pub use check::Violation;
 pub use faults::{Faults, Plant};
+pub use queue::Queue;
+pub use random::Random;
 pub use run::{Report, run};

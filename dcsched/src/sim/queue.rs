@@ -27,7 +27,7 @@ impl<T> Queue<T> {
     }
 
     /// Takes the next event and moves the time to it.
-    pub fn next(&mut self) -> Option<T> {
+    pub fn pop(&mut self) -> Option<T> {
         let Reverse((at, number)) = self.heap.pop()?;
         self.now = at;
         self.items.remove(&number)

@@ -132,7 +132,7 @@ pub fn run(seed: u64, faults: Faults, plant: Plant, directory: Option<&Path>) ->
     sim.begin();
     while sim.status.is_none() && sim.checker.violation.is_none() {
         sim.report.events += 1;
-        match sim.queue.next() {
+        match sim.queue.pop() {
             Some(planned) if sim.report.events < EVENTS_MAX => sim.happen(planned),
             _ => sim.checker.on_stuck(),
         }
@@ -167,7 +167,7 @@ impl Sim {
         self.checker.on_run();
         self.step(Event::Begin);
         let cores = self.spec.topology.cores.len() as u32;
-        let predicted_ns = self.random.chance(500).then(|| self.random.next());
+        let predicted_ns = self.random.chance(500).then(|| self.random.bits());
         self.step(Event::Node { host: "node".to_owned(), cores, usable: cores, predicted_ns });
     }
 

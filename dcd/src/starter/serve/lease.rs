@@ -14,7 +14,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// After the lease, the starter stays for this many lease lengths, so that its reports can be fetched.
-const STORY_LEASES: u32 = 10;
+pub const STORY_LEASES: u32 = 10;
 /// It stays at least this long, however short leases are.
 const STORY_MIN: Duration = Duration::from_secs(1);
 

@@ -1,18 +1,18 @@
 //! Commands that ask for allocations, submit jobs into them, and free them when those jobs have ended.
 
-use super::any::Wanted;
-use super::check::Violation;
-use super::run::{SECOND, What, World};
-use crate::sim::random::Random;
+use crate::any::Wanted;
+use crate::run::{SECOND, What, World};
+use crate::violation::Violation;
 use dc_model::CpuSet;
 use dc_model::cluster::{AllocationWants, NodeWants};
+use dcsched::sim::Random;
 use dcsched_core::cluster::{AllocationRequest, Event};
 
 /// Requests of allocations are numbered from here.
-pub(super) const FIRST_REQUEST: u64 = 1000;
+pub const FIRST_REQUEST: u64 = 1000;
 
 /// An allocation as its command has it.
-pub(super) struct Allocation {
+pub struct Allocation {
     pub wants: AllocationWants,
     /// Set once the allocation is acknowledged.
     pub number: Option<u64>,
@@ -20,16 +20,12 @@ pub(super) struct Allocation {
     pub jobs: Vec<usize>,
 }
 
-/// In some worlds an allocation that fits on the nodes, with some of the jobs in it. `cores`: of each node.
-pub(super) fn any_allocations(
-    random: &mut Random,
-    mut cores: Vec<u64>,
-    jobs: &mut [Wanted],
-) -> Vec<Allocation> {
+/// In some worlds an allocation that fits on the nodes, with some of the jobs in it. `cores`: of each node, the largest first.
+pub fn any_allocations(random: &mut Random, cores: &[u64], jobs: &mut [Wanted]) -> Vec<Allocation> {
     if !random.chance(500) {
         return Vec::new();
     }
-    cores.sort_unstable_by(|a, b| b.cmp(a));
+
     let count = random.between(1, cores.len().min(2) as u64);
     let least = cores[count as usize - 1];
     let of_each = if random.chance(200) { 0 } else { random.between(1, least) };
@@ -41,10 +37,13 @@ pub(super) fn any_allocations(
         time_limit_ns: None,
     };
     // A job with wide subtasks might never fit.
-    let is_narrow = |job: &Wanted| job.most_cores() == 1;
+    let is_narrow = |job: &Wanted| job.work.most_cores() == 1 && !job.work.kind.is_script();
     let inside = |(at, job): (usize, &mut Wanted)| {
         let is_inside = is_narrow(job) && random.chance(400);
         job.wants.nodes.exclusive &= !is_inside;
+        if is_inside {
+            job.uid = 1000;
+        }
         is_inside.then_some(at)
     };
     let jobs = jobs.iter_mut().enumerate().filter_map(inside).collect();
@@ -53,12 +52,12 @@ pub(super) fn any_allocations(
 
 impl World {
     /// Whether a job waits for its allocation to be acknowledged.
-    pub(super) fn waits_for_allocation(&self, job: usize) -> bool {
+    pub fn waits_for_allocation(&self, job: usize) -> bool {
         self.jobs[job].wants.allocation.is_none() && self.allocations.iter().any(|it| it.jobs.contains(&job))
     }
 
-    pub(super) fn allocate(&mut self, at: usize) {
-        if self.scheduler.is_none() || self.allocations[at].number.is_some() {
+    pub fn allocate(&mut self, at: usize) {
+        if self.allocations[at].number.is_some() {
             return;
         }
         let wants = Box::new(self.allocations[at].wants.clone());
@@ -67,7 +66,7 @@ impl World {
         self.queue.after(10 * SECOND, What::Allocate(at));
     }
 
-    pub(super) fn on_allocated(&mut self, request: u64, number: u64) {
+    pub fn on_allocated(&mut self, request: u64, number: u64) {
         let at = (request - FIRST_REQUEST) as usize;
         // Now and then the answer is lost, and the command asks again.
         if self.allocations[at].number.is_some() || self.random.chance(100) {
@@ -76,15 +75,13 @@ impl World {
         self.allocations[at].number = Some(number);
         for job in self.allocations[at].jobs.clone() {
             self.jobs[job].wants.allocation = Some(number);
-            let delay = self.random.below(30 * SECOND);
-            self.queue.after(delay, What::Submit(job));
         }
         let delay = self.random.between(SECOND, 200 * SECOND);
         self.queue.after(delay, What::Free(at));
     }
 
     /// Frees an allocation once its jobs have ended; again, if a killed scheduler has forgotten that.
-    pub(super) fn free_allocation(&mut self, at: usize) {
+    pub fn free_allocation(&mut self, at: usize) {
         let Allocation { number, jobs, .. } = &self.allocations[at];
         let Some(number) = *number else { return };
         let is_known = self.scheduler.as_ref().map(|scheduler| scheduler.cluster.holds(number).is_some());
@@ -98,7 +95,7 @@ impl World {
     }
 
     /// Ranks of a job must use only the CPUs that its allocation holds.
-    pub(super) fn check_holds(&mut self, node: u32, job: u64, cpus: &CpuSet) {
+    pub fn check_holds(&mut self, node: u32, job: u64, cpus: &CpuSet) {
         let Some(cluster) = self.scheduler.as_ref().map(|scheduler| &scheduler.cluster) else { return };
         let own = cluster.job(job).and_then(|view| view.wants().allocation);
         for number in self.allocations.iter().filter_map(|allocation| allocation.number) {

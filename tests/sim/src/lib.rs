@@ -1,0 +1,26 @@
+//! A whole cluster in virtual time. Each seed is one run, watched by the checkers of `check` and `end`.
+//!
+//! The product's own code: the scheduler's core, dcd's agent, and the starter's lease table and ledger of reports.
+//! Models: the daemon around the core and its disk, the rest of the starter, ranks, links, clocks and users.
+
+mod allocations;
+mod any;
+mod check;
+mod disk;
+mod end;
+mod faults;
+mod link;
+mod machine;
+mod node;
+mod orders;
+mod ranks;
+mod run;
+mod scheduler;
+mod starter;
+mod users;
+mod violation;
+mod work;
+
+pub use faults::{Faults, Plant};
+pub use run::{Report, run};
+pub use violation::Violation;

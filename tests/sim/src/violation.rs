@@ -1,0 +1,61 @@
+//! Broken promises. Jobs and nodes are named by their index in the world.
+
+use dc_model::{Attempt, CpuSet, SubtaskId};
+
+/// An attempt of a job's subtask.
+pub type Key = (usize, SubtaskId, Attempt);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Violation {
+    /// It began or resumed while another attempt of its subtask ran unpaused.
+    TwoAttempts(Key),
+    /// It was given up as lost while it ran.
+    NotLost(Key),
+    StartedTwice(Key),
+    /// The two ran on one CPU at once.
+    Overbooked(Key, Key),
+    /// A rank has CPUs that another allocation holds, or not those of its own.
+    NotItsCores(u64, CpuSet),
+    /// Some ranks of an MPI job were launched without the others.
+    HalfAGang(u64),
+    /// It began before its grant was on disk.
+    LaunchedBeforeDurable(Key),
+    /// It began after its subtask's commit was on disk.
+    RanAfterCommit(Key),
+    CommittedTwice(Key),
+    /// It was committed without having succeeded.
+    WrongResult(Key),
+    /// The journal names another node than the one with its result, so a merge would have it computed again.
+    ResultMisplaced(Key),
+    /// It had finished and its subtask began again, although its end was reported or no fault had lost that report.
+    Recomputed(Key),
+    /// It was running and was replaced, although no fault had hit it.
+    AttemptLost(Key),
+    /// A script with `--no-requeue` began again without a user's request.
+    RerunForbidden(Key),
+    /// A rank of a step ran beside a later run of its script.
+    StepOutlived(Key),
+    /// It was launched while its job was held, or before its dependency was met.
+    TooEarly(Key),
+    /// dcd closed a working connection to the scheduler, with this reason.
+    NeedlessHangUp(usize, String),
+    /// The scheduler drained a node on which no start had failed.
+    WronglyDrained(u32),
+    /// A job was acknowledged before it was on disk.
+    JobLost(usize),
+    /// A job ended well without this subtask committed.
+    SubtaskLost(usize, SubtaskId),
+    /// A job ended with a status that nothing in the world explains.
+    Failed(usize, u8),
+    /// Replaying the journal gives another state than the live one.
+    ReplayDiffers,
+    /// The journal does not replay.
+    NoReplay(String),
+    /// These jobs never ended.
+    Stuck(Vec<usize>),
+    /// A starter is still there after all jobs have ended.
+    StarterRemains {
+        node: usize,
+        job: usize,
+    },
+}

@@ -1,0 +1,77 @@
+//! A job's subtasks, and the bytes that stand for its job record.
+
+use dc_model::codec::{Reader, Writer};
+use dc_model::job::Array;
+use dc_model::{MpiFamily, RestartOn};
+use dcsched_core::job::{JobSpec, Need};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Plain,
+    Gang,
+    Script,
+    Array,
+}
+
+impl Kind {
+    pub fn is_script(self) -> bool {
+        matches!(self, Self::Script | Self::Array)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Work {
+    pub kind: Kind,
+    pub ranks: u32,
+    /// The fewest ranks of a gang.
+    pub ranks_min: u32,
+    /// A cell takes a millisecond on a normal node.
+    pub needs: Vec<Need>,
+}
+
+impl Work {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new();
+        [self.kind as u32, self.ranks, self.ranks_min].into_iter().for_each(|value| w.u32(value));
+        for need in &self.needs {
+            w.u64(need.cells);
+            w.u32(need.cores);
+        }
+        w.bytes
+    }
+
+    pub fn decode(record: &[u8]) -> Option<Self> {
+        let mut r = Reader::new(record);
+        let kind = *[Kind::Plain, Kind::Gang, Kind::Script, Kind::Array].get(r.u32().ok()? as usize)?;
+        let (ranks, ranks_min) = (r.u32().ok()?, r.u32().ok()?);
+        let need = || Some(Need { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
+        Some(Self { kind, ranks, ranks_min, needs: std::iter::from_fn(need).collect() })
+    }
+
+    pub fn spec(&self) -> JobSpec {
+        let mut spec = JobSpec::plain(self.needs.clone(), self.ranks);
+        spec.topology.cores.clear();
+        spec.topology.numa.clear();
+        spec.releases = true;
+        let options = &mut spec.options;
+        options.failure.restarts = 20;
+        if self.kind.is_script() {
+            (options.failure.restarts, options.failure.restart_on) = (0, RestartOn::NONE);
+        }
+        match self.kind {
+            Kind::Gang => (options.mpi, options.ranks_min) = (Some(MpiFamily::Pmi), Some(self.ranks_min)),
+            Kind::Array => {
+                options.array = Array::of((0..self.needs.len() as u32).collect()).ok();
+                options.failure.keep_going = true;
+            }
+            Kind::Plain | Kind::Script => {}
+        }
+        spec
+    }
+
+    /// Cores that it needs at once.
+    pub fn most_cores(&self) -> u32 {
+        let cores = self.needs.iter().map(|need| need.cores);
+        if self.kind == Kind::Gang { cores.sum() } else { cores.max().unwrap_or(1) }
+    }
+}

@@ -1,0 +1,120 @@
+//! Many seeds of the simulated cluster, with and without planted bugs. `DC_SEED=n` runs that seed,
+//! `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on; `DC_TRACE=1` prints every event.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use dc_sim::{Faults, Plant, run};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+fn seeds(usual: u64) -> Range<u64> {
+    match number("DC_SEED") {
+        Some(seed) => seed..seed + number("DC_SEEDS").unwrap_or(1),
+        None => 0..number("DC_SEEDS").unwrap_or(usual),
+    }
+}
+
+/// Runs the seeds, and requires that each of `expected` has occurred.
+fn check(name: &str, seeds: Range<u64>, faults: Faults, expected: &[&str]) {
+    let (mut counts, mut failures) = (BTreeMap::<_, u32>::new(), Vec::new());
+    for seed in seeds.clone() {
+        let Ok(report) = std::panic::catch_unwind(|| run(seed, faults, Plant::Nothing)) else {
+            failures.push(format!("DC_SEED={seed}: a panic"));
+            continue;
+        };
+        failures.extend(report.violation.map(|violation| format!("DC_SEED={seed}: {violation:?}")));
+        report.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+    let runs = seeds.count();
+    let seen: Vec<_> = counts.iter().map(|(what, count)| format!("{count} {what}")).collect();
+    println!("trust: {runs} simulated clusters {name}: {}", seen.join(", "));
+    assert!(failures.is_empty(), "clusters {name}:\n{}", failures.join("\n"));
+    for what in expected {
+        assert!(runs < 30 || counts.contains_key(what), "no {what}");
+    }
+}
+
+#[test]
+fn without_faults_nothing_runs_twice() {
+    let kinds = ["plain jobs", "MPI jobs", "scripts", "steps", "arrays", "launches after a dependency"];
+    check("without faults", seeds(40), Faults::NONE, &kinds);
+}
+
+#[test]
+fn an_outage_of_the_scheduler_loses_no_attempt() {
+    let expected = ["outages of up to 12 leases", "schedulers isolated", "ranks resumed"];
+    check("with outages", seeds(80), Faults::OUTAGES, &expected);
+}
+
+#[test]
+fn jobs_leave_a_node_where_starts_fail() {
+    check(
+        "with a bad node",
+        seeds(40),
+        Faults::BAD_NODE,
+        &["starts failed", "opens failed", "bad nodes drained"],
+    );
+}
+
+#[test]
+fn every_promise_holds_whatever_dies() {
+    let expected = [
+        "schedulers killed",
+        "dcds killed",
+        "starters killed",
+        "starters' sockets broken",
+        "nodes killed",
+        "nodes suspended",
+        "nodes forgotten",
+        "links cut",
+        "twins turned away",
+        "ranks resumed",
+        "ranks killed at a lease's end",
+        "saved ends reported",
+        "scripts rerun",
+        "jobs held",
+        "jobs requeued",
+    ];
+    check("with all faults", seeds(200), Faults::ALL, &expected);
+}
+
+#[test]
+fn a_seed_repeats_its_run() {
+    assert_eq!(run(1, Faults::ALL, Plant::Nothing), run(1, Faults::ALL, Plant::Nothing));
+}
+
+/// Each planted bug is found by some seed.
+#[test]
+fn planted_bugs_are_found() {
+    let plants = [
+        Plant::EarlyAcknowledgement,
+        Plant::LostRecord,
+        Plant::NoLeaseKill,
+        Plant::LeaseFromReceipt,
+        Plant::NoMargin,
+        Plant::KilledEndedWell,
+        Plant::SilentNode,
+        Plant::LateEndAccepted,
+        Plant::LateLaunch,
+        Plant::TwinTaken,
+        Plant::LostHold,
+        Plant::ResumeByLease,
+        Plant::TermsIgnored,
+        Plant::ByeIgnored,
+        Plant::NoRequeueDropped,
+    ];
+    for plant in plants {
+        let found = (0..400).find_map(|seed| Some((seed, run(seed, Faults::ALL, plant).violation?)));
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{plant:?} is never found"));
+        assert_eq!(
+            run(seed, Faults::ALL, Plant::Nothing).violation,
+            None,
+            "seed {seed} fails without {plant:?}"
+        );
+        println!("{plant:?}: seed {seed}: {violation:?}");
+    }
+}
