@@ -97,6 +97,9 @@ pub struct Job<C> {
     /// The starter's number, unique among all starters that the job had on this node.
     number: u64,
     state: State<C>,
+    /// The connection that is being replaced. Without any, an idle starter whose lease has ended would exit, and
+    /// dcsched could not tell a launch that never arrived from one that died with it.
+    replaced: Option<C>,
     closing: Option<Closing>,
     running: BTreeSet<(SubtaskId, Attempt)>,
     /// Progress of the running ranks.
@@ -152,6 +155,7 @@ impl<C: Channel> Job<C> {
             renews: false,
             number,
             state,
+            replaced: None,
             closing: None,
             running: BTreeSet::new(),
             seen: progress::Seen::default(),

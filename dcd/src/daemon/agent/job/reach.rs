@@ -71,7 +71,12 @@ impl<C: Channel> Job<C> {
             State::Serving { .. } => Pending::default(),
             _ => return,
         };
-        self.state = State::Reaching { pending, again_ns: now_ns, since_ns: now_ns };
+        let reaching = State::Reaching { pending, again_ns: now_ns, since_ns: now_ns };
+        if let State::Asking { control, .. } | State::Serving { control } =
+            std::mem::replace(&mut self.state, reaching)
+        {
+            self.replaced = Some(control);
+        }
     }
 
     /// The connection to dcsched is lost: orders that have not reached the starter are dropped. Otherwise

@@ -117,7 +117,7 @@ impl<C: Channel> Job<C> {
         else {
             return;
         };
-        self.state = State::Serving { control };
+        (self.state, self.replaced) = (State::Serving { control }, None);
         if state.job.is_some_and(|job| job != self.uuid) {
             wants.push(Want::Log("its starter has another job".to_owned()));
             return self.bury(true, wants);
