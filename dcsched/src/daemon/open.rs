@@ -25,6 +25,8 @@ use tracing::{info, warn};
 
 /// Limit on bytes in memory that wait for the disk: the longest submission fits beside others.
 const PENDING_BYTES: u64 = 24 << 20;
+/// A start and each snapshot read a whole segment into memory.
+const SEGMENT_BYTES: u64 = 8 << 20;
 
 pub fn configuration(options: &Options) -> Result<Config, Failed> {
     let surroundings = Surroundings::of_environment();
@@ -44,7 +46,11 @@ pub fn check_config(options: &Options) -> Result<Option<PathBuf>, Failed> {
 
 /// Opens the state directory; for a cluster of one user it is made if missing.
 fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
-    let options = StoreOptions { pending_bytes: PENDING_BYTES, ..StoreOptions::default() };
+    let options = StoreOptions {
+        pending_bytes: PENDING_BYTES,
+        segment_bytes: SEGMENT_BYTES,
+        ..StoreOptions::default()
+    };
     let open = || Store::open_on(Arc::new(dc_spool::files::Linux), &settings.state, options);
     let opened = match open() {
         Err(StoreError::NotMade { dir }) if settings.one_user => {
