@@ -1,9 +1,12 @@
 //! Calendar times as the files contain them: UTC, RFC 3339, whole seconds. Only the expiry of keys and
 //! tokens, which must last over years and restarts, uses the calendar; timeouts never do.
 
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
 use std::fmt;
 
-const DAY_S: u64 = 86_400;
+/// A civil time, because jiff's timestamps end a day before the year 9999 does.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The end of the year 9999, the last with four digits.
 const LAST_S: u64 = 253_402_300_799;
 
@@ -28,69 +31,15 @@ impl UnixSeconds {
     /// Reads `2027-01-31T12:00:00Z`: this form, a date that exists, not before 1970.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let b = text.as_bytes();
-        if b.len() != 20 {
-            return None;
-        }
-        let fixed = [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':'), (19, b'Z')];
-        if fixed.iter().any(|(at, byte)| b[*at] != *byte) {
-            return None;
-        }
-        let number = |from: usize, to: usize| -> Option<u64> {
-            b[from..to]
-                .iter()
-                .try_fold(0, |sum, d| d.is_ascii_digit().then(|| sum * 10 + u64::from(d - b'0')))
-        };
-        let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-        let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-        if year < 1970 || hour > 23 || minute > 59 || second > 59 {
-            return None;
-        }
-        let days = days_before_year(year) + days_before_month(year, month)? + day.checked_sub(1)?;
-        let at = Self(days * DAY_S + hour * 3600 + minute * 60 + second);
-        // A day beyond the end of its month would be normalised into the next month, and so differ from the
-        // text.
+        let time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
+        let at = Self(time.duration_since(EPOCH).as_secs().try_into().ok()?);
         (at.to_string() == text).then_some(at)
     }
 }
 
-fn is_leap(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-}
-
-fn days_before_year(year: u64) -> u64 {
-    let y = year - 1;
-    (year - 1970) * 365 + (y / 4 - y / 100 + y / 400) - (1969 / 4 - 1969 / 100 + 1969 / 400)
-}
-
-fn month_days(year: u64) -> [u64; 12] {
-    [31, if is_leap(year) { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
-}
-
-fn days_before_month(year: u64, month: u64) -> Option<u64> {
-    let before = usize::try_from(month.checked_sub(1)?).ok().filter(|before| *before < 12)?;
-    Some(month_days(year)[..before].iter().sum())
-}
-
 impl fmt::Display for UnixSeconds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.0.min(LAST_S);
-        let (days, second) = (seconds / DAY_S, seconds % DAY_S);
-        let mut year = 1970 + days / 366;
-        while year < 9999 && days_before_year(year + 1) <= days {
-            year += 1;
-        }
-        let mut day = days - days_before_year(year);
-        let mut month = 1;
-        for length in month_days(year) {
-            if day < length {
-                break;
-            }
-            day -= length;
-            month += 1;
-        }
-        let (hour, minute) = (second / 3600, second / 60 % 60);
-        write!(f, "{year:04}-{month:02}-{:02}T{hour:02}:{minute:02}:{:02}Z", day + 1, second % 60)
+        write!(f, "{}Z", EPOCH.saturating_add(SignedDuration::from_secs(self.0.min(LAST_S) as i64)))
     }
 }
 
@@ -112,7 +61,7 @@ mod tests {
             assert_eq!(UnixSeconds::parse(text), Some(UnixSeconds(seconds)));
         }
         for day in 0..60_000 {
-            let at = UnixSeconds(day * DAY_S + 3_661);
+            let at = UnixSeconds(day * 86_400 + 3_661);
             assert_eq!(UnixSeconds::parse(&at.to_string()), Some(at));
         }
         for bad in [
