@@ -44,6 +44,9 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 fn main() -> ExitCode {
+    if let Some(status) = dc_client::tools::run_by_name() {
+        return status;
+    }
     if std::env::args_os().nth(1).is_some_and(|word| word == dcd::starters::ROLE_WORD) {
         return dcd::starters::main();
     }

@@ -1,8 +1,8 @@
 //! dcacct: see dcacct(1).
 
-use dc_client::tools::{acct, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dcacct", acct::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcacct")
 }

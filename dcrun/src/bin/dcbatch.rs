@@ -1,8 +1,8 @@
 //! dcbatch: see dcbatch(1).
 
-use dc_client::tools::{batch, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dcbatch", batch::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcbatch")
 }

@@ -1,8 +1,8 @@
 //! dccancel: see dccancel(1).
 
-use dc_client::tools::{cancel, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dccancel", cancel::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dccancel")
 }

@@ -1,8 +1,8 @@
 //! dccron: see dccron(1).
 
-use dc_client::tools::{cron, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dccron", cron::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dccron")
 }

@@ -1,8 +1,8 @@
 //! dcctl: see dcctl(8).
 
-use dc_client::tools::{ctl, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dcctl", ctl::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcctl")
 }

@@ -1,8 +1,8 @@
 //! dcinfo: see dcinfo(1).
 
-use dc_client::tools::{info, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dcinfo", info::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcinfo")
 }

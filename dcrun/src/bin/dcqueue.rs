@@ -1,8 +1,8 @@
 //! dcqueue: see dcqueue(1).
 
-use dc_client::tools::{queue, run};
-use std::process::ExitCode;
+#[path = "../forward.rs"]
+mod forward;
 
-fn main() -> ExitCode {
-    run("dcqueue", queue::run)
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcqueue")
 }

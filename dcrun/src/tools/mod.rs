@@ -59,10 +59,7 @@ struct ListArgs {
 }
 
 /// Runs a command: reads its arguments, works, and ends as all of them do.
-pub fn run<C: Parser>(
-    name: &'static str,
-    work: impl FnOnce(C, &mut Said<'_>) -> Result<u8, Failed>,
-) -> ExitCode {
+fn run<C: Parser>(name: &'static str, work: impl FnOnce(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
     let cli = match dc_command::parse(name, std::env::args_os()) {
         Ok(cli) => cli,
         Err(status) => return status,
@@ -70,6 +67,21 @@ pub fn run<C: Parser>(
     let mut out = BufWriter::new(io::stdout());
     let ended = work(cli, &mut Said { name, out: &mut out });
     dc_command::end(name, &mut out, ended)
+}
+
+/// Runs the command that this process is named after, if it is one of these.
+#[must_use]
+pub fn run_by_name() -> Option<ExitCode> {
+    Some(match std::path::Path::new(&std::env::args_os().next()?).file_name()?.to_str()? {
+        "dcacct" => run("dcacct", acct::run),
+        "dcbatch" => run("dcbatch", batch::run),
+        "dccancel" => run("dccancel", cancel::run),
+        "dccron" => run("dccron", cron::run),
+        "dcctl" => run("dcctl", ctl::run),
+        "dcinfo" => run("dcinfo", info::run),
+        "dcqueue" => run("dcqueue", queue::run),
+        _ => return None,
+    })
 }
 
 /// Where a command writes to.
