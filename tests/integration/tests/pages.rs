@@ -96,6 +96,17 @@ fn options_of_dcrun() {
 }
 
 #[test]
+fn options_in_the_topic_pages_of_dcrun() {
+    let help = options_in_help("dcrun", &[]);
+    for name in ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-clusters"] {
+        let page = read(&format!("man/{name}.7"));
+        let options = options_in_page(&page.lines().collect::<Vec<_>>());
+        let unknown: Vec<_> = options.difference(&help).collect();
+        assert!(!options.is_empty() && unknown.is_empty(), "{name}(7) names {unknown:?}");
+    }
+}
+
+#[test]
 fn options_of_the_lists_of_dcbatch_and_dccancel() {
     ["dcacct", "dcbatch", "dccron", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(options_of);
 }
@@ -416,6 +427,29 @@ fn pages_point_to_pages() {
     }
 }
 
+/// Sections exist that a page names: its own by `Sx`, another page's by "TITLE in" before `Xr`.
+#[test]
+fn pages_point_to_sections() {
+    for path in pages() {
+        let text = fs::read_to_string(&path).unwrap();
+        let check = |page: &str, title: &str| {
+            let mut titles = page.lines().filter_map(|l| l.strip_prefix(".Sh ").or(l.strip_prefix(".Ss ")));
+            assert!(titles.any(|found| found == title), "{} points to {title}", path.display());
+        };
+        for (before, line) in text.lines().zip(text.lines().skip(1)) {
+            if let Some(title) = line.strip_prefix(".Sx ") {
+                check(&text, title.trim_end_matches([' ', '.', ',', ';', ':', ')']));
+            } else if let Some(before) = before.strip_suffix(" in").filter(|_| line.starts_with(".Xr dc")) {
+                let title = before.rsplit(|c: char| !c.is_ascii_uppercase() && c != ' ').next().unwrap();
+                if !title.trim().is_empty() {
+                    let words = macro_words(line).unwrap();
+                    check(&read(&format!("man/{}.{}", words[1], words[2])), title.trim());
+                }
+            }
+        }
+    }
+}
+
 /// The lines typed at a prompt in a page's examples or a README's fenced blocks.
 fn typed(text: &str) -> Vec<String> {
     let joined = text.replace("\\e\n", "").replace("\\\n", "");
@@ -537,7 +571,7 @@ fn snake_case(name: &str) -> String {
 #[test]
 fn events() {
     let code = events_in_code();
-    let page = read("man/dcrun.1");
+    let page = read("man/dc-output.7");
     let (mut listed, mut name) = (BTreeMap::<String, Words>::new(), None);
     for line in section(&page, "Sh", "JSON EVENTS") {
         if let Some(item) = line.strip_prefix(".It Cm ") {
@@ -552,7 +586,7 @@ fn events() {
     assert_same(
         "events",
         ("dcrun/src/events.rs", &names(&code)),
-        ("JSON EVENTS of dcrun(1)", &names(&listed)),
+        ("JSON EVENTS of dc-output(7)", &names(&listed)),
     );
     let described = events_described();
     assert_same(
@@ -561,7 +595,7 @@ fn events() {
         ("docs/json-events.md", &names(&described)),
     );
     for (name, fields) in &code {
-        assert_same(&format!("fields of {name}"), ("the code", fields), ("dcrun(1)", &listed[name]));
+        assert_same(&format!("fields of {name}"), ("the code", fields), ("dc-output(7)", &listed[name]));
         let what = format!("fields of {name}");
         assert_same(&what, ("the code", fields), ("docs/json-events.md", &described[name]));
     }
