@@ -251,7 +251,11 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
     if let Some(listen) = listen.as_ref().filter(|listen| listen.is_any() && !is_said) {
         section.mistake(
             listen_at,
-            format!("scheduler.listen is every address of its host: say `address = \"HOST:{}\"` too, where others find it", listen.port),
+            format!(
+                "scheduler.listen is a wildcard address: also set `address = \"HOST:{}\"`, which other \
+                     hosts connect to",
+                listen.port
+            ),
         );
     }
     let ms = Duration::from_millis;
@@ -287,7 +291,7 @@ fn node(reader: &mut Reader<'_>) -> Part {
     let mut section = reader.section("node");
     let part = Part::read(&mut section);
     if let Some(Partner::Named(name)) = &part.partner {
-        let what = format!("node.partner: {name} cannot be every node's partner: say it in [[nodes]]");
+        let what = format!("node.partner: {name} cannot be every node's partner: set it in [[nodes]]");
         section.mistake(section.last(), what);
     }
     section.finish();
@@ -308,7 +312,7 @@ fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
         let partner_at = section.last();
         let Some(listed) = listed else {
             if name_at == section.at() {
-                section.mistake(at, "this node has no name: say `name = \"…\"` below [[nodes]]".to_owned());
+                section.mistake(at, "this node has no name: set `name = \"…\"` below [[nodes]]".to_owned());
             }
             section.finish();
             continue;
@@ -337,7 +341,7 @@ fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
                 section.mistake(partner_at, format!("nodes.partner: {name} cannot be its own partner"));
             }
             if nodes.insert(name, Arc::clone(&part)).is_some() {
-                section.mistake(name_at, format!("nodes.name: {text} has a table already: a node has one"));
+                section.mistake(name_at, format!("nodes.name: {text} is in two [[nodes]] tables: keep one"));
                 break;
             }
         }
@@ -353,7 +357,7 @@ fn checkpoints(reader: &mut Reader<'_>) -> Checkpoints {
     let shared_dir = section.value(&keys::SHARED_DIR);
     if keep == Keep::Shared && shared_dir.is_none() {
         let what =
-            "checkpoints.keep is \"shared\": say `shared_dir = \"…\"` too, a directory that all nodes see";
+            "checkpoints.keep is \"shared\": set `shared_dir = \"…\"` too, a directory that all nodes see";
         section.mistake(keep_at, what.to_owned());
     }
     section.finish();

@@ -25,14 +25,14 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("{}: {source}", shown(.path))]
     Read { path: PathBuf, source: std::io::Error },
-    #[error("{} is longer than {bytes_max} bytes: no dc.toml is", shown(.path))]
+    #[error("{} is longer than {bytes_max} bytes, the limit for a dc.toml", shown(.path))]
     TooLarge {
         path: PathBuf,
         /// The limit, in bytes.
         bytes_max: u64,
     },
     /// Another user could have written the file.
-    #[error("{} {why}: it is not believed; name it in {} if it is to be used", shown(.path), crate::CONFIG_VARIABLE)]
+    #[error("{} {why}: this file is not trusted; to use it anyway, name it in {}", shown(.path), crate::CONFIG_VARIABLE)]
     Foreign { path: PathBuf, why: String },
     /// The file has mistakes; each is reported on a line of its own.
     #[error("{}", told(.path, .mistakes))]

@@ -97,7 +97,7 @@ pub fn read(path: &Path, surroundings: &Surroundings) -> Result<Config, ConfigEr
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     // Checked before opening, because opening a pipe waits for a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(failed(io::Error::other("is no regular file")));
+        return Err(failed(io::Error::other("is not a regular file")));
     }
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;

@@ -285,9 +285,9 @@ impl Kind for File {
 
     fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
         match text(self, value)? {
-            "" => Err("a path has at least one letter".to_owned()),
+            "" => Err("the path is empty".to_owned()),
             found if found.starts_with('~') => Err(format!(
-                "{} begins with `~`, which no shell reads here: write the whole path",
+                "{} begins with `~`, which is not expanded here: write the full path",
                 quoted(found)
             )),
             found => Ok(Some(base.join(found.strip_prefix("./").unwrap_or(found)))),

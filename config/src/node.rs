@@ -189,7 +189,7 @@ impl Config {
         let told = match told {
             Some(text) => Told::split(&text).ok_or_else(|| {
                 ConfigError::Missing(format!(
-                    "node.address becomes {text} for node {name}, which is no address"
+                    "node.address becomes {text} for node {name}, which is not an address"
                 ))
             })?,
             None => (bound.to_owned(), None),

@@ -47,7 +47,7 @@ impl<'a> Reader<'a> {
         for error in errors.iter().take(MISTAKES_MAX) {
             let at = error.span().map_or(text.len(), |span| span.start);
             let what = match error.message() {
-                "duplicate key" => "this key or table stands twice: keep one".to_owned(),
+                "duplicate key" => "this key or table appears twice: keep one".to_owned(),
                 message => message.lines().collect::<Vec<_>>().join(", "),
             };
             reader.mistake(at, what);

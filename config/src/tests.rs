@@ -243,7 +243,7 @@ fn the_file_is_looked_for_in_order() {
     let missing = dir.path().join("missing");
     let error = load(&of(Some(&missing))).unwrap_err().to_string();
     assert!(error.contains("missing: ") && error.contains("No such file"), "{error}");
-    assert!(load(&of(Some(dir.path()))).unwrap_err().to_string().contains("no regular file"));
+    assert!(load(&of(Some(dir.path()))).unwrap_err().to_string().contains("not a regular file"));
     // A file that everybody can write is not trusted.
     let mut mode = std::fs::metadata(&file).unwrap().permissions();
     std::os::unix::fs::PermissionsExt::set_mode(&mut mode, 0o666);

@@ -61,7 +61,7 @@ fn try_take_over(wanted: Limit) -> Result<(), String> {
     }
     let now = if set.is_ok() { reachable } else { soft };
     Err(format!(
-        "the job began with a limit of {} on {name}; here only {} can be had",
+        "the job began with a limit of {} on {name}; here only {} is allowed",
         shown(wanted.soft),
         shown(now)
     ))

@@ -45,7 +45,7 @@ pub enum PrivilegedError {
         errno: Errno,
     },
     /// The process at the starter's socket does not belong to the job's user.
-    #[error("user {found} answers in the place of user {wanted}'s starter")]
+    #[error("the starter's socket belongs to user {found}, not to user {wanted}")]
     Stranger { found: u32, wanted: u32 },
 }
 

@@ -101,7 +101,7 @@ fn a_damaged_one_is_passed_over_and_told_of() {
         FromStarter::Notice { text } => Some(text.clone()),
         _ => None,
     });
-    assert!(notice.contains("subtask 1") && notice.contains("passed over"), "{notice}");
+    assert!(notice.contains("subtask 1") && notice.contains("skipped"), "{notice}");
     damage(&job, at(1, 10));
     assert_eq!(asked(&mut job, asking(3, None)).0, None, "from the beginning, where none is left");
 }

@@ -81,7 +81,7 @@ fn the_page_lists_the_fields_of_the_topology() {
 fn no_machine_is_no_picture() {
     let tmp = tempfile::tempdir().unwrap();
     for (topology, wanted) in [
-        ("synthetic:pack:2 core:x", "hwloc cannot make a machine of it"),
+        ("synthetic:pack:2 core:x", "hwloc cannot parse it"),
         ("synthetic:", "wanted \"auto\""),
         ("pack:2", "wanted \"auto\""),
         ("synthetic:pack:999 core:999 pu:999", "more than 65536 CPUs"),

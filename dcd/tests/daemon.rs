@@ -40,7 +40,7 @@ fn an_older_scheduler_is_refused() {
     talk.epoch = 4;
     talk.welcome();
     assert!(talk.is_refused().contains("epoch is 4"));
-    node.says("an old copy of dcsched's state runs");
+    node.says("runs from an old copy of its state");
     // Orders that arrive together with the refused welcome are not executed either.
     let (mut talk, _) = sched.accept();
     talk.epoch = 4;
@@ -69,7 +69,7 @@ fn what_is_no_order_changes_nothing() {
     // An unknown kind, a kind that only nodes send, a body that is too long, a truncated body.
     refused(&mut sched, 0x2f, &[], "unknown kind 0x2f");
     refused(&mut sched, 0x13, &[0; 32], "unknown kind 0x13");
-    refused(&mut sched, 0x21, &[0; 65], "of at most 64");
+    refused(&mut sched, 0x21, &[0; 65], "the limit is 64");
     refused(&mut sched, 0x22, &open.body()[..9], "ends too early");
     // A message that only the node may send to its starter.
     let (mut talk, ..) = sched.settle(1);
@@ -80,7 +80,7 @@ fn what_is_no_order_changes_nothing() {
     let (mut talk, _) = sched.accept();
     talk.open(&job);
     talk.is_refused();
-    node.says("without a welcome");
+    node.says("before accepting this node");
     assert!(!node.job(job.uuid).exists());
 }
 
@@ -107,7 +107,7 @@ fn what_may_change_is_taken_over_at_a_signal() {
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, text.replace("1G", "oops")).unwrap();
     node.signal(Signal::SIGHUP);
-    node.says("the configuration stays as it was");
+    node.says("the configuration was not reloaded");
     std::fs::write(&config, text.replace("1G", "2G") + "cpus = \"0\"\n").unwrap();
     node.signal(Signal::SIGHUP);
     node.says("to take effect when dcd is started again: node.cpus");

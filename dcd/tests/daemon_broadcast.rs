@@ -91,14 +91,16 @@ fn what_is_not_what_it_says_is_kept_nowhere() {
     let what = content(&path).unwrap();
     std::fs::write(&path, b"the wrong bytes").unwrap();
     let refused = broadcast(&path, what, &many.addresses, at);
-    assert!(matches!(refused, Err(BroadcastError::Nobody(why)) if why.contains("not what was announced")));
+    assert!(
+        matches!(refused, Err(BroadcastError::Nobody(why)) if why.contains("the received file has the wrong checksum"))
+    );
     for node in 0..3 {
         assert!(!many.blob(node, &what).exists());
     }
     // Larger than a node's cache.
     let huge = Content { bytes: u64::MAX, ..what };
     let refused = broadcast(&path, huge, &many.addresses[..1], at);
-    assert!(matches!(refused, Err(BroadcastError::Nobody(why)) if why.contains("more than this node keeps")));
+    assert!(matches!(refused, Err(BroadcastError::Nobody(why)) if why.contains("over this node's limit")));
 }
 
 fn job_with(many: &Many, files: &[JobFile], kernel: &Path) -> (TestJob, ToNode) {

@@ -86,7 +86,7 @@ fn a_dcd_that_is_asked_to_end_leaves_its_ranks() {
     let pid = talk.started(job.uuid, 0, 1);
     node.signal(Signal::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
-    node.says("ranks live on");
+    node.says("ranks keep running");
     assert!(runs(pid));
     node.again();
     let (mut talk, _, told) = sched.settle(1);
@@ -341,8 +341,7 @@ fn a_starter_of_another_release_is_ended() {
     let dir = node.job(job);
     std::fs::create_dir_all(&dir).unwrap();
     let mut refused = Vec::new();
-    FromStarter::Refused { text: "the first message holds an unknown version".to_owned() }
-        .encode(&mut refused);
+    FromStarter::Refused { text: "the first message has an unknown version".to_owned() }.encode(&mut refused);
     let refused: String = refused.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut starter = Command::new("python3")
         .args(["-c", OTHER_RELEASE, &refused])
@@ -354,7 +353,7 @@ fn a_starter_of_another_release_is_ended() {
     let mut line = String::new();
     BufReader::new(starter.stdout.take().unwrap()).read_line(&mut line).unwrap();
     node.again();
-    node.says("unknown version: it is killed with all it runs");
+    node.says("unknown version: killing the starter and its ranks");
     assert_eq!(starter.wait().unwrap().signal(), Some(9));
     let (_, _, told) = sched.settle(1);
     assert!(held(&told, job).is_none_or(|(_, held)| held.is_empty()));

@@ -95,7 +95,7 @@ fn many_small_ones_and_a_large_one() {
         assert_eq!(into.open_verified(one.subtask, one.attempt).unwrap().meta(), one.meta);
     }
     assert!(matches!(outcomes[&9000], Outcome::Lost(_)));
-    assert!(why(&outcomes[&5002]).contains("not what the journal says"), "{:?}", outcomes[&5002]);
+    assert!(why(&outcomes[&5002]).contains("not match the journal"), "{:?}", outcomes[&5002]);
     // Results that are already here are not requested again: no node is contacted.
     let nobody = NodeAt::Local("/nonexistent/socket".into(), Vec::new());
     let again = fetch(job, &wanted[..5000], nobody, &into, SHORT);

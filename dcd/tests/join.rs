@@ -210,7 +210,7 @@ fn mistakes_are_told_before_anything_is_dialled() {
     let token = Scheduler::new().token(Role::Node);
     for (args, wanted) in [
         (&["join", "dcjoin1.x"][..], "not a join token"),
-        (&["join", &token], "say --scheduler HOST:PORT"),
+        (&["join", &token], "give --scheduler HOST:PORT"),
         (&["join", "--scheduler", "head", &token], "wanted HOST:PORT"),
         (&["join", "--name=.n", &token], "--name .n is not a name"),
         (&["--print-topology", "--check-config"], "cannot be used with"),

@@ -68,7 +68,7 @@ fn when_it_ends_everything_is_dead_and_the_ends_are_told() {
         let (_, outcome, stopped) = job.ended(subtask, 1);
         assert_eq!((outcome, stopped), (Outcome::Signalled(9), true), "subtask {subtask}");
     }
-    job.notice("the lease of this node is over");
+    job.notice("the lease of this node has expired");
     // Without a lease nothing is launched, and that is reported too.
     job.run(7, "touch seven");
     assert_eq!(job.ended(7, 1).1, Outcome::Signalled(9));
@@ -188,7 +188,7 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
         let (_, outcome, stopped) = job.ended(subtask, 1);
         assert_eq!((outcome, stopped), (Outcome::Signalled(9), true), "subtask {subtask}");
     }
-    job.notice("the lease of this node is over");
+    job.notice("the lease of this node has expired");
 }
 
 #[test]

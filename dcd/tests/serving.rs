@@ -176,7 +176,7 @@ fn the_job_is_told_again_in_the_same_words_or_refused() {
     assert!(matches!(job.lost(), Lost::Refused(_)));
     job.join();
     job.ack(1 << 40);
-    assert!(matches!(job.lost(), Lost::Refused(text) if text.contains("acknowledged")));
+    assert!(matches!(job.lost(), Lost::Refused(text) if text.contains("acknowledgement of a report")));
     assert!(proc::runs(pid), "no word of a connection's harms a rank");
 }
 

@@ -121,8 +121,8 @@ fn descriptions_of_nothing() {
     let files: [(&str, Vec<u8>, &str); 7] = [
         ("empty", Vec::new(), "is empty"),
         ("half", whole[..whole.len() / 2].to_vec(), "cut off"),
-        ("elf", b"\x7fELF\x02\x01\x01".to_vec(), "no description"),
-        ("page", b"<html><body>not here</body></html>".to_vec(), "no description"),
+        ("elf", b"\x7fELF\x02\x01\x01".to_vec(), "not an hwloc XML file"),
+        ("page", b"<html><body>not here</body></html>".to_vec(), "not an hwloc XML file"),
         ("torn", text.replace("<object type=\"Package\"", "<object type=\"").into_bytes(), "cannot read it"),
         ("later", text.replace("version=\"2.0\"", "version=\"9.0\"").into_bytes(), "cannot read it"),
         (
@@ -145,9 +145,9 @@ fn descriptions_of_nothing() {
         check(&[("HWLOC_XMLFILE", path), ("HWLOC_THISSYSTEM", "1")], word);
     }
     check(&[("HWLOC_XMLFILE", "/nonexistent/machine.xml")], "No such file");
-    check(&[("HWLOC_XMLFILE", "/dev/zero")], "no regular file");
+    check(&[("HWLOC_XMLFILE", "/dev/zero")], "not a regular file");
     for line in ["foo", "pack:2 numa:", "pack:0 pu:1", "core:2 pack:2", "[numa"] {
-        check(&[("HWLOC_SYNTHETIC", line)], "cannot make a machine of it");
+        check(&[("HWLOC_SYNTHETIC", line)], "cannot parse it");
     }
     check(&[("HWLOC_SYNTHETIC", "pack:4000 core:4000 pu:4000")], "more than 65536 CPUs");
     check(&[("HWLOC_SYNTHETIC", "pu:2(indexes=1,70000)")], "");

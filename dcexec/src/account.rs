@@ -32,7 +32,7 @@ pub fn check_caller(config: &Config, uid: Uid) -> Result<u32, Refused> {
     if uid.as_raw() != allowed {
         return Err(Refused::rule(
             Stage::Caller,
-            format!("user {uid} may not ask; only {allowed}, dcd's user, may"),
+            format!("user {uid} may not call dc-exec; only {allowed}, dcd's user, may"),
         ));
     }
     Ok(allowed)
@@ -64,10 +64,10 @@ pub fn find(config: &Config, uid: u32, caller: u32) -> Result<Account, Refused> 
         return refuse("has no account on this node");
     };
     if user.gid.as_raw() == 0 {
-        return refuse("has root's group as its first");
+        return refuse("has root's group as its primary group");
     }
     let name = CString::new(user.name.as_str())
-        .map_err(|_| Refused::rule(Stage::Account, format!("user {uid} has a name that is none")))?;
+        .map_err(|_| Refused::rule(Stage::Account, format!("user {uid} has an invalid name")))?;
     let groups = getgrouplist(&name, user.gid)
         .map_err(Refused::by(Stage::Account, format!("the groups of user {uid}")))?;
     let user_is = |who: &Who| Ok(user_number(who, Stage::Config)? == uid);

@@ -35,7 +35,7 @@ pub struct ReplyError;
 
 impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not a reply of dc-exec's, or of another version: install both alike")
+        write!(f, "invalid reply from dc-exec: install the same version of dcd and dc-exec")
     }
 }
 

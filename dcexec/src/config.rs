@@ -105,7 +105,7 @@ impl Config {
         }
         let text = std::str::from_utf8(bytes).map_err(|_| whole("not text"))?;
         if !text.is_empty() && !text.ends_with('\n') {
-            return Err(whole("the last line does not end: was the file cut?"));
+            return Err(whole("the last line has no newline: the file may be truncated"));
         }
         let mut given: Vec<(&str, &str, usize)> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
@@ -122,7 +122,7 @@ impl Config {
                 return Err(at(format!("key {key:?} is not known")));
             }
             if given.iter().any(|(other, ..)| *other == key) {
-                return Err(at(format!("{key} stands here for the second time")));
+                return Err(at(format!("{key} is set twice")));
             }
             given.push((key, value, line));
         }
@@ -167,7 +167,7 @@ fn wrong(line: usize, why: impl Into<String>) -> ConfigError {
 /// A plain decimal number: no sign, no leading zero.
 fn number_of<T: std::str::FromStr + ToString>((text, line): Value<'_>) -> Result<T, ConfigError> {
     let number = text.parse::<T>().ok().filter(|number| number.to_string() == text);
-    number.ok_or_else(|| wrong(line, format!("{text:?} is no number that fits here")))
+    number.ok_or_else(|| wrong(line, format!("{text:?} is not a number in the allowed range")))
 }
 
 fn who_of((text, line): Value<'_>) -> Result<Who, ConfigError> {
@@ -176,7 +176,7 @@ fn who_of((text, line): Value<'_>) -> Result<Who, ConfigError> {
     }
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@+$".contains(&byte));
     if text.is_empty() || text.len() > 64 || text.starts_with('-') || !is_name {
-        return Err(wrong(line, format!("{text:?} is no name of a user or group")));
+        return Err(wrong(line, format!("{text:?} is not a valid user or group name")));
     }
     Ok(Who::Name(text.to_owned()))
 }
@@ -195,7 +195,7 @@ fn path_of((text, line): Value<'_>) -> Result<PathBuf, ConfigError> {
     let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let rebuilt: PathBuf = path.components().collect();
     if !path.is_absolute() || !plain || rebuilt.as_os_str() != text || text.len() > 1024 || text == "/" {
-        return Err(wrong(line, format!("{text:?} is no plain path from the root")));
+        return Err(wrong(line, format!("{text:?} is not a plain absolute path")));
     }
     Ok(path.to_owned())
 }

@@ -67,7 +67,7 @@ impl Jobs {
         if stat.st_uid != user.uid.as_raw() || stat.st_gid != user.gid.as_raw() {
             return Err(Refused::rule(
                 Stage::Directory,
-                format!("{} did not change hands", request.job_text()),
+                format!("the owner of {} did not change", request.job_text()),
             ));
         }
         check_mode(&stat)?;
@@ -91,7 +91,7 @@ impl Jobs {
 
 fn check_mode(stat: &FileStat) -> Result<(), Refused> {
     if stat.st_mode & (libc::S_IFMT | 0o077) != libc::S_IFDIR {
-        return Err(Refused::rule(Stage::Directory, "it is open to others than its user"));
+        return Err(Refused::rule(Stage::Directory, "other users have access to it"));
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ impl Groups {
             let fd = trusted::open(path, Kind::Directory, owners, Stage::Cgroup)?;
             let system = fstatfs(&fd).map_err(Refused::by(Stage::Cgroup, path.display().to_string()))?;
             if system.filesystem_type() != magic {
-                let why = format!("{} is no control group of version {version}", path.display());
+                let why = format!("{} is not a control group of version {version}", path.display());
                 return Err(Refused::rule(Stage::Cgroup, why));
             }
             all.push(Self { fd, is_v2: version == 2 });

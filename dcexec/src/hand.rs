@@ -28,7 +28,8 @@ pub fn open(config: &Config, request: &Request, user: &Account, caller: u32) -> 
     let file = beneath(directory.as_fd(), request.name.as_str(), flags).map_err(say(&request.name))?;
     let stat = fstat(&file).map_err(say(&request.name))?;
     if !is(&stat, libc::S_IFREG, user) || stat.st_nlink != 1 {
-        let why = format!("{} is no regular file of the user's with one name", request.name);
+        let why =
+            format!("{} must be a regular file that the user owns, without other hard links", request.name);
         return Err(Refused::rule(Stage::Open, why));
     }
     Ok(file)
@@ -43,7 +44,7 @@ pub fn connect(config: &Config, request: &Request, user: &Account, caller: u32) 
     let say = || Refused::by(Stage::Connect, SOCKET);
     let path = beneath(directory.as_fd(), SOCKET, OFlag::O_PATH).map_err(say())?;
     if !is(&fstat(&path).map_err(say())?, libc::S_IFSOCK, user) {
-        return Err(Refused::rule(Stage::Connect, "starter.sock is no socket of the user's"));
+        return Err(Refused::rule(Stage::Connect, "starter.sock is not a socket that the user owns"));
     }
     let stream = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).map_err(say())?;
     // By descriptor: the very socket that was checked, and never too long for an address.

@@ -177,7 +177,7 @@ fn read_request(verb: Verb) -> Result<Request, Refused> {
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|_| refuse("no standard input"))?;
     let bytes = read_all(File::from(input), REQUEST_BYTES + NAME_BYTES_MAX, Stage::Request)?;
     let request = Request::decode(&bytes).map_err(|error| refuse(&error.to_string()))?;
-    if request.verb == verb { Ok(request) } else { Err(refuse("of another verb than the command line")) }
+    if request.verb == verb { Ok(request) } else { Err(refuse("its verb differs from the command line's")) }
 }
 
 /// Reads to the end, but at most one byte more than allowed.

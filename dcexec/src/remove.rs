@@ -45,8 +45,8 @@ pub fn remove(
         match status {
             Ok(0) => {}
             Ok(1) => return Ok(true),
-            Ok(_) => return Err(Refused::rule(Stage::Remove, "the process that removes was ended")),
-            Err(_) => return Err(Refused::rule(Stage::Remove, "the process that removes could not be made")),
+            Ok(_) => return Err(Refused::rule(Stage::Remove, "the cleanup process was killed")),
+            Err(_) => return Err(Refused::rule(Stage::Remove, "cannot start the cleanup process")),
         }
     }
     match unlinkat(&jobs.0, request.job_text().as_str(), UnlinkatFlags::RemoveDir) {

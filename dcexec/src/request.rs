@@ -98,16 +98,20 @@ pub enum RequestError {
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Length => write!(f, "not as long as it says"),
+            Self::Length => write!(f, "wrong length"),
             Self::Magic => write!(f, "not a request"),
             Self::Version(other) => {
-                write!(f, "of version {other}; this dc-exec knows {VERSION}: install both alike")
+                write!(
+                    f,
+                    "of version {other}; this dc-exec knows {VERSION}: install the same version of \
+                     dcd and dc-exec"
+                )
             }
             Self::Verb(other) => write!(f, "verb {other} is not known"),
             Self::Proof(other) => write!(f, "proof of kind {other} cannot be checked"),
             Self::Signal => write!(f, "a signal that is not passed on"),
             Self::Name => write!(f, "not a file's name below a job's directory"),
-            Self::Rest => write!(f, "something in a field that must be zero"),
+            Self::Rest => write!(f, "a reserved field is not zero"),
         }
     }
 }

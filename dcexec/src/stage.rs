@@ -44,7 +44,7 @@ stages! {
     Groups = 11, "setgroups";
     Gid = 12, "setresgid";
     Uid = 13, "setresuid";
-    Verify = 14, "check of what was given up";
+    Verify = 14, "check of dropped privileges";
     Capabilities = 15, "capabilities";
     NoNewPrivs = 16, "no_new_privs";
     Descriptors = 17, "descriptors";

@@ -40,7 +40,7 @@ pub fn open(path: &Path, kind: Kind, owners: Owners, stage: Stage) -> Result<Own
     let mut fd = openat(AT_FDCWD, "/", way, Mode::empty()).map_err(Refused::by(stage, "/"))?;
     let parts: Vec<_> = path.components().filter(|part| *part != Component::RootDir).collect();
     for (number, part) in parts.iter().enumerate() {
-        let Component::Normal(name) = part else { return Err(say(path, "is no plain path from the root")) };
+        let Component::Normal(name) = part else { return Err(say(path, "is not a plain absolute path")) };
         check(&fd, &at, owners.of_parents, stage)?;
         let is_last = number + 1 == parts.len();
         let last =
@@ -54,14 +54,14 @@ pub fn open(path: &Path, kind: Kind, owners: Owners, stage: Stage) -> Result<Own
         let next = openat(fd.as_fd(), *name, flags, Mode::empty());
         fd = next.map_err(|errno| match errno {
             Errno::ELOOP => say(&at, "is a symbolic link: name the file itself"),
-            Errno::ENOTDIR => say(&at, "is no directory, or a symbolic link: name the file itself"),
+            Errno::ENOTDIR => say(&at, "is not a directory, or a symbolic link: name the file itself"),
             errno => Refused::by(stage, at.display().to_string())(errno),
         })?;
     }
     let stat = check(&fd, &at, owners.of_file, stage)?;
     match (kind, stat.st_mode & libc::S_IFMT) {
         (Kind::File, libc::S_IFREG) | (Kind::Directory, libc::S_IFDIR) => Ok(fd),
-        _ => Err(say(&at, "is a file of another kind")),
+        _ => Err(say(&at, "has the wrong file type")),
     }
 }
 

@@ -16,14 +16,14 @@ pub fn become_user(user: &Account, no_new_privs: bool) -> Result<(), Refused> {
     setresgid(gid, gid, gid).map_err(Refused::by(Stage::Gid, format!("gid {gid}")))?;
     setresuid(uid, uid, uid).map_err(Refused::by(Stage::Uid, format!("uid {uid}")))?;
     verify(user)?;
-    calls::clear_capabilities().map_err(Refused::by(Stage::Capabilities, "cannot be given up"))?;
+    calls::clear_capabilities().map_err(Refused::by(Stage::Capabilities, "cannot be dropped"))?;
     if !calls::has_no_capabilities().map_err(Refused::by(Stage::Capabilities, "cannot be read"))? {
         return Err(Refused::rule(Stage::Capabilities, "some are left"));
     }
     if no_new_privs {
         prctl::set_no_new_privs().map_err(Refused::by(Stage::NoNewPrivs, "cannot be set"))?;
         if !prctl::get_no_new_privs().map_err(Refused::by(Stage::NoNewPrivs, "cannot be read"))? {
-            return Err(Refused::rule(Stage::NoNewPrivs, "was set, and is not there"));
+            return Err(Refused::rule(Stage::NoNewPrivs, "was set, but has no effect"));
         }
     }
     prctl::set_dumpable(false).map_err(Refused::by(Stage::Descriptors, "cannot be made undumpable"))
@@ -44,7 +44,7 @@ fn verify(user: &Account) -> Result<(), Refused> {
         return Err(Refused::rule(Stage::Verify, "the groups are not the user's"));
     }
     if setuid(Uid::from_raw(0)).is_ok() {
-        return Err(Refused::rule(Stage::Verify, "root can still be had back"));
+        return Err(Refused::rule(Stage::Verify, "root privileges can still be regained"));
     }
     Ok(())
 }

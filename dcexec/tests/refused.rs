@@ -263,7 +263,7 @@ fn a_check_tells_what_is_wrong() {
     host.configure("cgroup = /opt\n");
     let (code, _, said) = raw(&host, &["check"], b"");
     assert_eq!(code, Some(125));
-    assert_eq!(said, "dc-exec: control group: /opt is no control group of version 2\n");
+    assert_eq!(said, "dc-exec: control group: /opt is not a control group of version 2\n");
     for words in [&[][..], &["start", "check"], &["serve"], &["-x"]] {
         let (code, _, said) = raw(&host, words, b"");
         assert!(code == Some(125) && said.starts_with("usage: "), "{words:?}");

@@ -7,7 +7,7 @@ use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 
 const TEXT: &[u8] =
-    b"dcrun: ended: there is not enough memory (ulimit -v), or the line above names a fault of dcrun's own\n";
+    b"dcrun: aborted: there is not enough memory (ulimit -v), or the line above names a bug in dcrun\n";
 
 extern "C" fn on_abort(_: libc::c_int) {
     // SAFETY: both calls are async-signal-safe; the bytes are static.

@@ -145,7 +145,7 @@ pub struct Cli {
     #[arg(short = 'p', long, alias = "partition", value_name = "NAME", help_heading = "Cluster")]
     pub queue: Option<String>,
 
-    /// The account that is charged [default: the first that has you]
+    /// The account that is charged [default: the first that you belong to]
     #[arg(short = 'A', long, value_name = "NAME", help_heading = "Cluster")]
     pub account: Option<String>,
 
@@ -153,7 +153,7 @@ pub struct Cli {
     #[arg(short = 'N', long, value_name = "NODES", help_heading = "Cluster")]
     pub nodes: Option<String>,
 
-    /// Most ranks on a node [also: --ppn]
+    /// Maximum ranks per node [also: --ppn]
     #[arg(long, alias = "ppn", value_name = "N", allow_negative_numbers = true, help_heading = "Cluster")]
     pub ntasks_per_node: Option<String>,
 
@@ -241,7 +241,7 @@ pub struct Cli {
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true, help_heading = "Output")]
     pub fill: Option<String>,
 
-    /// Most restarts of a subtask [default: 3]
+    /// Maximum restarts of a subtask [default: 3]
     #[arg(
         long,
         alias = "max-restarts",
@@ -259,7 +259,7 @@ pub struct Cli {
     #[arg(long, help_heading = "Failures")]
     pub keep_going: bool,
 
-    /// Go on when subtasks have failed, and merge the results there are
+    /// Continue when subtasks fail, and merge the available results
     #[arg(long, help_heading = "Failures")]
     pub partial: bool,
 
@@ -277,11 +277,11 @@ pub struct Cli {
     )]
     pub time: Option<String>,
 
-    /// Time limit of an attempt, which has then failed
+    /// Time limit of each attempt; exceeding it is a failure
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, help_heading = "Failures")]
     pub subtask_time: Option<String>,
 
-    /// After --subtask-time try again with this many times the time [default: 1.5]
+    /// After a timeout, retry with --subtask-time multiplied by this [default: 1.5]
     #[arg(
         long,
         value_name = "FACTOR",
@@ -291,7 +291,7 @@ pub struct Cli {
     )]
     pub retry_time: Option<String>,
 
-    /// Out of memory: try again with this many times the --mem
+    /// When out of memory, retry with --mem multiplied by this
     #[arg(long, value_name = "FACTOR", allow_negative_numbers = true, help_heading = "Failures")]
     pub retry_mem: Option<String>,
 
@@ -321,7 +321,7 @@ pub struct Cli {
     )]
     pub continue_in: Option<PathBuf>,
 
-    /// At SIGUSR1 stop the job, and have Slurm queue its own job again
+    /// At SIGUSR1 stop the job, and requeue the enclosing Slurm job
     #[arg(long, requires = "continue", help_heading = "Files")]
     pub requeue: bool,
 

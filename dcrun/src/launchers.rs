@@ -55,8 +55,8 @@ const MAPPING: &str = "-m spreads ranks, -c N gives each N cores, and --bind say
 const MCA: &str = "set OMPI_MCA_NAME=VALUE in the environment, which ranks and their MPI get";
 const FILES: &str = "-o PATTERN and -e PATTERN write output into files, such as out.%t for each rank";
 const LOOK: &str = "--plan shows where ranks would run, and runs nothing";
-const PROGRAMS: &str = "the programs of an MPI job stand in the command line: dcrun -n 2 ./a : -n 1 ./b";
-const UNNEEDED: &str = "dcrun has nothing like it, and does without";
+const PROGRAMS: &str = "the programs of an MPI job go on the command line: dcrun -n 2 ./a : -n 1 ./b";
+const UNNEEDED: &str = "dcrun has no equivalent; leave it out";
 
 /// Options that dcrun does not have, and what to use instead.
 const REFUSED: &[(&str, &[&str])] = &[

@@ -50,7 +50,7 @@ fn scheduler(config: &Config) -> Result<Asking, Failed> {
         ));
     };
     let (key, peers) = (config.submit.key.clone(), config.submit.peers.clone());
-    let how = "; first: dcd keygen --submit, then what it says";
+    let how = "; first run dcd keygen --submit, and follow its instructions";
     KeyPair::read(&key).map_err(|error| Failed(format!("{error}{how}")))?;
     PeersFile::open(&peers).map_err(|error| Failed(format!("{error}{how}")))?;
     Ok(Asking { places: vec![Place::Tcp(at.clone())], key, peers })

@@ -256,7 +256,7 @@ fn a_node_that_is_gone_for_good_is_forgotten() {
     let forget = |request, nodes| FromClient::Forget { request, nodes };
     let resume = |request, nodes| FromClient::Drain { request, nodes, drain: false, reason: String::new() };
     let (a, b) = (daemon.node("a", 1), daemon.node("b", 1));
-    assert!(refused(ask(&mut client, &forget, &["a"])).contains("a is connected: end its dcd first"));
+    assert!(refused(ask(&mut client, &forget, &["a"])).contains("a is connected: stop its dcd first"));
     drop(a);
     daemon.wait_log("disconnected");
     assert!(refused(ask(&mut client, &forget, &["a"])).contains("until its lease ends"));
@@ -343,7 +343,7 @@ fn sigterm_ends_it_cleanly_and_sighup_reads_the_configuration_again() {
     client.send(&FromClient::Reload { request }).unwrap();
     let said = refused(client.answer().unwrap());
     assert!(said.contains("dc.toml:2:1: ") && said.contains("nonsense"), "{said}");
-    assert!(said.contains("stays as it is"), "{said}");
+    assert!(said.contains("configuration was not reloaded"), "{said}");
     assert_eq!(daemon.node("b", 1).lease_ms, 7000);
     std::fs::write(&path, old.replace("/state\"", "/state2\"")).unwrap();
     let request = client.number();

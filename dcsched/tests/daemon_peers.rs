@@ -241,11 +241,11 @@ fn what_cannot_be_read_ends_one_connection_and_no_other() {
     assert!(ended(talk(), 0x45, b"1").contains("cannot be read"));
     ended(talk(), 0x13, &[0; 65]);
     assert!(ended(talk(), 0x40, &[7; 3000]).contains("cannot be read"));
-    assert!(ended(talk(), 0x12, b"").contains("what it is first"));
+    assert!(ended(talk(), 0x12, b"").contains("must register before it sends other messages"));
     // A node cannot send a command's messages.
     let node = daemon.node("a", 1);
     let list = FromClient::ListNodes { request: 1 };
-    assert!(ended(node.talk, list.kind(), &list.body()).contains("commands"));
+    assert!(ended(node.talk, list.kind(), &list.body()).contains("only clients"));
     // An invalid starter's report.
     let mut node = daemon.node("a", 1);
     let frame = vec![1, 0, 0, 0, 99];
@@ -278,7 +278,7 @@ fn registrations_that_must_not_be_taken() {
         it.epoch_seen = epoch_seen;
         Node::try_connect(&daemon.socket(), it, &[])
     };
-    assert!(register("a/b", 1, 0).err().unwrap().contains("no name"));
+    assert!(register("a/b", 1, 0).err().unwrap().contains("not a valid node name"));
     assert!(register("a", 1, 9).err().unwrap().contains("older copy"));
     let mut first = register("a", 5, 1).unwrap();
     assert!(register("a", 4, 1).err().unwrap().contains("another dcd"));
@@ -291,7 +291,7 @@ fn registrations_that_must_not_be_taken() {
     }
     second.beat().unwrap();
     while !second.told().unwrap().iter().any(|told| matches!(told, Told::Lease(1))) {}
-    daemon.wait_log("registered anew");
+    daemon.wait_log("registered again");
 }
 
 /// Two dcds with one name and different state directories: the second is told what to do, and the log says it
@@ -307,7 +307,7 @@ fn a_twin_is_turned_away_until_the_first_ones_lease_has_ended() {
     let mut first = daemon.node("a", 2);
     for _ in 0..3 {
         let why = twin().err().unwrap();
-        assert!(why.contains("another dcd already") && why.contains("a --name of its own"), "{why}");
+        assert!(why.contains("in use by another dcd") && why.contains("a --name of its own"), "{why}");
     }
     first.beat().unwrap();
     while !first.told().unwrap().iter().any(|told| matches!(told, Told::Lease(1))) {}
@@ -320,7 +320,7 @@ fn a_twin_is_turned_away_until_the_first_ones_lease_has_ended() {
     daemon.wait_logs("a node registers", 2);
     let log = daemon.log();
     let told = |text: &str| log.iter().filter(|line| line.contains(text)).count();
-    assert_eq!((told("turned away"), told("a node registers")), (1, 2), "{log:#?}");
+    assert_eq!((told("refused a node"), told("a node registers")), (1, 2), "{log:#?}");
     assert!(daemon.dump().contains("node-home node=1"));
 }
 
@@ -334,7 +334,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
     let began = Instant::now();
     client.submitted(&record(1, 1));
     assert!(began.elapsed() < Duration::from_secs(5));
-    tls.daemon.wait_log("turned away");
+    tls.daemon.wait_log("refused a connection");
     // Local connections are limited too: four above the limit are greeted, to be told; the rest is closed.
     let local: Vec<_> =
         (0..150).filter_map(|_| std::os::unix::net::UnixStream::connect(tls.daemon.socket()).ok()).collect();

@@ -163,12 +163,12 @@ fn what_can_never_work_is_not_made() {
     out(home, &["init"]);
     for (args, wanted) in [
         (&["token", "--owner", "root"][..], "leave --owner out"),
-        (&["token", "--role", "client"], "say --owner USER"),
+        (&["token", "--role", "client"], "give --owner USER"),
         (&["token", "--role", "client", "--owner", "no-such-user"], "knows no such user"),
-        (&["token", "--role", "client", "--state", "st"], "say --owner USER"),
+        (&["token", "--role", "client", "--state", "st"], "give --owner USER"),
         (&["token", "--role", "submit"], "dcd keygen --submit"),
         (&["trust", "node", "n1", KEY, "--owner", "root"], "leave --owner out"),
-        (&["trust", "client", "ann", KEY], "say --owner USER"),
+        (&["trust", "client", "ann", KEY], "give --owner USER"),
         (&["trust", "submit", "login1", KEY, "--owner", "root"], "leave --owner out"),
     ] {
         let said = error(home, args);

@@ -38,7 +38,8 @@ pub enum MergeError {
     Opaque { subtask: String },
     /// Two results differ in their values per cell.
     #[error(
-        "the result of {subtask} has {values} values per cell, that of {first} has {first_values}; a grid has one number of them"
+        "the result of {subtask} has {values} values per cell, that of {first} has {first_values}; a grid \
+         needs the same number in all"
     )]
     ValuesPerCell { subtask: String, values: u32, first: String, first_values: u32 },
     /// An image takes only one value per cell.

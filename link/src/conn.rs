@@ -170,7 +170,7 @@ impl AsFd for Conn {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum AcceptError {
     /// A connection was rejected and closed: go on accepting.
-    #[error("a connection from {from} was turned away: {why}")]
+    #[error("a connection from {from} was refused: {why}")]
     TurnedAway { from: SocketAddr, why: TurnedAway },
     #[error("no connection can be accepted: {}", .0.desc())]
     Os(Errno),

@@ -23,7 +23,7 @@ pub enum EnrolError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The existing peers file belongs to another cluster.
-    #[error("{} is of cluster {found}, and not of {expected}: move it away, or name another file", shown(.path))]
+    #[error("{} belongs to cluster {found}, not to {expected}: move it away, or name another file", shown(.path))]
     Cluster { path: PathBuf, found: ClusterId, expected: ClusterId },
 }
 

@@ -97,14 +97,14 @@ pub struct BadRule {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum FrameError {
     /// A length of 0, or above the limit of all frames.
-    #[error("a frame of {0} bytes: what comes is not ours")]
+    #[error("a frame of {0} bytes: this is not dc's protocol")]
     Length(u32),
     #[error("a frame of unknown kind {0:#04x}")]
     Kind(u8),
     #[error("a frame of kind {kind:#04x}, which a {party} may not send")]
     Party { kind: u8, party: Party },
     /// Longer than its kind allows.
-    #[error("a frame of kind {kind:#04x} with {bytes} bytes, of at most {bytes_max}")]
+    #[error("a frame of kind {kind:#04x} with {bytes} bytes; the limit is {bytes_max}")]
     TooLong {
         kind: u8,
         /// Its body, in bytes.

@@ -35,7 +35,7 @@ fn every_party_kind_and_length_is_checked() {
         }
     }
     let error = rules.check(Party::Node, 1, 101).unwrap_err();
-    assert_eq!(error.to_string(), "a frame of kind 0x01 with 101 bytes, of at most 100");
+    assert_eq!(error.to_string(), "a frame of kind 0x01 with 101 bytes; the limit is 100");
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub enum GuardError {
     /// It cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{} is owned by user {owner}, and only {expected} are believed: {remedy}", shown(.path), expected = believed(*.me), remedy = remedy(*.owner, *.me))]
+    #[error("{} is owned by user {owner}, and only {expected} are trusted: {remedy}", shown(.path), expected = believed(*.me), remedy = remedy(*.owner, *.me))]
     Owner { path: PathBuf, owner: u32, me: u32 },
     /// Its mode gives others too many permissions.
     #[error("{} has mode {mode:04o}: {why} (chmod {remedy} it)", shown(.path))]
@@ -29,7 +29,7 @@ pub enum GuardError {
         remedy: &'static str,
     },
     /// It has a second hard link, which may be in another user's directory.
-    #[error("{} has {links} names (hard links): only one with a single name is believed", shown(.path))]
+    #[error("{} has {links} hard links, so it is not trusted: remove the other links", shown(.path))]
     Links { path: PathBuf, links: u64 },
 }
 
@@ -74,7 +74,7 @@ impl Guarded {
             return Err(GuardError::Mode {
                 path: dir.path().to_owned(),
                 mode: stat.st_mode & 0o7777,
-                why: "others may put files of theirs into it",
+                why: "other users can create files in it",
                 remedy: "go-w",
             });
         }

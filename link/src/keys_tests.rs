@@ -65,7 +65,7 @@ fn a_file_that_others_may_have_touched_is_not_believed() {
 
     mode(tmp.path(), 0o777);
     let error = KeyPair::read(&path).unwrap_err();
-    assert!(error.to_string().contains("others may put files of theirs into it (chmod go-w it)"), "{error}");
+    assert!(error.to_string().contains("other users can create files in it (chmod go-w it)"), "{error}");
     mode(tmp.path(), 0o700);
 
     if nix::unistd::geteuid().is_root() {
@@ -94,5 +94,5 @@ fn what_is_no_key_is_none() {
         assert_eq!(KeyPair::read(&path).unwrap_err(), KeyError::Format(path.clone()), "{bytes:?}");
     }
     std::fs::write(&path, vec![b'a'; 300]).unwrap();
-    assert!(KeyPair::read(&path).unwrap_err().to_string().contains("at most 256 are read"));
+    assert!(KeyPair::read(&path).unwrap_err().to_string().contains("the limit is 256"));
 }

@@ -83,7 +83,7 @@ pub enum LocalError {
     #[error("{} is a symbolic link: name the directory itself", shown(.0))]
     Link(PathBuf),
     /// The path exists and is not a socket.
-    #[error("{} exists and is no socket: remove it, or choose another path", shown(.0))]
+    #[error("{} exists and is not a socket: remove it, or choose another path", shown(.0))]
     NotSocket(PathBuf),
     #[error("{} is in use by another process: stop that first", shown(.0))]
     InUse(PathBuf),
@@ -281,7 +281,7 @@ fn checked(path: &Path) -> Result<(Dir, PathBuf), LocalError> {
 }
 
 fn writable(path: &Path, mode: u32) -> LocalError {
-    let why = "others may put sockets of theirs into it";
+    let why = "other users can create sockets in it";
     GuardError::Mode { path: path.to_owned(), mode: mode & 0o7777, why, remedy: "go-w" }.into()
 }
 

@@ -83,7 +83,7 @@ fn a_directory_that_others_may_write_or_that_is_a_link_is_refused() {
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755)).unwrap();
     std::fs::set_permissions(tmp.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
     let error = LocalListener::bind(&dir.join("s"), LocalPolicy::Own).unwrap_err();
-    assert!(error.to_string().contains("others may put sockets of theirs into it"), "{error}");
+    assert!(error.to_string().contains("other users can create sockets in it"), "{error}");
     std::fs::set_permissions(tmp.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
     LocalListener::bind(&dir.join("s"), LocalPolicy::Own).unwrap();
 }

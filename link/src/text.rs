@@ -69,7 +69,7 @@ pub(crate) fn each_line(
         }
         each(number, &words(text)).map_err(|what| wrong(number, what))?;
         if lines.clone().next().is_none() && !line.is_empty() {
-            let what = "the last line does not end: the file may have been cut";
+            let what = "the last line has no newline: the file may be truncated";
             return Err(wrong(number, (line.len() + 1, what.to_owned())));
         }
     }
@@ -95,7 +95,7 @@ pub(crate) fn options<'a, const N: usize>(
             ));
         };
         if i < next {
-            return Err((word.column, format!("`{}=` stands twice or out of order", keys[i])));
+            return Err((word.column, format!("`{}=` appears twice or out of order", keys[i])));
         }
         next = i + 1;
         out[i] = Some(value);

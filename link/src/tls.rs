@@ -228,7 +228,7 @@ impl Verifier {
 }
 
 fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
-    Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+    Err(Error::General("TLS 1.2 is not supported".to_owned()))
 }
 
 /// The methods that both sides' verifiers share: they accept only TLS 1.3 signatures with raw Ed25519 keys.

@@ -52,7 +52,8 @@ const ELSEWHERE: [(&[&str], &str); 5] = [
     (&["l1cache", "l2cache", "l3cache", "slot"], "say core, numa, socket, thread, or mask_cpu with the CPUs"),
     (
         &["help"],
-        "the words are core, thread, socket, numa, none, map_cpu:LIST, mask_cpu:LIST, before them verbose,",
+        "the values are core, thread, socket, numa, none, map_cpu:LIST, mask_cpu:LIST, optionally after \
+         verbose,",
     ),
 ];
 
@@ -60,7 +61,7 @@ const ELSEWHERE: [(&[&str], &str); 5] = [
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BindError {
     #[error(
-        "give core, numa, socket, thread, none, map_cpu:LIST or mask_cpu:LIST, before it verbose, if wanted"
+        "give core, numa, socket, thread, none, map_cpu:LIST or mask_cpu:LIST, optionally after verbose,"
     )]
     Word,
     /// A word of another launcher.

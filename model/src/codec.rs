@@ -13,10 +13,10 @@ pub enum DecodeError {
     #[error("has bytes after its end")]
     Trailing,
     /// An unknown number.
-    #[error("holds an unknown {0}")]
+    #[error("has an unknown {0}")]
     Unknown(&'static str),
     /// A value is outside what is allowed.
-    #[error("holds an impossible {0}")]
+    #[error("has an invalid {0}")]
     Impossible(&'static str),
 }
 

@@ -28,7 +28,7 @@ pub enum DistributionError {
     Plane,
     /// A level below the domain.
     #[error(
-        "how a rank's cores are chosen within a domain cannot be said: give block:block or block:cyclic at most"
+        "a third level, for cores within a domain, is not supported: give block:block or block:cyclic at most"
     )]
     TooFine,
 }

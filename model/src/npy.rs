@@ -22,7 +22,7 @@ pub enum HeaderError {
     #[error("is of .npy version {0}.{1}; 1.0, 2.0 and 3.0 are read")]
     Version(u8, u8),
     /// The header is longer than arrays of plain numbers need.
-    #[error("has a header of {0} bytes, too long to be true")]
+    #[error("has a header of {0} bytes, which is too long")]
     Length(u32),
     #[error("has a malformed header: {0}")]
     Malformed(&'static str),
@@ -30,7 +30,7 @@ pub enum HeaderError {
     #[error("holds values of type '{}', which are no plain numbers", .0.escape_default())]
     Type(String),
     /// A number of cells that overflows.
-    #[error("has a shape too large to be true")]
+    #[error("has a shape that is too large")]
     Shape,
 }
 
@@ -138,7 +138,7 @@ impl Dictionary<'_> {
                 _ => return Err(HeaderError::Malformed("an unknown key")),
             };
             if !first {
-                return Err(HeaderError::Malformed("a key stands twice"));
+                return Err(HeaderError::Malformed("a key appears twice"));
             }
             if !self.take(b',') {
                 self.expect(b'}')?;

@@ -45,7 +45,7 @@ stages! {
     Clone = 2, "create its process";
     /// A process group of its own.
     Group = 3, "put it into a process group of its own";
-    DeathSignal = 4, "tie its life to the starter's";
+    DeathSignal = 4, "set its parent-death signal";
     Affinity = 5, "bind it to its cores";
     Memory = 6, "set its memory policy";
     Directory = 7, "enter its working directory";
@@ -61,7 +61,7 @@ stages! {
     /// Providing its standard input again from the beginning.
     Input = 13, "be given its standard input again";
     /// Turning its output into its result. The attempt ran.
-    Result = 14, "make its output its result";
+    Result = 14, "store its output as its result";
     /// The MPI launcher.
     Launcher = 15, "get all ranks from the MPI launcher";
     /// Ending within the subtask's time limit. The attempt ran; the errno is the limit, in seconds.
@@ -158,7 +158,7 @@ impl fmt::Display for Outcome {
                 f.write_str("cannot be given its standard input from the beginning")
             }
             Self::NotLaunched { stage: LaunchStage::Output, errno: ETIME } => {
-                f.write_str("what it left behind was still at work when the grace was over")
+                f.write_str("its background processes were still running after the grace period")
             }
             Self::OutOfMemory => write!(f, "out of memory"),
             &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),

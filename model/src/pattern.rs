@@ -43,8 +43,8 @@ const LETTERS: [(u8, Hole); 11] = [
 pub enum PatternError {
     /// An unknown letter.
     #[error(
-        "%{} stands for nothing; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), %x (job's name), \
-         %n (node), %N (host), %u (user), %A (array), %a (its task) or %%", letter.escape_default()
+        "%{} is not a known placeholder; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), \
+         %x (job's name), %n (node), %N (host), %u (user), %A (array), %a (its task) or %%", letter.escape_default()
     )]
     Unknown { letter: char },
     /// A percent sign at the end.
@@ -275,7 +275,7 @@ mod tests {
         let error = |text: &str| Pattern::parse(text.as_bytes()).unwrap_err();
         assert_eq!(error("out.%q"), PatternError::Unknown { letter: 'q' });
         assert!(error("%B").to_string().contains("%T (subtask)"));
-        assert!(error("%4%").to_string().starts_with("%% stands for nothing"));
+        assert!(error("%4%").to_string().starts_with("%% is not a known placeholder"));
         assert_eq!(error("out%"), PatternError::Open);
         assert_eq!(error("out%4"), PatternError::Open);
         assert_eq!(error(""), PatternError::NoFile);

@@ -101,7 +101,7 @@ impl Counts {
             };
             counts.0.extend(asked.ok_or_else(wrong)?.0);
             counts = Self::parse(&counts.to_string())
-                .ok_or("--gpus does not go with this --gres: name GPUs in one of them")?;
+                .ok_or("--gpus conflicts with this --gres: name GPUs in one of them")?;
         }
         counts.0.retain(|(_, count)| *count > 0);
         Ok(counts)

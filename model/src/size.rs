@@ -6,7 +6,7 @@ pub enum SizeError {
     #[error("wanted a whole number of megabytes, or one with K, M, G or T")]
     Form,
     /// More bytes than a u64 holds.
-    #[error("more memory than can be counted")]
+    #[error("the amount of memory is too large")]
     Overflow,
 }
 

@@ -26,7 +26,7 @@ pub enum JobError {
     #[error("the job record {} cannot be used: {error}", shown(.path))]
     Refused { path: PathBuf, error: HeaderError },
     /// A node's directory of a cluster's job.
-    #[error("{} is what a node has of a cluster's job, which the scheduler runs: submit the job anew", shown(.dir))]
+    #[error("{} is a node's part of a cluster job, and cannot be resumed here: submit the job again", shown(.dir))]
     OfNode { dir: PathBuf },
     /// It would be too long to be read back.
     #[error(

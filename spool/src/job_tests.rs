@@ -195,7 +195,7 @@ fn a_section_of_a_later_day_is_passed_over_only_if_it_says_so() {
     let section = |tag: u16| [&payload[..], &tag.to_le_bytes(), &[0, 0, 1, 0, 0, 0, 42]].concat();
     assert_eq!(with_payload(&section(0xfffe)).unwrap(), small());
     let error = with_payload(&section(10)).unwrap_err();
-    assert_eq!(error.to_string(), "its content holds an unknown section");
+    assert_eq!(error.to_string(), "its content has an unknown section");
     // A section that occurs twice, or is missing.
     assert!(with_payload(&section(9)).is_err());
     assert!(with_payload(&[]).is_err());

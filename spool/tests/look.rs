@@ -176,7 +176,7 @@ fn verify_reads_everything_and_names_what_is_damaged() {
     std::fs::write(job.path.join("result/.tmp-1"), "").unwrap();
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!((status, out.lines().count()), (0, 2), "{out}");
-    assert!(out.starts_with("note: result/.tmp-1: not a finished file of dc; passed over\n"));
+    assert!(out.starts_with("note: result/.tmp-1: not a finished file of dc; skipped\n"));
 
     for (name, at, words) in [
         ("job", 70, "its content is damaged"),
@@ -214,7 +214,7 @@ fn verify_misses_what_was_committed_and_is_gone_or_another() {
     result.finish().unwrap();
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!(status, 1);
-    assert!(out.contains("is whole, but not the one that was committed"), "{out}");
+    assert!(out.contains("is intact, but not the one that was committed"), "{out}");
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn a_torn_tail_is_told_and_what_a_running_job_writes_is_not() {
     job.flip("journal.000001", end + 4);
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!(status, 0, "{out}");
-    assert!(out.contains("note: a dcrun has this job now"), "{out}");
+    assert!(out.contains("note: a dcrun is running this job"), "{out}");
 }
 
 #[test]

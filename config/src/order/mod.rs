@@ -147,7 +147,7 @@ fn each<T>(
         let mut section = reader.list_section(key.table, at, table);
         let name = required(&mut section, key);
         if !name.is_empty() && !names.insert(name.clone()) {
-            section.mistake(section.last(), format!("{}.name: {name} has a table already", key.table));
+            section.mistake(section.last(), format!("{}.name: {name} is defined twice", key.table));
         }
         all.push(read(&mut section, name, &all));
         section.finish();

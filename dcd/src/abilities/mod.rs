@@ -73,7 +73,7 @@ impl Abilities {
             KillMode::Cgroup2 => "cgroup2",
         };
         Err(format!(
-            "kill = \"{word}\" cannot be had here, only \"{found}\": dcd doctor says what is missing"
+            "kill = \"{word}\" is not available here, only \"{found}\": dcd doctor says what is missing"
         ))
     }
 }

@@ -41,7 +41,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
                 writeln!(out, "      {:<width$}  -> {remedy}", "")?;
             }
         }
-        let verdict = if is_fit { "all that is needed is here" } else { "what is marked bad is needed" };
+        let verdict = if is_fit { "all requirements are met" } else { "fix the checks that are marked bad" };
         writeln!(out, "node {}: {verdict}", node.name)?;
     }
     Ok(if is_fit { exit::OK } else { UNFIT })

@@ -88,8 +88,8 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
 fn wrong_role(joined: &Joined, member: &Member, key: Fingerprint) -> String {
     let (is, wanted) = (joined.role, member.role);
     format!(
-        "the token was a {is}'s, and so is the key {} now: as a {wanted} it is of no use; on the scheduler's host: dcsched \
-         untrust {key}, then dcsched token --role {wanted} for another token",
+        "the token was for a {is}, so the key {} cannot be used for a {wanted}; on the scheduler's host: \
+         dcsched untrust {key}, then dcsched token --role {wanted} for another token",
         shown(&member.key)
     )
 }
@@ -102,8 +102,7 @@ fn address(args: &Args, member: &Member) -> Result<HostPort, Failed> {
     match &member.scheduler {
         Some(Place::Tcp(address)) => Ok(address.clone()),
         _ => Err(Failed::own(
-            "a token is used over the network, and no file says where the scheduler is: say --scheduler HOST:PORT"
-                .to_owned(),
+            "the scheduler's network address is not configured: give --scheduler HOST:PORT".to_owned(),
         )),
     }
 }

@@ -58,7 +58,7 @@ impl MemberArgs {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
         let user = user.map_or_else(String::new, |user| user.name);
         let name = Name::parse(self.node.name.as_deref().unwrap_or(&user))
-            .map_err(|error| Failed::own(format!("{} is {error}; say --name NAME", shown(&user))))?;
+            .map_err(|error| Failed::own(format!("{} is {error}; give --name NAME", shown(&user))))?;
         let client = config.client;
         let scheduler = client.schedulers.into_iter().find(|place| matches!(place, Place::Tcp(_)));
         Ok(Member { role: Role::Client, name, key: client.key, peers: client.peers, scheduler })

@@ -32,13 +32,13 @@ const NAME: &str = "dcd";
 pub struct Cli {
     #[command(flatten)]
     node: node::NodeArgs,
-    /// Read dc.toml, this one or the one that is found, print what this node would do, and do nothing else
+    /// Check this dc.toml or the default one, print this node's settings, and exit
     #[arg(long, value_name = "FILE", num_args = 0..=1, conflicts_with = "config")]
     check_config: Option<Option<PathBuf>>,
     /// Draw this host's packages, NUMA domains, caches and cores, and do nothing else
     #[arg(long, conflicts_with = "check_config")]
     print_topology: bool,
-    /// A machine to draw in the place of this one: synthetic: and hwloc's description of it
+    /// A machine to draw instead of this one: synthetic: and hwloc's description of it
     #[arg(long, value_name = "TOPOLOGY", requires = "print_topology")]
     topology: Option<String>,
     /// Print the topology as JSON
@@ -56,7 +56,7 @@ enum Command {
     Keygen(keygen::Args),
     /// Join a cluster by a token
     Join(join::Args),
-    /// Say what this host can and cannot do, and what helps
+    /// Check this host's setup, and suggest fixes
     Doctor(doctor::Args),
     /// Run a command that becomes the parent of the orphans among its descendants
     Adopt(adopt::Args),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Raw arguments of every command.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct NodeArgs {
-    /// The file to read in the place of the dc.toml that is found
+    /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// This node's name in the cluster [default: the host's, up to its first dot]
@@ -37,7 +37,7 @@ impl NodeArgs {
             None => {
                 let short = host.split('.').next().unwrap_or_default();
                 Name::parse(short).map_err(|error| {
-                    Failed::own(format!("this host's name, {}, is {error}; say --name NAME", shown(short)))
+                    Failed::own(format!("this host's name, {}, is {error}; give --name NAME", shown(short)))
                 })
             }
         }

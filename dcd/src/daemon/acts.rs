@@ -166,7 +166,7 @@ fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusa
             placed.map_err(Refusal::from)
         }
         Some(Err(error)) => Err(error.into()),
-        None => Err("it is no other user's".to_owned().into()),
+        None => Err("internal error: the job has no other user to run as".to_owned().into()),
     };
     if begun.is_err() && !was_there {
         let _ = what.site.remove_as_user();
@@ -223,7 +223,7 @@ pub fn bury(what: &Burial, words: &Path) -> Result<Vec<PathBuf>, String> {
             life = what.site.bury(what.by_force).map_err(said)?;
         }
         if life == Life::Alive {
-            return Err(format!("{}: its starter does not end", escaped(path)));
+            return Err(format!("{}: its starter does not exit", escaped(path)));
         }
     }
     if !what.remove {

@@ -33,7 +33,7 @@ pub enum DaemonError {
     Exec(&'static str),
     #[error(transparent)]
     Port(#[from] crate::peer::PortError),
-    #[error("cannot look at the jobs in {path}: {source}")]
+    #[error("cannot list the jobs in {path}: {source}")]
     Jobs {
         /// The jobs' directory, escaped.
         path: String,

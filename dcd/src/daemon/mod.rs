@@ -156,7 +156,7 @@ impl Daemon {
                 ^ u64::from(std::process::id()) << 32
                 ^ clock::boottime_ns();
         let uplink = Uplink::new(&settings, seed)?;
-        let works = Works::new().map_err(os("make a bell"))?;
+        let works = Works::new().map_err(os("create an eventfd"))?;
         let sites = Sites::new(state.jobs(), exec.as_ref());
         let copies = copies::begin(&settings, &state, sites, identities.as_ref());
         let vouch = vouch::start(&settings, state.path());
@@ -216,11 +216,12 @@ impl Daemon {
 fn exec_of(settings: &Settings) -> Result<Option<Privileged>, DaemonError> {
     let Some(path) = &settings.exec else { return Ok(None) };
     if settings.synthetic {
-        return Err(DaemonError::Exec("node.exec does not go with a described node.topology"));
+        return Err(DaemonError::Exec("node.exec cannot be combined with a synthetic node.topology"));
     }
     if settings.shared_dir.is_some() {
         return Err(DaemonError::Exec(
-            "node.exec does not go with checkpoints.keep = \"shared\": the directories there would not be the users'",
+            "node.exec cannot be combined with checkpoints.keep = \"shared\": the directories there would \
+             not belong to the users",
         ));
     }
     if nix::unistd::geteuid().is_root() {

@@ -33,7 +33,7 @@ impl Daemon {
         let Some(identities) = &mut self.system.identities else { return };
         match identities.peers.maybe_reload() {
             Ok(has_changed) => info!(has_changed, "read the peers file"),
-            Err(error) => return warn!("the peers file stays as it was: {error}"),
+            Err(error) => return warn!("the peers file was not reloaded: {error}"),
         }
         let mut events = Vec::new();
         self.system.uplink.recheck(identities, now, &mut events);
@@ -46,7 +46,7 @@ impl Daemon {
         let node = match (configured.read)() {
             Ok(node) => node,
             Err(error) => {
-                return warn!("the configuration stays as it was: {}", dc_model::shown::plain(&error));
+                return warn!("the configuration was not reloaded: {}", dc_model::shown::plain(&error));
             }
         };
         let diff = Diff::of(&configured.node.entries, &node.entries);
@@ -77,7 +77,7 @@ impl Daemon {
         if is_told {
             self.agent.lose(
                 &mut self.system,
-                "begun anew, to tell what has changed of this node".to_owned(),
+                "reconnecting to report this node's new configuration".to_owned(),
                 now,
             );
         }

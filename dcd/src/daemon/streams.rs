@@ -146,7 +146,7 @@ impl System {
             return Ok(match Port::open(Listen::Local(path.clone(), policy), serving) {
                 Ok(_) => path.to_str().map(str::to_owned).unwrap_or_default(),
                 Err(error) => {
-                    warn!("commands get no streams from this node: {error}");
+                    warn!("cannot open the socket for job input and output: {error}");
                     String::new()
                 }
             });

@@ -80,7 +80,8 @@ impl Host for System {
         let (uuid, own) = (hello.job, nix::unistd::geteuid().as_raw());
         if uid != own && self.exec.is_none() {
             let why = format!(
-                "it is user {uid}'s, and this node's dcd runs everything as user {own}: for jobs of other users it needs node.exec"
+                "the job belongs to user {uid}, and this node's dcd runs everything as user {own}: for \
+                 jobs of other users it needs node.exec"
             );
             return Err(Refusal { why, of_user: true });
         }

@@ -35,13 +35,13 @@ impl Daemon {
                 let jobs = self.agent.jobs.len();
                 match ending {
                     Ending::Asked(signal @ Signal::SIGUSR1) => {
-                        info!(%signal, jobs, "ends, with all that runs here");
+                        info!(%signal, jobs, "dcd exits and kills all jobs on this node");
                         self.kill_all();
                     }
                     Ending::Asked(signal) => {
-                        info!(%signal, jobs, "ends; starters and their ranks live on, and the next dcd finds them");
+                        info!(%signal, jobs, "dcd exits; starters and their ranks keep running, and the next dcd takes them over");
                     }
-                    Ending::Broken(errno) => error!("ends: it cannot wait for anything: {}", errno.desc()),
+                    Ending::Broken(errno) => error!("dcd exits: cannot wait for events: {}", errno.desc()),
                 }
                 return ending;
             }
@@ -108,7 +108,7 @@ impl Daemon {
     fn kill_all(&self) {
         for (uuid, job) in &self.agent.jobs {
             if let Err(error) = job.site().bury(true) {
-                warn!(job = %uuid, "what it runs cannot be killed: {error}");
+                warn!(job = %uuid, "cannot kill the job's processes: {error}");
             }
         }
     }
@@ -131,7 +131,7 @@ impl Daemon {
         for event in events {
             match event {
                 UpEvent::Up(who) => {
-                    debug!(%who, "dcsched is reached");
+                    debug!(%who, "connected to dcsched");
                     agent.on_link_up(now);
                     let mut register =
                         system.facts.register(&system.settings, &system.address, &system.state);
@@ -155,7 +155,7 @@ impl Daemon {
             self.system.works.start(move || {
                 let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
                 let name = host.escape_debug();
-                Answer::LookedUp(found.map_err(|error| format!("{name} is not known: {error}")))
+                Answer::LookedUp(found.map_err(|error| format!("cannot resolve {name}: {error}")))
             });
         }
         self.on_up_events(events, now);

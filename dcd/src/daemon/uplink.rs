@@ -33,7 +33,7 @@ pub enum UplinkError {
     #[error("the key in {path} cannot be used for TLS: {why}")]
     Tls { path: String, why: String },
     /// A bug: the message table is inconsistent.
-    #[error("the table of messages contradicts itself: {0}")]
+    #[error("internal error: inconsistent message table: {0}")]
     Rules(#[from] dc_link::BadRule),
 }
 
@@ -316,7 +316,9 @@ impl Uplink {
                     events.push(UpEvent::Message(message));
                 }
                 Some(Event::Ended { text }) => return Err(format!("it said: {text}")),
-                Some(Event::Join(_) | Event::Joined(_)) => return Err("it wants to join".to_owned()),
+                Some(Event::Join(_) | Event::Joined(_)) => {
+                    return Err("it sent an unexpected join request".to_owned());
+                }
             }
         }
     }

@@ -129,9 +129,9 @@ fn what_is_needed_is_bad_and_the_rest_weak() {
         ("shared memory", Level::Weak, "No such file", |f| f.shm = Err("No such file".to_owned())),
         ("overcommit", Level::Weak, "is 2", |f| f.overcommit = Some(2)),
         ("spool", Level::Bad, "cannot sync", |f| f.spool.rules = Err("cannot sync".to_owned())),
-        ("spool", Level::Good, "dc-exec is well", |f| f.spool.exec = Some("/opt/dc-exec".into())),
-        ("spool", Level::Weak, "other hosts see it", |f| f.spool.is_network = true),
-        ("spool", Level::Weak, "gone with the boot", |f| f.spool.is_memory = true),
+        ("spool", Level::Good, "dc-exec works", |f| f.spool.exec = Some("/opt/dc-exec".into())),
+        ("spool", Level::Weak, "a shared file system", |f| f.spool.is_network = true),
+        ("spool", Level::Weak, "lost at a reboot", |f| f.spool.is_memory = true),
         ("spool", Level::Weak, "1023 MiB free", |f| {
             f.spool.space = Some(Space { total_bytes: 1 << 40, free_bytes: 1023 << 20 });
         }),
@@ -146,7 +146,7 @@ fn what_is_needed_is_bad_and_the_rest_weak() {
         ("topology", Level::Weak, "CPUs 7 are offline", |f| {
             f.cores.as_mut().unwrap().left_out = CpuSet::from_iter([7]);
         }),
-        ("MPI", Level::Weak, "no launcher", |f| f.launchers.clear()),
+        ("MPI", Level::Weak, "no MPI launcher", |f| f.launchers.clear()),
     ];
     for (check, level, says, change) in cases {
         let finding = changed(check, change);
@@ -155,7 +155,7 @@ fn what_is_needed_is_bad_and_the_rest_weak() {
     }
     let odd: [(&str, Change); 3] = [
         ("of two kinds", |f| f.cores.as_mut().unwrap().is_hybrid = true),
-        ("described machine", |f| f.cores.as_mut().unwrap().is_described = true),
+        ("synthetic machine", |f| f.cores.as_mut().unwrap().is_described = true),
         ("memory of 1 domain", |f| f.cores.as_mut().unwrap().domains_without_memory = 1),
     ];
     for (says, change) in odd {
@@ -183,7 +183,7 @@ fn hosts_without_the_second_version() {
     // Version 1, as a normal user.
     let user = of(None, [MEMORY, PIDS, CPUSET, FREEZER].map(|name| v1(name, false)).to_vec());
     assert!(
-        user[0].1.contains("no group in the freezer") && user[1].2.contains("group of memory"),
+        user[0].1.contains("cannot create freezer cgroups") && user[1].2.contains("group of memory"),
         "{user:?}"
     );
     // Hybrid: version 2 for killing, version 1 for limits.

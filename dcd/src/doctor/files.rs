@@ -17,31 +17,31 @@ pub(super) fn spool(facts: &Facts) -> Finding {
     let place = format!("{}{there}: {}", shown(&disk.path), shown(&disk.kind));
     if let Err(why) = &disk.rules {
         let remedy = match &disk.exec {
-            Some(exec) => format!("put it right and type `{} check`", shown(exec)),
+            Some(exec) => format!("fix it, then run `{} check`", shown(exec)),
             None => "name a directory of a local disk that this user may write: spool of [node] in dc.toml"
                 .to_owned(),
         };
         return Finding::bad(CHECK, format!("{place}: {why}"), remedy);
     }
     let Some(space) = disk.space else {
-        return Finding::weak(CHECK, format!("{place}: its room cannot be read"), "look at it with df");
+        return Finding::weak(CHECK, format!("{place}: its free space cannot be read"), "look at it with df");
     };
-    let works = if disk.exec.is_some() { "dc-exec is well" } else { "sync and rename work" };
+    let works = if disk.exec.is_some() { "dc-exec works" } else { "sync and rename work" };
     let says =
         format!("{place}, {} free of {}; {works}", memory(space.free_bytes), memory(space.total_bytes));
     if space.free_bytes < SPOOL_FREE_BYTES {
         return Finding::weak(
             CHECK,
             says,
-            "make room, or name another directory: spool of [node] in dc.toml",
+            "free disk space, or name another directory: spool of [node] in dc.toml",
         );
     }
     if disk.is_network {
-        let says = format!("{says}; other hosts see it too, and a hang of it holds up ranks");
+        let says = format!("{says}; it is a shared file system, and ranks stall if it hangs");
         return Finding::weak(CHECK, says, "name a directory of a local disk: spool of [node] in dc.toml");
     }
     if disk.is_memory {
-        let says = format!("{says}; it is in memory, and gone with the boot");
+        let says = format!("{says}; it is in memory, and lost at a reboot");
         return Finding::weak(CHECK, says, "name a directory of a disk: spool of [node] in dc.toml");
     }
     Finding::good(CHECK, says)
@@ -56,7 +56,7 @@ pub(super) fn state(facts: &Facts) -> Finding {
     if !owned.is_dir {
         return Finding::bad(
             CHECK,
-            format!("{path} is no directory"),
+            format!("{path} is not a directory"),
             "move it away, or name another: state of [node]",
         );
     }
@@ -84,8 +84,6 @@ pub(super) fn key(facts: &Facts) -> Finding {
             "there is none yet: without one only a scheduler of this host can be reached, at its socket",
             "dcd keygen makes it; dcd join makes it and joins a cluster",
         ),
-        Err(why) => {
-            Finding::bad(CHECK, why.clone(), "put it right as it says, or move it away and run dcd keygen")
-        }
+        Err(why) => Finding::bad(CHECK, why.clone(), "fix that, or move it away and run dcd keygen"),
     }
 }

@@ -35,9 +35,9 @@ pub(super) fn kill(facts: &Facts) -> Finding {
         ),
         KillMode::Subreaper => {
             let (why, remedy) = match v2 {
-                Some(_) => ("this user may make no group in its own", DELEGATE),
+                Some(_) => ("this user cannot create child cgroups", DELEGATE),
                 None if facts.groups.v1.iter().any(|v1| v1.controller == FREEZER) => (
-                    "this user may make no group in the freezer",
+                    "this user cannot create freezer cgroups",
                     "have root give a group of each controller to this user",
                 ),
                 None => ("no control groups are mounted", "mount cgroup2 at /sys/fs/cgroup"),
@@ -63,7 +63,7 @@ pub(super) fn memory(facts: &Facts) -> Finding {
 }
 
 pub(super) fn pids(facts: &Facts) -> Finding {
-    limit(facts, "pids", PIDS, "a rank that forks without end is held by the user's limit alone")
+    limit(facts, "pids", PIDS, "a rank that forks without end is limited only by ulimit -u")
 }
 
 pub(super) fn cpuset(facts: &Facts) -> Finding {
@@ -83,7 +83,7 @@ fn limit(facts: &Facts, check: &'static str, controller: &str, without: &str) ->
     let (why, remedy) = match v2 {
         _ if v1 => {
             let remedy = format!("have root give a group of {controller} to this user");
-            (format!("version 1 has {controller}, and this user may make no group there"), remedy)
+            (format!("version 1 has {controller}, and this user cannot create cgroups there"), remedy)
         }
         Some(v2) if !v2.controllers.contains(controller) => (
             format!("{controller} is not delegated to this process's group"),
@@ -110,7 +110,7 @@ pub(super) fn namespaces(facts: &Facts) -> Finding {
 pub(super) fn pidfd(facts: &Facts) -> Finding {
     const CHECK: &str = "pidfd";
     if facts.has_pidfd {
-        return Finding::good(CHECK, "processes are held by descriptors, and never mistaken for another");
+        return Finding::good(CHECK, "processes are tracked by pidfd, so a reused pid does no harm");
     }
     let says = format!("Linux {} has no pidfd_open, or a filter of system calls forbids it", facts.kernel);
     Finding::bad(

@@ -7,14 +7,14 @@ use dc_spool::files::shown;
 pub(super) fn port(facts: &Facts) -> Finding {
     const CHECK: &str = "port";
     match &facts.port {
-        Port::Free(place) => Finding::good(CHECK, format!("{place} can be listened at")),
+        Port::Free(place) => Finding::good(CHECK, format!("can listen at {place}")),
         Port::InUse(place) => {
             let says = format!("a process listens at {place}: dcd itself, if it runs");
             Finding::weak(CHECK, says, "if that is not dcd, name another port: listen of [node] in dc.toml")
         }
         Port::Not(place, why) => Finding::bad(
             CHECK,
-            format!("{place} cannot be listened at: {why}"),
+            format!("cannot listen at {place}: {why}"),
             "name an address of this host and a port from 1024 on: listen of [node] in dc.toml",
         ),
     }
@@ -38,7 +38,7 @@ pub(super) fn topology(facts: &Facts) -> Finding {
         counted(cores.threads.into(), "hardware thread", "hardware threads")
     );
     if cores.is_described {
-        let says = format!("{says}, of a described machine: bindings are recorded and not applied");
+        let says = format!("{says}, of a synthetic machine: bindings are recorded and not applied");
         return Finding::weak(
             CHECK,
             says,
@@ -74,7 +74,7 @@ pub(super) fn topology(facts: &Facts) -> Finding {
 pub(super) fn launchers(facts: &Facts) -> Finding {
     const CHECK: &str = "MPI";
     if facts.launchers.is_empty() {
-        let says = "no launcher of an MPI is in PATH: MPI kernels cannot be run on this node";
+        let says = "no MPI launcher is in PATH: MPI kernels cannot be run on this node";
         return Finding::weak(
             CHECK,
             says,

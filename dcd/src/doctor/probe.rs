@@ -99,9 +99,9 @@ fn shm() -> Result<super::Space, String> {
     let path = Path::new("/dev/shm");
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if !metadata.is_dir() {
-        return Err("is no directory".to_owned());
+        return Err("is not a directory".to_owned());
     }
-    probe_disk::space(path).ok_or_else(|| "its room cannot be read".to_owned())
+    probe_disk::space(path).ok_or_else(|| "its free space cannot be read".to_owned())
 }
 
 fn key(path: &Path) -> Result<Option<String>, String> {

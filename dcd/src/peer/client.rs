@@ -69,7 +69,7 @@ pub enum StreamError {
     #[error(transparent)]
     Send(#[from] SendError),
     /// A bug: the message table is inconsistent.
-    #[error("the table of messages contradicts itself: {0}")]
+    #[error("internal error: inconsistent message table: {0}")]
     Rules(#[from] BadRule),
     /// The node has closed the connection.
     #[error("the node has ended the connection: {0}")]

@@ -58,7 +58,7 @@ fn answer(
         | FromData::Forget { .. }
             if !is_node(who) =>
         {
-            Err(LineError::Refused("copies of checkpoints are between nodes".to_owned()))
+            Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
         }
         FromData::PutCopy { job, subtask, restart, bytes } => {
             copies::keep(line, &serving.copies, job, subtask, restart, bytes)
@@ -84,9 +84,9 @@ fn answer(
             broadcast::send(line, &serving.blobs.of(whose(who, uid, serving)?), &hash)
         }
         FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
-            Err(LineError::Refused("that is asked of starters".to_owned()))
+            Err(LineError::Refused("only a starter accepts this request".to_owned()))
         }
-        FromData::Piece(_) => Err(DecodeError::Impossible("piece of nothing").into()),
+        FromData::Piece(_) => Err(DecodeError::Impossible("data chunk outside a transfer").into()),
     }
 }
 

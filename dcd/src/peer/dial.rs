@@ -27,7 +27,7 @@ pub enum DialError {
     #[error(transparent)]
     Unreachable(#[from] Unreachable),
     /// A bug: the message table is inconsistent.
-    #[error("the table of messages contradicts itself: {0}")]
+    #[error("internal error: inconsistent message table: {0}")]
     Rules(#[from] BadRule),
 }
 

@@ -342,10 +342,10 @@ impl OfNode<'_> {
         let tries = again.entry((one.subtask, one.attempt)).or_default();
         *tries += 1;
         if *tries > 1 {
-            self.tell(Outcome::Lost("what the node has of it is damaged".to_owned()));
+            self.tell(Outcome::Lost("the node's copy is damaged".to_owned()));
             return Ok(());
         }
         // The following results are already requested, so retrying needs a new connection.
-        Err(LineError::Refused("a result came damaged".to_owned()).into())
+        Err(LineError::Refused("a result arrived damaged".to_owned()).into())
     }
 }

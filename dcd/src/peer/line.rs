@@ -26,7 +26,7 @@ pub enum LineError {
     /// A message that is invalid or not allowed in this state.
     #[error("it sent a message that {0}")]
     Message(#[from] DecodeError),
-    #[error("nothing came of it for {0} s")]
+    #[error("it sent nothing for {0} s")]
     Late(u64),
     /// The peer has closed the connection.
     #[error("it has ended the connection: {0}")]

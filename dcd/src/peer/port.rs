@@ -38,7 +38,7 @@ pub enum PortError {
     #[error("cannot start a thread for the peer port: {0}")]
     Thread(io::Error),
     /// A bug: the message table is inconsistent.
-    #[error("the table of messages contradicts itself: {0}")]
+    #[error("internal error: inconsistent message table: {0}")]
     Rules(#[from] BadRule),
 }
 
@@ -156,7 +156,7 @@ impl Keeper {
                 match acceptor.accept(endpoint, &admission, &self.settings, now, UnixSeconds::now()) {
                     Ok(Some((conn, _))) => self.unproved.push(conn),
                     Ok(None) => {}
-                    Err(AcceptError::TurnedAway { from, why }) => debug!("{from} was turned away: {why}"),
+                    Err(AcceptError::TurnedAway { from, why }) => debug!("{from} was refused: {why}"),
                     Err(error) => warn!("peer port: {error}"),
                 }
             }

@@ -39,7 +39,7 @@ pub enum RelayError {
     #[error(transparent)]
     Send(#[from] SendError),
     /// A bug: the message table is inconsistent.
-    #[error("the table of messages contradicts itself: {0}")]
+    #[error("internal error: inconsistent message table: {0}")]
     Rules(#[from] BadRule),
 }
 

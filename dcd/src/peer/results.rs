@@ -44,7 +44,7 @@ fn send(
         }) {
             Ok(reader) if reader.meta() == one.meta && one.at <= one.meta.len => reader,
             Ok(_) => {
-                why = "it is not what the journal says".to_owned();
+                why = "the result does not match the journal".to_owned();
                 continue;
             }
             Err(error) => {

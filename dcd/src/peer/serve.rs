@@ -53,7 +53,7 @@ pub(super) fn serve(mut conn: Conn, serving: &Serving) {
         Ok(()) => return,
         Err(over) => over,
     };
-    debug!("a peer's connection is over: {over}");
+    debug!("a peer's connection has closed: {over}");
     if let Over::Refused(text) = over {
         let refused = ToPeer::Refused { text };
         let _ = conn.send(refused.kind(), &refused.body());

@@ -99,7 +99,7 @@ fn answer(line: &mut Line<'_>, dir: &Path, message: FromData) -> Result<(), Line
         }
         FromData::PutFile { name, bytes } => take_file(line, dir, &name, bytes),
         FromData::WatchCopies { job } => tell_changes(line, dir, job),
-        _ => Err(LineError::Refused("that is not asked of a starter".to_owned())),
+        _ => Err(LineError::Refused("a starter does not accept this request".to_owned())),
     }
 }
 

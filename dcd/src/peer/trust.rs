@@ -57,7 +57,7 @@ impl Trust {
         let old = match &state.told {
             _ if all => Arc::new(Peers::new(state.file.peers().cluster())),
             Some(told) => Arc::clone(told),
-            None => return Err("they are a change of keys that this node does not have".to_owned()),
+            None => return Err("an update arrived before the full list of keys".to_owned()),
         };
         state.told = Some(Arc::new(old.changed(change)?));
         state.end_refused();
@@ -89,7 +89,7 @@ impl State {
             return Arc::clone(told);
         }
         if let Err(error) = self.file.maybe_reload() {
-            warn!("the peers file stays as it was: {error}");
+            warn!("the peers file was not reloaded: {error}");
         }
         self.file.peers()
     }
@@ -100,7 +100,7 @@ impl State {
             let is_good = peers.check(peer.fingerprint, &[peer.role], now).is_ok_and(|found| found == peer);
             if !is_good {
                 info!(
-                    "the connection of {} {} is ended: its key does not count any more",
+                    "the connection of {} {} is closed: its key is no longer trusted",
                     peer.role, peer.name
                 );
                 // The connection's thread notices the shutdown.

@@ -38,7 +38,7 @@ impl Starter {
     pub(super) fn admit(&mut self, launch: Box<Launch>) -> Result<Option<Box<Launch>>, Gone> {
         let is_full = self.control.is_full();
         if is_full && self.admission.late.len() >= LATE_MAX {
-            return Err(self.refuse("more was to be launched than is acknowledged"));
+            return Err(self.refuse("too many launches while reports are unacknowledged"));
         }
         if !self.pass_fence(&launch) {
             return Ok(None);

@@ -51,7 +51,10 @@ impl Starter {
         for (what, _) in
             [("cores", had.cores != wanted.cores), ("memory", lacks_memory)].iter().filter(|it| it.1)
         {
-            self.control.notice(format!("ranks are not held to their {what}: no control group can be made for that; see ENFORCEMENT in dcrun(1)"));
+            self.control.notice(format!(
+                "ranks are not limited to their {what}: no control group can be \
+                 made for that; see ENFORCEMENT in dcrun(1)"
+            ));
         }
         let mut groups =
             RankGroups::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));

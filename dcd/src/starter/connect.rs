@@ -257,7 +257,7 @@ impl Starter {
 }
 
 fn result(job: &Job, launch: &Launch) -> Result<Into, Trouble> {
-    let no_place = || Trouble::Result("there is no place for results in the job's directory".to_owned());
+    let no_place = || Trouble::Result("the job's directory for results is not available".to_owned());
     let results = job.results.clone().ok_or_else(no_place)?;
     let writer = results.writer(launch.subtask, launch.attempt, Dtype::U1, Layout::Bytes, 1);
     let writer = writer.map_err(|error| Trouble::Result(error.to_string()))?;

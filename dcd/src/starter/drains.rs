@@ -242,7 +242,8 @@ impl Drain {
         match into {
             Into::Result(..) if is_cut && commits.recv().unwrap_or(false) => Err(result_failed(
                 &format!(
-                    "subtask {subtask}: a process outside its rank still had the output that is its result"
+                    "subtask {subtask}: a process outside its rank still had its standard output open \
+                     (--result stdout)"
                 ),
                 Errno::EPIPE,
             )),
@@ -317,8 +318,8 @@ fn result_failed(text: &str, errno: Errno) -> Failed {
 fn commit(writer: Writer, results: &Results, subtask: SubtaskId, attempt: Attempt) -> Result<(), Failed> {
     if !matches!(results.meta(subtask, attempt), Ok(None)) {
         let text = format!(
-            "subtask {subtask} has handed over a result, and --result stdout makes its output the result: leave one of \
-             them out"
+            "subtask {subtask} has committed a result, and --result stdout makes its output the result: \
+             leave one of them out"
         );
         return Err(result_failed(&text, Errno::EEXIST));
     }

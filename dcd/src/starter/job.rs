@@ -69,8 +69,9 @@ impl Job {
         // Entered once here: if that fails, each rank tries, and reports it.
         let entered = nix::unistd::chdir(cwd.as_c_str()).is_ok();
         let spool = PathBuf::from(OsString::from_vec(hello.spool.clone()));
-        let slots = Slots::from_fd(progress, hello.ranks)
-            .map_err(|e| missing.push(format!("the ranks' progress is not seen: the progress file {e}")));
+        let slots = Slots::from_fd(progress, hello.ranks).map_err(|e| {
+            missing.push(format!("the ranks' progress cannot be tracked: the progress file {e}"))
+        });
         let mut env = Environment::new(hello, host, std::process::id(), allowed)?;
         let modules = std::env::current_exe().ok().and_then(|program| python::directory(&program));
         modules.iter().for_each(|modules| env.add_modules(modules));
@@ -177,7 +178,7 @@ fn raise_files_max(ranks: u32, streams: &StreamPlan, is_gang: bool) -> Option<(u
 
 fn try_results(spool: &Path, job: JobUuid, missing: &mut Vec<String>) -> Option<Results> {
     let opened = Dir::open(spool).and_then(|dir| Results::open(&dir, job));
-    opened.map_err(|e| missing.push(format!("results are not seen: {e}"))).ok()
+    opened.map_err(|e| missing.push(format!("results cannot be collected: {e}"))).ok()
 }
 
 /// The refusal of a string with a zero byte, as an invalid argument of execve(2).

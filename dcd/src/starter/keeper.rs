@@ -109,7 +109,7 @@ impl Round {
             Ok(inotify) => self.inotify = Some(inotify),
             Err(e) => self
                 .answers
-                .send(Answer::Notice(format!("checkpoints cannot be watched: {e}; looking at times"))),
+                .send(Answer::Notice(format!("checkpoints cannot be watched: {e}; polling instead"))),
         }
         self.list_all();
         let (mut told, mut is_last) = (false, false);

@@ -173,21 +173,21 @@ impl Starter {
         // A process that has detached itself was not meant to write the result.
         if self.drains.is_result_open(key) && self.has_left_in_group(key) {
             self.fail(key, LaunchStage::Result, Errno::EPIPE);
-            let what = "idle, with the output that is the result still open, and";
-            return self.tell_left(key, what, "the result may lack its end: the attempt has failed");
+            let what = "idle, with standard output (the result) still open, and";
+            return self.tell_left(key, what, "the result may be truncated: the attempt has failed");
         }
         if self.left_told < TOLD_MAX {
             self.left_told += 1;
-            self.tell_left(key, "idle, and", "the attempt's status counts");
+            self.tell_left(key, "idle, and", "the attempt's exit status is unchanged");
             if self.left_told == TOLD_MAX {
-                self.control.notice("other subtasks that leave idle processes behind are not named");
+                self.control.notice("other subtasks that leave idle processes behind are not reported");
             }
         }
     }
 
     pub(super) fn tell_overdue(&mut self, key: AttemptKey) {
         self.fail(key, LaunchStage::Output, Errno::ETIME);
-        let what = format!("still at work {} s later, and", self.grace().as_secs_f64());
+        let what = format!("still running {} s later, and", self.grace().as_secs_f64());
         self.tell_left(key, &what, "the attempt has failed");
     }
 

@@ -156,7 +156,8 @@ impl Lookups {
             None => Some(question),
         };
         if let Some(question) = unsent {
-            self.answers.send(Answer::Notice("no thread can look at checkpoints: none is used".to_owned()));
+            self.answers
+                .send(Answer::Notice("cannot start a thread to read checkpoints: none is used".to_owned()));
             self.answers.send(nothing(&question));
         }
     }
@@ -177,7 +178,7 @@ fn answer_all(spool: &Path, job: JobUuid, questions: &Receiver<Question>, answer
         let found = try_answer(spool, job, &question, answers)
             .or_else(|_| try_answer(spool, job, &question, answers));
         let found = found.unwrap_or_else(|e| {
-            answers.send(Answer::Notice(format!("checkpoints cannot be looked at: {e}")));
+            answers.send(Answer::Notice(format!("checkpoints cannot be read: {e}")));
             nothing(&question)
         });
         answers.send(found);

@@ -54,7 +54,7 @@ impl Starter {
                 ToStarter::Ack { seq } => {
                     self.control
                         .on_ack(seq)
-                        .map_err(|_| self.refuse("a report was acknowledged that there was not"))?;
+                        .map_err(|_| self.refuse("acknowledgement of a report that was never sent"))?;
                 }
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
                 ToStarter::Terms(terms) => self.on_terms(terms),
@@ -101,7 +101,7 @@ impl Starter {
     fn on_hello(&mut self, hello: &Hello) -> Result<(), Gone> {
         if let Some(known) = &self.hello {
             if known != hello {
-                return Err(self.refuse("this starter has another job, or was told of it in other words"));
+                return Err(self.refuse("this starter has another job, or another description of this one"));
             }
             self.control.tell(&FromStarter::Ready { pid: std::process::id() });
             return Ok(());

@@ -212,7 +212,9 @@ impl OutputSocket {
     fn take_up_to(&mut self, offset: u64, known: usize) -> Result<(), Nonsense> {
         let Some(until) = offset.checked_sub(self.base + self.taken as u64) else { return Ok(()) };
         let until = usize::try_from(until).ok().and_then(|until| until.checked_add(self.taken));
-        let until = until.filter(|until| *until <= known).ok_or(Nonsense("there is no output so far"))?;
+        let until = until
+            .filter(|until| *until <= known)
+            .ok_or(Nonsense("the offset is beyond the end of the output"))?;
         let mut at = self.taken;
         while at < until {
             let len = self.waiting[at..].first_chunk::<LEN_BYTES>().map_or(0, |len| u32::from_le_bytes(*len));

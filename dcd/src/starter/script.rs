@@ -71,8 +71,9 @@ impl Starter {
         }
         serve.saved_seq = ledger.next_seq() - 1;
         if let Err(error) = ends::save(&serve.dir, ledger.own_ends()) {
-            self.control
-                .notice(format!("the script's end is not saved, and a reboot would lose it: {error}"));
+            self.control.notice(format!(
+                "the script's exit status is not saved, and a reboot would lose it: {error}"
+            ));
         }
     }
 }

@@ -210,7 +210,7 @@ impl Starter {
             // The system's answer is the same for all ranks: reported once, and not tried again.
             job.prefers_memory = false;
             let why = std::io::Error::from_raw_os_error(errno);
-            self.control.notice(format!("the system does not let ranks prefer near memory: {why}"));
+            self.control.notice(format!("cannot set the ranks' NUMA memory policy: {why}"));
         }
         if let Some(found) = &launched.bound
             && *found != launch.cpus

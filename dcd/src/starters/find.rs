@@ -58,7 +58,7 @@ pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found
             // Removed since it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) if exec.is_some() => {
-                tracing::warn!(%job, "is left alone: {}", error.to_string().escape_debug());
+                tracing::warn!(%job, "skipping the job's directory: {}", error.to_string().escape_debug());
             }
             Err(error) => return Err(error),
         }

@@ -166,7 +166,7 @@ impl Site {
     /// The process runs as the user, who may have stopped it. SIGKILL would also hit the job's control group.
     fn in_time(&self, exec: &Privileged, of: Owned, starting: Starting) -> Starting {
         starting.or_ended_by(ERRAND_MS_MAX, |process| {
-            tracing::warn!(job = %self.job, "a process of user {} does not end, and is ended", of.uid);
+            tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
             for signal in [nix::libc::SIGTERM, nix::libc::SIGCONT] {
                 let _ = exec.kill(of, signal, Some(process));
             }

@@ -37,7 +37,7 @@ pub enum TopologyError {
     #[error("{0} describes a machine without a CPU that may be used")]
     NoCpu(&'static str),
     /// A CPU number too large for Linux.
-    #[error("hwloc shows a CPU numbered {0}: numbers from {max} on are not taken", max = dc_model::cpuset::CPUS_MAX)]
+    #[error("hwloc shows a CPU numbered {0}: numbers from {max} on are not supported", max = dc_model::cpuset::CPUS_MAX)]
     CpuNumber(u32),
     /// The variable describes another machine, where nothing can be run from here.
     #[error(

@@ -28,11 +28,11 @@ pub(super) fn fault() -> Option<&'static str> {
             match waitpid(child, None) {
                 Err(nix::errno::Errno::EINTR) => {}
                 Ok(WaitStatus::Signaled(_, nix::sys::signal::Signal::SIGALRM, _)) => {
-                    return Some("hwloc does not come to an end with it; make a smaller one");
+                    return Some("hwloc times out on it; describe a smaller machine");
                 }
                 Ok(WaitStatus::Signaled(..)) => {
                     return Some(
-                        "hwloc crashes when it reads it: it is damaged, `lstopo FILE.xml` makes it anew",
+                        "hwloc crashes when it reads it: it is damaged, `lstopo FILE.xml` recreates it",
                     );
                 }
                 _ => return None,

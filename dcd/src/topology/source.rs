@@ -175,10 +175,10 @@ impl Source {
                 "hwloc does not take it while HWLOC_COMPONENTS is set: unset that"
             }
             Some(_) if self.by.is_some() => {
-                "hwloc cannot make a machine of it; lstopo -i, with what stands behind `=`, says where it is wrong"
+                "hwloc cannot parse it; lstopo -i, with the text after `=`, says where it is wrong"
             }
             Some("HWLOC_SYNTHETIC") => {
-                "hwloc cannot make a machine of it; lstopo -i \"$HWLOC_SYNTHETIC\" says where it is wrong"
+                "hwloc cannot parse it; lstopo -i \"$HWLOC_SYNTHETIC\" says where it is wrong"
             }
             Some("HWLOC_XMLFILE") => {
                 "hwloc cannot read it (a newer hwloc's is written by `lstopo --export-xml-flags v2 FILE.xml`); \
@@ -228,12 +228,12 @@ fn read_file(path: &PathBuf) -> std::io::Result<Vec<u8>> {
     let other = |text: &str| Err(std::io::Error::other(text.to_owned()));
     // Checked before opening, as opening a pipe blocks until there is a writer.
     if !std::fs::metadata(path)?.is_file() {
-        return other("is no regular file; write the description to one");
+        return other("is not a regular file; write the description to one");
     }
     let mut text = Vec::new();
     std::fs::File::open(path)?.take(XML_BYTES_MAX + 1).read_to_end(&mut text)?;
     if text.len() as u64 > XML_BYTES_MAX {
-        return other("is larger than 64 MiB; no machine's description is");
+        return other("is larger than 64 MiB, the limit for a topology file");
     }
     Ok(text)
 }
@@ -246,7 +246,7 @@ fn fault(text: &[u8]) -> Option<&'static str> {
         return Some("the file is empty");
     }
     if !text.starts_with(b"<") || !(opens(b"<topology") || opens(b"<root")) {
-        return Some("is no description of hwloc's; `lstopo FILE.xml` on that machine makes one");
+        return Some("is not an hwloc XML file; `lstopo FILE.xml` on that machine makes one");
     }
     if !(text.ends_with(b"</topology>") || text.ends_with(b"</root>")) {
         return Some("the description is cut off; `lstopo FILE.xml` on that machine makes one");
@@ -263,8 +263,8 @@ mod tests {
         assert_eq!(fault(b"<?xml version=\"1.0\"?>\n<topology version=\"2.0\">\n</topology>\n"), None);
         assert_eq!(fault(b"\xef\xbb\xbf <root></root>"), None);
         assert!(fault(b" \n").is_some_and(|why| why.contains("empty")));
-        assert!(fault(b"\x7fELF").is_some_and(|why| why.contains("no description")));
-        assert!(fault(b"<html></html>").is_some_and(|why| why.contains("no description")));
+        assert!(fault(b"\x7fELF").is_some_and(|why| why.contains("not an hwloc XML file")));
+        assert!(fault(b"<html></html>").is_some_and(|why| why.contains("not an hwloc XML file")));
         assert!(fault(b"<topology><object").is_some_and(|why| why.contains("cut off")));
     }
 

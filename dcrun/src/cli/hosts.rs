@@ -15,7 +15,7 @@ pub struct HostOptions {
     )]
     pub hostfile: Option<PathBuf>,
 
-    /// What runs a command there: CMD HOST COMMAND... [default: DC_AGENT, ssh]
+    /// The remote shell: CMD HOST COMMAND... [default: DC_AGENT, ssh]
     #[arg(long, value_name = "CMD", requires = "hostfile", help_heading = "Cluster")]
     pub agent: Option<String>,
 }

@@ -137,7 +137,7 @@ impl Follower {
         let Some(lost) = &mut self.connection.lost else { return };
         if self.connection.gives_up && now_ns >= lost.since_ns + PATIENCE_NS {
             let text = format!(
-                "{}, for {} s now; the job may go on without dcrun: when the scheduler is there, dcrun --attach {} follows it",
+                "{}, for {} s now; the job may go on without dcrun: when the scheduler is back, dcrun --attach {} follows it",
                 lost.why,
                 (now_ns - lost.since_ns) / 1_000_000_000,
                 self.id
@@ -147,7 +147,7 @@ impl Follower {
         }
         if !lost.told && now_ns >= lost.since_ns + TOLD_AFTER_NS {
             lost.told = true;
-            let text = format!("{}; it is looked for, the job goes on meanwhile", lost.why);
+            let text = format!("{}; reconnecting, the job continues meanwhile", lost.why);
             self.front.say_if_not_quiet(text);
             return;
         }
@@ -192,7 +192,7 @@ impl Follower {
                 self.coming.clear();
                 self.came_seq = self.front.job.seq();
                 if told {
-                    self.front.say_if_not_quiet("the scheduler is there again");
+                    self.front.say_if_not_quiet("reconnected to the scheduler");
                 }
             }
         }

@@ -37,7 +37,7 @@ pub fn hand_out(
         return Ok(());
     }
     if files.len() > FILES_MAX {
-        return Err(refused(format!("{} files are more than a job has ({FILES_MAX})", files.len())));
+        return Err(refused(format!("{} files are too many: the limit is {FILES_MAX}", files.len())));
     }
     let rows: Vec<&NodeRow> = rows.iter().filter(|row| may_run(row, wants)).collect();
     let addresses: Vec<NodeAddress> = rows
@@ -57,7 +57,8 @@ pub fn hand_out(
     for path in files {
         let path = cwd.join(path);
         let name = path.file_name().and_then(|name| name.to_str()).filter(|name| is_name(name));
-        let name = name.ok_or_else(|| refused(format!("{} is no name for a file on nodes", shown(&path))))?;
+        let name =
+            name.ok_or_else(|| refused(format!("{} is not a valid name for a file on nodes", shown(&path))))?;
         if list.iter().any(|file| file.name == name) {
             return Err(refused(format!("two files are called {}", shown(Path::new(name)))));
         }

@@ -209,7 +209,7 @@ impl Gathering {
             let is_stopped = || self.leash.is_stopped();
             if let Err(why) = by_mpi::bring(&self.path, job, &self.parts, &nodes, scheduler, is_stopped) {
                 told.push(Notice::Said(format!(
-                    "results do not come by MPI, and are fetched from their nodes: {why}"
+                    "results cannot be gathered by MPI, and are fetched from their nodes: {why}"
                 )));
             }
         }
@@ -299,7 +299,7 @@ impl Gathering {
     fn refused(&self, missing: &BTreeMap<SubtaskId, Missing>) -> Short {
         let first = missing.values().next();
         let (subtask, why) = first.map_or((SubtaskId(0), ""), |one| (one.subtask, &one.why));
-        own(&format!("the result of subtask {subtask} cannot be had: {why}"))
+        own(&format!("the result of subtask {subtask} cannot be fetched: {why}"))
     }
 }
 

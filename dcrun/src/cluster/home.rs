@@ -55,8 +55,10 @@ impl Follower {
         let journal = self.home.as_mut().and_then(|home| home.journal.take());
         if let Some(journal) = journal {
             journal.close();
-            self.front
-                .say(format!("{why}; if the job is interrupted, the next run repeats what ends from now on"));
+            self.front.say(format!(
+                "{why}; if the job is interrupted, the next run repeats the subtasks that \
+                     finish from now on"
+            ));
         }
     }
 
@@ -68,7 +70,7 @@ impl Follower {
             journal.into_iter().for_each(Journal::close);
             if status != exit::OK {
                 self.front
-                    .say(format!("the same command goes on with it; its files are in {}", quoted(&path)));
+                    .say(format!("the same command resumes the job; its files are in {}", quoted(&path)));
             }
             return;
         }

@@ -70,12 +70,12 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
         }
         index += 1;
     }
-    if file.hosts.is_empty() { Err("no host in it".to_owned()) } else { Ok(file) }
+    if file.hosts.is_empty() { Err("the file lists no hosts".to_owned()) } else { Ok(file) }
 }
 
 fn slots_of(text: &str) -> Result<u32, String> {
     let slots = text.parse().ok().filter(|slots| (1..=SLOTS_MAX).contains(slots));
-    slots.ok_or_else(|| format!("{}: slots are a number from 1", shown(text)))
+    slots.ok_or_else(|| format!("{}: slots must be a number, 1 or more", shown(text)))
 }
 
 /// The begin of a word, in quotation marks: it may be a whole file of another kind.
@@ -92,9 +92,12 @@ fn check_name(name: &str) -> Result<(), String> {
     if is_good {
         return Ok(());
     }
-    let user = if name.contains('@') { "; ~/.ssh/config says which user a host has" } else { "" };
+    let user = if name.contains('@') { "; set the user name in ~/.ssh/config" } else { "" };
     let name = shown(name);
-    Err(format!("{name} is no host's name: 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens{user}"))
+    Err(format!(
+        "{name} is not a valid host name: 1 to {NAME_BYTES_MAX} letters, digits, dots, \
+         hyphens{user}"
+    ))
 }
 
 #[cfg(test)]
@@ -127,15 +130,15 @@ mod tests {
     #[test]
     fn mistakes_are_named_with_their_line() {
         for (text, part) in [
-            ("", "no host"),
-            ("# all\n", "no host"),
+            ("", "lists no hosts"),
+            ("# all\n", "lists no hosts"),
             ("a\nb slots=0", "line 2: \"0\""),
             ("a:x", "line 1: \"x\""),
             ("a b", "line 1: \"b\": one host a line"),
             ("-oProxyCommand=x", "line 1"),
             ("ada@n1", "~/.ssh/config"),
-            ("n1;ls", "no host's name"),
-            ("a slots=99999999999", "slots are a number"),
+            ("n1;ls", "not a valid host name"),
+            ("a slots=99999999999", "slots must be a number"),
         ] {
             let why = parse(text).unwrap_err();
             assert!(why.contains(part), "{text:?}: {why}");

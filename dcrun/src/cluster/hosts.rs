@@ -42,7 +42,7 @@ pub fn start(hosts: &Hosts, at: &Surroundings) -> Result<String, String> {
         return Err(format!("-N asks for {min} nodes, and {shown} names {count}"));
     }
     let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(AGENT);
-    launch(&file, agent, min, at).map_err(|why| format!("the job does not begin: {why}"))
+    launch(&file, agent, min, at).map_err(|why| format!("the job cannot start: {why}"))
 }
 
 /// As [`start`], on the hosts of a PBS job; `None` outside of one, or where it has one host.
@@ -116,5 +116,5 @@ fn launch(file: &Hostfile, agent: &str, min: usize, at: &Surroundings) -> Result
     }
     drop(life);
     let _ = child.wait();
-    Err(if answer.is_empty() { "dc-hosts has ended without a word".to_owned() } else { answer })
+    Err(if answer.is_empty() { "dc-hosts exited without an error message".to_owned() } else { answer })
 }

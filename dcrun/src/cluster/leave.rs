@@ -36,7 +36,7 @@ impl Follower {
         self.leave_home(status);
         self.front.tell_report();
         if is_resumable {
-            self.front.say_if_not_quiet(format!("go on with: dcrun --resume {}", self.id));
+            self.front.say_if_not_quiet(format!("resume with: dcrun --resume {}", self.id));
         }
         self.front.event(|| Event::End {
             status,

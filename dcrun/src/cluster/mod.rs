@@ -236,7 +236,7 @@ fn submission(
         return Err(ClusterError::TooLong { bytes: record.len(), max: SUBMIT_BYTES_MAX }.into());
     }
     let mut key = [0; 16];
-    getrandom::fill(&mut key).map_err(|e| SetupError::system("draw a key")(std::io::Error::other(e)))?;
+    getrandom::fill(&mut key).map_err(|e| SetupError::system("generate a key")(std::io::Error::other(e)))?;
     let wants = Wants {
         no_requeue: false,
         priority: 0,
@@ -290,7 +290,10 @@ fn until_nodes(asked: &Asked<'_>) -> Result<(Wire, Vec<NodeRow>), ClusterError> 
         }
         if !is_told && began.elapsed() >= TOLD_AFTER && asked.view.verbosity > Verbosity::Quiet {
             is_told = true;
-            words::say("no node has come to the scheduler yet: waits for the first one (dcd on each node)");
+            words::say(
+                "no node has registered with the scheduler yet: waiting for the first one (start \
+                 dcd on each node)",
+            );
         }
         if let Some(signal) = asked.signals.next() {
             return Err(ClusterError::Signal(signal));
@@ -332,7 +335,7 @@ fn output_files(record: &JobRecord, id: u64) -> Option<String> {
 fn detached(id: u64, uuid: JobUuid, made: &Submission, asked: &Asked<'_>) -> Result<u8, Error> {
     if asked.view.verbosity > Verbosity::Quiet {
         let merges = if made.record.options.merges.is_empty() { "" } else { ", and merges its results" };
-        words::say(&format!("job {id} ({uuid}) is the scheduler's: dcrun --attach {id} follows it{merges}"));
+        words::say(&format!("submitted job {id} ({uuid}): dcrun --attach {id} follows it{merges}"));
         output_files(&made.record, id).iter().for_each(|text| words::say(text));
     }
     match crate::console::write_stdout(format!("{id}\n").as_bytes()) {
@@ -364,7 +367,7 @@ fn follow(asked: Asked<'_>, wire: Wire, job: Followed, nodes: Vec<NodeRow>) -> R
     let mut replica = Replica::new(Arc::new(spec.map_err(foreign)?));
     let cores: u32 = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     replica.on_nodes(nodes);
-    let mailbox: Mailbox<Notice> = Mailbox::new().map_err(SetupError::system("make a mailbox"))?;
+    let mailbox: Mailbox<Notice> = Mailbox::new().map_err(SetupError::system("create an event queue"))?;
     let told = mailbox.clone();
     let mut inputs = inputs;
     let has_input = matches!(inputs.stdin, dc_model::job::Source::Relay { .. });

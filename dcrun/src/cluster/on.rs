@@ -366,13 +366,16 @@ impl Driver for Follower {
         self.tell(FromClient::Stop { request, job, reason: number, signal });
         self.connection.gives_up = true;
         if !self.is_connected() {
-            self.front.say("the scheduler cannot be told now; Ctrl-C once more leaves the job to it");
+            self.front.say(
+                "cannot reach the scheduler to stop the job; Ctrl-C once more exits without \
+                 stopping it",
+            );
         }
     }
 
     fn kill_ranks(&mut self) {
         if !self.is_connected() {
-            let text = format!("dcrun leaves; the job may go on: dcrun --attach {} follows it", self.id);
+            let text = format!("dcrun exits; the job may go on: dcrun --attach {} follows it", self.id);
             self.finish.get_or_insert(Finish::Left(text, exit::SIGNAL_BASE + Signal::SIGINT as u8));
             return;
         }

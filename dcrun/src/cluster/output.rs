@@ -28,7 +28,7 @@ impl Follower {
                 }
             }
             Told::Unreached(node, why) => self.front.say_if_not_quiet(format!(
-                "the output of {node} does not come: {why}; the node keeps it, and is tried again"
+                "cannot fetch the output of {node}: {why}; the node keeps it, retrying"
             )),
             Told::Waits(nodes) => {
                 self.has_told_waits = true;
@@ -44,9 +44,9 @@ impl Follower {
             Told::Elsewhere => self.front.say_if_not_quiet(
                 "another dcrun has attached to the job: the output goes there as long as that one runs",
             ),
-            Told::Relayed(at) => self.front.tell_detail(|| {
-                format!("nodes cannot be reached from here: what they send comes by the relay at {at}")
-            }),
+            Told::Relayed(at) => self
+                .front
+                .tell_detail(|| format!("nodes cannot be reached from here: using the relay at {at}")),
         }
     }
 

@@ -70,11 +70,12 @@ impl Nodes {
             Place::Unix(path) => Ok(NodeAt::Local(path, self.users.clone())),
             Place::Tcp(HostPort { host, port }) => {
                 let endpoint = self.own.clone();
-                let endpoint =
-                    endpoint.ok_or_else(|| failed("this side has no key to show it".to_owned()))?;
+                let endpoint = endpoint
+                    .ok_or_else(|| failed("this command has no key to authenticate with".to_owned()))?;
                 // The scheduler vouches for nodes: they need not be in this side's own peers file.
                 let key = match node.fingerprint.as_str() {
-                    "" => Err("the scheduler trusts no key of it: it has to join (dcsched token, dcd join)"
+                    "" => Err("the scheduler has no trusted key for the node: it has to join (dcsched \
+                         token, dcd join)"
                         .to_owned()),
                     text => Fingerprint::parse(text).map_err(|error| error.to_string()),
                 };

@@ -50,7 +50,7 @@ pub fn resume(
     let mut record =
         dc_spool::job::decode(&record).map_err(|_| foreign(DecodeError::Impossible("job record")))?;
     if record.is_short() {
-        return refused(exit::DC_ERROR, "has left nothing here to go on from: submit it again");
+        return refused(exit::DC_ERROR, "has no saved state to resume from: submit it again");
     }
     let spec = JobSpec::of(&record, Topology::uniform(1, 1, 1));
     let state = Durable::decode(&mut Reader::new(&state)).map_err(foreign)?;
@@ -92,6 +92,6 @@ pub(super) fn refuse_running(
     let Some(job) = jobs.iter().find(|job| job.uuid == record.uuid && job.status.is_none()) else {
         return Ok(());
     };
-    let text = format!("the same job is still here: dcrun --attach {} follows it", job.id);
+    let text = format!("the same job has not ended yet: dcrun --attach {} follows it", job.id);
     Err(ClusterError::Refused { status: exit::RUNS_ALREADY, text })
 }

@@ -62,7 +62,7 @@ pub enum ExportError {
     )]
     PartOfCore { rank: u32, cpus: String },
     /// A mask table without a grid.
-    #[error("--plan=mom: a mask table is of a grid: give --domain FILE")]
+    #[error("--plan=mom: a mask table needs a grid: give --domain FILE")]
     NoDomain,
     /// Blocks that are no layout.
     #[error(

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::show::amount::counted;
+
 /// Lines that differ in nothing but numbers.
 #[derive(Debug, Default)]
 pub struct Repeats(BTreeMap<String, (String, u64)>);
@@ -19,7 +21,9 @@ impl Repeats {
     /// Summaries of the lines that were only counted.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         let more = self.0.values().filter(|(_, count)| *count > 1);
-        more.map(|(first, count)| format!("{} more times, but for numbers: {first}", count - 1))
+        more.map(|(first, count)| {
+            format!("{}: {first}", counted(count - 1, "similar message", "similar messages"))
+        })
     }
 }
 
@@ -34,6 +38,6 @@ mod tests {
             (0..2930).filter(|rank| repeats.is_first(&format!("rank {rank}: no file {rank}.out"))).count();
         assert!(repeats.is_first("another") && said == 1);
         let lines: Vec<_> = repeats.lines().collect();
-        assert_eq!(lines, ["2929 more times, but for numbers: rank 0: no file 0.out"]);
+        assert_eq!(lines, ["2929 similar messages: rank 0: no file 0.out"]);
     }
 }

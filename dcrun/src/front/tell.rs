@@ -71,7 +71,7 @@ impl Front {
         if epoch > 1 {
             let total = self.record.subtasks.len();
             self.say_if_not_quiet(format!(
-                "going on with {}: {completed} of {total} subtasks are done",
+                "resuming {}: {completed} of {total} subtasks are done",
                 self.record.name
             ));
         }
@@ -244,11 +244,11 @@ impl Front {
         let running = job.all_running().len() as u64;
         let ranks = amount::plural(running, "rank", "ranks");
         let then = if job.durable().phase == JobPhase::Running {
-            "another one is started, and they start again"
+            "restarting the starter and its ranks"
         } else {
-            "no other is started"
+            "the starter is not restarted"
         };
-        self.say(format!("the starter (process {pid}) {how}, and {running} {ranks} with it; {then}"));
+        self.say(format!("the starter (process {pid}) {how}, which ended {running} {ranks}; {then}"));
         self.event(|| Event::StarterLost { pid });
     }
 

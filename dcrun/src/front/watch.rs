@@ -252,8 +252,9 @@ pub trait Driver {
             Wish::SaveAndEnd => super::limit::save_and_stop(self, StopReason::Signal(Signal::SIGTERM as u8)),
             Wish::KillNow => self.kill_now(),
             Wish::Pass(signal) => {
-                self.front()
-                    .tell_detail(|| format!("signal {}: the ranks get it", failure::signal_name(signal)));
+                self.front().tell_detail(|| {
+                    format!("signal {}: forwarded to the ranks", failure::signal_name(signal))
+                });
                 self.tell_and_signal(signal);
             }
             Wish::Hold => self.hold(),

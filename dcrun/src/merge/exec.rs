@@ -181,7 +181,9 @@ pub fn run(
             status: exit::SIGNAL_BASE.saturating_add(signal),
             text: format!("the command was killed by signal {signal}"),
         }),
-        None => Err(Failed { status: exit::DC_ERROR, text: "the command's end was not seen".to_owned() }),
+        None => {
+            Err(Failed { status: exit::DC_ERROR, text: "the command's exit status is unknown".to_owned() })
+        }
     }
 }
 

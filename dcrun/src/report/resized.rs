@@ -37,7 +37,8 @@ impl Resized {
         let line = |what: &str, raises: u64, most: String, later: Option<String>| {
             let raised = (raises > 0)
                 .then(|| format!("{} got more, up to {most}", counted(raises, "retry", "retries")));
-            let later = later.map(|later| format!("later subtasks got {later}, by what earlier ones took"));
+            let later =
+                later.map(|later| format!("later subtasks got {later}, based on what earlier ones used"));
             let parts: Vec<String> = raised.into_iter().chain(later).collect();
             (!parts.is_empty()).then(|| format!("{what}: {}", parts.join("; ")))
         };

@@ -101,7 +101,8 @@ pub enum RequestError {
     #[error("--merge {}: {what} is written as {formats}; merge into one of these and convert that", given.escape_debug())]
     MergeFormat { given: String, what: &'static str, formats: &'static str },
     #[error(
-        "--merge: '{}' is no name for a variable, which has letters, digits and '_', and begins with a letter",
+        "--merge: '{}' is not a valid name for a variable, which has letters, digits and '_', and begins \
+         with a letter",
         name.escape_debug()
     )]
     MergeVariable { name: String },
@@ -110,7 +111,7 @@ pub enum RequestError {
     PartialWithoutMerge,
     #[error("{0}")]
     Ticket(String),
-    #[error("--continue needs this dcrun to stay: leave out --detach")]
+    #[error("--continue needs dcrun to keep running: leave out --detach")]
     ContinueDetached,
     #[error("--partial is for jobs on one machine (--local)")]
     PartialInCluster,
@@ -180,7 +181,7 @@ pub enum RequestError {
     #[error("-K{}: give -K1 (the others are stopped, which is the default) or -K0 (they go on)", given.escape_debug())]
     Kill { given: String },
     /// `-K 1`, which srun does not take for `-K1` either.
-    #[error("-K {word}: the value stands at the letter: -K{word}; apart from it, {word} is the kernel")]
+    #[error("-K {word}: write -K{word} without a space, or {word} is taken as the kernel")]
     KillApart {
         /// What looks like the value.
         word: String,
@@ -194,11 +195,11 @@ pub enum RequestError {
     )]
     Signal { given: String },
     /// `--signal` without a time limit.
-    #[error("--signal comes before the time limit: give one with -t")]
+    #[error("--signal needs a time limit: give one with -t")]
     SignalWithoutLimit,
     /// `--signal` that would be due before the start.
     #[error(
-        "--signal is to come {seconds} s before the time limit, but the whole limit is no longer: give a longer -t, or fewer seconds, as in USR1@5"
+        "--signal is due {seconds} s before the time limit, but the limit is too short for that: give a longer -t, or fewer seconds, as in USR1@5"
     )]
     SignalBeforeStart { seconds: u64 },
     /// `DC_EXIT_ERROR` that is no status.
@@ -236,7 +237,7 @@ pub enum RequestError {
     NotThisHost { option: &'static str, host: String },
     /// More ranks than may be on the one node.
     #[error(
-        "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not go on one node then; leave one of the two out"
+        "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not fit on one node; leave one of the two out"
     )]
     PerNode {
         /// The most ranks on a node.
@@ -244,7 +245,8 @@ pub enum RequestError {
         ranks: u32,
     },
     /// Unknown columns, or columns without a name.
-    #[error("--columns {}: it is such as cells=ncells,name=id; name, cells, cores, mem and args can be renamed", given.escape_debug())]
+    #[error("--columns {}: wanted pairs such as cells=ncells,name=id; name, cells, cores, mem and args can \
+             be renamed", given.escape_debug())]
     Columns { given: String },
     /// A program beside a list of commands.
     #[error("--commands takes no KERNEL: each line of the list is a command of its own")]

@@ -27,7 +27,7 @@ impl Run {
         if is_partial {
             self.merge_partial();
         } else if self.job.spec().has_merge() && self.front.tally.failed > 0 {
-            self.front.say_if_not_quiet("--partial merges what there is, also with --resume");
+            self.front.say_if_not_quiet("--partial merges the available results, also with --resume");
         }
         if let Some(link) = &mut self.link {
             link.say_bye();
@@ -51,7 +51,7 @@ impl Run {
         let status = self.front.last_status(status);
         self.front.tell_report();
         self.front.tell_end(status, keeps);
-        let resume = format!("go on with: dcrun --resume {}", quoted(self.dir.path()));
+        let resume = format!("resume with: dcrun --resume {}", quoted(self.dir.path()));
         if is_stuck {
             // The console waits for a reader.
             words::say_if_read("not all output was read, and the rest is lost");
@@ -175,7 +175,7 @@ fn remove(spool: Spool, console: &Console) {
     match spool.remove() {
         Ok(removed) => {
             for left in removed.left {
-                console.say(format!("{} is not dc's, and is left", shown(&left)));
+                console.say(format!("did not remove {}: dc did not create it", shown(&left)));
             }
         }
         Err(error) => console.say(format!("{error}; {} can be removed", shown(&path))),

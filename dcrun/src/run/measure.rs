@@ -69,7 +69,7 @@ impl Run {
     /// Keeps what this run has taught of its kernel. Only a hint: a failure to keep it is ignored.
     pub(super) fn keep_taught(&self) {
         if let Err(error) = self.learning.keep(self.job.taught(), self.front.account.core_ns()) {
-            self.front.tell_detail(|| format!("what this run took is not kept for predictions: {error}"));
+            self.front.tell_detail(|| format!("cannot save this run's timings for predictions: {error}"));
         }
     }
 }

@@ -47,13 +47,13 @@ impl Run {
                 }
             }
             Notice::Journal(journal::Told::Full(error)) => {
-                self.front
-                    .console
-                    .say(format!("{error}; the job is stopped, and can be gone on with when there is room"));
+                self.front.console.say(format!("{error}; the job is stopped: free disk space, then resume"));
                 self.events.push_back(Event::Stop { reason: StopReason::Error });
             }
             Notice::Journal(journal::Told::Failed(error)) => {
-                self.front.say(format!("the journal: {error}; the job is stopped, nothing later counts"));
+                self.front.say(format!(
+                    "the journal: {error}; the job is stopped, and further progress is not recorded"
+                ));
                 self.journal_failed = true;
                 self.events.push_back(Event::Stop { reason: StopReason::Error });
             }
@@ -94,7 +94,7 @@ impl Run {
             if self.link.is_some() && self.starter_dies_ns.is_none() {
                 return self.kill_now();
             }
-            self.front.say("the job does not end; dcrun leaves");
+            self.front.say("the job did not stop in time; dcrun exits");
             self.finish = Some(exit::SIGNAL_BASE.saturating_add(signal));
             return;
         }
@@ -192,7 +192,7 @@ impl Run {
             Ok(allowed)
                 if !wanted.is_subset(&allowed) && wanted.is_subset(&self.job.spec().topology.cpus()) =>
             {
-                "the others have gone offline, or from the cpuset, since the start"
+                "the other CPUs went offline or left the cpuset since the start"
             }
             _ => "its kernel or MPI binds itself; --bind none leaves it alone",
         }
@@ -214,7 +214,7 @@ impl Run {
             self.front.say(format!("not all processes of the job could be ended: {error}"));
         }
         let how = match (closed, end) {
-            (Closed::Foreign(error), _) => format!("said what no starter says ({error})"),
+            (Closed::Foreign(error), _) => format!("sent an invalid message ({error})"),
             (Closed::Ended, Some(End::Signalled(signal))) => format!("was killed by signal {signal}"),
             (Closed::Ended, Some(End::Exited(status))) => format!("ended with status {status}"),
             (Closed::Ended, None) => "closed its socket".to_owned(),
@@ -312,8 +312,8 @@ fn refused_text(subtasks: &[SubtaskId]) -> String {
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let plural = if subtasks.len() > 1 { "s" } else { "" };
     format!(
-        "the result{plural} of subtask{plural} {}{more} will be computed again: mend the kernel, then resume, with --force if \
-         its file has changed",
+        "the result{plural} of subtask{plural} {}{more} will be computed again: fix the kernel, then \
+         resume, with --force if its file has changed",
         shown.join(", ")
     )
 }

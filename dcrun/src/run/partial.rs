@@ -39,7 +39,7 @@ impl Run {
     pub(super) fn merge_partial(&mut self) {
         let (there, missing) = self.halves();
         let all = there.len() + missing.len();
-        self.front.say(format!("{} of {all} results are there to be merged; missing are", there.len()));
+        self.front.say(format!("{} of {all} results can be merged; missing are", there.len()));
         missing.iter().take(TOLD_MAX).for_each(|part| self.front.say(self.missing(part.subtask)));
         if let Some(more) = missing.len().checked_sub(TOLD_MAX).filter(|more| *more > 0) {
             let dir = quoted(self.dir.path());
@@ -87,7 +87,7 @@ impl Run {
         let how = match entry.and_then(|entry| entry.last) {
             Some(last) if last.success() => "left no result".to_owned(),
             Some(last) => outcome(last),
-            None => "did not run to its end".to_owned(),
+            None => "did not finish".to_owned(),
         };
         let subtask = self.front.record.subtasks.get(id);
         let name = subtask.and_then(|subtask| subtask.name.as_deref());

@@ -89,8 +89,9 @@ impl Run {
             return false;
         };
         self.front.say(format!(
-            "the standard input of subtask {subtask} was longer than the {} bytes that are kept, and cannot be given \
-             again: DC_STDIN_KEEP keeps more, and a file (-i FILE or < FILE) needs no keeping",
+            "the standard input of subtask {subtask} was longer than the {} bytes that are kept, and \
+             cannot be given again: DC_STDIN_KEEP keeps more, and a file (-i FILE or < FILE) has no such \
+             limit",
             input.kept_bytes_max()
         ));
         let outcome = Outcome::NotLaunched { stage: LaunchStage::Input, errno: nix::libc::ENODATA };

@@ -19,7 +19,7 @@ pub enum ClusterError {
         why: BadPlace,
     },
     /// An invalid number of an allocation.
-    #[error("DC_ALLOCATION={}: no number of a batch job; unset it to use the whole cluster", given.escape_debug())]
+    #[error("DC_ALLOCATION={}: not a batch job's number; unset it to use the whole cluster", given.escape_debug())]
     Allocation { given: String },
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -34,7 +34,7 @@ pub enum ClusterError {
         source: PeersError,
     },
     /// This user's key cannot be made, or recorded.
-    #[error("nodes on other hosts know a user by a key, and this user has none: {0}")]
+    #[error("this user has no key, which nodes on other hosts require: {0}")]
     Enrol(String),
     /// The socket of a scheduler of this host.
     #[error("the scheduler: {0}")]
@@ -52,7 +52,7 @@ pub enum ClusterError {
     #[error("the scheduler at {place} does not answer")]
     Silent { place: String },
     /// A message that cannot be sent.
-    #[error("the scheduler at {place} cannot be sent that: {source}")]
+    #[error("cannot send the request to the scheduler at {place}: {source}")]
     Send { place: String, source: SendError },
     /// A request with something that no scheduler accepts.
     #[error(
@@ -64,7 +64,7 @@ pub enum ClusterError {
         source: DecodeError,
     },
     /// An invalid message from the scheduler.
-    #[error("the scheduler at {place} said something that {source}")]
+    #[error("the scheduler at {place} sent a message that {source}")]
     Foreign {
         place: String,
         /// What is wrong with it.
@@ -84,7 +84,7 @@ pub enum ClusterError {
     )]
     TooLong { bytes: usize, max: usize },
     /// The scheduler's records of the job contradict each other.
-    #[error("what the scheduler at {place} says of the job contradicts itself at decision {seq}")]
+    #[error("the scheduler at {place} sent an inconsistent job history, at decision {seq}")]
     Contradiction { place: String, seq: u64 },
     /// A signal came before the job was accepted.
     #[error("signal {0}: the job was not submitted")]

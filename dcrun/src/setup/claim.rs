@@ -55,7 +55,7 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surrounding
     let claims = match Claims::of_host() {
         Ok(claims) => claims,
         Err(error) => {
-            claimed.details.push(format!("other dcruns of this host are not seen: {error}"));
+            claimed.details.push(format!("cannot see which CPUs other dcruns of this host use: {error}"));
             return claimed;
         }
     };
@@ -68,7 +68,8 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surrounding
         Ok(seen) => {
             claimed.neighbours = seen.neighbours;
             let foreign = seen.foreign.iter().take(3).map(|name| name.escape_debug().to_string());
-            let foreign = foreign.map(|name| format!("{place}/{name} is no claim; it is ignored"));
+            let foreign =
+                foreign.map(|name| format!("{place}/{name} is not a valid CPU claim file; it is ignored"));
             claimed.details.extend(foreign);
         }
         Err(error) => claimed.details.push(format!("{place} cannot be read: {error}")),
@@ -85,7 +86,9 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surrounding
         let cpus = if is_bound { claimed.says.cpus.clone() } else { CpuSet::new() };
         match claims.claim(&Says { cpus, ..claimed.says.clone() }) {
             Ok(claim) => claimed._claim = Some(claim),
-            Err(error) => claimed.details.push(format!("{place}: no claim could be made: {error}")),
+            Err(error) => {
+                claimed.details.push(format!("{place}: cannot record which CPUs this job uses: {error}"))
+            }
         }
     }
     claimed

@@ -58,7 +58,7 @@ pub(super) fn follow(
     };
     check_kernel(record, false)?;
     record.subtasks = recut(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
-        refuse("it would have too many subtasks: remove the job's directory to cut it anew")
+        refuse("it would have too many subtasks: remove the job's directory to split the domain again")
     })?;
     let last_seq = replay.records.last().map_or(0, |(seq, _)| *seq);
     let mut versions = versions(&found.domain, &record.subtasks, last_seq);
@@ -72,7 +72,8 @@ pub(super) fn follow(
     record.domain =
         Some(DomainIdentity { blocks: Some(Blocks { tile: blocks.tile, versions }), ..found.identity() });
     // A rank of a killed run could still write a checkpoint of its old block.
-    dcd::sweep::sweep_job(record.uuid).map_err(SetupError::system("end what the job's last run left"))?;
+    dcd::sweep::sweep_job(record.uuid)
+        .map_err(SetupError::system("kill the processes left by the job's last run"))?;
     spool.revise(record, &changed, replay)?;
     Ok(Some(format!(
         "{} has changed in {} of {}; the work on the others is kept",

@@ -45,7 +45,8 @@ pub enum SetupError {
     Domain { path: PathBuf, source: DomainError },
     /// A domain from a pipe, for other hosts.
     #[error(
-        "--domain {}: this is no regular file, and nodes cannot read it: write it into a file that they see",
+        "--domain {}: this is not a regular file, and nodes cannot read it: write it into a file that they \
+         see",
         shown(path)
     )]
     PipedDomain { path: PathBuf },
@@ -71,11 +72,11 @@ pub enum SetupError {
     )]
     NoJobHere { dir: PathBuf, purpose: &'static str },
     /// A report of a job of which no attempt has ended.
-    #[error("{} tells of no attempt that has ended: there is nothing to report yet", shown(dir))]
+    #[error("{} has no finished attempt: there is nothing to report yet", shown(dir))]
     NothingToReport { dir: PathBuf },
     /// A report of a job that was run by a dc that kept no times.
     #[error(
-        "{} keeps no times: an older dc ran it; what is gone on with by this one is measured",
+        "{} has no timings: an older dc ran it; only work resumed with this version is measured",
         shown(dir)
     )]
     NoTimes { dir: PathBuf },
@@ -136,7 +137,7 @@ pub enum SetupError {
     #[error(transparent)]
     Fit(#[from] FitError),
     /// `--mem-per-cpu` times the cores overflows.
-    #[error("--mem-per-cpu: a subtask's cores together need more memory than can be counted")]
+    #[error("--mem-per-cpu: a subtask's cores together need too much memory (overflow)")]
     MemoryOverflow,
     /// Arguments that no process could be given.
     #[error(
@@ -147,7 +148,7 @@ pub enum SetupError {
     #[error("-D {}: {source}", shown(path))]
     Directory { path: PathBuf, source: io::Error },
     /// dcrun's own working directory is gone.
-    #[error("the working directory cannot be told: {0}; go to another one")]
+    #[error("cannot determine the working directory: {0}; change to another one")]
     NoDirectory(#[source] io::Error),
     /// The merged file could not be put where it should go.
     #[error("--merge into {}: {why}", shown(target))]
@@ -156,10 +157,13 @@ pub enum SetupError {
     #[error("--json={}: {source}", shown(path))]
     Events { path: PathBuf, source: io::Error },
     /// Nowhere to keep the job's files.
-    #[error("neither XDG_STATE_HOME nor HOME is set: say with --spool DIR where the job's files are to be")]
+    #[error(
+        "neither XDG_STATE_HOME nor HOME is set: choose a directory for the job's files with --spool \
+             DIR"
+    )]
     NoHome,
     /// The directory above the job's cannot be made.
-    #[error("{0}; say with --spool DIR where the job's files are to be")]
+    #[error("{0}; choose a directory for the job's files with --spool DIR")]
     StateDirectory(#[source] FileError),
     #[error(transparent)]
     Spool(#[from] SpoolError),
@@ -172,11 +176,11 @@ pub enum SetupError {
     #[error("cannot {what}: {source}")]
     System { what: &'static str, source: io::Error },
     /// A resume of another user's job.
-    #[error("{} is a job of user {}: only that user can go on with it", shown(dir), shown(owner))]
+    #[error("{} is a job of user {}: only that user can resume it", shown(dir), shown(owner))]
     NotOwner { dir: PathBuf, owner: String },
     /// The kernel of a resumed job is another one now.
     #[error(
-        "the kernel {} has changed since the job was started: results would not belong together; --force goes on all the same",
+        "the kernel {} has changed since the job was started: results could be inconsistent; --force resumes anyway",
         shown(path)
     )]
     KernelChanged { path: PathBuf },
@@ -189,7 +193,7 @@ pub enum SetupError {
     /// A fill value for a job that merges no grid.
     #[error("--fill: this job merges no grid; leave it out")]
     NoGrid,
-    #[error("{}: {error}; dcspool dump shows it, the job must be started anew", shown(dir))]
+    #[error("{}: {error}; dcspool dump shows it, the job must be started from scratch", shown(dir))]
     Replay { dir: PathBuf, error: ReplayError },
 }
 

@@ -38,7 +38,7 @@ pub enum KernelError {
     },
     /// A script with the line ends of Windows.
     #[error(
-        "{path}: its lines end with a carriage return, as on Windows, so that {interpreter} is not found; mend it with sed -i 's/\\r$//' {path}"
+        "{path}: its lines end with a carriage return, as on Windows, so that {interpreter} is not found; fix it with sed -i 's/\\r$//' {path}"
     )]
     LineEnds {
         /// The path, escaped.

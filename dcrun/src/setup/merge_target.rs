@@ -67,10 +67,10 @@ fn check_one(target: &MergeTarget) -> Result<bool, String> {
         return check_file(path).map(|()| false);
     }
     if target.kind.is_grid() {
-        return Err("this is no regular file, as a grid needs it".to_owned());
+        return Err("a grid can only be written to a regular file".to_owned());
     }
     if target.kind.is_reduction() {
-        return Err("this is no regular file, as an array needs it".to_owned());
+        return Err("an array can only be written to a regular file".to_owned());
     }
     match kind {
         None => Err("there is no such open file".to_owned()),
@@ -79,7 +79,7 @@ fn check_one(target: &MergeTarget) -> Result<bool, String> {
         Some(kind) if is_stream(kind) => access(path, AccessFlags::W_OK)
             .map(|()| true)
             .map_err(|errno| format!("it cannot be written: {}", errno.desc())),
-        Some(_) => Err("this is no file, pipe or terminal".to_owned()),
+        Some(_) => Err("this is not a file, pipe or terminal".to_owned()),
     }
 }
 

@@ -273,7 +273,7 @@ fn reading(job: &NewJob, made: &Made) -> Option<String> {
     let (id, subtask) = all.find(|(_, subtask)| is_list && subtask.cores != job.options.cores)?;
     let arguments = subtask.args.iter().filter(|entry| matches!((*entry).into(), Entry::Argument(_)));
     Some(format!(
-        "subtask {} is read as {}, {} and {}; in a plain list an argument that is a number is quoted",
+        "subtask {} is read as {}, {} and {}; in a plain list an argument that is a number must be quoted",
         subtask.shown(id),
         counted(subtask.cells, "cell", "cells"),
         counted(subtask.cores.into(), "core", "cores"),
@@ -371,14 +371,12 @@ fn inherited(environment: &Environment, topology: &dc_model::Topology) -> Vec<St
     for (system, name) in around {
         if let Some(job) = value(name) {
             let job = job.to_string_lossy().escape_debug().to_string();
-            lines.push(format!(
-                "inside job {job} of {system}; its variables about CPUs count for nothing here"
-            ));
+            lines.push(format!("inside job {job} of {system}; its CPU variables are ignored"));
         }
     }
     if !environment.stripped.is_empty() {
         let names = environment.stripped.join(", ");
-        lines.push(format!("left out of the ranks' environment, as an outer job's: {names}"));
+        lines.push(format!("variables of the outer job, removed from the ranks' environment: {names}"));
     }
     lines
 }
@@ -405,7 +403,7 @@ pub(super) fn options(
 pub(super) fn uuid() -> Result<JobUuid, SetupError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
-        .map_err(|e| SetupError::System { what: "draw a job's number", source: std::io::Error::other(e) })?;
+        .map_err(|e| SetupError::System { what: "generate a job id", source: std::io::Error::other(e) })?;
     Ok(JobUuid(bytes))
 }
 

@@ -58,7 +58,8 @@ pub fn resume(
     let stdin_kept_bytes = stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?;
     let stdin_missed = stdin::is_missed(&record, &input);
     // Ranks of a killed run may still be dying, or have escaped their starter's end.
-    dcd::sweep::sweep_job(record.uuid).map_err(SetupError::system("end what the job's last run left"))?;
+    dcd::sweep::sweep_job(record.uuid)
+        .map_err(SetupError::system("kill the processes left by the job's last run"))?;
     let crew = machine.crew(record.options.ranks, record.uuid)?;
     let writer = spool.next_epoch(&replay)?;
     let inputs = inputs(&record, view, launcher.as_ref(), input);
@@ -236,7 +237,7 @@ pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<Dom
     let path = identity.file.path.clone();
     let changed = |remedy| SetupError::DomainChanged { path: path.clone(), remedy };
     if !dc_spool::hash::identify(&path).map_err(SpoolError::File)?.same_content(&identity.file) && !force {
-        return Err(changed("--force goes on all the same"));
+        return Err(changed("--force resumes anyway"));
     }
     let meaning = match identity.kind {
         DomainKind::Mask => Meaning::Mask,
@@ -247,7 +248,7 @@ pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<Dom
         .map_err(SetupError::Request)?;
     let found = work::read_domain(&path, meaning, selection)?;
     if (found.domain.nx(), found.domain.ny()) != (identity.nx, identity.ny) {
-        return Err(changed("its grid has another shape now: put it back"));
+        return Err(changed("its grid has another shape now: restore the original file"));
     }
     Ok(Some(found))
 }

@@ -197,7 +197,7 @@ fn in_pieces(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
 }
 
 /// How to ask for fewer cores; a number in a list's third column may be meant as an argument.
-const IN_LIST: &str = "-c or in the list, where an argument that is a number is quoted";
+const IN_LIST: &str = "-c or in the list, where an argument that is a number must be quoted";
 
 /// The bytes of a list, and its name.
 fn read_list(file: &Path, cwd: &Path) -> Result<(PathBuf, Vec<u8>), SetupError> {

@@ -62,7 +62,7 @@ fn how(f: &Failure) -> String {
         let how = outcome(f.outcome);
         return match (f.outcome, f.memory_short) {
             (Outcome::Signalled(_), true) => {
-                format!("{how} (the kernel killed something on this node for want of memory meanwhile)")
+                format!("{how} (the Linux out-of-memory killer ran on this node meanwhile)")
             }
             _ => how,
         };
@@ -88,7 +88,7 @@ pub fn outcome(outcome: Outcome) -> String {
     };
     let killed = format!("killed by signal {}{limit}", signal_name(signal));
     match outcome {
-        Outcome::Exited(_) => format!("{outcome}, as of a shell whose command was {killed}"),
+        Outcome::Exited(_) => format!("{outcome}, which a shell returns when its command was {killed}"),
         _ => killed,
     }
 }
@@ -104,9 +104,9 @@ pub fn signal_name(signal: u8) -> String {
 
 fn then(then: Then) -> String {
     match then {
-        Then::Restart(NextStart::From(from)) => format!("goes on from {from}"),
+        Then::Restart(NextStart::From(from)) => format!("resumes from {from}"),
         Then::Restart(NextStart::OlderThan(before)) => {
-            format!("goes on from a checkpoint before {before}, from which it failed twice")
+            format!("resumes from a checkpoint before {before}, from which it failed twice")
         }
         Then::Restart(NextStart::Beginning) => "starts again from the beginning".to_owned(),
         Then::NoRestartsLeft(0) => "not started again (--restarts 0)".to_owned(),
@@ -124,7 +124,7 @@ fn then(then: Then) -> String {
 pub fn whose_status(status: u8, rank: Rank) -> Option<String> {
     (124..=127)
         .contains(&status)
-        .then(|| format!("status {status} is the kernel's own, of rank {rank}; not dcrun's"))
+        .then(|| format!("status {status} comes from the kernel (rank {rank}), not from dcrun"))
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
         let cases = [
             (
                 failure(Outcome::Signalled(9), Then::Restart(NextStart::From(from))),
-                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL); goes on from step 40 of attempt 1",
+                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL); resumes from step 40 of attempt 1",
             ),
             (
                 Failure {
@@ -169,16 +169,16 @@ mod tests {
             ),
             (
                 failure(Outcome::Signalled(11), Then::Restart(NextStart::OlderThan(from))),
-                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 11 (SIGSEGV); goes on from a checkpoint before step \
-                 40 of attempt 1, from which it failed twice",
+                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 11 (SIGSEGV); resumes from a \
+                 checkpoint before step 40 of attempt 1, from which it failed twice",
             ),
             (
                 Failure {
                     memory_short: true,
                     ..failure(Outcome::Signalled(9), Then::Restart(NextStart::Beginning))
                 },
-                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL) (the kernel killed something on this \
-                 node for want of memory meanwhile); starts again from the beginning",
+                "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL) (the Linux out-of-memory killer \
+                 ran on this node meanwhile); starts again from the beginning",
             ),
             (
                 failure(Outcome::OutOfMemory, Then::NotAsked(RestartOn::NONE)),
@@ -186,8 +186,8 @@ mod tests {
             ),
             (
                 failure(Outcome::Exited(139), Then::Restart(NextStart::Beginning)),
-                "rank 3 (subtask 7, attempt 2) on n1: exit status 139, as of a shell whose command was killed by signal 11 \
-                 (SIGSEGV); starts again from the beginning",
+                "rank 3 (subtask 7, attempt 2) on n1: exit status 139, which a shell returns when its \
+                 command was killed by signal 11 (SIGSEGV); starts again from the beginning",
             ),
             (
                 failure(Outcome::Signalled(11), Then::NoRestartsLeft(3)),

@@ -16,7 +16,7 @@ fn past(predicted_ns: u64, limit_ns: Option<u64>, slurm_left_s: Option<u64>) -> 
     let (limit_ns, name) = own.into_iter().chain(slurm).min()?;
     (predicted_ns > limit_ns).then(|| {
         format!(
-            "predicted to take {}, but {name} comes after {}; dcrun --resume then goes on",
+            "predicted to take {}, but {name} comes after {}; dcrun --resume then continues the job",
             duration(predicted_ns),
             duration(limit_ns)
         )

@@ -161,7 +161,7 @@ fn in_time(forecast: &Forecast) -> String {
     };
     let dearest = forecast.subtask_ns.iter().copied().max().unwrap_or(0);
     format!(
-        "predicted {}, {:.5} core-hours, the dearest subtask {}: from {} {} of this kernel{whose}, the last {}",
+        "predicted {}, {:.5} core-hours, the longest subtask {}: from {} {} of this kernel{whose}, the last {}",
         measured(forecast.makespan_ns),
         forecast.core_ns as f64 / 3.6e12,
         measured(dearest),

@@ -105,19 +105,23 @@ fn of_slowest(subtasks: &Subtasks, slowest: &Slowest, host: &dyn Fn(u32) -> Stri
         ratio(u64::try_from(per_mille).unwrap_or(u64::MAX))
     });
     let why = match (slowest.why, own, slowest.core_per_mille) {
-        (Why::Cells, Some(own), _) => format!("{own} times what its cells take elsewhere: as it should be"),
+        (Why::Cells, Some(own), _) => format!("{own} times the usual time for its cells: as it should be"),
         (Why::Core, Some(own), Some(core)) => format!(
-            "{own} times what its cells take elsewhere: its core was slow, others there took {} times theirs",
+            "{own} times the usual time for its cells: its core was slow (others on that core: {} times)",
             ratio(core)
         ),
         (Why::Subtask, Some(own), Some(core)) => format!(
-            "{own} times what its cells take elsewhere: it is dear itself, others on its core took {} times theirs",
+            "{own} times the usual time for its cells: the subtask is slow, not its core (others on that \
+             core: {} times)",
             ratio(core)
         ),
         (Why::Alone, Some(own), _) => {
-            format!("{own} times what its cells take elsewhere; it or its core: no other ran there")
+            format!(
+                "{own} times the usual time for its cells: cause unknown, no other subtask ran on its \
+                     core"
+            )
         }
-        _ => "too few others to tell why".to_owned(),
+        _ => "too few other subtasks to tell why".to_owned(),
     };
     let place = match slowest.place {
         Place::Cpu { node: 0, cpu } => format!("CPU {cpu}"),
@@ -239,13 +243,16 @@ mod tests {
             [
                 "took 12.300 s in 2 runs, nothing was predicted; balance 1.007 in cells, 1.031 in time; efficiency 97.1 % of 1 core (of 48)",
                 "0.15917 core-hours; work lost: 3.000 s of 2 attempts (1 restart), 1 of them not measured",
-                "slowest: subtask 0 tile, 4.000 s on CPU 3: 2.00 times what its cells take elsewhere: its core was slow, others there took 1.90 times theirs",
+                "slowest: subtask 0 tile, 4.000 s on CPU 3: 2.00 times the usual time for its cells: its core was slow (others on that core: 1.90 times)",
             ]
         );
         let why = |why| of_slowest(&subtasks, &Slowest { why, ..report.slowest.unwrap() }, &name);
-        assert!(why(Why::Subtask).ends_with("it is dear itself, others on its core took 1.90 times theirs"));
-        assert!(why(Why::Alone).ends_with("it or its core: no other ran there"));
+        assert!(
+            why(Why::Subtask)
+                .ends_with("the subtask is slow, not its core (others on that core: 1.90 times)")
+        );
+        assert!(why(Why::Alone).ends_with(": cause unknown, no other subtask ran on its core"));
         assert!(why(Why::Cells).ends_with("as it should be"));
-        assert!(why(Why::Unknown).ends_with("too few others to tell why"));
+        assert!(why(Why::Unknown).ends_with("too few other subtasks to tell why"));
     }
 }

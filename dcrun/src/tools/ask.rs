@@ -42,8 +42,8 @@ impl SchedArgs {
         let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
         found.ok_or_else(|| {
             Failed::own(
-                "no scheduler is named: set DC_SCHED, say --sched ADDRESS, or have a dc.toml with [scheduler], \
-                 see dc.toml(5)"
+                "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
+                 [scheduler], see dc.toml(5)"
                     .to_owned(),
             )
         })

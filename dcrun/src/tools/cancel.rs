@@ -22,16 +22,16 @@ pub struct Cli {
     /// Jobs, by their numbers; tasks of an array, as 7_3 or 7_[3-9]; with -s also one subtask, as 7.12
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
-    /// Jobs of these users alone
+    /// Only jobs of these users
     #[arg(short, long, value_name = "USERS")]
     user: Option<String>,
-    /// Jobs of the user who asks alone
+    /// Only your own jobs
     #[arg(long)]
     me: bool,
-    /// Jobs of this name alone
+    /// Only jobs of this name
     #[arg(short, long, value_name = "NAME")]
     name: Option<String>,
-    /// Jobs in these states alone: waiting, running, stopping, merging
+    /// Only jobs in these states: waiting, running, stopping, merging
     #[arg(short = 't', long, value_name = "STATES")]
     state: Option<String>,
     /// Send this signal to the first process of each rank, and let the jobs go on
@@ -111,7 +111,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     done.lines.iter().try_for_each(|line| said.line(line))?;
     done.not.iter().try_for_each(|(why, jobs)| said.complain(&why.line(jobs)))?;
     if done.lines.is_empty() && done.not.is_empty() {
-        said.complain("no job is such: nothing was done")?;
+        said.complain("no job matches: nothing was done")?;
         return Ok(NOT_ALL);
     }
     Ok(if done.not.is_empty() { 0 } else { NOT_ALL })
@@ -123,7 +123,7 @@ type Target = (u64, Option<SubtaskId>);
 /// `7`, or `7.12`.
 fn target(given: &str) -> Result<Target, Failed> {
     let Some((job, subtask)) = given.split_once('.') else { return Ok((filter::job(given)?, None)) };
-    let subtask = subtask.parse().map_err(|_| Failed::own(format!("{} is no subtask", shown(given))))?;
+    let subtask = subtask.parse().map_err(|_| Failed::own(format!("{} is not a subtask", shown(given))))?;
     Ok((filter::job(job)?, Some(SubtaskId(subtask))))
 }
 

@@ -29,7 +29,7 @@ enum Command {
         /// Such as n[1-4],n9
         #[arg(required = true, value_name = "NODES")]
         nodes: Vec<String>,
-        /// Why, for people
+        /// The reason, as free text
         #[arg(short, long, value_name = "TEXT", default_value = "")]
         reason: String,
     },
@@ -41,27 +41,27 @@ enum Command {
     },
     /// Take nodes that are gone for good out of all lists
     Forget(Forget),
-    /// Say why a job waits, or a node is as it is
+    /// Explain why a job waits, or a node's state
     Explain {
         /// A job's number or uuid, or the name of a node or a provider
         #[arg(required = true, value_name = "JOB|NODE")]
         what: Vec<String>,
     },
-    /// Keep jobs that wait from beginning
+    /// Keep waiting jobs from starting
     Hold {
-        /// Numbers of jobs
+        /// Job numbers
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
     /// Let held jobs begin
     Release {
-        /// Numbers of jobs
+        /// Job numbers
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// Stop what runs of jobs, and let them wait again
+    /// Stop jobs and put them back into the queue
     Requeue {
-        /// Numbers of jobs
+        /// Job numbers
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
         /// Hold them too
@@ -70,7 +70,7 @@ enum Command {
     },
     /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME queue=NAME account=NAME
     Update {
-        /// Numbers of jobs, with commas between
+        /// Job numbers, with commas between
         #[arg(value_name = "JOBS")]
         jobs: String,
         #[arg(required = true, value_name = "KEY=VALUE")]

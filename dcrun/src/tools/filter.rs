@@ -28,7 +28,7 @@ pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<
         let lower = word.to_ascii_lowercase();
         if !known.contains(&lower.as_str()) {
             return Err(Failed::own(format!(
-                "{} is no state of a {kind}; there are: {}",
+                "{} is not a {kind} state; there are: {}",
                 shown(word),
                 known.join(", ")
             )));
@@ -69,7 +69,7 @@ pub(super) fn jobs(given: &str) -> Result<Vec<u64>, Failed> {
 
 pub(super) fn job(given: &str) -> Result<u64, Failed> {
     let hint = if given.contains('_') { "; dcacct -j shows single tasks of an array" } else { "" };
-    given.parse().map_err(|_| Failed::own(format!("{} is no job's number{hint}", shown(given))))
+    given.parse().map_err(|_| Failed::own(format!("{} is not a job number{hint}", shown(given))))
 }
 
 /// Splits a list at the commas outside of brackets.

@@ -30,13 +30,13 @@ const STATES: [NodeState; 7] = [
     after_help = "See dcinfo(1)."
 )]
 pub struct Cli {
-    /// These nodes alone, such as n[1-4],n9
+    /// Only these nodes, such as n[1-4],n9
     #[arg(short, long, value_name = "NODES")]
     nodes: Option<String>,
-    /// Nodes in these states alone: up, draining, drained, suspect, lost, requested, on-demand
+    /// Only nodes in these states: up, draining, drained, suspect, lost, requested, on-demand
     #[arg(short = 't', long, value_name = "STATES")]
     states: Option<String>,
-    /// A line for each node; as it always is
+    /// One line for each node (always on)
     #[arg(short = 'N', long = "Node")]
     each: bool,
     /// More columns

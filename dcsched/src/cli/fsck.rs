@@ -10,7 +10,7 @@ const DAMAGED: u8 = 1;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Take away what was never acknowledged, and move damaged snapshots that are not needed aside
+    /// Remove uncommitted records, and move damaged snapshots that are not needed aside
     #[arg(long)]
     repair: bool,
     /// The state directory
@@ -25,7 +25,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     if report.damage.is_some() {
         if args.repair {
             out.flush()?;
-            say("nothing was changed: what was acknowledged cannot be repaired, only restored from a copy");
+            say("nothing was changed: committed records cannot be repaired, only restored from a backup");
         }
         return Ok(DAMAGED);
     }

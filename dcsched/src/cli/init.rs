@@ -58,7 +58,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
 fn store(place: &Place) -> Result<ClusterUuid, Failed> {
     match dcsched_store::init(&place.state) {
         Err(StoreError::Made { .. }) if !place.key.exists() || !place.peers.exists() => {
-            say(&format!("{} is there already: its key and peers file are made", shown(&place.state)));
+            say(&format!("{} already exists: creating its key and peers file", shown(&place.state)));
             Ok(dcsched_store::identity(&Dir::open(&place.state)?)?)
         }
         other => Ok(other?),

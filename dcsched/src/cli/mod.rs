@@ -35,7 +35,7 @@ const NAME: &str = "dcsched";
     args_conflicts_with_subcommands = true
 )]
 pub struct Cli {
-    /// Read dc.toml, this one or the one that is found, print what is in force, and do nothing else
+    /// Check this dc.toml or the default one, print the effective settings, and exit
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     check_config: Option<Option<PathBuf>>,
     #[command(subcommand)]
@@ -48,13 +48,13 @@ pub struct Cli {
 enum Command {
     /// Run the daemon, as dcsched without a command does
     Run(run::Args),
-    /// Move bytes between commands and nodes that they cannot reach, for streams.relay of dc.toml
+    /// Relay traffic between commands and nodes that they cannot reach, for streams.relay of dc.toml
     Relay(relay::Args),
     /// Vouch for the users of this host, a login node, so that they need no keys of their own making
     Vouch(vouch::Args),
     /// Make a state directory, a key and a peers file, for a new cluster
     Init(init::Args),
-    /// Write state, books, keys and configuration to an archive; the scheduler may be running
+    /// Write state, accounting database, keys and configuration to an archive; the scheduler may be running
     Backup(backup::Args),
     /// Make a state directory from a backup, or repair one that was copied back
     Restore(restore::Args),
@@ -66,11 +66,11 @@ enum Command {
     Simulate(simulate::Args),
     /// Trust a key: write its line into the peers file
     Trust(trust::TrustArgs),
-    /// Trust a key no longer
+    /// Revoke a key
     Untrust(trust::UntrustArgs),
     /// List whose keys are trusted
     Peers(trust::PeersArgs),
-    /// Make a join token, by which a node or client comes into the peers file
+    /// Make a token with which a node or client joins the cluster
     Token(token::Args),
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// Raw arguments of every command that looks at who is who.
 #[derive(clap::Args, Debug)]
 pub struct PlaceArgs {
-    /// The file to read in the place of the dc.toml that is found
+    /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The scheduler's state directory, with its key, peers and tokens in it; no dc.toml is read then

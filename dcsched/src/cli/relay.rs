@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// The configuration, instead of the one that is found
+    /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Listen there instead of at streams.relay of dc.toml, which commands connect to; *:PORT is every address

@@ -11,7 +11,7 @@ const LOG_VARIABLE: &str = "DC_LOG";
 
 #[derive(clap::Args, Debug, Default)]
 pub struct Args {
-    /// The configuration, instead of the one that is found
+    /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 }

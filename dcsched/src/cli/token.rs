@@ -10,10 +10,10 @@ use std::io::Write;
 pub struct Args {
     #[command(flatten)]
     place: PlaceArgs,
-    /// What the joiner becomes: node or client
+    /// The role that the token grants: node or client
     #[arg(long, value_name = "ROLE", default_value = "node")]
     role: String,
-    /// The user for whom a client that joins by it speaks, or whose jobs alone a node may run
+    /// The user that the client acts as, or the only user whose jobs the node may run
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
     /// How long it can be used, such as 30m, 1h or 2d
@@ -29,7 +29,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let place = args.place.place()?;
     let (role, owner) = (trust::role(&args.role)?, args.owner.as_deref().map(trust::name).transpose()?);
     if role == dc_link::Role::Submit {
-        let why = "no token is made for a host that vouches for others: on that host dcd keygen --submit says how its key is trusted";
+        let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
         return Err(Failed::own(why));
     }
     trust::check_owner(&place, role, owner.as_ref())?;
@@ -45,7 +45,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     writeln!(out)?;
     out.flush()?;
     let client = if role == dc_link::Role::Client { " --client" } else { "" };
-    say(&format!("valid once, until {expires}; keep it secret: the first user of it joins the cluster"));
+    say(&format!("valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"));
     say(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
     if place.says.is_some_and(|says| !says.listens) {
         say("joining is not possible: dc.toml has no listen in [scheduler]");

@@ -13,16 +13,16 @@ use std::io::Write;
 pub struct TrustArgs {
     #[command(flatten)]
     place: PlaceArgs,
-    /// From when on the key is refused, such as 2027-01-31T12:00:00Z
+    /// When the key expires, such as 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     not_after: Option<String>,
-    /// The user whose key a client's is, or whose jobs alone a node may run
+    /// The user that the client acts as, or the only user whose jobs the node may run
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
     /// What the key is for: scheduler, node, client or submit
     #[arg(value_name = "ROLE")]
     role: String,
-    /// Its name: of a node as dcd calls itself
+    /// Its name; for a node, the name that its dcd uses
     #[arg(value_name = "NAME")]
     name: String,
     /// The key's fingerprint, as dcd keygen prints it
@@ -77,7 +77,7 @@ pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     };
     if let Ok(key) = KeyPair::read(&place.key) {
         let word = ClusterWord { cluster: peers.peers().cluster(), scheduler: key.fingerprint() };
-        say(&format!("{role} {name} learns of this cluster, there, by: dcd join{flag} {word}"));
+        say(&format!("next, on the host of {role} {name}: dcd join{flag} {word}"));
     }
     Ok(exit::OK)
 }
@@ -91,7 +91,7 @@ pub fn check_owner(place: &Place, role: Role, owner: Option<&Name>) -> Result<()
             "a node serves all users of this cluster (users = \"everyone\"): leave --owner out".to_owned()
         }
         (Role::Client, None) if everyone => {
-            "a client's key stands for a user of this cluster (users = \"everyone\"): say --owner USER"
+            "a client's key stands for a user of this cluster (users = \"everyone\"): give --owner USER"
                 .to_owned()
         }
         (Role::Client, Some(owner)) if everyone && !is_user(owner) => {

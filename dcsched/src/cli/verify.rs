@@ -28,7 +28,7 @@ pub fn verify(place: &Place) -> Result<Verified, Failed> {
     let booked = if exists(&place.books)? { dcsched_books::backup::check(&place.books) } else { Ok(0) };
     let booked = booked.map_err(|error| {
         Failed::own(format!(
-            "{}: {error}; repair the books with sqlite3, or move them away",
+            "{}: {error}; repair the accounting database with sqlite3, or move it away",
             shown(&place.books)
         ))
     })?;

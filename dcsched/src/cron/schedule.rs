@@ -41,7 +41,7 @@ impl Schedule {
         match parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(text) {
             Ok(cron) => Ok(Self::Fields(Box::new(cron), zone)),
             Err(error) => {
-                Err(format!("{} is no schedule (minute hour day month weekday): {error}", shown(text)))
+                Err(format!("{} is not a schedule (minute hour day month weekday): {error}", shown(text)))
             }
         }
     }

@@ -51,7 +51,8 @@ impl Daemon {
             Identity::Peer(peer) if peer.role == dc_link::Role::Node => {
                 if peer.owner.is_some() && !self.settings.one_user {
                     return Err(format!(
-                        "node {} may do one user's work alone, and this scheduler gives every node to all users",
+                        "node {} is restricted to one user (owner= in the peers file), and this scheduler \
+                         gives every node to all users",
                         peer.name
                     ));
                 }
@@ -95,7 +96,7 @@ impl Daemon {
         match nix::unistd::User::from_name(owner.as_str()) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
             Ok(None) => {
-                Err(format!("the key of {} is of user {owner}, whom this host does not know", peer.name))
+                Err(format!("the key of {} belongs to user {owner}, whom this host does not know", peer.name))
             }
             Err(errno) => Err(format!("user {owner} cannot be looked up: {}", errno.desc())),
         }
@@ -229,9 +230,12 @@ impl Daemon {
     /// Logs a refused connection, unless there are too many.
     pub(super) fn tell_turned_away(&mut self, from: &str, why: &str) {
         if let Some(left_out) = self.lines.next(clock::now()) {
-            let others =
-                if left_out > 0 { format!(" (and {left_out} others before)") } else { String::new() };
-            warn!(from, "turned away: {}{others}", shown(why));
+            let others = if left_out > 0 {
+                format!(" (and {left_out} earlier ones, not logged)")
+            } else {
+                String::new()
+            };
+            warn!(from, "refused a connection: {}{others}", shown(why));
         }
     }
 }

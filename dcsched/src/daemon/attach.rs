@@ -37,7 +37,8 @@ impl Daemon {
         let may_merge = authority::may(self.own_uid, party, Verb::Merge, Some(view.uid()));
         let (uuid, seq, status) = (view.uuid(), view.seq(), view.status());
         if after > seq {
-            let text = format!("job {id} has {seq} decisions, and the follower says that it has {after}");
+            let text =
+                format!("job {id} has {seq} decisions, and the attached client says that it has {after}");
             self.refuse(link, request, &text);
             return Ok(());
         }
@@ -130,7 +131,7 @@ impl Daemon {
         let may = authority::may(self.own_uid, party, Verb::Merge, owner);
         if may && self.followers.take_merged(link, id) {
             let event = event(id);
-            info!(job = id, ?event, "a merge is over");
+            info!(job = id, ?event, "a merge has ended");
             self.step(event)?;
         }
         Ok(())

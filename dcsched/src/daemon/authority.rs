@@ -53,7 +53,7 @@ impl Verb {
             Self::Merge => "merge this job",
             Self::Look => "look at this cluster",
             Self::Drain => "drain, resume or forget nodes",
-            Self::Reload => "have the configuration read again",
+            Self::Reload => "reload the configuration",
             Self::Register => "be a node of this cluster",
             Self::Enrol => "have this user's key recorded",
         }

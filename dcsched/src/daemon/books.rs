@@ -87,7 +87,7 @@ impl Books {
 }
 
 fn perform(path: &Path, work: Work) -> Done {
-    let failed = |verb, error| format!("cannot {verb} the books, {}: {error}", path.display());
+    let failed = |verb, error| format!("cannot {verb} the accounting database, {}: {error}", path.display());
     match work {
         Work::Write(entries) => {
             let written = database::write(path, with_users(&entries));
@@ -203,8 +203,8 @@ impl Daemon {
         let trouble = written.as_ref().err().cloned();
         match &trouble {
             _ if trouble == self.books.trouble => {}
-            Some(why) => warn!("{why}; the journal keeps ended jobs until that is mended"),
-            None => info!("the books are written again"),
+            Some(why) => warn!("{why}; the journal keeps ended jobs until that is fixed"),
+            None => info!("the accounting database is writable again"),
         }
         self.books.trouble = trouble;
         written.map_or(Ok(()), |count| self.note(Note::Booked { count }.encode()))

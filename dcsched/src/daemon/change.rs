@@ -65,7 +65,7 @@ impl Daemon {
             info!(job = id, uid = party.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
             lines.push(match (change.requeue, change.held) {
-                (true, _) => format!("job {id} is being stopped, and waits again"),
+                (true, _) => format!("job {id} is being stopped and requeued"),
                 (false, Some(_)) if is_held => format!("job {id} is held"),
                 (false, Some(_)) => format!("job {id} is released"),
                 (false, None) => format!("job {id} is changed"),

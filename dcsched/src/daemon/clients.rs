@@ -54,7 +54,7 @@ impl Daemon {
                 Side::Silent => it.side = Side::Client,
                 Side::Client => {}
                 Side::Registering(_) | Side::Node(..) => {
-                    return Ok(Err("a node sent what only commands send".to_owned()));
+                    return Ok(Err("a node sent a message that only clients may send".to_owned()));
                 }
             }
             it.party
@@ -190,10 +190,10 @@ impl Daemon {
         if id.is_none() {
             let text = match which {
                 WhichJob::Id(id) => {
-                    format!("no job has the number {id}: it was never there, or is forgotten")
+                    format!("no job has the number {id}: it never existed, or ended too long ago")
                 }
                 WhichJob::Uuid(uuid) => {
-                    format!("no job is called {uuid} here: it was never there, or is forgotten")
+                    format!("no job is called {uuid} here: it never existed, or ended too long ago")
                 }
             };
             self.refuse(link, request, &text);

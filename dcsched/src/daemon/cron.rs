@@ -25,7 +25,7 @@ const CLOCKS_APART_MS: u64 = 1000;
 
 fn check(table: &Table) -> Result<(), String> {
     if table.entries.len() > ENTRIES_MAX {
-        return Err(format!("the table has {} entries, of at most {ENTRIES_MAX}", table.entries.len()));
+        return Err(format!("the table has {} entries; the limit is {ENTRIES_MAX}", table.entries.len()));
     }
     table.entries.iter().try_for_each(|entry| {
         let wrong = |why: String| format!("line {}: {why}", entry.line);

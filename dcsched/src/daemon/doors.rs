@@ -194,7 +194,7 @@ impl TlsDoor {
             return Ok(());
         }
         self.trouble.clone_from(&trouble);
-        trouble.map_or(Ok(()), |error| Err(format!("the peers file stays as it was read: {error}")))
+        trouble.map_or(Ok(()), |error| Err(format!("the peers file was not reloaded: {error}")))
     }
 
     /// The peers, if they have changed or a key has expired since the last call.

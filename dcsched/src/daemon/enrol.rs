@@ -92,7 +92,7 @@ impl Daemon {
 fn user_of(party: Party, named: &str) -> Result<User, String> {
     let (found, who) = match party {
         Party::Submit | Party::Node => (User::from_name(named), format!("user {}", shown(named))),
-        _ if !named.is_empty() => return Err("only a submit host speaks for other users".to_owned()),
+        _ if !named.is_empty() => return Err("only a submit host may act for other users".to_owned()),
         _ => {
             let uid = party.uid().ok_or("a node has no user")?;
             (User::from_uid(Uid::from_raw(uid)), format!("user {uid}"))

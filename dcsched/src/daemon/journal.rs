@@ -182,7 +182,7 @@ impl Journal {
                 Err(AppendError::Full(_) | AppendError::Busy { .. }) => break,
                 Err(error @ AppendError::Exhausted { .. }) => {
                     if !std::mem::replace(&mut self.is_exhausted, true) {
-                        warn!("{error}; nothing is decided until there is");
+                        warn!("{error}; scheduling is paused until then");
                     }
                     break;
                 }
@@ -264,7 +264,7 @@ impl Journal {
         }
         match (self.is_full, progress.full) {
             (false, Some(error)) => {
-                warn!("nothing new can be taken, the journal's disk is full: {error}");
+                warn!("no new work is accepted, the journal's disk is full: {error}");
                 self.is_full = true;
                 news.space = Some(false);
             }
@@ -291,7 +291,7 @@ impl Journal {
                 // The journal goes on; the next try follows after more records.
                 self.is_making_snapshot = false;
                 self.snapshot_bytes = self.snapshot_bytes.saturating_add(self.tail_bytes);
-                warn!("no snapshot: {error}");
+                warn!("cannot write a snapshot: {error}");
             }
             None => {}
         }
@@ -314,7 +314,7 @@ impl Journal {
         match self.store.snapshot(state, self.last_record) {
             Ok(()) => self.is_making_snapshot = true,
             Err(SnapshotError::Stopped(error)) => return Err(error),
-            Err(error) => warn!("no snapshot: {error}"),
+            Err(error) => warn!("cannot write a snapshot: {error}"),
         }
         // No new snapshot before news of this one.
         self.tail_bytes = 0;

@@ -97,8 +97,8 @@ pub enum Failed {
     Begin(String),
     /// The journal has stopped: nothing is acknowledged any more.
     #[error(
-        "the journal has stopped: {0}. What was acknowledged is on disk; see to the disk and start dcsched again, ranks \
-         go on meanwhile"
+        "the journal has stopped: {0}. What was acknowledged is on disk; check the disk and start dcsched \
+         again, ranks keep running meanwhile"
     )]
     Journal(StoreError),
     #[error("the scheduler cannot go on: {0}")]

@@ -42,7 +42,7 @@ impl Daemon {
             return self.on_register(link, *register);
         }
         let Some(node) = self.links.get(link).and_then(super::links::Link::node) else {
-            return Ok(Err("a node says what it is first".to_owned()));
+            return Ok(Err("a node must register before it sends other messages".to_owned()));
         };
         match message {
             FromNode::Register(_) => {}
@@ -189,7 +189,7 @@ impl Daemon {
         let (party, key_name, fingerprint, from) = {
             let Some(it) = self.links.get_mut(link) else { return Ok(Ok(())) };
             if it.side != Side::Silent {
-                return Ok(Err("a node registers once on a connection".to_owned()));
+                return Ok(Err("a node may register only once on a connection".to_owned()));
             }
             let fingerprint = match it.conn.session().identity() {
                 Some(dc_link::Identity::Peer(peer)) => peer.fingerprint.to_string(),
@@ -231,7 +231,7 @@ impl Daemon {
             return Ok(Err(self.turn_away(&registration, twin, &from, key_name.is_some())));
         }
         if let Some(old) = self.older_connection(&name) {
-            self.close(old, Some("the node has registered anew".to_owned()))?;
+            self.close(old, Some("the node has registered again".to_owned()))?;
         }
         let enforced = Some(Enforced {
             cores: register.limits.cpuset,
@@ -264,12 +264,15 @@ impl Daemon {
             "a node registers"
         );
         if kill == KillMode::Subreaper {
-            warn!(node = name, "it has no control groups: what flees a rank fast enough may get away");
+            warn!(
+                node = name,
+                "the node has no control groups: a process that forks fast may survive its job"
+            );
         }
         self.step(Event::Registered(Box::new(registration)))?;
         self.registering.remove(&name);
         let node = self.links.get(link).and_then(super::links::Link::node);
-        let Some(node) = node else { return Ok(Err("the node was not taken".to_owned())) };
+        let Some(node) = node else { return Ok(Err("the node was not accepted".to_owned())) };
         self.facts.insert(node, facts);
         self.note_provided_nodes(clock::now());
         self.on_nodes_changed();
@@ -286,7 +289,7 @@ impl Daemon {
     ) -> Result<(), String> {
         let name = &register.name;
         if Name::parse(name).is_err() {
-            return Err(format!("{} is no name of a node", shown(name)));
+            return Err(format!("{} is not a valid node name", shown(name)));
         }
         if let Some(of_key) = key_name
             && of_key != name
@@ -305,7 +308,7 @@ impl Daemon {
         let (name, epoch) = (&register.name, self.journal.epoch());
         if register.epoch_seen > epoch {
             return Err(format!(
-                "node {name} has obeyed epoch {} of this cluster's scheduler, and this is epoch {epoch}: {}",
+                "node {name} has seen epoch {} of this cluster's scheduler, and this is epoch {epoch}: {}",
                 register.epoch_seen,
                 super::position::OLD_COPY
             ));
@@ -328,19 +331,20 @@ impl Daemon {
         let why = match twin {
             Twin::IsConnected => {
                 format!(
-                    "node {name} is another dcd already ({first}): this one must {rename}, or the other one end"
+                    "node name {name} is in use by another dcd ({first}): this one must {rename}, or the \
+                     other must be stopped"
                 )
             }
             Twin::HasLease => format!(
-                "node {name} had another state directory or boot, and what was begun there may run until its lease ends: this dcd \
-                 is taken then; if there are two nodes, one must {rename}"
+                "node {name} had another state directory or boot, and its old ranks may run until its \
+                 lease ends: this dcd is accepted then; if there are two nodes, one must {rename}"
             ),
         };
         if self.facts.entry(node).or_default().twins.insert(home) {
             warn!(
                 node = name,
                 from,
-                "turned away: another dcd has this name, {first}; if both are to run, one must {rename}"
+                "refused a node: another dcd has this name, {first}; if both are to run, one must {rename}"
             );
         }
         why
@@ -380,7 +384,7 @@ impl Daemon {
     pub(super) fn send_node(&mut self, node: NodeId, message: &dc_model::cluster::ToNode) {
         let Some(link) = self.by_node.get(&node).copied() else { return };
         if self.links.send(link, message.kind(), message.body(), clock::now()).is_err() {
-            self.doom(link, "the node is too far behind; it is to register again");
+            self.doom(link, "the node is too far behind; it must register again");
         }
     }
 }
@@ -391,7 +395,7 @@ fn decode_frame(frame: &[u8]) -> Result<FromStarter, String> {
     buffer.push(frame);
     let report = match buffer.next_frame().map_err(|error| error.to_string())? {
         Some((kind, body)) => FromStarter::decode(kind, body).map_err(|error| error.to_string())?,
-        None => return Err("it is no whole frame".to_owned()),
+        None => return Err("the frame is truncated".to_owned()),
     };
-    if buffer.is_partial() { Err("something is behind it".to_owned()) } else { Ok(report) }
+    if buffer.is_partial() { Err("extra bytes follow the frame".to_owned()) } else { Ok(report) }
 }

@@ -80,7 +80,7 @@ impl Daemon {
     fn cannot_forget(&self, node: NodeId) -> Option<String> {
         let view = self.core.node(node).filter(|view| view.state != NodeState::Lost)?;
         if view.is_connected() {
-            return Some("is connected: end its dcd first".to_owned());
+            return Some("is connected: stop its dcd first".to_owned());
         }
         let left_ns = self.core.lease_due(node).unwrap_or(0).saturating_sub(clock::now());
         let left = left_ns.div_ceil(1_000_000_000);

@@ -98,7 +98,7 @@ impl Daemon {
             let checked = self.links.get_mut(id).map(|link| link.conn.session().recheck(&peers, today));
             if let Some(Err(error)) = checked {
                 let from = self.links.get(id).map_or("", |link| link.from.as_str());
-                info!(from, "its connection is ended: {error}");
+                info!(from, "closing the connection: {error}");
                 self.doom(id, error.to_string());
             }
         }

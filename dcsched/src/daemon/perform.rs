@@ -34,13 +34,13 @@ impl Daemon {
                     self.send_client(asked.link, &message);
                 }
             }
-            Action::Allocated { allocation, .. } => debug!(allocation, "is on disk"),
-            Action::Granted { allocation } => info!(allocation, "has its cores"),
-            Action::AllocationEnded { allocation } => info!(allocation, "has ended"),
+            Action::Allocated { allocation, .. } => debug!(allocation, "allocation stored"),
+            Action::Granted { allocation } => info!(allocation, "allocation granted"),
+            Action::AllocationEnded { allocation } => info!(allocation, "allocation ended"),
             Action::Welcome { name, node } => self.welcome(&name, node),
             Action::Disconnect { node } => {
                 if let Some(link) = self.by_node.get(&node).copied() {
-                    self.doom(link, "its lease has ended; it is to register again");
+                    self.doom(link, "its lease has ended; it must register again");
                 }
             }
             Action::Lease { node, number } => self.send_node(node, &ToNode::Lease { number }),
@@ -258,7 +258,7 @@ impl Daemon {
         let mut frame = Vec::new();
         message.encode(&mut frame);
         if frame.len() > FRAME_BYTES_MAX {
-            error!(%job, bytes = frame.len(), "an order that is too long for the wire");
+            error!(%job, bytes = frame.len(), "a message to a node is too long to send");
             return;
         }
         let waiting = self.orders.get(&(node, job)).map_or(0, Vec::len);

@@ -167,7 +167,7 @@ impl Daemon {
     fn try_out(&mut self, sent: Sent) -> Result<Option<String>, String> {
         let record = dc_spool::job::decode(&sent.record);
         if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
-            return Err("only a batch script can be tried out".to_owned());
+            return Err("only a batch script can be checked with --test-only".to_owned());
         }
         // One task stands for an array; the ticket has their number.
         submission::check_count(sent.wants.ticket.subtasks.into(), self.limits(sent.uid, &sent.wants))?;

@@ -34,7 +34,7 @@ impl Daemon {
             Ok(read) => read,
             Err(error) => {
                 lines.extend(error.lines().map(str::to_owned));
-                lines.push("the configuration stays as it is".to_owned());
+                lines.push("the configuration was not reloaded".to_owned());
                 return false;
             }
         };
@@ -52,10 +52,10 @@ impl Daemon {
             lines.push(format!("changed: {}", diff.live.join(" ")));
         }
         if !diff.restart.is_empty() {
-            lines.push(format!("changes when dcsched is started again: {}", diff.restart.join(" ")));
+            lines.push(format!("takes effect when dcsched is started again: {}", diff.restart.join(" ")));
         }
         if config.providers != self.config.providers {
-            lines.push("changes when dcsched is started again: [[provider]]".to_owned());
+            lines.push("takes effect when dcsched is started again: [[provider]]".to_owned());
         }
         let lease = (self.settings.lease_ms(), self.settings.core.terms);
         self.settings.reload(&new);
@@ -90,7 +90,7 @@ impl Daemon {
         let Some(tls) = &mut self.doors.tls else { return true };
         match tls.peers.maybe_reload() {
             Err(error) => {
-                lines.push(format!("the peers file stays as it was read: {error}"));
+                lines.push(format!("the peers file was not reloaded: {error}"));
                 return false;
             }
             Ok(false) => {}

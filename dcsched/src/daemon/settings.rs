@@ -149,7 +149,7 @@ pub fn check_cluster(
         return Ok(());
     }
     Err(format!(
-        "{} is of cluster {found}, and {} of cluster {cluster}: they do not belong together",
+        "{} belongs to cluster {found}, but {} to cluster {cluster}: use the files of one cluster",
         settings.peers.display(),
         settings.state.display()
     ))

@@ -109,7 +109,7 @@ impl Daemon {
             return;
         }
         if !(1..=SIGNAL_MAX).contains(&signal) {
-            self.refuse(link, request, &format!("{signal} is no signal"));
+            self.refuse(link, request, &format!("{signal} is not a signal"));
             return;
         }
         let only = subtask.and_then(|shown| self.meant_subtask(id, shown));

@@ -108,7 +108,8 @@ pub fn check_count(subtasks: u64, limits: Limits) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the job has {subtasks} subtasks, and {} more are taken now (scheduler.subtasks_max in dc.toml)",
+        "the job has {subtasks} subtasks, and the scheduler has room for only {} more \
+         (scheduler.subtasks_max in dc.toml)",
         limits.subtasks_left
     ))
 }
@@ -145,10 +146,10 @@ pub fn check(
     let lists = wants.holds.iter().map(|holds| &holds.nodes).chain([&wants.nodes]);
     let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
     if wants.inputs.len() > INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
-        return Err("what the job asks of the cluster is too long".to_owned());
+        return Err("the job's resource request is too long".to_owned());
     }
     let inputs = RunInputs::decode(&wants.inputs)
-        .map_err(|error| format!("how the job's ranks are to be treated cannot be read: {error}"))?;
+        .map_err(|error| format!("the job's launch options cannot be read: {error}"))?;
     if record.options.mpi.is_some() && inputs.launcher.is_none() {
         return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
     }
@@ -159,7 +160,7 @@ pub fn check(
             "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
         ));
     }
-    let spec = spec_of(&wants, &record).ok_or("the state that the job should go on from cannot be used")?;
+    let spec = spec_of(&wants, &record).ok_or("the job's saved state is invalid, so it cannot be resumed")?;
     wants.ticket.kernel = super::queues::kernel_of(uid, &wants, &record);
     let (uuid, told) = (record.uuid, Told::of(spec));
     let submission = Submission { uuid, key, uid, wants, record: Arc::from(bytes), told };
@@ -168,7 +169,7 @@ pub fn check(
 
 fn check_lengths(record: &JobRecord) -> Result<(), String> {
     let too_long = |what: &str, bytes: usize, max: usize| {
-        if bytes > max { Err(format!("{what} has {bytes} bytes, of at most {max}")) } else { Ok(()) }
+        if bytes > max { Err(format!("{what} has {bytes} bytes; the limit is {max}")) } else { Ok(()) }
     };
     let path = |path: &Path| path.as_os_str().len();
     too_long("the job's name", record.name.len(), NAME_BYTES_MAX)?;

@@ -62,7 +62,7 @@ fn bad_ones_are_refused_in_one_line() {
     refused(&|record, _| record.cwd = format!("/{}", "d".repeat(5000)).into(), "working directory");
     refused(&|record, _| record.subtasks = Subtasks::plain(11, 1, 1).unwrap(), "subtasks_max");
     refused(&|record, _| record.env = vec![vec![b'x'; 1 << 20]], "submit_bytes_max");
-    refused(&|_, wants| wants.inputs = vec![1], "treated");
+    refused(&|_, wants| wants.inputs = vec![1], "launch options");
     refused(&|record, _| record.options.mpi = Some(dc_model::MpiFamily::OpenMpi), "launcher");
     refused(&|_, wants| wants.nodes.only = vec!["n".into(); 70_000], "too long");
     let limits = Limits { task_time_s: None, user_subtasks_max: None, bytes_max: 1 << 20, subtasks_left: 10 };

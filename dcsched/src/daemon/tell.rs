@@ -40,7 +40,7 @@ impl Daemon {
                 if !follower.has_credit() {
                     return;
                 }
-                debug!(job, link, "a follower is too far behind: it is told the state");
+                debug!(job, link, "an attached client is too far behind: sending it the job's full state");
                 let Some(seq) = self.core.job(job).map(|view| view.seq()) else { return };
                 if !self.send_attached(link, job, 0, seq, true) {
                     self.doom(link, "it is too far behind in a job whose state is too long to be sent again");

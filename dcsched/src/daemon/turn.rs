@@ -65,7 +65,7 @@ impl Daemon {
         self.step(Event::Stalled)?;
         if gap_ns > core.lease_ns {
             // The nodes have hung up, and will repeat their unread reports with the true times.
-            self.register_nodes_anew("the scheduler has not run for a whole lease: register again");
+            self.register_nodes_anew("the scheduler was stalled for a whole lease: register again");
             self.close_doomed()?;
         }
         Ok(())
@@ -294,7 +294,7 @@ impl Daemon {
                 FromClient::decode(kind, body).map_err(|error| malformed(kind, &error.to_string()))?,
             ),
             Some(LinkEvent::Join(request)) => Came::Join(request),
-            Some(LinkEvent::Joined(_)) => return Err("it answers what was not asked".to_owned()),
+            Some(LinkEvent::Joined(_)) => return Err("it sent an unexpected reply".to_owned()),
             Some(LinkEvent::Ended { text }) => Came::Ended(text),
         };
         Ok(Some(came))
@@ -342,10 +342,10 @@ impl Daemon {
     /// Shuts down cleanly: all decisions go to disk; ranks continue, and nodes reconnect to the next
     /// scheduler.
     fn end(mut self) -> Result<(), Failed> {
-        info!("ends: ranks go on, nodes wait for the next dcsched");
+        info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
         for link in self.links.ids() {
             if let Some(mut it) = self.links.remove(link) {
-                it.conn.session().close("the scheduler ends; it may come back");
+                it.conn.session().close("the scheduler is shutting down; it may come back");
                 let _ = it.conn.on_writable(clock::now());
             }
         }

@@ -71,7 +71,7 @@ impl Daemon {
             let Warning { signal, leaders_only, .. } = warning;
             let message = ToStarter::Signal { signal, only: None, leaders_only, wants_checkpoint: true };
             let nodes = self.signal_job(job, &message);
-            info!(job, signal, nodes, "its time is nearly over: the ranks are warned");
+            info!(job, signal, nodes, "the job is near its time limit: signalling its ranks");
         }
     }
 }

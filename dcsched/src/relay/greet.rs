@@ -116,8 +116,8 @@ impl Greeting {
                         FromRelayed::decode(kind, body).map_err(|error| format!("a message that {error}"))?;
                     return Ok((who, address));
                 }
-                Some(Event::Ended { text }) => return Err(format!("it has left: {text}")),
-                Some(_) => return Err("it is not one of the cluster".to_owned()),
+                Some(Event::Ended { text }) => return Err(format!("it has disconnected: {text}")),
+                Some(_) => return Err("it is not a member of the cluster".to_owned()),
                 None => self.turn(end_ns).map_err(|error| error.to_string())?,
             }
         }
@@ -157,7 +157,7 @@ impl Greeting {
                 return Ok(());
             }
             if now >= end_ns {
-                return Err("it does not take its answer".to_owned());
+                return Err("it does not read the reply".to_owned());
             }
             wait(self.conn.as_fd(), PollFlags::POLLOUT, end_ns);
         }

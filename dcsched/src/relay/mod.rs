@@ -87,7 +87,7 @@ fn addresses(options: &Options, config: &Config) -> Result<Vec<SocketAddr>, Fail
         (None, Relay::At(at)) => at.clone(),
         (None, Relay::None) => {
             return Err(Failed(
-                "dc.toml names no relay: say relay = \"HOST:PORT\" in [streams], which commands connect to"
+                "dc.toml names no relay: set relay = \"HOST:PORT\" in [streams], which commands connect to"
                     .to_owned(),
             ));
         }
@@ -108,7 +108,9 @@ fn listen(at: &[SocketAddr], gate: &Gate) -> Result<Vec<Acceptor>, Failed> {
             // The second address of `*` may be covered by the first, or the host lacks its address family;
             // one address of a name may belong to another network.
             Err(error) => {
-                last = Some(Failed(format!("cannot listen at {address}: {error}; say where by --listen")))
+                last = Some(Failed(format!(
+                    "cannot listen at {address}: {error}; choose another address with --listen"
+                )))
             }
         }
     }
@@ -126,7 +128,7 @@ fn connections_max() -> usize {
     };
     let room = usize::try_from(has.saturating_sub(DESCRIPTORS_BESIDE) / 2).unwrap_or(usize::MAX);
     if room < CONNECTIONS_MAX {
-        warn!("{has} descriptors are all this process may have: {room} connections at most (ulimit -n)");
+        warn!("the limit on open files is {has}: {room} connections at most (ulimit -n)");
     }
     room.clamp(1, CONNECTIONS_MAX)
 }
@@ -150,7 +152,8 @@ pub fn open(options: &Options) -> Result<Server, Failed> {
         unproved_per_address_max: UNPROVED_FROM_ONE_MAX,
     });
     let acceptors = listen(&addresses(options, &config)?, &gate)?;
-    let pump = Arc::new(Pump::start().map_err(|error| failed(format!("no loop can be started: {error}")))?);
+    let pump =
+        Arc::new(Pump::start().map_err(|error| failed(format!("cannot start the event loop: {error}")))?);
     let nodes = Arc::new(Nodes::of(&config));
     Ok(Server { acceptors, endpoint, peers, nodes, pump, signals, greetings: Arc::default() })
 }
@@ -190,7 +193,7 @@ impl Server {
 
     fn accept(&mut self) {
         if let Err(error) = self.peers.maybe_reload() {
-            warn!("the peers file stays as it was: {error}");
+            warn!("the peers file was not reloaded: {error}");
         }
         let admission = Admission::of(self.peers.peers(), &[Role::Client, Role::Submit, Role::Node]);
         let Ok(settings) = greet::settings() else { return };

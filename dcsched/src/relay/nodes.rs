@@ -44,14 +44,14 @@ impl Nodes {
         if wants && is_old(known.asked_ns, AGAIN_NS) {
             match self.ask() {
                 Ok(addresses) => (known.addresses, known.told_ns) = (addresses, Some(crate::daemon::now())),
-                Err(why) => warn!("the scheduler does not tell where nodes are: {why}"),
+                Err(why) => warn!("cannot get node addresses from the scheduler: {why}"),
             }
             known.asked_ns = Some(crate::daemon::now());
         }
         match (known.addresses.contains(address), known.told_ns) {
             (true, _) => Ok(()),
             (false, None) => {
-                Err("the relay does not know the nodes yet: the scheduler does not tell it".to_owned())
+                Err("the relay does not know the nodes yet: no list from the scheduler".to_owned())
             }
             (false, Some(_)) => Err("no node of this cluster has that address".to_owned()),
         }
@@ -65,7 +65,7 @@ impl Nodes {
                 Ok(tcp.filter(|at| HostPort::parse(at).is_ok()).collect())
             }
             ToClient::Refused { text, .. } => Err(text),
-            _ => Err("it answers what was not asked".to_owned()),
+            _ => Err("it sent an unexpected reply".to_owned()),
         }
     }
 }

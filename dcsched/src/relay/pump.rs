@@ -125,7 +125,7 @@ impl Running {
             };
             if let Err(error) = changed {
                 warn!("{}: {error}", held.pair.what);
-                self.end(id, "it cannot be waited for");
+                self.end(id, "cannot poll the connection");
                 return;
             }
             held.waits[side] = wanted;
@@ -143,7 +143,7 @@ impl Running {
             now.saturating_sub(held.pair.moved_ns) >= most
         };
         let over: Vec<u64> = self.pairs.iter().filter(|(_, held)| is_over(held)).map(|(id, _)| *id).collect();
-        over.into_iter().for_each(|id| self.end(id, "nothing goes any more"));
+        over.into_iter().for_each(|id| self.end(id, "idle timeout"));
     }
 
     fn end(&mut self, id: u64, why: &str) {

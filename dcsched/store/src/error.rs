@@ -20,7 +20,7 @@ pub enum StoreError {
     #[error("{} is not empty and not a state directory: name one that is new or empty", shown(.dir))]
     NotEmpty { dir: PathBuf },
     /// Other users may enter it.
-    #[error("{} may be entered by others (mode {mode:03o}): chmod 700 it", shown(.dir))]
+    #[error("{} is accessible to other users (mode {mode:03o}): chmod 700 it", shown(.dir))]
     Mode { dir: PathBuf, mode: u32 },
     #[error("{} is in use by {owner}: one dcsched at a time", shown(.dir))]
     Held {
@@ -91,7 +91,7 @@ impl StoreError {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum AppendError {
     /// The disk is full: only records marked as reserved are taken until there is space again.
-    #[error("nothing new can be taken, the journal's disk is full: {0}")]
+    #[error("no new work is accepted, the journal's disk is full: {0}")]
     Full(FileError),
     /// Too much waits for the disk: try again when more is durable.
     #[error("{pending_bytes} bytes of records wait for the disk already: try again in a moment")]

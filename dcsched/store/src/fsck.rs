@@ -197,7 +197,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "cluster {}, format {FORMAT_VERSION}", self.cluster)?;
         if let Some(owner) = &self.held_by {
-            writeln!(f, "in use by {owner}: what follows is of a moment")?;
+            writeln!(f, "in use by {owner}: this report may already be out of date")?;
         }
         for snapshot in &self.snapshots {
             let name = layout::snapshot(snapshot.number);

@@ -216,7 +216,7 @@ impl Reader<'_> {
             return Err(self.corrupt(
                 number,
                 self.found.before.bytes,
-                "a snapshot proves that more was durable",
+                "a snapshot shows that committed records are missing",
             ));
         }
         Ok(())
@@ -356,11 +356,11 @@ impl Reader<'_> {
                         Before { bytes: at + frame.len_bytes as u64, seq: frame.seq, crc: frame.crc };
                     self.attach(self.found.records.after_seq)?;
                 }
-                Some(_) => return corrupt("a record there is not the one that comes next"),
-                None if end.is_some() => return corrupt("a record that was acknowledged is not whole"),
+                Some(_) => return corrupt("a record there is out of sequence"),
+                None if end.is_some() => return corrupt("a record that was acknowledged is corrupt"),
                 None if frame::written_bytes(rest) == 0 => return Ok(()),
                 None if proven(shared, &loaded.bytes, place, seq) => {
-                    return corrupt("a record there is not whole, and later ones prove that it once was");
+                    return corrupt("a record there is corrupt, and later ones show that it was committed");
                 }
                 None => {
                     self.found.tail = torn(number, &loaded.bytes, place);

@@ -56,7 +56,7 @@ pub(crate) enum Unreadable {
     Chunk(u32),
     #[error("it has bytes after its last chunk")]
     Trailing,
-    #[error("its digest is not that of its state")]
+    #[error("its checksum does not match its state")]
     Digest,
 }
 

@@ -29,7 +29,11 @@ pub(crate) fn write(
     let proven = snapshot::scan(dir, cluster, stands.number, |_| ())
         .is_ok_and(|found| found.stands == stands && found.digest == digest);
     if !proven {
-        return Err(StoreError::Corrupt { path, at: 0, why: "it is not what was just written" });
+        return Err(StoreError::Corrupt {
+            path,
+            at: 0,
+            why: "it reads back differently than it was written",
+        });
     }
     let files_removed = clean::clean(dir, cluster)?;
     let mut shared = queue.lock();

@@ -100,7 +100,7 @@ fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> R
         |line: &str| -> Option<Vec<u64>> { line.split(' ').map(|word| word.parse().ok()).collect() };
     let lines = text.iter().flat_map(|text| text.lines());
     let lines: Option<Vec<_>> = lines.map(|line| numbers(line).filter(|line| line.len() == FIELDS)).collect();
-    let mut all = lines.ok_or("the list of what is wanted cannot be read")?.concat();
+    let mut all = lines.ok_or("the list of results to gather cannot be read")?.concat();
     let mut count = all.len() as u64;
     let root = world.process_at_rank(root);
     root.broadcast_into(&mut count);

@@ -29,7 +29,7 @@ pub struct Claim {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ClaimError {
     /// The signature was not made with this key, or is for another user.
-    #[error("the key is not proved to be user {0}'s")]
+    #[error("cannot verify that the key belongs to user {0}")]
     NotProved(Name),
     /// The key was recorded once, and has been removed or has expired.
     #[error(

@@ -153,7 +153,7 @@ impl Joined {
 pub enum JoinRefused {
     /// The token is unknown, or the signature is not valid for this connection.
     #[error(
-        "the scheduler does not know this join token: it was never made there, or is forgotten, as all are a day after their end; \
+        "the scheduler does not know this join token: it was not issued there, or expired over a day ago; \
          ask for a new one (dcsched token)"
     )]
     NotAccepted = 1,
@@ -161,8 +161,8 @@ pub enum JoinRefused {
     Expired = 2,
     /// Another key has used the token.
     #[error(
-        "this join token has been used, and each is good once: ask for a new one (dcsched token); if it was not used by you, \
-         tell who runs the cluster"
+        "this join token has been used, and works only once: ask for a new one (dcsched token); if it was \
+         not used by you, tell the cluster's administrator"
     )]
     Used = 3,
     #[error(

@@ -23,7 +23,7 @@ pub enum LinkError {
     /// Not TLS 1.3 with this crate's options, or bytes that were altered in transit.
     #[error("the other side does not speak dc's protocol (TLS 1.3 with raw keys): {0}")]
     Tls(String),
-    #[error("the other side did not greet as a process of dc does")]
+    #[error("the other side sent an invalid greeting")]
     Hello,
     #[error(
         "this side speaks version {ours} of dc's protocol, and the other side version {theirs}: install the newer release on both"
@@ -38,7 +38,7 @@ pub enum LinkError {
     /// The scheduler refused to let this side join.
     #[error(transparent)]
     JoinRefused(#[from] JoinRefused),
-    #[error("the connection was lost{}", if *.partial { " in the midst of a message" } else { "" })]
+    #[error("the connection was lost{}", if *.partial { " in the middle of a message" } else { "" })]
     Lost {
         /// Whether the connection was lost within a frame.
         partial: bool,
@@ -52,7 +52,7 @@ pub enum LinkError {
     #[error("nothing came from the other side for {} s", .0 / 1_000_000_000)]
     Idle(u64),
     /// Nothing could be sent for too long.
-    #[error("the other side took nothing for {} s", .0 / 1_000_000_000)]
+    #[error("the other side read nothing for {} s", .0 / 1_000_000_000)]
     Stalled(u64),
     /// This side ended it on purpose.
     #[error("this side ended the connection")]
@@ -86,7 +86,7 @@ pub enum SendError {
     #[error("the other side is slow: {queued_bytes} bytes wait for it already")]
     Full { queued_bytes: usize },
     /// Longer than the queue's capacity, or than any frame may be.
-    #[error("a message of {bytes} bytes, of at most {bytes_max}")]
+    #[error("a message of {bytes} bytes; the limit is {bytes_max}")]
     TooLong { bytes: usize, bytes_max: usize },
     /// Its kind is reserved for the link, or the bytes are not exactly one frame.
     #[error("not a frame that may be sent: {0}")]

@@ -515,7 +515,7 @@ impl Session {
     /// # Errors
     /// As [`Session::send`]; [`SendError::BadFrame`] when the bytes are not exactly one frame.
     pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), SendError> {
-        let wrong = SendError::BadFrame("its length is not that of its bytes");
+        let wrong = SendError::BadFrame("its length field is wrong");
         let Some((len, rest)) = frame.split_first_chunk::<4>() else { return Err(wrong) };
         if u32::from_le_bytes(*len) as usize != rest.len() {
             return Err(wrong);

@@ -83,7 +83,7 @@ impl Service {
 
     fn begin(&self, conn: Conn, who: Credentials) {
         let Some(place) = Seat::take(&self.busy, who.uid) else {
-            debug!(uid = who.uid, "turned away: too many ask at once");
+            debug!(uid = who.uid, "refused a request: too many at once");
             return;
         };
         let scheduler = Arc::clone(&self.scheduler);
@@ -165,7 +165,7 @@ fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), Str
             return Ok(());
         }
         if now >= end_ns {
-            return Err("it does not ask, or does not take its answer".to_owned());
+            return Err("it sends no request, or does not read the reply".to_owned());
         }
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, conn.want_read());

@@ -41,7 +41,7 @@ pub enum ListProblem {
         /// In bytes, from 1.
         column: usize,
     },
-    #[error("\"{found}\" is no weight: a number from 0 on is wanted")]
+    #[error("\"{found}\" is not a weight: wanted a number, 0 or more")]
     Weight { found: String },
     /// An invalid name.
     #[error(
@@ -79,7 +79,7 @@ pub enum ListProblem {
     /// The total number of cells so far is above 64 bits.
     #[error("with {name} the cells of all subtasks are above {}", u64::MAX)]
     TotalOverflow { name: String },
-    #[error("{name} (column {column}): it needs at least 1 core (an argument that is a number is quoted)")]
+    #[error("{name} (column {column}): it needs at least 1 core (quote an argument that is a number)")]
     NoCores {
         name: String,
         /// In bytes, from 1.
@@ -87,7 +87,7 @@ pub enum ListProblem {
     },
     /// A number of cores that overflows.
     #[error(
-        "{name} (column {column}): \"{cores}\" is no number of cores (an argument that is a number is quoted)"
+        "{name} (column {column}): \"{cores}\" is not a number of cores (quote an argument that is a number)"
     )]
     CoresOverflow {
         name: String,
@@ -96,9 +96,7 @@ pub enum ListProblem {
         cores: String,
     },
     /// A table without a header.
-    #[error(
-        "\"{value}\" stands where the header has a column's name: put a header above, such as name,cells"
-    )]
+    #[error("\"{value}\" is not a column name: put a header above, such as name,cells")]
     NoHeader { value: String },
     /// A plain list with a header.
     #[error(
@@ -106,13 +104,13 @@ pub enum ListProblem {
     )]
     Header,
     /// Values in a column whose name is empty.
-    #[error("\"{value}\" stands in a column without a name")]
+    #[error("\"{value}\" is in a column without a name")]
     Nameless { value: String },
     /// Two columns that result in the same environment variable.
     #[error("the columns {one} and {other} are both {variable}: rename one")]
     SameVariable { one: String, other: String, variable: String },
     /// A key that the first object does not have.
-    #[error("\"{column}\" is not in the first object; all have the same keys")]
+    #[error("\"{column}\" is not in the first object; all must have the same keys")]
     LateColumn { column: String },
     /// `--columns` renames a column that does not exist.
     #[error("--columns: the header has no column {column}")]
@@ -121,7 +119,8 @@ pub enum ListProblem {
     ColumnTwice { column: String },
     /// A row with another number of fields than the header.
     #[error(
-        "the number of fields is {found}, in the header it is {expected}; a field with a comma is quoted"
+        "the number of fields is {found}, in the header it is {expected}; a field with a comma must be \
+         quoted"
     )]
     FieldCount { found: usize, expected: usize },
     /// An unclosed quoted field.

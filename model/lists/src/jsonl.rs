@@ -84,7 +84,7 @@ fn add(table: &mut Table<'_>, object: &[u8], line: u64, is_first: bool) -> Resul
     let Object(pairs) = serde_json::from_slice(object).map_err(|error| {
         let said = error.to_string();
         let why = said.split(" at line ").next().unwrap_or_default();
-        json(error.column(), format!("this is no JSON: {}", why.escape_debug()))
+        json(error.column(), format!("invalid JSON: {}", why.escape_debug()))
     })?;
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| key.as_bytes()).collect();
     if is_first {
@@ -110,7 +110,7 @@ fn add(table: &mut Table<'_>, object: &[u8], line: u64, is_first: bool) -> Resul
                 continue;
             }
             Value::Array(_) | Value::Object(_) => {
-                return Err(json(1, format!("{} is a text or a number", key.escape_debug())));
+                return Err(json(1, format!("{} must be a text or a number", key.escape_debug())));
             }
         };
         if values.len() <= at {
@@ -129,6 +129,6 @@ fn try_word(key: &str, item: Value) -> Result<Vec<u8>, ListProblem> {
     match item {
         Value::String(text) => Ok(text.into_bytes()),
         Value::Number(number) => Ok(number.to_string().into_bytes()),
-        _ => Err(json(1, format!("{key} is a list of texts and numbers"))),
+        _ => Err(json(1, format!("{key} must be a list of texts and numbers"))),
     }
 }

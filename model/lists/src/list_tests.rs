@@ -100,11 +100,11 @@ fn every_fault_has_its_own_message() {
         ),
         (
             "a 1 0".into(),
-            "line 1: a (column 5): it needs at least 1 core (an argument that is a number is quoted)".into(),
+            "line 1: a (column 5): it needs at least 1 core (quote an argument that is a number)".into(),
         ),
         (
             "a 1 4294967296".into(),
-            "line 1: a (column 5): \"4294967296\" is no number of cores (an argument that is a number is quoted)".into(),
+            "line 1: a (column 5): \"4294967296\" is not a number of cores (quote an argument that is a number)".into(),
         ),
     ];
     for (text, wanted) in cases {

@@ -259,7 +259,7 @@ impl<'a> Table<'a> {
             notes.push(format!("columns taken as parameters: {}", shown.join(", ")));
         }
         if self.scale > 1 {
-            notes.push(format!("some cells are fractions: all are counted in parts, {PARTS} to one"));
+            notes.push(format!("some cells are fractions: all are multiplied by {PARTS}"));
         }
         let last = self.subtasks.last().and_then(|subtask| subtask.name.as_deref());
         if let Some(last) = last.filter(|name| SUMS.iter().any(|sum| name.eq_ignore_ascii_case(sum))) {

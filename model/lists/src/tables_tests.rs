@@ -58,14 +58,14 @@ fn every_fault_of_a_table_names_its_line() {
         ("name,cells\n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         (
             "\n# x\nnorth,40310",
-            "line 3: \"40310\" stands where the header has a column's name: put a header above, such as name,cells",
+            "line 3: \"40310\" is not a column name: put a header above, such as name,cells",
         ),
         ("name,x 1,x-1\na,1,2", "line 1: the columns x 1 and x-1 are both DC_PARAM_X_1: rename one"),
-        ("name,,cells\na,7,1", "line 2: \"7\" stands in a column without a name"),
+        ("name,,cells\na,7,1", "line 2: \"7\" is in a column without a name"),
         ("name,cells,name\na,1,b", "line 1: the column name is there twice"),
         (
             "name,cells\na,1\nb,1,2\n",
-            "line 3: the number of fields is 3, in the header it is 2; a field with a comma is quoted",
+            "line 3: the number of fields is 3, in the header it is 2; a field with a comma must be quoted",
         ),
         ("name,cells\na,1\n\n\"b,1\nc,2\n", "line 4: a quoted field that begins in this line is not closed"),
         ("name,cells,args\na,1,'x", "line 2: a: a quote in its args is not closed"),
@@ -102,16 +102,16 @@ fn every_fault_of_a_table_names_its_line() {
         (" \n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         (
             "{\"name\":\"a\",\"cells\":1}\n{\"name\":\"b\",\"cells\":1,\"cpus\":2}",
-            "line 2: \"cpus\" is not in the first object; all have the same keys",
+            "line 2: \"cpus\" is not in the first object; all must have the same keys",
         ),
         (
             "{\"name\":\"a\",\"cells\":-1}",
             "line 1: a: \"-1\" is wrong for cells: a number from 0 to 18446744073709551615 is needed",
         ),
-        ("{\"name\":\"a\",\"args\":[true]}", "line 1: column 1: args is a list of texts and numbers"),
+        ("{\"name\":\"a\",\"args\":[true]}", "line 1: column 1: args must be a list of texts and numbers"),
         ("{\"name\":\"a\",\"name\":\"b\",\"cells\":1}", "line 1: the column name is there twice"),
         ("\n{\"name\":\"a\",\"cells\":1", "line 2: column 1: an object that begins here is not closed"),
-        ("{\"name\" 5}", "line 1: column 9: this is no JSON: expected `:`"),
+        ("{\"name\" 5}", "line 1: column 9: invalid JSON: expected `:`"),
         ("5", "line 1: column 1: an object is needed here, such as {\"name\": \"a\", \"cells\": 5}"),
         (
             "{\"name\":\"a\",\"cells\":1,\"mem\":1.5}",

@@ -104,7 +104,7 @@ pub enum WaitsError {
         "wanted afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID or singleton, with commas between"
     )]
     Form,
-    #[error("{0} is no job's number")]
+    #[error("{0} is not a job number")]
     Number(String),
     #[error(
         "a job waits for a whole array, not for single tasks: use afterok:ID, or aftercorr:ID for an array"
@@ -196,8 +196,8 @@ mod tests {
             ("afterok:7?afterok:8", "7?afterok"),
             ("afterok:7,", "afterok:ID"),
             ("afterok:7_1", "whole array"),
-            ("afterok:", " is no job"),
-            ("after:7+5", "7+5 is no job"),
+            ("afterok:", " is not a job"),
+            ("after:7+5", "7+5 is not a job number"),
             ("afterok:+7", "+7"),
         ] {
             let said = read(text).unwrap_err();

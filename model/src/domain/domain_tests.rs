@@ -100,8 +100,8 @@ fn every_fault_has_its_own_message() {
             b"P1\n2 1\n111",
             "bytes left after the grid of 2 × 1: 1; are the sides in the header right? (one image a file)",
         ),
-        (b"P1\n2 2\n11\n12\n", "byte 11: '2' is no 0 or 1 (cell 1, 1)"),
-        (b"P2\n2 1\n9\n1 -1\n", "byte 11: '-' is no number (cell 1, 0)"),
+        (b"P1\n2 2\n11\n12\n", "byte 11: '2' is not a valid 0 or 1 (cell 1, 1)"),
+        (b"P2\n2 1\n9\n1 -1\n", "byte 11: '-' is not a valid number (cell 1, 0)"),
         (b"P2\n2 1\n9\n1 10\n", "cell 1, 0 is 10, above the header's maxval 9"),
         (
             b"P2\n1 1\n9\n99999999999999999999\n",

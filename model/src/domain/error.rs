@@ -90,7 +90,7 @@ pub enum DomainError {
         extra: u64,
     },
     /// An invalid byte in a plain raster.
-    #[error("byte {at}: '{}' is no {what} (cell {x}, {y})", (*found).escape_ascii())]
+    #[error("byte {at}: '{}' is not a valid {what} (cell {x}, {y})", (*found).escape_ascii())]
     Value { what: &'static str, at: usize, found: u8, x: u64, y: u64 },
     /// A weight above the header's maxval.
     #[error("cell {x}, {y} is {value}, above the header's maxval {maxval}")]
@@ -151,7 +151,7 @@ pub enum DomainError {
     )]
     Signs,
     /// Something in an ESRI ASCII grid that is no number.
-    #[error("byte {at}: '{word}' is no {what}")]
+    #[error("byte {at}: '{word}' is not a valid {what}")]
     Word { at: u64, word: String, what: &'static str },
     /// A value that is not a valid weight.
     #[error("cell {x}, {y} is {found}; a weight is a whole number from 0 to {}{remedy}", super::WEIGHT_MAX)]

@@ -63,15 +63,15 @@ fn every_fault_has_its_own_message() {
     let with = |values: &str| format!("{HEADER}{values}");
     let begin = HEADER.len();
     let cases = [
-        (with("1 0 1\n2,5 3 4\n"), format!("byte {}: '2,5' is no number; numbers are written with a point, as 0.5", begin + 6)),
-        (with("1 0 x\n"), format!("byte {}: 'x' is no number", begin + 4)),
-        (HEADER.replace("0.25", "0,25"), "byte 53: '0,25' is no number; numbers are written with a point, as 0.5".to_owned()),
+        (with("1 0 1\n2,5 3 4\n"), format!("byte {}: '2,5' is not a valid number; numbers are written with a point, as 0.5", begin + 6)),
+        (with("1 0 x\n"), format!("byte {}: 'x' is not a valid number", begin + 4)),
+        (HEADER.replace("0.25", "0,25"), "byte 53: '0,25' is not a valid number; numbers are written with a point, as 0.5".to_owned()),
         (with("1 2 3\n4 5"), "truncated: expected 6 values for a grid of 3 × 2, found 5 in the 9 bytes after the header".to_owned()),
         (with("1 2 3\n4 5 6 7\n"), "bytes left after the grid of 3 × 2: 2; are the sides in the header right? (one image a file)".to_owned()),
         (with(""), "truncated: expected 6 values for a grid of 3 × 2, found 0 in the 0 bytes after the header".to_owned()),
         ("nrows 2\n1 2 3 4\n".to_owned(), "the header ends before its ncols".to_owned()),
         ("ncols 2 cellsize 9".to_owned(), "the header ends before its nrows".to_owned()),
-        ("ncols 2.5\nnrows 2\n1 1\n".to_owned(), "byte 6: '2.5' is no whole number".to_owned()),
+        ("ncols 2.5\nnrows 2\n1 1\n".to_owned(), "byte 6: '2.5' is not a valid whole number".to_owned()),
         ("ncols 0\nnrows 2\n".to_owned(), "a grid of 0 × 2 has no cells".to_owned()),
         (with("-1 2 3 4 5 -6"), String::new()),
         (with("-5 2 3 4 5 -6"), "some values are below 0, others above, and none is missing: add a condition for the effective ones, such as ':<0', in quotes".to_owned()),

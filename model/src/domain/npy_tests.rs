@@ -132,7 +132,7 @@ fn every_fault_names_its_cell_or_its_place() {
         (
             file(1, "<u8", false, "(2000000000, 2000000000)", &[1]),
             Meaning::AsFound,
-            "the .npy file has a shape too large to be true",
+            "the .npy file has a shape that is too large",
         ),
         (
             file(1, "|b1", false, "(2000000000, 2000000000)", &[1]),

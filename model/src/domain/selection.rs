@@ -48,9 +48,9 @@ const VALID: &str = "valid";
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SelectionError {
     /// A shell takes an unquoted `>0` as a redirection.
-    #[error("nothing follows the last colon; a condition is quoted, as in 'FILE:VARIABLE:>0'")]
+    #[error("nothing follows the last colon; a condition must be quoted, as in 'FILE:VARIABLE:>0'")]
     Nothing,
-    #[error("'{}' is no condition; '<0', '<=0', '>0', '>=0', '=1', '!=1' and 'valid' are such", shown(.0))]
+    #[error("'{}' is not a condition; examples: '<0', '<=0', '>0', '>=0', '=1', '!=1' and 'valid'", shown(.0))]
     Condition(String),
 }
 

@@ -86,7 +86,7 @@ pub enum HeaderError {
     Version(u8),
     #[error("has a malformed header: {what} at byte {at}")]
     Malformed { what: &'static str, at: usize },
-    #[error("has a header of more than {HEADER_BYTES_MAX} bytes, too long to be true")]
+    #[error("has a header of more than {HEADER_BYTES_MAX} bytes, which is too long")]
     Length,
 }
 

@@ -219,9 +219,9 @@ def _view(data: Any) -> memoryview:
     try:
         view = memoryview(data)
     except TypeError:
-        raise InvalidError(f"{type(data).__name__} is no buffer: give an array, bytes or a numpy array") from None
+        raise InvalidError(f"{type(data).__name__} is not a buffer: give an array, bytes or a numpy array") from None
     if not view.c_contiguous:
-        raise InvalidError("the values do not lie one after another in memory: give numpy.ascontiguousarray(a)")
+        raise InvalidError("the values are not contiguous in memory: give numpy.ascontiguousarray(a)")
     return view
 
 
@@ -247,7 +247,7 @@ def _regions(regions: Regions, writable: bool, keep: List[Any]) -> Tuple[Any, in
     all_of = (_Region * len(pairs))()
     for place, (number, data) in zip(all_of, pairs):
         if not isinstance(number, int) or not 0 <= number < 1 << 32:
-            raise InvalidError(f"{number!r} is no number of a region: it is from 0 to 4294967295")
+            raise InvalidError(f"{number!r} is not a region number: it must be from 0 to 4294967295")
         view = _view(data)
         if writable and view.readonly:
             raise InvalidError(f"region {number} cannot be written: it is read-only")
@@ -404,7 +404,7 @@ def domain(path: Union[str, "os.PathLike[str]"]) -> None:
     """For a run by hand: takes this file as the domain, with the whole grid as the block."""
     encoded = os.fsencode(path)
     if b"\0" in encoded:
-        raise InvalidError("a path holds no NUL")
+        raise InvalidError("the path contains a NUL byte")
     _checked(_lib().dc_domain(encoded))
 
 

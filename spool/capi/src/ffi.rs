@@ -28,7 +28,7 @@ fn guard<T>(call: impl FnOnce() -> Result<T, Failure>) -> Result<T, Kind> {
     let failure = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(failure)) => failure,
-        Err(_) => Failure { kind: Kind::Panic, text: "a fault of the library itself".to_owned() },
+        Err(_) => Failure { kind: Kind::Panic, text: "internal error in libdcspool".to_owned() },
     };
     failure::keep(&failure.text);
     Err(failure.kind)
@@ -76,7 +76,7 @@ unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion],
         return Ok(&[]);
     }
     if regions.is_null() || n > u32::MAX as usize {
-        return Err(Failure::invalid(format!("{n} regions were given that cannot be there")));
+        return Err(Failure::invalid(format!("invalid pointer or count for {n} regions")));
     }
     // SAFETY: not null, and valid by the caller's contract.
     Ok(unsafe { std::slice::from_raw_parts(regions, n) })
@@ -283,7 +283,7 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
             _ => Some(unsafe { bytes_mut(mask.cast(), n as u64) }?),
         };
         let effective = calls::mask(to)?;
-        i64::try_from(effective).map_err(|_| Failure::invalid("more cells than a number holds"))
+        i64::try_from(effective).map_err(|_| Failure::invalid("the number of cells is too large"))
     };
     guard(call).unwrap_or_else(|kind| i64::from(kind as c_int))
 }

@@ -131,7 +131,7 @@ def told(words, *args, **more):
         assert isinstance(error, ValueError) and words in str(error), error
     else:
         raise AssertionError(words)
-told("no buffer", 5)
+told("not a buffer", 5)
 told("their type", [1, 2])
 told("no type 'f2'", b"", dtype="f2")
 told("no layout", b"", layout="rows")
@@ -142,7 +142,7 @@ told("not from 1", b"", values_per_cell=-1)
 told("whole number of cells", array.array("d", [1, 2, 3]), values_per_cell=2)
 told("one value a cell", array.array("d", [1]), values_per_cell=0)
 told("layout bytes goes with", array.array("d", [1]), layout="bytes")
-told("one after another", memoryview(bytearray(8))[::2])
+told("contiguous", memoryview(bytearray(8))[::2])
 """
         python(script, self.spool)
         self.assertFalse(os.path.exists(os.path.join(self.spool, "result")) and os.listdir(os.path.join(self.spool, "result")))

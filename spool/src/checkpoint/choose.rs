@@ -64,7 +64,7 @@ impl Checkpoints {
                 }
                 // Removed meanwhile: not worth a message.
                 Err(error) if error.is_not_found() => {}
-                Err(error) => choice.passed_over.push(format!("passed over {restart}: {error}")),
+                Err(error) => choice.passed_over.push(format!("skipped {restart}: {error}")),
             }
         }
         Ok(choice)

@@ -37,7 +37,7 @@ impl Checkpoints {
                 match self.verify_trying(dir, *subtask, restart) {
                     Ok(checkpoint) => files.push(Found { restart, path: checkpoint.path().to_owned() }),
                     Err(error) => {
-                        choice.passed_over.push(format!("subtask {subtask}: passed over {restart}: {error}"));
+                        choice.passed_over.push(format!("subtask {subtask}: skipped {restart}: {error}"));
                         break;
                     }
                 }

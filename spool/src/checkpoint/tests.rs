@@ -131,7 +131,7 @@ fn the_newest_of_ended_attempts_and_the_one_before() {
     assert_eq!(chosen(None, 4), (Some(at(2, 15)), Some(at(1, 10)), 2));
     let choice = checkpoints.newest_valid(SUB, None, Attempt(4)).unwrap();
     assert_eq!(choice.from.unwrap().path, file(dir.path(), at(2, 15)));
-    assert!(choice.passed_over[0].starts_with("passed over step 17 of attempt 3: checkpoint /"));
+    assert!(choice.passed_over[0].starts_with("skipped step 17 of attempt 3: checkpoint /"));
     assert!(choice.passed_over[0].ends_with("its content is damaged"), "{:?}", choice.passed_over);
     assert_eq!(checkpoints.newest_valid(SubtaskId(8), None, Attempt(4)).unwrap(), Choice::default());
 }

@@ -36,11 +36,11 @@ pub struct Cli {
 enum Command {
     /// Write a checkpoint of this subtask from standard input
     Save(save::Args),
-    /// Write the checkpoint to go on from to standard output; status 1 where there is none
+    /// Write the checkpoint to resume from to standard output; status 1 where there is none
     Restore(restore::Args),
     /// Say how many cells are done
     Progress(progress::Args),
-    /// Hand over this subtask's result from standard input
+    /// Commit this subtask's result from standard input
     Result(result::Args),
     /// List what a job's directory holds
     Ls(ls::Args),

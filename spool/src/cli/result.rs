@@ -11,7 +11,7 @@ pub struct Args {
     /// Type of the values: u1 i1 u2 i2 u4 i4 u8 i8 f4 f8, little-endian; without it the input is any bytes
     #[arg(long, value_name = "T", value_parser = dtype)]
     dtype: Option<Dtype>,
-    /// Order of the values: effective or block, for --dtype; bytes is what it is without
+    /// Order of the values: effective or block with --dtype, bytes without it
     #[arg(long, value_name = "ORDER", value_parser = layout)]
     layout: Option<Layout>,
     /// Values that each cell has

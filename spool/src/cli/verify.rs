@@ -66,10 +66,10 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     checkpoints(&place, &holdings, &mut report)?;
     results(&place, &holdings, &committed, &mut report)?;
     for name in &holdings.others {
-        report.note(format_args!("{}: not a finished file of dc; passed over", shown(name)))?;
+        report.note(format_args!("{}: not a finished file of dc; skipped", shown(name)))?;
     }
     if held {
-        report.note("a dcrun has this job now; what it is writing is not looked at")?;
+        report.note("a dcrun is running this job; files that it is writing are not checked")?;
     }
     writeln!(report.out, "{} good, {} bad", report.good, report.bad)?;
     Ok(if report.bad == 0 { exit::OK } else { BAD })
@@ -94,7 +94,7 @@ fn journal(
         (None, Tail::Torn { .. }) if !held => {
             report.good -= 1;
             let tail = found.replay.tail;
-            report.bad(format_args!("{tail} when the job is gone on with"))?;
+            report.bad(format_args!("{tail} when the job is resumed"))?;
         }
         (None, _) if found.segments.is_empty() => {
             report.bad(format_args!("{} is missing", layout::journal(1)))?;
@@ -174,7 +174,7 @@ fn results(
                     Some((of, meta)) if *of == attempt && *meta != reader.meta() => {
                         let path = shown(reader.path()).to_string();
                         report.bad(format_args!(
-                            "result {path} is whole, but not the one that was committed"
+                            "result {path} is intact, but not the one that was committed"
                         ))?;
                     }
                     _ => report.good += 1,

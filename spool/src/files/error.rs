@@ -158,9 +158,9 @@ impl fmt::Display for FileError {
             Reason::Os(errno) => f.write_str(errno.desc())?,
             Reason::NotRegular => f.write_str("it is not a regular file")?,
             Reason::TooLarge { bytes, bytes_max } => {
-                write!(f, "it has {bytes} bytes, and at most {bytes_max} are read there")?;
+                write!(f, "it has {bytes} bytes; the limit is {bytes_max}")?;
             }
-            Reason::Shorter => f.write_str("it ends before the length it had when it was opened")?,
+            Reason::Shorter => f.write_str("it was truncated while it was read")?,
             Reason::BadName => f.write_str("that is not the name of a file in a directory")?,
             Reason::Source(text) => write!(f, "{}", shown(text))?,
         }

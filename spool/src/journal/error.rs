@@ -19,12 +19,13 @@ pub enum JournalError {
         error: HeaderError,
     },
     /// A segment is not there, though a later one is.
-    #[error("{} is missing: the job cannot be gone on with; restore the directory from a copy, or start anew", layout::journal(*.segment))]
+    #[error("{} is missing: the job cannot be resumed; restore the directory from a copy, or start from \
+             scratch", layout::journal(*.segment))]
     Missing { segment: u32 },
     /// Acknowledged records are damaged or missing.
     #[error(
-        "{} is damaged at byte {at}: {why}. It is left as it is; restore it from a copy, or start the job anew \
-         (dcspool dump shows what can be read)", layout::journal(*.segment)
+        "{} is damaged at byte {at}: {why}. It is left as it is; restore it from a copy, or start the job \
+         from scratch (dcspool dump shows what can be read)", layout::journal(*.segment)
     )]
     Corrupt {
         segment: u32,
@@ -35,6 +36,6 @@ pub enum JournalError {
     /// A segment would become larger than can be written.
     #[error("{} has reached {bytes_max} bytes, the most that one run may write", layout::journal(*.segment))]
     Full { segment: u32, bytes_max: u64 },
-    #[error("the job was taken up too often: there is no number for another run")]
+    #[error("the job was resumed too often: no run numbers are left")]
     Epochs,
 }

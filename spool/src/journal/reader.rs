@@ -214,15 +214,15 @@ impl JournalReader<'_> {
                     (seq, crc) = (frame.seq, frame.crc);
                     at += frame.len_bytes;
                 }
-                Some(_) => break Err(corrupt(at, "a record there is not the one that comes next")),
+                Some(_) => break Err(corrupt(at, "a record there is out of sequence")),
                 None if end.is_some() => {
-                    break Err(corrupt(at, "a record that was acknowledged is not whole"));
+                    break Err(corrupt(at, "a record that was acknowledged is corrupt"));
                 }
                 None if frame::written_bytes(rest) == 0 => break Ok(()),
                 None if acknowledged_behind(shared, &file, at, seq) => {
                     break Err(corrupt(
                         at,
-                        "a record there is not whole, and later ones prove that it once was",
+                        "a record there is corrupt, and later ones show that it was committed",
                     ));
                 }
                 None => {

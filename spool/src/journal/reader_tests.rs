@@ -110,8 +110,9 @@ fn damage_before_acknowledged_records_is_refused_in_plain_words() {
     let error = read_all(&dir, JOB).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "journal.000001 is damaged at byte 88: a record there is not whole, and later ones prove that it once was. \
-         It is left as it is; restore it from a copy, or start the job anew (dcspool dump shows what can be read)"
+        "journal.000001 is damaged at byte 88: a record there is corrupt, and later ones show that it was \
+         committed. It is left as it is; restore it from a copy, or start the job from scratch (dcspool \
+         dump shows what can be read)"
     );
 }
 

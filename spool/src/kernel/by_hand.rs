@@ -22,7 +22,7 @@ const BYTES_MAX: u64 = 256;
 pub enum ByHandError {
     #[error("{} is the spool of a job of dcrun: run the kernel under dcrun, or set DC_SPOOL to another directory", shown(.0))]
     Job(PathBuf),
-    #[error("another kernel uses {}: set DC_SPOOL to a directory of this one's own", shown(.0))]
+    #[error("another kernel uses {}: set DC_SPOOL to another directory", shown(.0))]
     Busy(PathBuf),
     /// Its `by-hand` file is damaged or of a newer version.
     #[error("{} is damaged, or a newer dc wrote it: remove the directory, or set DC_SPOOL to another", shown(.0))]

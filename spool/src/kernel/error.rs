@@ -41,7 +41,8 @@ pub enum KernelError {
     },
     /// The checkpoint to resume from is not of an earlier attempt.
     #[error(
-        "the checkpoint to go on from is {found}, but this is attempt {own}: only one of an earlier attempt will do"
+        "the checkpoint to resume from is {found}, but this is attempt {own}: only one of an earlier \
+         attempt will do"
     )]
     Fenced { found: Restart, own: Attempt },
     /// The mask cannot be read.
@@ -101,7 +102,7 @@ pub enum DomainWhy {
     /// Not of the job's grid.
     #[error("has {nx} columns and {ny} rows, not the job's: it was changed, perhaps")]
     Grid { nx: u32, ny: u32 },
-    #[error("does not reach to the block {0}: it was changed, perhaps")]
+    #[error("does not cover the block {0}: it was changed, perhaps")]
     Block(Block),
 }
 

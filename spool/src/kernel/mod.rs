@@ -81,7 +81,10 @@ impl Kernel {
         let step = checkpoint.restart().step;
         if self.env.job.is_none() {
             let dir = crate::files::shown(&self.env.spool);
-            eprintln!("dc: going on from step {step} of an earlier run in {dir}; remove it to begin anew");
+            eprintln!(
+                "dc: resuming from step {step} of an earlier run in {dir}; remove it to start from \
+                 scratch"
+            );
         }
         Ok(Some(step))
     }

@@ -25,7 +25,7 @@ impl Kernel {
         };
         match open(&older) {
             Ok(checkpoint) => {
-                eprintln!("dc: {newest}; going on from {} instead", checkpoint.restart());
+                eprintln!("dc: {newest}; resuming from {} instead", checkpoint.restart());
                 self.fenced(checkpoint).map(Some)
             }
             Err(error) => Err(KernelError::Restart { newest, older: Some(error.into()) }),

@@ -24,7 +24,7 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SpoolError {
     /// The directory holds something already.
-    #[error("{} is not empty: name a new directory, or go on with the job in it with --resume", shown(.0))]
+    #[error("{} is not empty: name a new directory, or resume the job in it with --resume", shown(.0))]
     Taken(PathBuf),
     /// The path is not a directory.
     #[error("{} is {what}: name a new directory", shown(.path))]
@@ -33,7 +33,7 @@ pub enum SpoolError {
     #[error("{} belongs to another user: name a new directory", shown(.0))]
     Owner(PathBuf),
     /// There is no such directory.
-    #[error("{} does not exist: there is no job to go on with", shown(.0))]
+    #[error("{} does not exist: there is no job to resume", shown(.0))]
     Nowhere(PathBuf),
     #[error(transparent)]
     File(#[from] FileError),

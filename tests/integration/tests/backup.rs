@@ -133,7 +133,7 @@ fn files_outside_the_state_directory_are_kept_or_put_back() {
     until_booked(&small, "2");
     lose_state(&mut small);
     out(&small, "mv keys old; dcsched init keys");
-    refused(&small, "dcsched restore saved", "keys/peers is of cluster");
+    refused(&small, "dcsched restore saved", "keys/peers belongs to cluster");
     let said = out(
         &small,
         "rm -r keys; dcsched restore --skip-jobs 10 --skip-attempts 5 saved 2>&1; cmp old/key keys/key",

@@ -135,7 +135,7 @@ fn a_job_begins_after_others_or_says_why_not() {
     assert_eq!(ended(&small, dcrun.trim())["status"], 0);
     assert_eq!(fs::read_to_string(small.path("all")).unwrap(), "first\nsecond\nthird\nfourth\n");
     let row = ended(&small, &never);
-    let why = format!("it was to begin afterok:{first}, and job {first} has ended with status 3");
+    let why = format!("dependency afterok:{first} cannot be met: job {first} has ended with status 3");
     assert_eq!(
         (&row["status"], &row["state"], &row["reason"]),
         (&125.into(), &"failed".into(), &why.clone().into())
@@ -321,7 +321,7 @@ fn a_job_that_ended_early_is_resumed_by_its_number() {
         assert_eq!(small.said("dcrun", &["--resume", id]).0, 75);
         assert_eq!(small.said("dccancel", &[id]).0, 0);
         let err = String::from_utf8(dcrun.wait_with_output().unwrap().stderr).unwrap();
-        assert!(err.contains(&format!("go on with: dcrun --resume {id}\n")), "{err}");
+        assert!(err.contains(&format!("resume with: dcrun --resume {id}\n")), "{err}");
     };
     assert_eq!(small.said("dcctl", &["drain", "n2"]).0, 0);
     interrupt(&small, "1");
@@ -342,7 +342,7 @@ fn a_job_that_ended_early_is_resumed_by_its_number() {
     assert_eq!(ended(&small, "4")["status"], 0);
     has_text(&small, "tasks", "5\n6\n7\n6\n");
     assert_eq!(small.said("dcrun", &["false"]).0, 1);
-    assert!(small.said("dcrun", &["--resume", "5"]).2.contains("has left nothing"));
+    assert!(small.said("dcrun", &["--resume", "5"]).2.contains("has no saved state"));
 
     interrupt(&small, "6");
     assert_ne!(files(&small), [0, 0]);

@@ -176,7 +176,7 @@ fn jobs_outlast_a_full_disk_and_kills() {
     (0..3).for_each(|_| drop(out(&small, "dcrun", &["true"])));
     let health =
         until("the failed write", || Some(http(&small, "GET /health")).filter(|it| it.contains(" 503 ")));
-    assert!(health.contains("cannot write the books"), "{health}");
+    assert!(health.contains("cannot write the accounting database"), "{health}");
     let before = jobs(&small, &[]);
     assert_eq!(before.len(), 3);
     restart(&mut small);
@@ -269,7 +269,7 @@ fn a_table_is_edited_listed_and_removed() {
         ("CRON_TZ=Nowhere\n@daily true", "time zone Nowhere"),
         ("#DC --overlap never\n@daily true", "line 1: --overlap"),
         ("#DC -t soon\n@daily true", "line 2: -t"),
-        ("@daily true\n#DC -n 2", "line 2: options"),
+        ("@daily true\n#DC -n 2", "line 2: no entry follows these options"),
     ] {
         let (status, err) = install(&small, bad);
         assert!(status == 125 && err.contains(why) && err.lines().count() == 1, "{bad}: {err}");

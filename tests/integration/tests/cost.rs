@@ -198,7 +198,7 @@ fn costs_are_never_in_a_jobs_way() {
     fs::remove_dir_all(&costs).unwrap();
     fs::write(&costs, "").unwrap();
     let done = run(&place, "-v").ends_with(0);
-    assert!(done.err().contains("is not kept for predictions"), "{done}");
+    assert!(done.err().contains("run's timings for predictions"), "{done}");
     let done = run(&place, "").ends_with(0);
     assert!(!done.err().contains("predictions"), "{done}");
 

@@ -170,7 +170,7 @@ fn what_selects_nothing_is_told_before_anything_runs() {
     place.write("hdf.nc", b"\x89HDF\r\n\x1a\n\0\0\0\0\0\0\0\0");
     for (domain, words) in [
         ("t.nc:", &["nothing follows the last colon"][..]),
-        ("t.nc:topo:>0,5", &["'>0,5' is no condition"]),
+        ("t.nc:topo:>0,5", &["'>0,5' is not a condition"]),
         ("t.nc:Topo", &["no variable Topo of numbers; give one as FILE:VARIABLE: topo (lat 11, lon 20)"]),
         ("t.asc:topo", &["t.asc: a file of this format has no variables"]),
         ("t.nc:topo:>99", &["t.nc: the domain is empty: none of its 20 × 11 cells is effective"]),

@@ -396,7 +396,7 @@ fn options_of_nodes_on_one_machine() {
         ("-N 4", "-N 4: there is one node here, this machine; ranks are -n, ranks a node --ntasks-per-node"),
         ("-w other", "which the list leaves out"),
         ("-x localhost", "which the list leaves out"),
-        ("-n 3 --ppn 2", "--ntasks-per-node 2: 3 ranks (-n) do not go on one node then"),
+        ("-n 3 --ppn 2", "--ntasks-per-node 2: 3 ranks (-n) do not fit on one node"),
         ("--detach", "--detach needs a scheduler, and none is named: set DC_SCHED"),
         ("-x A=b", "ranks get the whole environment"),
     ] {

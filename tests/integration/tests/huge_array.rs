@@ -15,7 +15,7 @@ fn a_refused_array_costs_no_memory() {
     std::fs::write(small.path("table"), "#DC -a 1-16000000\n@daily true\n").unwrap();
     refused("dccron", &["table"], "too large");
     for (limits, tasks, words) in [
-        ("", "1-16000000", "16000000 subtasks, and 10000000 more"),
+        ("", "1-16000000", "16000000 subtasks, and the scheduler has room for only 10000000 more"),
         ("[limits]\nsubtasks = 20000", "1-9000000", "9000000 subtasks, and a user may have 20000"),
     ] {
         small.configure(limits);

@@ -111,7 +111,7 @@ fn a_user_of_the_schedulers_host_needs_no_key() {
     // If no key can be stored, that is reported before anything is submitted.
     let socket = state(site.head()).join("socket");
     let ended = echo().env("XDG_STATE_HOME", "/proc/none").env("DC_SCHED", socket).run().ends_with(125);
-    assert!(ended.err.contains("nodes on other hosts know a user by a key"), "{}", ended.err);
+    assert!(ended.err.contains("this user has no key, which nodes on other hosts require"), "{}", ended.err);
     assert_eq!((ended.err.lines().count(), site.peers("client").len()), (1, 0), "{}", ended.err);
 
     let both = [echo().start(), echo().start()];

@@ -27,7 +27,7 @@ fn what_is_killed_is_named() {
     idle.says_in_a_line(&["subtask 0 (rank 0) left 1 process behind", "sleep (pid ", "`wait`"]);
     let busy = place.dcrun("-n 1").env("DC_GRACE", "0.3").script("(while :; do :; done) & exit 0");
     let busy = busy.run().ends_with(125);
-    busy.says_in_a_line(&["left 1 process behind", "at work", "sh (pid ", "failed"]);
+    busy.says_in_a_line(&["left 1 process behind", "still running", "sh (pid ", "failed"]);
     place.nothing_runs();
 }
 

@@ -108,7 +108,7 @@ fn jobs_are_cancelled_and_signalled() {
     assert_eq!(small.said("dccancel", &["-s", "NONE", "2"]).0, 125);
     assert_eq!(small.said("dccancel", &[]).0, 125);
     let (status, _, err) = small.said("dccancel", &["-n", "three"]);
-    assert_eq!((status, err.as_str()), (1, "dccancel: no job is such: nothing was done\n"));
+    assert_eq!((status, err.as_str()), (1, "dccancel: no job matches: nothing was done\n"));
     assert_eq!(small.said("dccancel", &["--me"]), (0, "job 2 is being stopped\n".into(), String::new()));
     assert_eq!(two.wait().unwrap().code(), Some(143));
 }
@@ -143,7 +143,7 @@ fn nodes_are_drained_and_explained() {
     let (status, _, err) = small.said("dcctl", &["forget", "n[1-2]"]);
     assert_eq!(
         (status, err.as_str()),
-        (1, "dcctl: n1 is connected: end its dcd first; nothing was changed\n")
+        (1, "dcctl: n1 is connected: stop its dcd first; nothing was changed\n")
     );
     assert_eq!(
         small.said("dcctl", &["resume", "n1"]),
@@ -168,13 +168,14 @@ fn dc_toml_is_read_again_in_the_middle_of_a_job() {
     assert!(status == 125 && err.contains("dc.toml:5:1: "), "{err}");
     kill(small.pids()[0], Signal::SIGHUP).unwrap();
     until("the log of it", || {
-        (small.log().contains("dc.toml:5:1: ") && small.log().contains("stays as it is")).then_some(())
+        (small.log().contains("dc.toml:5:1: ") && small.log().contains("configuration was not reloaded"))
+            .then_some(())
     });
     // With another lease nodes register again, and ranks are not affected. Paths change only at a restart.
     let elsewhere = small.path("elsewhere").display().to_string();
     small.configure(&format!("lease = \"8s\"\ntokens = \"{elsewhere}\""));
     let changed =
-        "changed: scheduler.lease\nchanges when dcsched is started again: scheduler.tokens\n".to_owned();
+        "changed: scheduler.lease\ntakes effect when dcsched is started again: scheduler.tokens\n".to_owned();
     assert_eq!(small.said("dcctl", &["reload"]), (0, changed, String::new()));
     until("both nodes again", || {
         (small.log().matches("scheduler.lease").count() == 1
@@ -184,7 +185,7 @@ fn dc_toml_is_read_again_in_the_middle_of_a_job() {
     // SIGHUP reloads too, in all daemons; settings that need a restart are reported again.
     small.pids().into_iter().for_each(|pid| kill(pid, Signal::SIGHUP).unwrap());
     until("the signal's work", || {
-        (small.log().matches("changes when dcsched is started again: scheduler.tokens").count() == 2)
+        (small.log().matches("takes effect when dcsched is started again: scheduler.tokens").count() == 2)
             .then_some(())
     });
     let rows = small.two_compute("1");

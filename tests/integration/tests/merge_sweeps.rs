@@ -125,7 +125,7 @@ fn what_is_refused_before_anything_runs() {
     for (merge, why) in [
         ("table:x.xlsx", ".csv or .tsv"),
         ("sum:x.nc", ".npy"),
-        ("mean:-", "no regular file"),
+        ("mean:-", "only be written to a regular file"),
         ("table:", "table:FILE.csv"),
         ("median:x", "sum:FILE.npy"),
     ] {

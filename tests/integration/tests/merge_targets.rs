@@ -66,9 +66,9 @@ fn what_is_refused() {
         ("-n 1 -i list --merge concat:list", "standard input"),
         ("-n 1 --merge concat:a --merge concat:./a", "another --merge"),
         ("-n 1 --merge concat:lost", "nowhere"),
-        ("--domain mask.pbm --merge grid:/dev/null", "no regular file"),
+        ("--domain mask.pbm --merge grid:/dev/null", "only be written to a regular file"),
         ("--domain mask.pbm --merge grid:o.nc4", ".npy"),
-        ("--domain mask.pbm --merge grid:o.nc:1", "'1' is no name"),
+        ("--domain mask.pbm --merge grid:o.nc:1", "'1' is not a valid name"),
         ("--domain mask.pbm --merge grid:o.CSV", ".npy"),
     ] {
         let done = place.dcrun(options).arg("./kernel").run().ends_with(125);

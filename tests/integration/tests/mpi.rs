@@ -81,7 +81,7 @@ fn a_killed_rank_takes_all_back_to_one_set() {
         assert_eq!(starts.len(), 4, "{}: {starts:?}", mpi.name);
         assert_eq!(starts[2].3, starts[3].3, "{}: one step for all: {starts:?}", mpi.name);
         assert!(starts[2].3 >= 6, "{}: {starts:?}", mpi.name);
-        done.says_in_a_line(&["rank 1", "signal 9", "goes on from step"]);
+        done.says_in_a_line(&["rank 1", "signal 9", "resumes from step"]);
         place.nothing_is_left();
     }
 }

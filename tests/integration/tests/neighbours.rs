@@ -169,7 +169,7 @@ fn a_hostile_directory_stops_nobody() {
     let quiet = with_claims(place.dcrun("-n 1 echo done"), &shared).run().ends_with(0);
     assert_eq!((quiet.out(), quiet.err()), ("done\n".to_owned(), String::new()));
     let told = with_claims(place.dcrun("-v -n 1 true"), &shared).run().ends_with(0);
-    told.says(&["long.claim is no claim; it is ignored", "is locked by another process"]);
+    told.says(&["long.claim is not a valid CPU claim file; it is ignored", "is locked by another process"]);
     assert_eq!(count(&shared), 4, "nothing of theirs is touched, nothing of dcrun's is left");
     assert!(!place.path("none").exists());
 }
@@ -184,7 +184,7 @@ fn a_directory_that_cannot_be_had_is_told_to_those_who_ask() {
     with_claims(place.dcrun("-v -n 1 true"), &here)
         .run()
         .ends_with(0)
-        .says(&["other dcruns of this host are not seen"]);
+        .says(&["cannot see which CPUs other dcruns of this host use"]);
 }
 
 #[test]

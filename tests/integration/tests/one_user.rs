@@ -86,7 +86,7 @@ fn said(finished: &Finished) -> (Vec<String>, Vec<String>) {
     let plain = |text: &str| text.replace(" on n1:", " on HOST:").replace(" on n2:", " on HOST:");
     let plain = |text: &str| plain(text).replace(&format!(" on {host}:"), " on HOST:");
     // Tests that run beside this one exceed memory limits.
-    let remark = " (the kernel killed something on this node for want of memory meanwhile)";
+    let remark = " (the Linux out-of-memory killer ran on this node meanwhile)";
     let plain = |text: &str| plain(text).replace(remark, "");
     // Only a local job has a directory here that can be resumed.
     let is_both = |line: &&str| !line.contains("dcrun --resume");
@@ -406,7 +406,7 @@ fn who_follows_late_sees_what_runs() {
 fn a_job_may_come_before_the_first_node() {
     let mut cluster = Cluster::without_nodes();
     let job = cluster.dcrun("-n 2").script("echo $DC_RANK").start();
-    let _ = job.says("waits for the first one");
+    let _ = job.says("waiting for the first one");
     let node = cluster.daemon("dcd", "run --name n1").start();
     cluster.daemons.push(node);
     assert_eq!(job.finish().ends_with(0).sorted(), ["0", "1"]);

@@ -67,5 +67,5 @@ fn a_rank_that_is_killed_by_others_is_not_out_of_memory() {
     let done = place.dcrun("-n 1 --restarts 0").script(&script).env("HOG", fixture("hog")).run();
     let done = done.ends_with(137);
     assert_eq!((place.noted("start").len(), place.noted("ate").len()), (1, 0), "{done}");
-    done.says(&["killed by signal 9 (SIGKILL) (the kernel killed something on this node for want of memory meanwhile)"]);
+    done.says(&["killed by signal 9 (SIGKILL) (the Linux out-of-memory killer ran on this node meanwhile)"]);
 }

@@ -68,7 +68,7 @@ fn the_status_of_our_own_errors_is_the_users_to_choose() {
     with(place.dcrun("-n 0 true")).ends_with(99);
     with(place.dcrun("--resume nothing")).ends_with(99);
     with(place.dcrun("-n 1 ./missing")).ends_with(127);
-    with(place.dcrun("-n 1").script("exit 125")).ends_with(125).says(&["the kernel's own"]);
+    with(place.dcrun("-n 1").script("exit 125")).ends_with(125).says(&["comes from the kernel"]);
     place.dcrun("-n 1 true").env("DC_EXIT_ERROR", "0").run().ends_with(125).says(&["DC_EXIT_ERROR"]);
 }
 
@@ -141,5 +141,5 @@ fn a_limit_that_cannot_be_had_is_told() {
         "ulimit -n 400; exec setpriv --reuid 65534 --regid 65534 --clear-groups dcrun --keep --resume job";
     let done = place.ask("bash").arg("-c").arg(whole).run().ends_with(0);
     assert_eq!(done.out(), "400\n", "{done}");
-    done.says(&["the job began with a limit of 500 on open files; here only 400 can be had"]);
+    done.says(&["the job began with a limit of 500 on open files; here only 400 is allowed"]);
 }

@@ -81,7 +81,7 @@ fn the_same_field_as_in_c_with_kills_in_between() {
             dc_integration::process::signal(pid as i32, Signal::SIGKILL);
         }
         let done = running.finish().ends_with(0);
-        done.says(&["killed by signal 9 (SIGKILL)", "; goes on from step"]);
+        done.says(&["killed by signal 9 (SIGKILL)", "; resumes from step"]);
         let read = |kind: &str| npy::read(&place.path(format!("{name}.{kind}.npy")));
         assert_same(&read("c"), &read("py"));
     }

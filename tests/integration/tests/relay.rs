@@ -322,7 +322,7 @@ fn a_command_that_cannot_reach_a_node_goes_by_the_relay() {
     let out = dcrun.out_path().to_owned();
     let ended = dcrun.finish_within(Duration::from_secs(90)).ends_with(0);
     assert!(read(&out) == text, "{} bytes of {}\n{}", read(&out).len(), text.len(), ended.err);
-    assert_eq!(ended.err.matches("by the relay at n1:7300").count(), 1, "{}", ended.err);
+    assert_eq!(ended.err.matches("using the relay at n1:7300").count(), 1, "{}", ended.err);
     relay.signal(Signal::SIGTERM);
     let _ = relay.finish().ends_with(0);
     cluster.ends_clean();

@@ -167,7 +167,7 @@ fn damaged_checkpoints_are_passed_over() {
         let done = run.finish().ends_with(0);
         assert_eq!(starts(&place), [(1, 0), (2, 4)], "{what}: {done}");
         assert_eq!(done.out(), format!("subtask 0: {}\n", sum(0)), "{what}");
-        done.says_in_a_line(&["dcrun: ", "passed over"]);
+        done.says_in_a_line(&["dcrun: ", "skipped"]);
     }
 }
 
@@ -197,7 +197,7 @@ fn foreign_checkpoints_are_passed_over() {
     let done = this.finish().ends_with(0);
     assert_eq!(done.sorted(), [format!("subtask 0: {}", sum(0)), format!("subtask 1: {}", sum(1))]);
     assert_eq!(starts(&place)[4..], [(2, 4), (2, 4)], "{done}");
-    assert_eq!(done.err().matches("passed over").count(), 2, "{done}");
+    assert_eq!(done.err().matches("skipped").count(), 2, "{done}");
     other.kill();
 }
 
@@ -207,7 +207,7 @@ fn after_two_failures_from_one_checkpoint_the_one_before() {
     let done = counter(&place, "-n 1", "1:7:9,2:7:9,3:7:9").ends_with(0);
     assert_eq!(starts(&place), [(1, 0), (2, 6), (3, 6), (4, 4)], "{done}");
     assert_eq!(done.out(), format!("subtask 0: {}\n", sum(0)));
-    done.says_in_a_line(&["rank 0", "goes on from a checkpoint before step 6"]);
+    done.says_in_a_line(&["rank 0", "resumes from a checkpoint before step 6"]);
 }
 
 /// The last two checkpoints are kept, whichever attempt wrote them, and no more.

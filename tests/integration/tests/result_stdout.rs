@@ -105,7 +105,7 @@ fn a_kernel_with_a_result_of_its_own() {
     let place = Scratch::new();
     let script = "echo x; echo y | dcspool result";
     let done = place.dcrun("-n 1 --result stdout").script(script).run().ends_with(125);
-    let done = done.says_in_a_line(&["subtask 0 has handed over a result", "--result stdout"]);
+    let done = done.says_in_a_line(&["subtask 0 has committed a result", "--result stdout"]);
     done.says_in_a_line(&["rank 0", "not started again"]);
 }
 

@@ -124,7 +124,7 @@ fn the_line_to_paste() {
         let ask = place.dcrun("-n 1 --spool").arg(name).words("--result stdout --merge concat:out");
         let done = ask.script("[ -e good ]").run().ends_with(1);
         let err = done.err();
-        let line = err.lines().find_map(|line| line.strip_prefix("dcrun: go on with: ")).unwrap();
+        let line = err.lines().find_map(|line| line.strip_prefix("dcrun: resume with: ")).unwrap();
         assert!(!err.contains('\u{1b}') && !err.contains("\ndcrun: all is well"), "{done}");
         place.write("good", "");
         place.ask("bash").arg("-c").arg(line).run().ends_with(0);

@@ -107,7 +107,7 @@ fn run_with_a_kill(place: &Scratch, mask: &Path, model: &Path, hours: &str) -> b
     let rank = place.alive().into_iter().find(|process| process.name.starts_with("shallow"));
     let is_killed = rank.is_some_and(|rank| process::signal(rank.pid, Signal::SIGKILL));
     let done = running.finish().ends_with(0);
-    is_killed && done.err().contains("goes on from step")
+    is_killed && done.err().contains("resumes from step")
 }
 
 #[test]

@@ -248,7 +248,7 @@ fn the_starter_killed_when_dc_is_gone() {
         process::signal(run.child_called("starter").pid, Signal::SIGKILL);
         let _ = place.notes("start", 2);
         place.write("go", "");
-        run.finish().ends_with(0).says_in_a_line(&["dcrun: ", "starter", "another one is started"]);
+        run.finish().ends_with(0).says_in_a_line(&["dcrun: ", "starter", "restarting the starter"]);
         fs::remove_file(place.path("go")).unwrap();
         fs::remove_file(place.log_path()).unwrap();
     }

@@ -170,11 +170,11 @@ fn a_cpuset_is_kept_to_and_a_change_is_told() {
     let pid: i32 = running.prints("up ").split(' ').nth(1).unwrap().parse().unwrap();
     cpuset.allow(all[0]);
     until("the rank to be moved", || (cpu_list(&process::cpus(pid)?) == [all[0]]).then_some(()));
-    running.says(&format!("was given CPUs {}, but runs on {}: the others have gone", all[1], all[0]));
+    running.says(&format!("was given CPUs {}, but runs on {}: the other CPUs went", all[1], all[0]));
     place.write("go", "");
     let ended = running.finish().ends_with(0);
     assert_eq!(ended.out().lines().count(), 2, "{ended}");
-    ended.says_in_a_line(&["rank 1", "was given CPUs", "but runs on", "the others have gone"]);
+    ended.says_in_a_line(&["rank 1", "was given CPUs", "but runs on", "the other CPUs went"]);
 }
 
 /// The message names the limit that was hit, not only the operation that failed.

@@ -56,17 +56,17 @@ fn the_tutorial() {
                 let done = running.finish().ends_with(0);
                 done.says(&[
                     "killed by signal 9 (SIGKILL)",
-                    "; goes on from step",
+                    "; resumes from step",
                     "results are merged into",
                 ]);
                 assert_eq!(at.read("sums.txt"), "22140\n".repeat(4));
                 let again = at.sh(&format!("exec {run}")).start();
                 until_saved(&at, 0);
                 again.signal(Signal::SIGINT);
-                again.finish().ends_with(130).says(&["go on with: dcrun --resume"]);
+                again.finish().ends_with(130).says(&["resume with: dcrun --resume"]);
             }
             [resume] if resume == "dcrun --resume" => {
-                at.types(resume).says(&["going on with count.sh", "results are merged into"]);
+                at.types(resume).says(&["resuming count.sh", "results are merged into"]);
                 assert_eq!(at.read("sums.txt"), "22140\n".repeat(4));
             }
             [list] if list == "dcrun --list" => {

@@ -24,7 +24,7 @@ impl<H: Host> Agent<H> {
         let open = match host.prepare(id, uid, record, &mut hello) {
             Ok(opening) => Open { opening, hello, orders: Vec::new() },
             Err(Refusal { why, of_user }) => {
-                warn!(job = %uuid, "cannot be opened: {why}");
+                warn!(job = %uuid, "cannot set up the job: {why}");
                 return self.send(host, &FromNode::CannotOpen { job: uuid, why, of_user }, now);
             }
         };
@@ -34,7 +34,7 @@ impl<H: Host> Agent<H> {
                 self.open(host, uuid, open, now);
             }
             Some(job) if job.is_closing() => drop(self.reopen.insert(uuid, open)),
-            Some(_) => debug!(job = %uuid, "is open already"),
+            Some(_) => debug!(job = %uuid, "the job is already open on this node"),
         }
     }
 
@@ -172,13 +172,13 @@ impl<H: Host> Agent<H> {
                 Want::Done => self.done += 1,
                 Want::Input(want) => host.want_input(uuid, want),
                 Want::Renew => {
-                    self.lose(host, "begun anew: a connection to a starter was lost".to_owned(), now)
+                    self.lose(host, "reconnecting: a connection to a starter was lost".to_owned(), now)
                 }
             }
         }
         if self.jobs.get(&uuid).is_some_and(Job::is_gone) {
             self.jobs.remove(&uuid);
-            debug!(job = %uuid, "is not here any more");
+            debug!(job = %uuid, "the job was removed from this node");
             host.on_gone(uuid);
             self.open_again(host, uuid, now);
         }

@@ -111,7 +111,7 @@ impl<H: Host> Agent<H> {
                 self.jobs.insert(job, Job::found(site, number, had_reader, now));
             }
             Inherited::Dead => {
-                warn!(%job, "its starter is dead: what it left is killed");
+                warn!(%job, "its starter is dead: killing the remaining processes");
                 let mut wants = Vec::new();
                 self.jobs.insert(job, Job::dead(site, None, &mut wants));
                 self.perform(host, job, &mut wants, now);
@@ -143,7 +143,7 @@ impl<H: Host> Agent<H> {
     pub fn on_time(&mut self, host: &mut H, now: u64) {
         if let Talk::Welcome { next_heartbeat_ns, .. } = self.talk {
             if self.lease.silent_ns() <= now {
-                self.lose(host, "nothing came from it for a whole lease".to_owned(), now);
+                self.lose(host, "no message from dcsched for a whole lease".to_owned(), now);
             } else if next_heartbeat_ns <= now {
                 self.beat(host, now);
             }

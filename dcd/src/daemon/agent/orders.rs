@@ -13,7 +13,7 @@ pub enum BadOrder {
     #[error("an order for a starter that {0}")]
     Unreadable(#[from] DecodeError),
     /// Incomplete frame at the end.
-    #[error("an order for a starter that ends in the midst of a frame")]
+    #[error("an order for a starter that is truncated")]
     Partial,
     #[error("an order for a starter that only its own node may give")]
     NotYours,

@@ -72,7 +72,7 @@ impl<H: Host> Agent<H> {
             // Its answer resumes paused starters before the first launch reaches them.
             self.beat(host, now);
         }
-        info!(jobs = self.jobs.len(), "dcsched knows what runs here");
+        info!(jobs = self.jobs.len(), "reported this node's jobs to dcsched");
         self.send(host, &FromNode::Settled, now);
     }
 
@@ -106,7 +106,7 @@ impl<H: Host> Agent<H> {
             return self.on_welcome(host, epoch, node, lease_ms, heartbeat_ms, now);
         }
         if !matches!(self.talk, Talk::Welcome { .. }) {
-            return self.lose(host, "it gave an order without a welcome".to_owned(), now);
+            return self.lose(host, "it sent an order before accepting this node".to_owned(), now);
         }
         if self.lease.until_ns(now).is_none() {
             // Earlier orders are void: what they would start may run elsewhere by now.
@@ -158,22 +158,19 @@ impl<H: Host> Agent<H> {
         now: u64,
     ) {
         if self.talk != Talk::Registered {
-            return self.lose(host, "it welcomed this node twice".to_owned(), now);
+            return self.lose(host, "it accepted this node twice".to_owned(), now);
         }
         if epoch < host.epoch_seen() {
             let why = format!(
-                "its epoch is {epoch}, and this node has obeyed epoch {}: an old copy of dcsched's state runs; stop it",
+                "its epoch is {epoch}, and this node has seen epoch {}: this dcsched runs from an old copy \
+                 of its state; stop it",
                 host.epoch_seen()
             );
             host.hang_up(&why, true, now);
             return self.on_link_lost(host, &why);
         }
         if let Err(error) = host.obey(epoch, lease_ms.saturating_mul(1_000_000)) {
-            return self.lose(
-                host,
-                format!("its epoch cannot be kept, so it cannot be obeyed: {error}"),
-                now,
-            );
+            return self.lose(host, format!("cannot save the scheduler's epoch: {error}"), now);
         }
         self.last_lost = None;
         let until = self.lease.on_welcome(lease_ms, now);

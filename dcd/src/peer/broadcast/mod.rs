@@ -40,8 +40,10 @@ pub(super) fn take(
         return line.say(&ToData::PassedOn { failed });
     }
     if bytes > blobs.bytes_max() {
-        let text =
-            format!("{bytes} bytes are more than this node keeps of such files ({})", blobs.bytes_max());
+        let text = format!(
+            "the file has {bytes} bytes, over this node's limit for --bcast files ({})",
+            blobs.bytes_max()
+        );
         return line.say(&ToData::No(text));
     }
     let begun = blobs.begin(bytes).and_then(|file| Ok((file.begun()?, file)));
@@ -63,7 +65,7 @@ pub(super) fn take(
             Ok(())
         })?;
         if digest.finish() != hash {
-            wrong = Some("what came is not what was announced".to_owned());
+            wrong = Some("the received file has the wrong checksum".to_owned());
         } else if let Err(error) = blobs.finish(file, &hash) {
             wrong = Some(refused(error));
         }
@@ -130,7 +132,7 @@ pub(crate) fn have(blobs: &Blobs, reach: &Reach, hash: &[u8; 32]) -> Result<(), 
             Err(error) => why = format!("{}: {error}", node.name),
         }
     }
-    Err(format!("a file that was handed out with --bcast is not on this node, and no other gives it: {why}"))
+    Err(format!("a --bcast file is missing on this node, and cannot be fetched from another: {why}"))
 }
 
 fn get(blobs: &Blobs, reach: &Reach, node: &NodeAddress, hash: &[u8; 32]) -> Result<(), LineError> {
@@ -152,7 +154,7 @@ fn get(blobs: &Blobs, reach: &Reach, node: &NodeAddress, hash: &[u8; 32]) -> Res
         file.append(&piece).map_err(|error| other(error.to_string()))
     })?;
     if digest.finish() != *hash {
-        return Err(other("what it has is not what its name says".to_owned()));
+        return Err(other("its copy has the wrong checksum".to_owned()));
     }
     blobs.finish(file, hash).map_err(|error| other(error.to_string()))
 }

@@ -28,7 +28,7 @@ pub struct Content {
 pub enum BroadcastError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("no node takes the file: {0}")]
+    #[error("no node accepts the file: {0}")]
     Nobody(String),
 }
 

@@ -131,7 +131,7 @@ fn send(line: &mut Line<'_>, given: &Given) -> Result<(), LineError> {
     let mut at = 0;
     while at < given.bytes {
         let Some(here) = given.progress.more_than(at) else {
-            return Err(LineError::Refused("the file does not come any more".to_owned()));
+            return Err(LineError::Refused("the file transfer was interrupted".to_owned()));
         };
         line.maybe_say_alive(clock::boottime_ns())?;
         while at < here.min(given.bytes) {

@@ -103,7 +103,7 @@ impl Bring {
                             found.entry(subtask).or_default().entry(restart).or_default().push(index);
                         }
                     }
-                    Err(error) => debug!(node = %node.name, "was not asked for checkpoints: {error}"),
+                    Err(error) => debug!(node = %node.name, "cannot ask the node for checkpoints: {error}"),
                 }
             }
         };
@@ -141,7 +141,7 @@ impl Bring {
         if let Some(kept) = self.store.of(job)
             && copy(&mut Own::Here(kept), own, subtask, restart).is_ok_and(|is_copied| is_copied)
         {
-            info!(%job, %subtask, %restart, "goes on from a copy that was kept here");
+            info!(%job, %subtask, %restart, "resuming from a checkpoint copy on this node");
             return true;
         }
         nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
@@ -149,10 +149,10 @@ impl Bring {
             let came = Own::of_node(&self.reach, node, job, &mut conn)
                 .and_then(|mut there| copy(&mut there, own, subtask, restart));
             match &came {
-                Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "goes on from a copy"),
-                Ok(false) => debug!(%job, %subtask, %restart, node = %node.name, "it has the copy no more"),
+                Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),
+                Ok(false) => debug!(%job, %subtask, %restart, node = %node.name, "the node no longer has the copy"),
                 Err(error) => {
-                    debug!(%job, %subtask, %restart, node = %node.name, "a copy does not come: {error}");
+                    debug!(%job, %subtask, %restart, node = %node.name, "cannot fetch a checkpoint copy: {error}");
                 }
             }
             matches!(came, Ok(true))

@@ -26,7 +26,7 @@ impl Default for Changes {
     fn default() -> Self {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         if let Err(errno) = &inotify {
-            warn!("checkpoints cannot be watched, and are looked for at times: {}", errno.desc());
+            warn!("checkpoints cannot be watched, polling instead: {}", errno.desc());
         }
         Self {
             inotify: inotify.ok(),

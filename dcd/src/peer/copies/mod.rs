@@ -97,7 +97,7 @@ impl Copies {
                     }
                     watch.send(ToWatch::New(site.job(), subtask, restart));
                 });
-                debug!(job = %site.job(), "its starter tells of no more checkpoints: {over}");
+                debug!(job = %site.job(), "the starter has stopped reporting checkpoints: {over}");
                 if !matches!(site.life(), Ok(Life::Alive)) {
                     return;
                 }

@@ -90,7 +90,7 @@ pub(crate) fn keep(
             Ok(())
         }
         Err(error) => {
-            warn!(%job, "a copy of a checkpoint is not kept: {error}");
+            warn!(%job, "cannot store a checkpoint copy: {error}");
             line.say(&ToData::No(error.to_string()))
         }
     }

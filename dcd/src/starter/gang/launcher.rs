@@ -111,7 +111,7 @@ impl Starter {
                 let came = gang.seats.iter().filter(|seat| seat.shim.is_some()).count();
                 let count = gang.seats.len();
                 self.control
-                    .notice(format!("the MPI launcher {how} when {came} of {count} ranks were there"));
+                    .notice(format!("the MPI launcher {how} when {came} of {count} ranks had started"));
                 self.fail_gang(refused(LaunchStage::Launcher, Errno::ECHILD), false);
             }
             Stage::Running if gang.seats.iter().any(|seat| !seat.is_over) => {

@@ -367,7 +367,7 @@ impl Starter {
                 let came = gang.seats.iter().filter(|seat| seat.shim.is_some()).count();
                 let (count, seconds) = (gang.seats.len(), gang.what.timeout_ms.div_ceil(1000));
                 self.control.notice(format!(
-                    "the MPI launcher has brought {came} of {count} ranks in {seconds} s, and is killed (DC_MPI_TIMEOUT)"
+                    "the MPI launcher has started {came} of {count} ranks in {seconds} s, and is killed (DC_MPI_TIMEOUT)"
                 ));
                 self.fail_gang(refused(LaunchStage::Launcher, Errno::ETIMEDOUT), false);
             }

@@ -242,7 +242,7 @@ impl Starter {
         let mut acts = Vec::new();
         match native.server.on_fenced(fence.id.group, &fence.bytes, &mut acts) {
             Ok(()) => self.act_on_pmi(acts),
-            Err(error) => self.control.notice(format!("what another node says of its MPI ranks {error}")),
+            Err(error) => self.control.notice(format!("another node's message about its MPI ranks {error}")),
         }
     }
 

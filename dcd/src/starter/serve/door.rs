@@ -34,7 +34,7 @@ pub const TIMER: u64 = u64::MAX - 1;
 #[derive(Debug, Error)]
 pub enum DoorError {
     /// The directory is not private to this user.
-    #[error("{dir} is not to be used: it must be a directory of this user, with mode 0700")]
+    #[error("{dir} cannot be used: it must be a directory of this user, with mode 0700")]
     NotPrivate {
         /// The directory's path, escaped.
         dir: String,

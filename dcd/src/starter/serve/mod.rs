@@ -121,7 +121,7 @@ impl Starter {
                 lease::Act::KillAll => {
                     serve.has_lost_ranks = true;
                     self.strike();
-                    self.control.notice("the lease of this node is over: everything it ran was killed");
+                    self.control.notice("the lease of this node has expired: everything it ran was killed");
                 }
                 lease::Act::Stay => serve.lease.set_to_story(),
                 lease::Act::End => serve.is_ended = true,

@@ -76,7 +76,7 @@ pub enum MpiError {
     },
     /// Programs of different MPIs.
     #[error(
-        "{first} is a program of {}, and {other} of {}: in one MPI job all are of one MPI; build both with the same",
+        "{first} is a program of {}, and {other} of {}: one job cannot mix MPI libraries; build both with the same",
         families[0].name(), families[1].name()
     )]
     Mixed {
@@ -93,8 +93,8 @@ pub enum MpiError {
     Nodes { nodes: u32, ranks: u32 },
     /// The memory of all ranks together.
     #[error(
-        "the {ranks} ranks of an MPI job run at once, and do not find {} of memory beside each other on a node that has {}; \
-         ask for less with --mem, or for fewer with -n",
+        "the {ranks} ranks of an MPI job run at once, and with {} of memory do not fit together on a node \
+         that has {}; ask for less with --mem, or for fewer with -n",
         size::shown(*wanted), size::shown(*node >> 20 << 20)
     )]
     Memory {

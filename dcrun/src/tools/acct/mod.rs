@@ -70,7 +70,7 @@ pub struct Cli {
     /// A | between columns
     #[arg(short = 'P', long, group = "form")]
     parsable2: bool,
-    /// Another text than | for the two parsable forms
+    /// The delimiter, instead of |, for the two parsable forms
     #[arg(long, value_name = "TEXT", default_value = "|", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     delimiter: String,
     /// CSV
@@ -113,7 +113,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     }
     let mut status = 0;
     for id in missing {
-        said.complain(&format!("job {id} is not in the books, or other options exclude it"))?;
+        said.complain(&format!("job {id} is not in the accounting database, or other options exclude it"))?;
         status = NOT_ALL;
     }
     Ok(status)

@@ -169,7 +169,7 @@ impl Layout {
             } else {
                 format!(" with {}", size::shown(bytes_for(1)))
             };
-            return Err(format!("no node{with} is left for it: dcinfo lists them"));
+            return Err(format!("no node{with} is available for the job: dcinfo lists them"));
         }
         let (min, max) = range.unwrap_or((1, (sizes.len() as u32).max(tasks.unwrap_or(1).min(COUNT_MAX))));
         let wants = |nodes_min: u32, cores: u32, resources, small: Vec<&NodeRow>| AllocationWants {
@@ -274,7 +274,7 @@ mod tests {
             ("--mem 9G", "no node with 9"),
             ("-n 4 --mem-per-cpu 5G", "cores and 5"),
             ("-w d", "no node is called d"),
-            ("-w a -x a", "no node is left"),
+            ("-w a -x a", "no node is available"),
         ] {
             let said = layout(line).unwrap_err();
             assert!(said.contains(why), "{line}: {said}");

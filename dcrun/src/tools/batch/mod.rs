@@ -46,16 +46,16 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub struct Cli {
     #[command(flatten)]
     options: Options,
-    /// Run this shell command in the place of a script
+    /// Run this shell command instead of a script
     #[arg(long, value_name = "COMMAND", conflicts_with = "script")]
     wrap: Option<OsString>,
-    /// Wait for the script's end, and end with its status
+    /// Wait for the script to end, and exit with its status
     #[arg(short = 'W', long)]
     wait: bool,
     /// Say whether the script could run, and what it would get; submit nothing
     #[arg(long)]
     test_only: bool,
-    /// Print the job's number alone
+    /// Print only the job's number
     #[arg(long)]
     parsable: bool,
     /// Submit nothing if this user has a job with this key, and print that job's number

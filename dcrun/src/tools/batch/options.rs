@@ -6,7 +6,7 @@ use clap::Parser;
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 #[command(args_override_self = true)]
 pub struct Options {
-    /// The job's name; the script's without it
+    /// The job's name [default: the script's]
     #[arg(short = 'J', long, value_name = "NAME")]
     pub job_name: Option<String>,
     /// The queue [also: --partition]
@@ -15,7 +15,7 @@ pub struct Options {
     /// The account that is charged
     #[arg(short = 'A', long, value_name = "NAME")]
     pub account: Option<String>,
-    /// Tasks that the script's cores are for
+    /// Number of tasks to allocate cores for
     #[arg(short, long, value_name = "COUNT")]
     pub ntasks: Option<String>,
     /// Nodes
@@ -27,13 +27,13 @@ pub struct Options {
     /// Tasks on each node, at most
     #[arg(long, alias = "tasks-per-node", value_name = "COUNT")]
     pub ntasks_per_node: Option<String>,
-    /// Stop the script and its jobs this long after its begin
+    /// Time limit of the script and its jobs
     #[arg(short, long, value_name = "TIME")]
     pub time: Option<String>,
     /// The file of the script's standard output [default: dc-%j.out]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<String>,
-    /// The file of its standard error, if it is another
+    /// A separate file for its standard error
     #[arg(short, long, value_name = "FILE")]
     pub error: Option<String>,
     /// The script's working directory
@@ -182,7 +182,7 @@ pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<Str
     let mut words = words.into_iter().peekable();
     while let Some(word) = words.next() {
         if !word.starts_with('-') || word.len() < 2 {
-            return Err(format!("{} is no option", word.escape_debug()));
+            return Err(format!("{} is not an option", word.escape_debug()));
         }
         let (name, has_value) = match (word.starts_with("--"), word.split_once('=')) {
             (true, Some((name, _))) => (name, true),

@@ -156,8 +156,7 @@ pub fn make(
     // A whole node has as many cores as it has: the script is not bound there.
     let whole = layout.wants.cores == 0;
     let mut uuid = [0; 16];
-    getrandom::fill(&mut uuid)
-        .map_err(|error| Failed::own(format!("cannot draw a job's number: {error}")))?;
+    getrandom::fill(&mut uuid).map_err(|error| Failed::own(format!("cannot generate a job id: {error}")))?;
     let shell = Path::new(SHELL);
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     let argv = [b"sh".to_vec(), b"-c".to_vec(), text, script.name.clone().into_bytes()];

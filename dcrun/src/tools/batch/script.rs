@@ -68,15 +68,18 @@ impl Script {
         let wrong = |why: &str| Failed::own(format!("{}: {why}", shown(&name)));
         let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let line = first.strip_prefix(b"#!").ok_or_else(|| {
-            wrong("no batch script: its first line must name the interpreter, such as #!/bin/bash; --wrap runs a command")
+            wrong(
+                "not a batch script: its first line must name the interpreter, such as #!/bin/bash; \
+                   --wrap runs a command",
+            )
         })?;
         if first.ends_with(b"\r") {
             return Err(wrong(
-                "its lines end with a carriage return, as on Windows: mend it with sed -i 's/\\r$//'",
+                "its lines end with a carriage return, as on Windows: fix it with sed -i 's/\\r$//'",
             ));
         }
         if text.contains(&0) {
-            return Err(wrong("it contains a zero byte, so it is no script"));
+            return Err(wrong("it contains a zero byte, so it is not a script"));
         }
         let line = line.trim_ascii();
         let end = line.iter().position(u8::is_ascii_whitespace).unwrap_or(line.len());

@@ -68,7 +68,7 @@ pub fn warnings(text: &[u8], env: &[Vec<u8>], options: &Options) -> Vec<String> 
     let mut body = lines.skip_while(|(_, line)| line.starts_with('#') || line.trim().is_empty());
     if let Some((number, _)) = body.find(|(_, line)| has_mark(line, &["#DC", "#SBATCH"])) {
         warnings.push(format!(
-            "line {number} is ignored: options stand above the first command or indented line"
+            "line {number} is ignored: options must come before the first command or indented line"
         ));
     }
     if text.lines().any(|line| has_mark(line, &["#PBS"])) {

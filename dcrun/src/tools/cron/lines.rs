@@ -41,7 +41,9 @@ pub fn parse(
         parser.take(number, line.trim()).map_err(|why| format!("line {number}: {why}"))?;
     }
     match parser.options_line {
-        Some(number) => Err(format!("line {number}: options stand above their entry, and none follows")),
+        Some(number) => {
+            Err(format!("line {number}: no entry follows these options: put them above their entry"))
+        }
         None => Ok((parser.lines, parser.ignored)),
     }
 }

@@ -21,28 +21,28 @@ pub struct Cli {
     /// Subtasks of this job, or of all jobs that are listed
     #[arg(short, long, value_name = "JOB", num_args = 0..=1)]
     subtasks: Option<Option<String>>,
-    /// Jobs of these users alone
+    /// Only jobs of these users
     #[arg(short, long, value_name = "USERS")]
     user: Option<String>,
-    /// Jobs of the user who asks alone
+    /// Only your own jobs
     #[arg(long)]
     me: bool,
-    /// These jobs alone, by their numbers
+    /// Only these jobs, by their numbers
     #[arg(short, long, value_name = "JOBS")]
     jobs: Option<String>,
-    /// Jobs of this name alone
+    /// Only jobs of this name
     #[arg(short, long, value_name = "NAME")]
     name: Option<String>,
-    /// Jobs in these queues alone [also: --partition]
+    /// Only jobs in these queues [also: --partition]
     #[arg(short = 'p', long, alias = "partition", value_name = "QUEUES", conflicts_with = "subtasks")]
     queue: Option<String>,
-    /// Jobs of these accounts alone
+    /// Only jobs of these accounts
     #[arg(short = 'A', long, value_name = "ACCOUNTS", conflicts_with = "subtasks")]
     account: Option<String>,
-    /// Those in these states alone; all: those too that have ended
+    /// Only those in these states; all includes ended ones
     #[arg(short = 't', long, value_name = "states")]
     states: Option<String>,
-    /// Those too that have ended
+    /// Include those that have ended
     #[arg(short, long, conflicts_with = "states")]
     all: bool,
     /// The next runs of recurring jobs

@@ -35,10 +35,10 @@ impl Policy {
 fn refusal(option: &str, name: &str, what: &str, own: Vec<&str>) -> String {
     const NAMES_MAX: usize = 10;
     if own.is_empty() {
-        return format!("no {what} admits you ([[{what}s]] in dc.toml): ask an operator");
+        return format!("you have access to no {what} ([[{what}s]] in dc.toml): ask an operator");
     }
     let names = own[..own.len().min(NAMES_MAX)].join(", ");
-    format!("{option} {name}: no {what} of this name admits you; use one of: {names}")
+    format!("{option} {name}: you have access to no {what} of this name; use one of: {names}")
 }
 
 impl Queue {
@@ -76,12 +76,12 @@ impl Cluster {
         let (what, name, exists) = match policy.choose_account(kept.uid, account) {
             Ok(account) if policy.choose_queue(kept.uid, account, queue).is_ok() => return None,
             Ok(_) => ("queue", queue, policy.queue(queue).is_some()),
-            Err(_) if account.is_empty() => return Some("no account admits its user".to_owned()),
+            Err(_) if account.is_empty() => return Some("its user has access to no account".to_owned()),
             Err(_) => ("account", account, policy.account(account).is_some()),
         };
         Some(format!(
             "{what} {name} {}",
-            if exists { "does not admit its user" } else { "is not in dc.toml" }
+            if exists { "is not open to the job's user" } else { "is not in dc.toml" }
         ))
     }
 
@@ -206,6 +206,9 @@ impl Cluster {
         on(1)?;
         let cores = self.extent(self.order.policy.queue(&ticket.queue).unwrap_or(0)).cores;
         let (needs, limit) = (shown(on(if cores > 0 { cores } else { u64::MAX })?), shown(limit_ns));
-        Some(format!("by its earlier runs the job needs {needs}, and its time limit is {limit}: raise -t"))
+        Some(format!(
+            "judging by its earlier runs the job needs {needs}, and its time limit is {limit}: \
+             raise -t"
+        ))
     }
 }

@@ -46,7 +46,7 @@ impl Cluster {
             || change.others.is_some()
             || change.name.is_some();
         if runs && needs_waiting && !change.requeue {
-            return Err(format!("job {id} runs already: dcctl requeue {id} stops it, and it waits again"));
+            return Err(format!("job {id} runs already: dcctl requeue {id} stops and requeues it"));
         }
         if !runs && change.requeue {
             return Err(format!("job {id} waits already"));

@@ -19,7 +19,7 @@ pub struct ReplayError {
 
 impl std::fmt::Display for ReplayError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the journal contradicts itself: {}", self.why)
+        write!(f, "the journal is inconsistent: {}", self.why)
     }
 }
 
@@ -187,10 +187,10 @@ impl Durable {
         match record {
             ClusterRecord::Submitted { job, uuid, key, uid, wants, record } => {
                 if *job <= self.last_job {
-                    return refused("a job's number comes twice");
+                    return refused("a job's number appears twice");
                 }
                 if self.by_uuid.contains_key(uuid) {
-                    return refused("a job's uuid comes twice");
+                    return refused("a job's uuid appears twice");
                 }
                 let replayed = if self.keeps_bytes { None } else { spec(wants, record).map(before) };
                 let kept = Kept {
@@ -214,10 +214,12 @@ impl Durable {
                 }
                 let durable = match &mut kept.replayed {
                     Some(Replayed::Open(open)) => &mut open.1,
-                    Some(Replayed::Past(_)) => return refused("a job goes on after its end"),
+                    Some(Replayed::Past(_)) => return refused("a job has records after its end"),
                     None => return refused("a job's record cannot be understood"),
                 };
-                durable.update(record).map_err(|_| ReplayError { why: "a decision cannot stand there" })?;
+                durable
+                    .update(record)
+                    .map_err(|_| ReplayError { why: "a decision is invalid at that point" })?;
             }
             ClusterRecord::JobBegan { job, at } => self.job(*job)?.began = Some(*at),
             ClusterRecord::JobOver { job, at, reason, state } => {
@@ -279,7 +281,7 @@ impl Durable {
             }
             ClusterRecord::Allocation { allocation, key, uid, wants } => {
                 if *allocation <= self.last_job {
-                    return refused("an allocation's number comes twice");
+                    return refused("an allocation's number appears twice");
                 }
                 self.last_job = *allocation;
                 self.allocations.insert(*allocation, Allocation::new(*key, *uid, wants.clone()));
@@ -303,7 +305,7 @@ impl Durable {
             }
             ClusterRecord::NodeSeen { node, name } => {
                 if *node <= self.last_node || self.by_name.contains_key(name) {
-                    return refused("a node comes twice");
+                    return refused("a node appears twice");
                 }
                 self.insert_node(*node, Seen { name: name.clone(), up: false, drained: None, home: None });
             }

@@ -27,7 +27,7 @@ impl Cluster {
                 .filter_map(|id| self.durable.nodes.get(id))
                 .map(|seen| &*seen.name)
                 .collect();
-            return format!("waits for nodes to say what they run of it: {}", names.join(" "));
+            return format!("waits for nodes to report its running subtasks: {}", names.join(" "));
         }
         if !self.has_space {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
@@ -76,8 +76,7 @@ impl Cluster {
             .or_else(|| Some(format!("; job {} is before it", self.job_before(id)?)));
         if let Some(allocation) = held {
             let (nodes, cores) = (allocation.missing(), allocation.wants.cores);
-            let each =
-                if cores == 0 { "no other job's cores".to_owned() } else { format!("{cores} free cores") };
+            let each = if cores == 0 { "all cores free".to_owned() } else { format!("{cores} free cores") };
             return format!("waits for {nodes} nodes with {each}{}", kept.unwrap_or_default());
         }
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
@@ -143,7 +142,8 @@ impl Cluster {
     pub fn explain_node(&self, id: NodeId) -> String {
         let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };
         let (all, used) = node.cores();
-        let mut text = format!("{} is {}: {used} of {all} cores are given\n", node.name(), node.state.word());
+        let mut text =
+            format!("{} is {}: {used} of {all} cores are allocated\n", node.name(), node.state.word());
         match node.state {
             NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
             NodeState::Draining | NodeState::Drained => {

@@ -43,12 +43,12 @@ impl Cluster {
         }
         if job.wants.state.is_empty() && self.durable.by_uuid.contains_key(&job.uuid) {
             out.push(refused(
-                "a job of that name in files was submitted already, with another key: submit it anew",
+                "a job with this uuid was already submitted with another key: submit it as a new job",
             ));
             return;
         }
         if let Err(id) = self.forget_run(job.uuid, job.uid, out) {
-            let text = format!("the same job is still here: dcrun --attach {id} follows it");
+            let text = format!("the same job has not ended yet: dcrun --attach {id} follows it");
             out.push(Action::Refused { request, status: exit::RUNS_ALREADY, text });
             return;
         }

@@ -57,19 +57,20 @@ impl Cluster {
             // A task that has its grant cannot be blocked.
             if after.when == When::AfterCorr && self.jobs.contains_key(&id) {
                 return Err(format!(
-                    "{after}: only a submission takes that; cancel job {id} and submit it again"
+                    "{after}: this can only be set at submission; cancel job {id} and submit it again"
                 ));
             }
             if other == 0 || other > self.durable.last_job {
                 return Err(format!("{after}: there is no job {other}"));
             }
             if other >= id {
-                return Err(format!("{after}: job {id} waits only for jobs with lower numbers"));
+                return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
             }
             let is_any = matches!(after.when, When::After | When::AfterAny);
             if !is_any && !self.jobs.contains_key(&other) {
                 return Err(format!(
-                    "{after}: how job {other} ended is forgotten (ended_jobs_keep in dc.toml); afterany:{other} needs it not"
+                    "{after}: the exit status of job {other} is no longer kept (ended_jobs_keep in \
+                     dc.toml); afterany:{other} works without it"
                 ));
             }
         }
@@ -189,8 +190,10 @@ impl Cluster {
             }
             (When::AfterNotOk, Some(status)) if status != exit::OK => Outlook::Met,
             (_, status) => {
-                let how = status.map_or("and how is forgotten".to_owned(), |it| format!("with status {it}"));
-                Outlook::Never(format!("it was to begin {after}, and job {other} has ended {how}"))
+                let how = status.map_or("with a status that is no longer kept".to_owned(), |it| {
+                    format!("with status {it}")
+                });
+                Outlook::Never(format!("dependency {after} cannot be met: job {other} has ended {how}"))
             }
         }
     }
@@ -213,7 +216,7 @@ impl Cluster {
     pub(super) fn waits_for(&self, id: JobId) -> Option<String> {
         let waits = &self.durable.jobs.get(&id)?.wants.waits;
         if waits.is_requeued {
-            return Some("is being stopped, to wait again".to_owned());
+            return Some("is being stopped and requeued".to_owned());
         }
         match waits.held {
             Hold::No => {}
@@ -236,7 +239,7 @@ impl Cluster {
         }
         let left_ns = waits.begin_ns?.checked_sub(self.waiting.seen).filter(|left| *left > 0)?;
         let left = TimeSpec { ms: left_ns.div_ceil(1_000_000_000) * 1000 };
-        Some(format!("waits for its time (--begin), in {left}"))
+        Some(format!("waits for its start time (--begin), in {left}"))
     }
 }
 

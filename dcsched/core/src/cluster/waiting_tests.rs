@@ -91,7 +91,10 @@ fn all_must_be_so_and_the_reason_names_what_is_not() {
     ends(&mut world, second, 7);
     assert_eq!((became(&world, job), became(&world, behind)), ("ends", "begins"));
     let why = world.cluster.job(job).unwrap().reason_of_end().to_owned();
-    assert_eq!(why, format!("it was to begin afterok:{second}, and job {second} has ended with status 7"));
+    assert_eq!(
+        why,
+        format!("dependency afterok:{second} cannot be met: job {second} has ended with status 7")
+    );
 }
 
 #[test]

@@ -66,11 +66,7 @@ pub struct ReplayError {
 
 impl std::fmt::Display for ReplayError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "the journal contradicts itself at record {}: {:?} cannot stand there",
-            self.seq, self.record
-        )
+        write!(f, "the journal is inconsistent at record {}: {:?} is invalid there", self.seq, self.record)
     }
 }
 

@@ -61,7 +61,7 @@ fn job(line: &str) -> Result<Option<Traced>, String> {
     if let Some(odd) =
         [submitted, takes, had, asked, guess].into_iter().find(|it| !(-1.0..=VALUE_MAX).contains(it))
     {
-        return Err(format!("{odd:e} is no time or number of processors"));
+        return Err(format!("{odd:e} is not a time or number of processors"));
     }
     let processors = if had >= 1.0 { had } else { asked } as u32;
     let has_run = submitted >= 0.0 && takes >= 1.0 && processors > 0 && !(2.0..=4.0).contains(&status);

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const FALLBACK: &str = "results do not come by MPI, and are fetched from their nodes";
+const FALLBACK: &str = "results cannot be gathered by MPI, and are fetched from their nodes";
 /// Four results, of which one on each host is not empty. As a gang the ranks have fixed hosts.
 const KERNEL: &str =
     "echo on $(hostname) $DC_SUBTASK >&2; yes $DC_SUBTASK | head -c $((DC_SUBTASK % 2 ? 0 : BYTES))";

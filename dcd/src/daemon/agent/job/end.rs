@@ -52,7 +52,7 @@ impl<C: Channel> Job<C> {
         match buried {
             Ok(left) => {
                 for path in left {
-                    wants.push(Want::Log(format!("left {}, which is not dc's", escaped(&path))));
+                    wants.push(Want::Log(format!("did not remove {}: dc did not create it", escaped(&path))));
                 }
                 self.running.clear();
                 self.seen.clear();
@@ -68,7 +68,7 @@ impl<C: Channel> Job<C> {
                 }
             }
             Err(why) => {
-                wants.push(Want::Log(format!("not all that its starter left is gone: {why}")));
+                wants.push(Want::Log(format!("cannot clean up after the job's starter: {why}")));
                 self.state = State::Unburied { again_ns: now_ns.saturating_add(BURY_AGAIN_NS) };
             }
         }

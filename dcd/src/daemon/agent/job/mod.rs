@@ -247,8 +247,7 @@ impl<C: Channel> Job<C> {
                 wants.push(Want::Reach(self.site.clone()));
             }
             State::Asking { since_ns, .. } if since_ns.saturating_add(MUTE_NS) <= now_ns => {
-                wants
-                    .push(Want::Log("its starter does not answer: it is killed with all it runs".to_owned()));
+                wants.push(Want::Log("its starter does not answer: killing it and its ranks".to_owned()));
                 self.bury(true, wants);
             }
             State::Unburied { again_ns } if *again_ns <= now_ns => self.bury(true, wants),

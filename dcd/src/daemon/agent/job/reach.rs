@@ -19,7 +19,7 @@ impl<C: Channel> Job<C> {
             Err(_) if self.closing.is_some() => self.bury(false, wants),
             Err(Refusal { why, of_user }) => {
                 self.state = State::Gone;
-                wants.push(Want::Log(format!("cannot be opened: {why}")));
+                wants.push(Want::Log(format!("cannot set up the job: {why}")));
                 wants.push(Want::Tell(FromNode::CannotOpen { job: self.uuid, why: cut(why), of_user }));
             }
         }
@@ -47,7 +47,7 @@ impl<C: Channel> Job<C> {
                 self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns };
             }
             Err(error @ ConnectError::NotYet { .. }) => {
-                wants.push(Want::Log(format!("{error}: it is killed with all it runs")));
+                wants.push(Want::Log(format!("{error}: killing the starter and its ranks")));
                 self.bury(true, wants);
             }
             Err(error) => {
@@ -98,7 +98,7 @@ impl<C: Channel> Job<C> {
     ) {
         if matches!((&self.state, lost), (State::Asking { .. }, Lost::Refused(_))) {
             // It is of another release and will never accept this dcd.
-            wants.push(Want::Log(format!("{lost}: it is killed with all it runs")));
+            wants.push(Want::Log(format!("{lost}: killing the starter and its ranks")));
             return self.bury(true, wants);
         }
         if self.site.is_others() && self.closing.is_none() {

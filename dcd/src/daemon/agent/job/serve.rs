@@ -36,7 +36,8 @@ impl<C: Channel> Job<C> {
         if let State::Serving { control } = &self.state
             && control.waiting_bytes() > WAITING_BYTES_MAX
         {
-            wants.push(Want::Log("its starter takes no orders: it is killed with all it runs".to_owned()));
+            wants
+                .push(Want::Log("its starter does not accept messages: killing it and its ranks".to_owned()));
             self.bury(true, wants);
         }
     }
