@@ -53,7 +53,7 @@ impl Starter {
         {
             self.control.notice(format!(
                 "ranks are not limited to their {what}: no control group can be \
-                 made for that; see ENFORCEMENT in dcrun(1)"
+                 made for that; see ENFORCEMENT in dc-placement(7)"
             ));
         }
         let mut groups =

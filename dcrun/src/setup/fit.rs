@@ -27,7 +27,7 @@ pub enum FitError {
         /// It has so much, in bytes.
         node: u64,
     },
-    #[error("{what} {wanted}, and this process may use {found}; see GPUS in dcrun(1)")]
+    #[error("{what} {wanted}, and this process may use {found}; see GPUS in dc-placement(7)")]
     Resources { what: String, wanted: Counts, found: Counts },
     #[error("{name}={}: wanted {wanted}", given.escape_debug())]
     Variable { name: &'static str, given: String, wanted: &'static str },
