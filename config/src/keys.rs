@@ -67,7 +67,7 @@ const fn words<T: crate::choices::Choice>() -> OneOf<T> {
 pub static CLUSTER_NAME: Key<NameOf> = Key {
     table: "cluster",
     name: "name",
-    kind: NameOf,
+    kind: NameOf::ANY,
     initial: String::new(),
     follows: Some("\"dc\""),
     is_live: false,
@@ -201,7 +201,8 @@ pub static PROVIDER_KIND: Key<OneOf<ProviderKind>> = fixed("provider", "kind", w
 pub static PROVIDER_NAME: Key<NameOf> = Key {
     table: "provider",
     name: "name",
-    kind: NameOf,
+    // The rest of a node's name is for the numbers of job and node.
+    kind: NameOf(32),
     initial: String::new(),
     follows: Some("\"slurm\""),
     is_live: false,

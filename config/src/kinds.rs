@@ -348,21 +348,29 @@ impl Kind for Resources {
     }
 }
 
-/// A name, with the same rules as in the peers file.
+/// A name, with the same rules as in the peers file, of at most so many bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct NameOf;
+pub struct NameOf(pub usize);
+
+impl NameOf {
+    pub const ANY: Self = Self(64);
+}
 
 impl Kind for NameOf {
     type Value = String;
 
     fn says(&self) -> String {
-        "a name: 1 to 64 letters, digits, dots, hyphens or underscores, beginning with no dot or hyphen"
-            .to_owned()
+        format!(
+            "a name: 1 to {} letters, digits, dots, hyphens or underscores, beginning with no dot or hyphen",
+            self.0
+        )
     }
 
     fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = text(self, value)?;
-        Name::parse(found).map(|name| name.as_str().to_owned()).map_err(|_| not(self, found))
+        (found.len() <= self.0 && Name::parse(found).is_ok())
+            .then(|| found.to_owned())
+            .ok_or_else(|| not(self, found))
     }
 
     fn show(&self, value: &String) -> String {

@@ -9,8 +9,6 @@ use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// The rest of a node's name is for the numbers of job and node.
-const NAME_BYTES_MAX: usize = 32;
 /// The nodes of all of them fit into one list.
 const PROVIDERS_MAX: usize = 8;
 
@@ -97,8 +95,6 @@ pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Vec<Provid
 fn check(name: &str, before: &[Provider], scheduler: &Scheduler) -> Result<(), String> {
     Err(if before.len() == PROVIDERS_MAX {
         format!("there are more than {PROVIDERS_MAX} providers")
-    } else if name.len() > NAME_BYTES_MAX {
-        format!("provider.name has more than {NAME_BYTES_MAX} letters")
     } else if before.iter().any(|other| other.name == name) {
         format!("there is a provider {name} already: give this one another `name`")
     } else if scheduler.users != Users::Own {

@@ -29,10 +29,11 @@ pub static LIMIT_BYTES: Key<Or<Size>> =
 pub static LIMIT_CORES: Key<Or<Count>> = live("limits", "cores", Or("none", AMOUNT), None);
 pub static LIMIT_CONNECTIONS: Key<Or<Count>> = live("limits", "connections", Or("auto", AMOUNT), None);
 
-pub static QUEUE_NAME: Key<NameOf> = required("queues", "name", NameOf, String::new());
+pub static QUEUE_NAME: Key<NameOf> = required("queues", "name", NameOf::ANY, String::new());
 pub static QUEUE_NODES: Key<Or<Hosts>> = live("queues", "nodes", Or("all", Hosts), None);
 pub static QUEUE_USERS: Key<Or<List<UserName>>> = live("queues", "users", Or("all", List(UserName)), None);
-pub static QUEUE_ACCOUNTS: Key<Or<List<NameOf>>> = live("queues", "accounts", Or("all", List(NameOf)), None);
+pub static QUEUE_ACCOUNTS: Key<Or<List<NameOf>>> =
+    live("queues", "accounts", Or("all", List(NameOf::ANY)), None);
 pub static QUEUE_HOURS: Key<Or<List<HoursOf>>> = live("queues", "hours", Or("all", List(HoursOf)), None);
 pub static QUEUE_PRIORITY: Key<Count> = live("queues", "priority", WEIGHT, 0);
 pub static QUEUE_TIME_DEFAULT: Key<Or<Time>> = live("queues", "time_default", Or("none", SPAN), None);
@@ -44,8 +45,8 @@ pub static QUEUE_JOBS_PER_ACCOUNT: Key<Or<Count>> =
 pub static QUEUE_CORES_PER_ACCOUNT: Key<Or<Count>> =
     live("queues", "cores_per_account", Or("none", AMOUNT), None);
 
-pub static ACCOUNT_NAME: Key<NameOf> = required("accounts", "name", NameOf, String::new());
-pub static ACCOUNT_PARENT: Key<Or<NameOf>> = live("accounts", "parent", Or("none", NameOf), None);
+pub static ACCOUNT_NAME: Key<NameOf> = required("accounts", "name", NameOf::ANY, String::new());
+pub static ACCOUNT_PARENT: Key<Or<NameOf>> = live("accounts", "parent", Or("none", NameOf::ANY), None);
 pub static ACCOUNT_USERS: Key<Or<List<UserName>>> =
     live("accounts", "users", Or("all", List(UserName)), Some(Vec::new()));
 pub static ACCOUNT_SHARES: Key<Count> = live("accounts", "shares", AMOUNT, 1);
@@ -54,7 +55,7 @@ pub static ACCOUNT_BUDGET: Key<Or<Count>> =
 pub static ACCOUNT_JOBS: Key<Or<Count>> = live("accounts", "jobs", Or("none", AMOUNT), None);
 pub static ACCOUNT_CORES: Key<Or<Count>> = live("accounts", "cores", Or("none", AMOUNT), None);
 
-pub static MAINTENANCE_NAME: Key<NameOf> = required("maintenance", "name", NameOf, String::new());
+pub static MAINTENANCE_NAME: Key<NameOf> = required("maintenance", "name", NameOf::ANY, String::new());
 pub static MAINTENANCE_NODES: Key<Or<Hosts>> = live("maintenance", "nodes", Or("all", Hosts), None);
 pub static MAINTENANCE_FROM: Key<LocalTime> = required("maintenance", "from", LocalTime, DateTime::ZERO);
 pub static MAINTENANCE_UNTIL: Key<LocalTime> = required("maintenance", "until", LocalTime, DateTime::ZERO);
