@@ -71,7 +71,7 @@ fn try_main(began: Instant) -> Result<u8, Error> {
     // Environment and signals must be set up before the first thread starts, and that should be soon.
     let at = Surroundings::now();
     let source = dcd::topology::prepare_environment();
-    let signals = Signals::take_over().map_err(|e| SetupError::system("take signals over")(e.into()))?;
+    let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
     let mut machine = Machine::ask(source, setup::cache_directory(|name| std::env::var_os(name)))?;
 
     let cli = Cli::read(launchers::translate(std::env::args_os().collect())?)?;
@@ -86,15 +86,15 @@ fn try_main(began: Instant) -> Result<u8, Error> {
     }
     let continues = view.continues;
     if let Task::Plan { job, format } = &task {
-        signals.give_back().map_err(|e| SetupError::system("give signals back")(e.into()))?;
+        signals.give_back().map_err(|e| SetupError::system("restore signal handling")(e.into()))?;
         return plan(job, *format, &view, &at, &mut machine);
     }
     if let Task::Report { spool } = &task {
-        signals.give_back().map_err(|e| SetupError::system("give signals back")(e.into()))?;
+        signals.give_back().map_err(|e| SetupError::system("restore signal handling")(e.into()))?;
         return report(spool.as_deref(), &view, &at);
     }
     if task == Task::List {
-        signals.give_back().map_err(|e| SetupError::system("give signals back")(e.into()))?;
+        signals.give_back().map_err(|e| SetupError::system("restore signal handling")(e.into()))?;
         let jobs = history::listed(&at);
         let out = match &view.json {
             Some(_) => show::jobs::events(&jobs),
@@ -138,7 +138,7 @@ fn try_main(began: Instant) -> Result<u8, Error> {
         Task::Resume { spool, force, merges, .. } => {
             let spool = match spool {
                 Some(spool) => spool.clone(),
-                None => latest(&at, "go on with", history::to_resume)?,
+                None => latest(&at, "resume", history::to_resume)?,
             };
             match setup::resume(&spool, *force, merges, &mut view, &at, &mut machine) {
                 Ok(Resumption::Ready(ready)) => *ready,
@@ -354,7 +354,7 @@ fn runs_already(error: Error, continues: bool) -> Result<u8, Error> {
 
 fn tell_succeeded(name: &str, view: &View) -> u8 {
     if view.verbosity > Verbosity::Quiet {
-        words::say(&format!("{name} has succeeded already: there is nothing to go on with"));
+        words::say(&format!("{name} has succeeded already: there is nothing to resume"));
     }
     exit::OK
 }
@@ -374,7 +374,7 @@ fn run(
         let options = &ready.record.options;
         if options.streams.result_stdout && options.merges.is_empty() && !view.keep {
             words::say(
-                "--result stdout without --merge: after a success the results go with the job's files; --keep keeps them",
+                "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
             );
         }
         if let Some(plan) = plan.as_ref().filter(|_| ready.has_costs) {

@@ -36,7 +36,7 @@ pub const NOT_ALL: u8 = 1;
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SchedArgs {
-    /// The scheduler's address, in the place of what DC_SCHED or dc.toml say
+    /// The scheduler's address, instead of DC_SCHED or dc.toml
     #[arg(long, global = true, value_name = "ADDRESS")]
     sched: Option<String>,
 }
@@ -47,7 +47,7 @@ struct ListArgs {
     /// Columns, with commas between
     #[arg(short = 'o', long, value_name = "COLUMNS")]
     output: Option<String>,
-    /// Rows alone: no header, no sum
+    /// Only rows: no header, no summary
     #[arg(short = 'h', long)]
     noheader: bool,
     /// Show it again every so many seconds, until a signal ends it

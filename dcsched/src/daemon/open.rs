@@ -58,7 +58,7 @@ fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
                 let _ = std::fs::create_dir_all(above);
             }
             let cluster = dcsched_store::init(&dir).map_err(|error| Failed::Begin(error.to_string()))?;
-            info!(%cluster, "{} is made: a new cluster", dir.display());
+            info!(%cluster, "created {} for a new cluster", dir.display());
             open()
         }
         other => other,
@@ -74,7 +74,7 @@ pub fn replayed(
     records: &Records,
 ) -> Result<(Cluster, Noted), Failed> {
     let broken = |what: String| Failed::Begin(format!("{}: {what}", dir.display()));
-    let unreadable = |error| broken(format!("the snapshot cannot be understood: {error}"));
+    let unreadable = |error| broken(format!("the snapshot cannot be decoded: {error}"));
     let (state, mut noted) = Noted::split(state).map_err(unreadable)?;
     let mut core = if state.is_empty() {
         Cluster::new(config)
@@ -90,7 +90,7 @@ pub fn replayed(
         let decision = noted
             .on_record(record.kind, record.payload)
             .and_then(|()| assembler.push(record))
-            .map_err(|error| broken(format!("record {} cannot be understood: {error}", record.seq)))?;
+            .map_err(|error| broken(format!("record {} cannot be decoded: {error}", record.seq)))?;
         let Some(decision) = decision else { continue };
         noted.on_decision(&decision);
         core.replay(&decision, spec_of_bytes)
@@ -109,7 +109,7 @@ fn raise_descriptors(settings: &Settings) {
     let wanted = (settings.caps.connections_max as u64).saturating_add(100);
     if hard < wanted {
         warn!(
-            "{hard} descriptors are all this process may have: fewer than {} connections can be open (ulimit -n)",
+            "the limit on open files is {hard}: fewer than {} connections can be open (ulimit -n)",
             settings.caps.connections_max
         );
     }
