@@ -68,6 +68,7 @@ install:
 	done
 	install -m 644 spool/capi/include/dcspool.h spool/capi/include/dcspool.f90 $(INCLUDEDIR)
 	install -m 644 $(RELEASE)/libdcspool.a $(LIBDIR)
+	! command -v strip >/dev/null || strip --strip-debug -R .llvmbc -R .llvmcmd $(LIBDIR)/libdcspool.a
 	install -m 755 $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 spool/capi/python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
