@@ -1,4 +1,4 @@
-//! The scheduler's state as written by the first release: all jobs are there, and continue.
+//! The scheduler's state as written by earlier releases: all jobs are there, and continue.
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
@@ -65,4 +65,21 @@ fn a_journal_is_replayed() {
     }
     let ended = [(3, Some(0)), (4, Some(125)), (5, Some(7)), (6, Some(143))];
     goes_on(core, &[&[(1, None), (2, None)], &ended[..]].concat(), 6);
+}
+
+#[test]
+fn a_snapshot_of_version_2_is_read_and_written_as_version_3() {
+    let mut state = include_bytes!("old/cluster-2.state").to_vec();
+    for version in [2, 3] {
+        assert_eq!(state[0], version);
+        let mut core =
+            Cluster::state_from_bytes(Config::default(), &state, &mut spec).unwrap().with_specs(spec);
+        core.step(1, Event::Begin, &mut Vec::new());
+        let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
+        assert_eq!([1, 2, 3].map(|job| record(job).name), ["held", "after", "array"]);
+        assert!(record(2).argv[2].ends_with(b"echo two"));
+        assert!(core.reason(1).starts_with("held") && core.reason(2).contains("afterok:1"));
+        assert_eq!(core.job(1).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
+        state = core.state().to_vec();
+    }
 }

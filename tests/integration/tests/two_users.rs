@@ -3,6 +3,8 @@
 
 #[path = "two_users/enforce.rs"]
 mod enforce;
+#[path = "two_users/failures.rs"]
+mod failures;
 #[path = "two_users/scripts.rs"]
 mod scripts;
 #[path = "two_users/site.rs"]

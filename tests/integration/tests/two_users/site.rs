@@ -124,8 +124,7 @@ impl Site {
         let config = page.split("\n\n").find(|block| block.starts_with("    [scheduler]")).unwrap();
         let config = config.replace("head", site.host().name());
         (0..4).for_each(|index| site.install(index, &config));
-        site.dcsched = Some(site.service(0, "dcsched", ""));
-        let _ = site.dcsched.as_ref().unwrap().says("listens at");
+        site.start_dcsched();
         for (index, label) in [(1, "first"), (2, "second"), (3, "third")] {
             let token = site.as_user("root", "dcsched").words("token").run().ends_with(0).out;
             let _ = site.as_user_on(index, "root", "dcd").words("join").arg(token.trim()).run().ends_with(0);
@@ -150,8 +149,7 @@ impl Site {
         let net = Net::of_hosts(what, 1)?;
         let mut site = Self { net, dcsched: None, dcds: BTreeMap::new() };
         site.install(0, config);
-        site.dcsched = Some(site.service(0, "dcsched", ""));
-        let _ = site.dcsched.as_ref().unwrap().says("listens at");
+        site.start_dcsched();
         if config.contains(BY_KEY) {
             site.join();
         }
@@ -220,6 +218,14 @@ impl Site {
             .arg(name)
             .arg(script)
             .start()
+    }
+
+    pub fn start_dcsched(&mut self) {
+        let _ = self.dcsched.insert(self.service(0, "dcsched", "")).says("listens at");
+    }
+
+    pub fn kill_dcsched(&mut self) {
+        self.dcsched.take().expect("a dcsched").kill();
     }
 
     /// Starts a node's dcd; "node" is the name of a single node.

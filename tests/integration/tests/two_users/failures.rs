@@ -1,0 +1,94 @@
+//! Outages, bad nodes and operators' rights where jobs run as their users, through dc-exec.
+
+use super::site::Site;
+use dc_integration::{process, until};
+use nix::sys::signal::Signal;
+use std::fs;
+
+fn submit(site: &Site, user: &str, options: &str, script: &str) -> String {
+    let order = site.as_user(user, "dcbatch").words(options).words("--parsable --wrap").arg(script);
+    order.run().ends_with(0).out.trim().to_owned()
+}
+
+fn end_of(site: &Site, job: &str) -> String {
+    until("the job's end", || {
+        let out = site
+            .as_user("root", "dcacct")
+            .words("-anPX -s completed,failed -o state,restarts -j")
+            .arg(job)
+            .run()
+            .out;
+        (!out.is_empty()).then(|| out.trim().to_owned())
+    })
+}
+
+#[test]
+fn a_script_and_its_first_step_outlive_an_outage() {
+    let Some(mut site) = Site::start_four_hosts("an outage under another user's script") else { return };
+    let _ = site.host().sh("sed -i '/\\[scheduler/a lease = \"4s\"' /etc/dc/dc.toml").run().ends_with(0);
+    site.kill_dcsched();
+    site.start_dcsched();
+    site.is_up(3);
+
+    let job = submit(
+        &site,
+        "ann",
+        "-N 3 -t 1h",
+        "touch began; until [ -e go ]; do sleep 0.05; done; dcrun -q -N 3 -n 3 true",
+    );
+    let homes = [1, 2, 3].map(|index| site.net.host(index).outside("/home/ann"));
+    let at = until("the script", || homes.iter().position(|home| home.join("began").exists()));
+    for (user, setting, status) in [
+        ("ann", "time=2h", 125),
+        ("ann", "time=0", 125),
+        ("ann", "priority=1", 125),
+        ("ann", "time=30", 0),
+        ("root", "time=2h", 0),
+    ] {
+        let _ = site.as_user(user, "dcctl").words(&format!("update {job} {setting}")).run().ends_with(status);
+    }
+    site.kill_dcsched();
+    fs::write(homes[at].join("go"), "").unwrap();
+    until("the pause", || site.net.host(at + 1).called("sh").iter().any(|it| it.state == 'T').then_some(()));
+    site.start_dcsched();
+    assert_eq!(end_of(&site, &job), "completed|0", "{}", site.said());
+}
+
+#[test]
+fn dcd_reads_the_saved_end_of_another_users_script() {
+    let Some(mut site) = Site::start("another user's saved end") else { return };
+    let job = submit(&site, "ann", "", "touch began; until [ -e go ]; do sleep 0.05; done");
+    let home = site.host().outside("/home/ann");
+    until("the script", || home.join("began").exists().then_some(()));
+    site.kill_dcd("node");
+    fs::write(home.join("go"), "").unwrap();
+    until("the saved end", || site.host().outside(site.jobs("node")[0].join("ends")).exists().then_some(()));
+    assert!(process::signal(site.host().called("dc-starter")[0].pid, Signal::SIGKILL));
+    site.start_dcd("node");
+    assert_eq!(end_of(&site, &job), "completed|0");
+    site.ends_clean();
+}
+
+#[test]
+fn a_node_without_homes_is_drained_and_a_deleted_users_job_fails() {
+    let Some(site) = Site::start_four_hosts("a bad node and a deleted user") else { return };
+    let _ = site.net.host(1).sh("mount -t tmpfs -o mode=755 none /home").run().ends_with(0);
+    let drained = || {
+        site.as_user("root", "dcinfo").words("-h -t drained,draining -o name,reason").run().ends_with(0).out
+    };
+    for user in ["ann", "bob"] {
+        assert_eq!(drained(), "");
+        let job = submit(&site, user, "--exclusive -a 1-6", "true");
+        assert!(
+            until("all tasks", || Some(end_of(&site, &job)).filter(|all| all.lines().count() == 7))
+                .lines()
+                .all(|it| it == "completed|0")
+        );
+    }
+    assert!(drained().contains("several users") && drained().lines().count() == 1, "{}", drained());
+
+    (1..4).for_each(|index| _ = site.net.host(index).sh("sed -i /^bob:/d /etc/passwd").run().ends_with(0));
+    let failed = site.as_user("bob", "dcbatch").words("-W --exclusive --wrap true").run().ends_with(125);
+    assert!(failed.err.contains("cannot run"), "{failed:?}");
+    assert_eq!(end_of(&site, &submit(&site, "ann", "-N 2 --exclusive", "true")), "completed|0");
+}
