@@ -46,7 +46,7 @@ pub fn divide(claims: &[Claim], nodes: &[u32], wants: &NodeWants) -> Vec<u32> {
 /// Whether the scheduler finds room for ranks of these cores on the idle nodes.
 fn fit(ranks: &[u32], nodes: &[u32], wants: &NodeWants) -> bool {
     let ranks = ranks.chunk_by(u32::eq).map(|equal| (equal.len() as u32, equal[0])).collect();
-    let mut left = Spread { ranks, mem_bytes: 0 };
+    let mut left = Spread { ranks, ..Spread::default() };
     for (at, cores) in nodes.iter().enumerate() {
         left.seat(*cores, ranks_on_node(wants, at, left.count()));
     }

@@ -48,12 +48,8 @@ impl Daemon {
                 let unreported = self.noted.ledger.attempt(job, subtask).filter(|it| it.used.is_none());
                 let Some(running) = unreported else { return Ok(()) };
                 let reported = self.take_reported();
-                self.note_used(
-                    job,
-                    subtask,
-                    clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since),
-                    reported,
-                )
+                let ran_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since);
+                self.note_used(job, subtask, if self.shares_rank(job, subtask) { 0 } else { ran_ns }, reported)
             }
             Record::Ended { status } => {
                 let Some(state) = self.core.job(job).map(|view| view.end_state(status)) else {
@@ -91,23 +87,25 @@ impl Daemon {
         self.note(Note::Holds { job, cores }.encode())
     }
 
+    /// Whether a subtask is not the first of its MPI rank, which stands for the rank's process.
+    fn shares_rank(&self, job: JobId, subtask: SubtaskId) -> bool {
+        self.core.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
+            && self.noted.ledger.attempt(job, subtask).is_some_and(|it| it.shares_rank)
+    }
+
     fn note_used(&mut self, job: JobId, subtask: SubtaskId, ran_ns: u64, usage: Usage) -> Result<(), Failed> {
         let Some(spec) = self.core.job(job).and_then(|view| view.job()).map(|job| job.spec()) else {
             return Ok(());
         };
         let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
         let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
-        let is_counted =
-            spec.is_gang() && self.noted.ledger.attempt(job, subtask).is_some_and(|it| it.shares_rank);
-        let used = match is_counted {
-            true => Used { cells: need.cells, ..Used::default() },
-            false => Used {
-                core_us: core_us(ran_ns),
-                lost_us: core_us(ran_ns.saturating_sub(usage.kept_ns)),
-                cpu_us: usage.cpu_us,
-                peak_bytes: usage.peak_bytes,
-                cells: need.cells,
-            },
+        let process = if self.shares_rank(job, subtask) { Usage::default() } else { usage };
+        let used = Used {
+            core_us: core_us(ran_ns),
+            lost_us: core_us(ran_ns.saturating_sub(usage.kept_ns)),
+            cpu_us: process.cpu_us,
+            peak_bytes: process.peak_bytes,
+            cells: need.cells,
         };
         self.note(Note::Used { job, subtask, used }.encode())
     }

@@ -186,8 +186,8 @@ impl Cluster {
         }
         ticket.cores = all.min(widest.saturating_mul(spec.options.ranks));
         let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
-        ticket.cores_min =
-            each.saturating_mul(nodes.nodes_min.max(1)).max(if spec.is_gang() { ticket.cores } else { 0 });
+        let at_once = if spec.is_gang() && !spec.options.oversubscribe { ticket.cores } else { 0 };
+        ticket.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
     }
 
     /// Checks a new time limit of a waiting job against its queue; 0: none.

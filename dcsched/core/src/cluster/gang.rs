@@ -34,8 +34,9 @@ pub(super) fn check_layout(
         return Ok(());
     };
     let ranks = left.count();
+    left.sharers = if spec.options.oversubscribe { ranks } else { 0 };
     let room = |(cores, memory): (u32, u64)| {
-        let most = per_node.min(cores / left.least_cores().max(1));
+        let most = per_node.min(left.places(cores) / left.least_cores().max(1));
         (memory.checked_div(left.mem_bytes).map_or(most, |fitting| fitting.min(most.into()) as u32), cores)
     };
     let mut rooms: Vec<_> = sizes.into_iter().map(room).collect();
@@ -84,7 +85,11 @@ impl Cluster {
         looks: &mut u32,
         out: &mut Vec<Action>,
     ) -> Served {
-        let spread = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.spread());
+        let shared = self.oversubscribed(id, wants);
+        let (spread, wants) = match &shared {
+            Some((spread, wants)) => (Some(spread.clone()), wants),
+            None => (self.jobs.get(&id).and_then(|live| live.job.as_ref()?.spread()), wants),
+        };
         let is_for_one = wants.nodes_min <= 1
             && spread
                 .as_ref()
@@ -115,7 +120,7 @@ impl Cluster {
         let mem_bytes = spread.mem_bytes;
         if nodes.is_empty() {
             let least = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.least_spread());
-            let ranks = least.unwrap_or(spread);
+            let ranks = least.filter(|_| spread.sharers == 0).unwrap_or(spread);
             let (nodes, cores) = (wants.nodes_min.max(1) as usize, ranks.least_cores());
             self.keep_nodes(id, wants, Whole { nodes, cores, ranks, is_alone: wants.exclusive });
             return Served::Waits;
@@ -137,6 +142,19 @@ impl Cluster {
         }
         self.step_job_all(now, id, events, out);
         Served::Some
+    }
+
+    /// The ranks and nodes of a gang that may share cores, if the nodes that it may use have too few for it.
+    fn oversubscribed(&self, id: JobId, wants: &NodeWants) -> Option<(Spread, NodeWants)> {
+        let job = self.jobs.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
+        let nodes_max = if job.spec().may_spread() { wants.nodes_max } else { 1 };
+        let may_use = |node: &&NodeId| self.is_usable_for(id, **node) && self.is_asked_for(id, wants, **node);
+        let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.pool(id, *node));
+        let mut cores: Vec<u32> = pools.map(|pool| pool.all()).collect();
+        cores.sort_unstable_by(|a, b| b.cmp(a));
+        cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
+        let spread = job.gang_needs()?.sharing(&cores, wants);
+        (spread.sharers > 0).then(|| (spread, NodeWants { nodes_max, ..wants.clone() }))
     }
 
     /// How many ranks to place on each node, and their cores; fewer than all if there is no room for more, none if

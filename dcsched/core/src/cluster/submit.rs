@@ -255,7 +255,7 @@ impl Cluster {
             Told::Large(job) => (job.spec(), job.most()),
         };
         self.check_resources(job, spec)?;
-        let is_on_one = spec.is_gang() && !spec.may_spread();
+        let is_on_one = spec.is_gang() && !spec.may_spread() && !spec.options.oversubscribe;
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
         let largest = known.iter().map(|(cores, _)| *cores).max().unwrap_or(0);
         if cores > largest {

@@ -160,8 +160,7 @@ impl Gang {
 impl Job {
     /// A running subtask's share of its rank's time: all of it, except in a gang, where a rank computes
     /// several subtasks at once and the time is divided by cells.
-    #[must_use]
-    pub fn share_ns(&self, subtask: SubtaskId, ran_ns: u64) -> u64 {
+    pub(super) fn share_ns(&self, subtask: SubtaskId, ran_ns: u64) -> u64 {
         let rank = self.live.running(subtask).map(|running| running.rank);
         let of_rank = self.gang.as_ref().zip(rank).and_then(|(gang, rank)| gang.needs.get(rank.0 as usize));
         let Some(of_rank) = of_rank else { return ran_ns };

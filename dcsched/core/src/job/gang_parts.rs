@@ -105,11 +105,12 @@ impl Gang {
     }
 }
 
-fn spread_of(needs: &[Need]) -> Spread {
+pub(super) fn spread_of(needs: &[Need]) -> Spread {
     let equal = needs.chunk_by(|a, b| a.cores == b.cores);
     Spread {
         ranks: equal.map(|ranks| (ranks.len() as u32, ranks[0].cores.max(1))).collect(),
         mem_bytes: needs.iter().map(|need| need.mem_bytes).max().unwrap_or(0),
+        sharers: 0,
     }
 }
 

@@ -227,7 +227,7 @@ impl Job {
             Event::Measured { subtask, attempt, ran_ns, kept_ns } => {
                 if self.is_heard(subtask, attempt) {
                     let ended_ns = now;
-                    let kept_ns = kept_ns.min(ran_ns);
+                    let [ran_ns, kept_ns] = [ran_ns, kept_ns.min(ran_ns)].map(|ns| self.share_ns(subtask, ns));
                     self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
                 }
             }

@@ -4,7 +4,9 @@ use super::Job;
 use super::durable::JobPhase;
 use super::event::Action;
 use super::on::STARTER_LOSSES_MAX;
+use crate::auto_cores::ranks_on_node;
 use crate::seats::PartSpec;
+use dc_model::cluster::NodeWants;
 use dc_model::{GiveUp, StopReason};
 
 /// How many more cores a job could use.
@@ -26,6 +28,8 @@ pub struct Spread {
     pub ranks: Vec<(u32, u32)>,
     /// The most memory of a rank, in bytes.
     pub mem_bytes: u64,
+    /// Further ranks that may share a core with its first (`--oversubscribe`).
+    pub sharers: u32,
 }
 
 impl Spread {
@@ -43,15 +47,36 @@ impl Spread {
     /// Takes out the ranks that get a place on a node with this many cores: at most `ranks_max`, the first that fit.
     /// Returns how many they are, and their cores.
     pub fn seat(&mut self, cores: u32, ranks_max: u32) -> (u32, u32) {
-        let (mut seated, mut free) = (0, cores);
-        for (ranks, each) in &mut self.ranks {
+        let places = self.places(cores);
+        let (mut seated, mut free) = (0, places);
+        for (ranks, each) in self.ranks.iter_mut().filter(|(_, each)| *each <= cores) {
             let fitting = (*ranks).min(free / *each).min(ranks_max - seated);
             *ranks -= fitting;
             seated += fitting;
             free -= fitting * *each;
         }
         self.ranks.retain(|(ranks, _)| *ranks > 0);
-        (seated, cores - free)
+        (seated, cores.min(places - free))
+    }
+
+    /// These cores, each counted as often as ranks may have it.
+    #[must_use]
+    pub fn places(&self, cores: u32) -> u32 {
+        cores.saturating_mul(self.sharers.saturating_add(1))
+    }
+
+    /// The same with the fewest sharers that let all ranks run on nodes with these cores.
+    #[must_use]
+    pub fn sharing(self, nodes: &[u32], wants: &NodeWants) -> Self {
+        let fits = |sharers: u32| {
+            let mut left = Self { sharers, ..self.clone() };
+            for (at, cores) in nodes.iter().enumerate() {
+                left.seat(*cores, ranks_on_node(wants, at, left.count()));
+            }
+            left.ranks.is_empty()
+        };
+        let counts: Vec<u32> = (0..self.count()).collect();
+        Self { sharers: counts.partition_point(|sharers| !fits(*sharers)) as u32, ..self }
     }
 }
 
@@ -60,6 +85,12 @@ impl Job {
     #[must_use]
     pub fn spread(&self) -> Option<Spread> {
         self.gang.as_ref()?.spread()
+    }
+
+    /// The same for any gang.
+    #[must_use]
+    pub fn gang_needs(&self) -> Option<Spread> {
+        self.gang.as_ref().map(|gang| super::gang_parts::spread_of(&gang.needs))
     }
 
     /// The same for fewer ranks, where the job allows so few.
