@@ -2,8 +2,8 @@
 //! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; none is on
 //! the launch path.
 
-use crate::process::calls::{Whose, reap_blocking};
 use dc_exec::{Asked, Request, Stage, Told, Verb};
+use dc_host::process::calls::{Whose, reap_blocking};
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -178,7 +178,7 @@ impl Privileged {
         let asked = Asked::spawn(&words, &[], request, stderr, pidfd).map_err(|errno| self.os(errno))?;
         let pid = asked.pid;
         asked.wait().map(|told| (pid, told)).map_err(|errno| {
-            let _ = crate::process::calls::reap(Whose::Pid(pid));
+            let _ = dc_host::process::calls::reap(Whose::Pid(pid));
             self.os(errno)
         })
     }

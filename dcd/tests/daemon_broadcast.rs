@@ -4,13 +4,13 @@
 mod cluster;
 
 use cluster::*;
+use dc_data::client::NodeAt;
+use dc_data::push::{BroadcastError, Content, broadcast, content};
 use dc_model::Outcome;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, hex, write};
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::ToStarter;
-use dcd::peer::broadcast::push::{BroadcastError, Content, broadcast, content};
-use dcd::peer::client::NodeAt;
 use std::path::{Path, PathBuf};
 
 struct Many {

@@ -4,9 +4,9 @@
 mod cluster;
 
 use cluster::*;
+use dc_data::client::{NodeAt, Stream, StreamEvent};
 use dc_model::Outcome;
 use dc_model::cluster::node::ToNode;
-use dcd::peer::client::{NodeAt, Stream, StreamEvent};
 use std::process::Command;
 
 /// Takes the 20 s for which output waits for a command that was attached.

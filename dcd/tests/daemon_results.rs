@@ -4,6 +4,8 @@
 mod cluster;
 
 use cluster::*;
+use dc_data::client::NodeAt;
+use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_link::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Parties, Party};
 use dc_link::{Rule, Rules, Session, Settings, Socket};
 use dc_model::cluster::data::{FROM_DATA, FromData, PIECE_BYTES_MAX, ToData, WantedResult};
@@ -11,8 +13,6 @@ use dc_model::cluster::peer::FROM_PEER;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::result::{Dtype, Layout, Results};
-use dcd::peer::client::NodeAt;
-use dcd::peer::fetch::{Outcome, Patience, Wanted, fetch_results};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;

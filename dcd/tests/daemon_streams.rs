@@ -4,12 +4,12 @@
 mod cluster;
 
 use cluster::*;
+use dc_data::client::{NodeAt, Stream, StreamError, StreamEvent};
 use dc_link::{Endpoint, KeyPair, LinkError, PeersFile, Role};
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, OutputAt, ToStarter};
-use dcd::peer::client::{NodeAt, Stream, StreamError, StreamEvent};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;

@@ -253,7 +253,7 @@ fn the_starter_shot_dead_takes_its_ranks_along() {
 fn signals_to_the_starter_are_not_its_business() {
     let mut job = Job::shell();
     for signal in [1, 2, 3, 13, 15] {
-        dcd::process::calls::signal_process(job.starter.pid, signal).unwrap();
+        dc_host::process::calls::signal_process(job.starter.pid, signal).unwrap();
     }
     assert_eq!(job.output_of("echo alive"), "alive\n");
 }

@@ -5,10 +5,10 @@
 
 mod harness;
 
+use dc_host::process::calls::signal_process;
+use dc_host::process::children;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
-use dcd::process::calls::signal_process;
-use dcd::process::children;
 use harness::{Job, proc, shell};
 use nix::unistd::Pid;
 

@@ -3,9 +3,9 @@
 
 mod harness;
 
+use dc_host::process::calls::affinity;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, Block, CpuSet, Outcome, Rank, SubtaskId};
-use dcd::process::calls::affinity;
 use harness::{Job, proc, shell};
 use nix::unistd::Pid;
 

@@ -3,10 +3,10 @@
 
 mod harness;
 
+use dc_host::process::calls::signal_process;
+use dc_host::process::children;
 use dc_model::wire::{FromStarter, KnownPhase, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
-use dcd::process::calls::signal_process;
-use dcd::process::children;
 use dcd::starters::{self, Life, Lost};
 use harness::served::{LONG, Served};
 use harness::{DEADLINE, proc, shell};

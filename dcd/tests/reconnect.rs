@@ -112,8 +112,8 @@ fn without_a_reader_ranks_wait_and_the_starter_stays_small() {
     // Other ranks are served while the writer is blocked.
     proc::until("its pipes to be full", || {
         let wchan = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
-        let ranks = dcd::process::children::of(nix::unistd::Pid::from_raw(job.pid)).unwrap();
-        let below = ranks.iter().flat_map(|pid| dcd::process::children::of(*pid).unwrap());
+        let ranks = dc_host::process::children::of(nix::unistd::Pid::from_raw(job.pid)).unwrap();
+        let below = ranks.iter().flat_map(|pid| dc_host::process::children::of(*pid).unwrap());
         below.map(|pid| wchan(pid.as_raw())).any(|wchan| wchan.contains("pipe"))
     });
     assert!(rss_kib() < 32 << 10, "{} KiB", rss_kib());
@@ -347,7 +347,8 @@ fn kill_9_of_who_leads_changes_nothing() {
         // The last leaders are not killed, so that the job can finish.
         let lives =
             if shot < 25 { Duration::from_micros(10_000 + random.below(110_000)) } else { DEADLINE * 2 };
-        let pidfd = dcd::process::calls::PidFd::open(nix::unistd::Pid::from_raw(leader.id() as i32)).unwrap();
+        let pidfd =
+            dc_host::process::calls::PidFd::open(nix::unistd::Pid::from_raw(leader.id() as i32)).unwrap();
         pidfd.wait_end(lives.as_millis() as u16);
         if let Some(status) = leader.try_wait().unwrap() {
             let mut said = String::new();

@@ -51,7 +51,7 @@ fn what_was_not_acknowledged_is_told_again() {
     let pid = job.pid;
     tell(&job, "wait");
     proc::until("no rank", || {
-        dcd::process::children::of(nix::unistd::Pid::from_raw(pid)).unwrap().is_empty()
+        dc_host::process::children::of(nix::unistd::Pid::from_raw(pid)).unwrap().is_empty()
     });
     job.join();
     let last = job.ended(2, 1);

@@ -7,10 +7,10 @@
 
 mod harness;
 
+use dc_host::process::{calls::signal_process, children};
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Output, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, SubtaskId};
-use dcd::process::{calls::signal_process, children};
 use harness::{Came, DEADLINE, Job, proc, shell};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1};
 use std::collections::{BTreeMap, HashMap};

@@ -30,19 +30,19 @@ fn escaped_rank(job: &mut Job) -> i32 {
 #[test]
 #[ignore = "run by another test, in a process of its own"]
 fn part_starter_shot() {
-    dcd::sweep::become_subreaper().unwrap();
+    dc_host::sweep::become_subreaper().unwrap();
     let mut keep = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
     let mut job = Job::shell();
     let escaped = escaped_rank(&mut job);
     job.starter.kill().unwrap();
     job.starter.wait().unwrap();
     let keep_pid = nix::unistd::Pid::from_raw(keep.id() as i32);
-    let swept = dcd::sweep::kill_descendants(&[keep_pid]).unwrap();
+    let swept = dc_host::sweep::kill_descendants(&[keep_pid]).unwrap();
     assert!(swept >= 1 && !proc::runs(escaped));
     assert!(proc::runs(keep_pid.as_raw()), "what is to be kept is kept");
     drop(keep.stdin.take());
     keep.wait().unwrap();
-    assert_eq!(dcd::sweep::kill_descendants(&[]).unwrap(), 0);
+    assert_eq!(dc_host::sweep::kill_descendants(&[]).unwrap(), 0);
 }
 
 #[test]
@@ -83,10 +83,10 @@ fn what_both_left_is_found_by_its_tag() {
     proc::until("the starter's end", || !proc::runs(starter));
     assert!(proc::runs(escaped), "nobody's child any more");
     let job = dc_model::JobUuid::parse(words[0]).unwrap();
-    assert!(dcd::sweep::sweep_job(job).unwrap() >= 1);
+    assert!(dc_host::sweep::sweep_job(job).unwrap() >= 1);
     assert!(!proc::runs(escaped));
     assert_eq!(proc::with_entry(&format!("DC_JOB_UUID={job}")), [0; 0]);
-    assert_eq!(dcd::sweep::sweep_job(job).unwrap(), 0);
+    assert_eq!(dc_host::sweep::sweep_job(job).unwrap(), 0);
 }
 
 #[test]

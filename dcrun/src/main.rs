@@ -47,8 +47,8 @@ fn main() -> ExitCode {
     if let Some(status) = dc_client::tools::run_by_name() {
         return status;
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == dcd::starters::ROLE_WORD) {
-        return dcd::starters::main();
+    if std::env::args_os().nth(1).is_some_and(|word| word == dcd::starter::ROLE_WORD) {
+        return dcd::starter::main();
     }
     abort::tell();
     let began = Instant::now();
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
 fn try_main(began: Instant) -> Result<u8, Error> {
     // Environment and signals must be set up before the first thread starts, and that should be soon.
     let at = Surroundings::now();
-    let source = dcd::topology::prepare_environment();
+    let source = dc_host::topology::prepare_environment();
     let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
     let mut machine = Machine::ask(source, setup::cache_directory(|name| std::env::var_os(name)))?;
 
@@ -132,7 +132,7 @@ fn try_main(began: Instant) -> Result<u8, Error> {
     };
     machine.must_be_here()?;
     let events = open_events(&view, &at)?;
-    dcd::sweep::become_subreaper().map_err(SetupError::system("become the parent of orphans"))?;
+    dc_host::sweep::become_subreaper().map_err(SetupError::system("become the parent of orphans"))?;
     let ready = match &task {
         Task::Run { job, spool } => setup::new(job, spool.as_deref(), &view, &at, &mut machine)?,
         Task::Resume { spool, force, merges, .. } => {

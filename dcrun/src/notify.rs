@@ -2,10 +2,10 @@
 
 use crate::request::View;
 use crate::{signals, words};
+use dc_host::process::calls::PidFd;
 use dc_model::EndState;
 use dc_model::job::JobRecord;
 use dc_model::notify;
-use dcd::process::calls::PidFd;
 use nix::unistd::Pid;
 use std::io;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Watches for the end of the process that started dcrun, in a thread: nothing else would report it.
 
 use crate::words;
-use dcd::process::calls::PidFd;
+use dc_host::process::calls::PidFd;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid, getppid};

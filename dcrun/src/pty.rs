@@ -1,10 +1,10 @@
-//! `--pty`: a job of one rank that has a terminal (`dcd/src/pty.rs`). dcrun's own terminal is in raw mode only while
+//! `--pty`: a job of one rank that has a terminal (`dcd/src/starter/pty.rs`). dcrun's own terminal is in raw mode only while
 //! that rank runs, so Ctrl-C still ends the wait for cores.
 
 use crate::cli::Cli;
 use crate::request::RequestError;
-use dcd::pty::{WORD, keys_frames, window_frame};
-use dcd::starters::ROLE_WORD;
+use dcd::starter::ROLE_WORD;
+use dcd::starter::pty::{WORD, keys_frames, window_frame};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::ffi::OsString;

@@ -22,7 +22,7 @@ impl Signals {
     /// Blocks the signals, to be read here. Must run before any thread is started, or that thread would still
     /// receive them. Ignored signals stay ignored, as under nohup(1): if blocked, they would be read here.
     pub fn take_over() -> nix::Result<Self> {
-        let ignored = dcd::process::ignored_signals();
+        let ignored = dc_host::process::ignored_signals();
         let wanted = ENDING.into_iter().chain(PASSED).chain([Signal::SIGINT, Signal::SIGTSTP]);
         let set: SigSet = wanted.filter(|signal| !ignored.contains(*signal)).collect();
         set.thread_block()?;

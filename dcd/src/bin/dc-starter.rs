@@ -1,7 +1,7 @@
-//! The starter's program; see [`dcd::starters::main`].
+//! The starter's program; see [`dcd::starter::main`].
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    dcd::starters::main()
+    dcd::starter::main()
 }

@@ -16,7 +16,7 @@ pub struct Args {
 pub(super) fn run(args: &Args) -> Result<u8, Failed> {
     let mut words = args.command.iter();
     let program = words.next().cloned().unwrap_or_default();
-    let error = match dcd::sweep::become_subreaper() {
+    let error = match dc_host::sweep::become_subreaper() {
         Ok(()) => std::process::Command::new(&program).args(words).exec(),
         Err(error) => error,
     };

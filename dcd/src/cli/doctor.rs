@@ -3,9 +3,9 @@
 use super::Failed;
 use super::node::NodeArgs;
 use super::topology::source;
+use dc_host::abilities::Abilities;
 use dc_model::cluster::node::KillMode;
 use dc_model::exit;
-use dcd::abilities::Abilities;
 use dcd::doctor::{self, Facts, Finding};
 use serde_json::json;
 use std::io::Write;

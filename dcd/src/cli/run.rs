@@ -2,8 +2,8 @@
 
 use super::node::NodeArgs;
 use super::{Failed, log, topology};
+use dc_host::abilities::Abilities;
 use dc_model::exit;
-use dcd::abilities::Abilities;
 use dcd::daemon::{Daemon, Ending, Settings};
 
 #[derive(clap::Args, Debug)]

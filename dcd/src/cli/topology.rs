@@ -3,10 +3,10 @@
 use super::Failed;
 use super::node::NodeArgs;
 use dc_config::Topology;
+use dc_host::draw::canvas::Canvas;
+use dc_host::draw::machine;
+use dc_host::topology::{Found, Source, TopologyError, discover, prepare_described, prepare_environment};
 use dc_model::{CpuSet, exit};
-use dcd::draw::canvas::Canvas;
-use dcd::draw::machine;
-use dcd::topology::{Found, Source, TopologyError, discover, prepare_described, prepare_environment};
 use serde_json::{Value, json};
 use std::io::Write;
 

@@ -4,10 +4,10 @@
 use super::clock::boottime_ns;
 use super::settings::Settings;
 use super::state_dir::StateDir;
-use crate::abilities::Abilities;
-use crate::cgroup::homes;
-use crate::devices::{self, Inventory};
-use crate::topology::Found;
+use dc_host::abilities::Abilities;
+use dc_host::cgroup::homes;
+use dc_host::devices::{self, Inventory};
+use dc_host::topology::Found;
 use dc_model::CpuSet;
 use dc_model::cluster::node::{Incarnation, LimitModes, Register};
 use std::collections::BTreeSet;

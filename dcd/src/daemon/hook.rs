@@ -1,7 +1,7 @@
 //! Runs one of the operator's programs to its end or its deadline.
 
-use crate::launch::{Launcher, Plan};
-use crate::process::calls::{End, PidFd, Whose, reap, reap_blocking, signal_group};
+use dc_host::launch::{Launcher, Plan};
+use dc_host::process::calls::{End, PidFd, Whose, reap, reap_blocking, signal_group};
 use dc_model::CpuSet;
 use dc_model::shown::shown;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

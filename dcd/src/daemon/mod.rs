@@ -7,7 +7,6 @@
 mod acts;
 pub mod agent;
 mod backoff;
-pub(crate) mod clock;
 mod copies;
 mod error;
 mod facts;
@@ -33,13 +32,13 @@ pub use state_dir::{StateDir, StateError};
 pub(crate) use streams::PeerAsk;
 pub use streams::PeerAsks;
 pub use turn::Ending;
-pub use vouch::VOUCH_VARIABLE;
 
 use crate::peer::copies::Copies;
 use crate::privileged::Privileged;
 use crate::starters::{self, ConnectError, Life, Sites};
-use crate::topology::Found;
 use agent::{Agent, Inherited};
+use dc_data::clock;
+use dc_host::topology::Found;
 use dc_link::Name;
 use dc_model::JobUuid;
 use facts::Facts;
@@ -131,7 +130,7 @@ impl Daemon {
             .map_err(|_| DaemonError::Name { name: settings.name.escape_debug().to_string() })?;
         let starter = match &settings.starter {
             Some(path) => path.clone(),
-            None => crate::spawn::find_starter()?,
+            None => crate::starter::spawn::find_starter()?,
         };
         let exec = exec_of(&settings)?;
         let state = StateDir::take(&settings.state_dir, &settings.jobs_dir)?;
@@ -143,7 +142,7 @@ impl Daemon {
         let facts = Facts::look(found, &state, &settings)?;
         let mut mask: SigSet = SIGNALS.into_iter().collect();
         // In a Slurm job that is cancelled, dcd stays while the ranks save.
-        if crate::process::ignored_signals().contains(Signal::SIGTERM) {
+        if dc_host::process::ignored_signals().contains(Signal::SIGTERM) {
             mask.remove(Signal::SIGTERM);
         }
         mask.thread_block().map_err(|errno| os("block signals")(errno.into()))?;

@@ -3,13 +3,11 @@
 use super::{SchedulerAt, Settings};
 use dc_config::{HostPort, Place};
 use dc_link::LocalPolicy;
-use dc_vouch::{Asking, Service};
+use dc_vouch::{Asking, Service, VOUCH_VARIABLE};
 use std::path::Path;
 use std::time::Duration;
 use tracing::warn;
 
-/// Tells a job's commands the scheduler's address and, after a blank, the path of the service's socket.
-pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
 const SOCKET: &str = "vouch.sock";
 /// The delay after a failed accept, as when descriptors have run out.
 const PAUSE: Duration = Duration::from_secs(1);

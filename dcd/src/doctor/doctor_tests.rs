@@ -1,8 +1,8 @@
 //! Simulated hosts with one problem each, and this host.
 
 use super::*;
-use crate::abilities::{CPUSET, FREEZER, GroupFacts, MEMORY, PIDS, V1, V2};
 use dc_config::Kill;
+use dc_host::abilities::{CPUSET, FREEZER, GroupFacts, MEMORY, PIDS, V1, V2};
 use dc_model::CpuSet;
 use std::path::PathBuf;
 
@@ -210,7 +210,7 @@ fn this_host_is_looked_at_without_a_trace() {
         dc_config::Surroundings { state_home: Some(tmp.path().to_owned()), ..Default::default() };
     let config = dc_config::Config::default_for(&surroundings);
     let node = config.node(&dc_link::Name::parse("n1").unwrap(), "localhost").unwrap();
-    let facts = probe(&node, &crate::topology::Source::of_environment(), None);
+    let facts = probe(&node, &dc_host::topology::Source::of_environment(), None);
     assert_eq!((facts.spool.rules.clone(), facts.key.clone()), (Ok(()), Ok(None)));
     assert!(facts.launchers.is_empty() && facts.processes > 0 && facts.spool.space.is_some());
     assert_eq!(std::fs::read_dir(tmp.path()).unwrap().count(), 0, "nothing is left behind");

@@ -1,6 +1,6 @@
 //! The facts about a host, as plain values: [`super::probe`] collects them, [`super::all`] evaluates them.
 
-use crate::abilities::GroupFacts;
+use dc_host::abilities::GroupFacts;
 use dc_model::CpuSet;
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! Checks of the node's files: the spool, the state directory, the key.
 
 use super::{Facts, Finding};
-use crate::draw::amount::memory;
+use dc_host::draw::amount::memory;
 use dc_spool::files::shown;
 
 /// Free space below which the check warns, in bytes: results and checkpoints need room.

@@ -1,7 +1,7 @@
 //! Checks of kernel features: killing, limits, namespaces, system calls, clocks.
 
 use super::{Facts, Finding, Namespaces};
-use crate::abilities::{Abilities, CPUSET, FREEZER, MEMORY, PIDS};
+use dc_host::abilities::{Abilities, CPUSET, FREEZER, MEMORY, PIDS};
 use dc_model::cluster::node::KillMode;
 
 /// How to get a control group that belongs to this user.

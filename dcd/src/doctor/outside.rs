@@ -1,7 +1,7 @@
 //! Checks of things outside dcd itself: its port, the machine's cores, installed MPI launchers.
 
 use super::{Facts, Finding, Port};
-use crate::draw::amount::counted;
+use dc_host::draw::amount::counted;
 use dc_spool::files::shown;
 
 pub(super) fn port(facts: &Facts) -> Finding {

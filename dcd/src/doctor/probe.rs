@@ -1,10 +1,10 @@
 //! Collects the facts about this host. Failures are recorded as facts, not returned as errors.
 
 use super::{Cores, Facts, Namespaces, Owned, Port, probe_disk, syscalls};
-use crate::abilities;
-use crate::process::calls::PidFd;
-use crate::topology::{Source, discover};
 use dc_config::Node;
+use dc_host::abilities;
+use dc_host::process::calls::PidFd;
+use dc_host::topology::{Source, discover};
 use dc_link::{KeyError, KeyPair};
 use dc_model::CpuSet;
 use nix::errno::Errno;

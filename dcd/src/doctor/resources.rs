@@ -1,7 +1,7 @@
 //! Checks of resources that ranks use up: open files, processes, shared memory, overcommitted memory.
 
 use super::{Facts, Finding};
-use crate::draw::amount::{count, counted, memory};
+use dc_host::draw::amount::{count, counted, memory};
 
 /// Open files of a starter itself, at most.
 const FILES_OWN: u64 = 64;

@@ -3,11 +3,11 @@
 use super::broadcast;
 use super::copies::own::Own;
 use super::copies::serve as copies;
-use super::line::{Line, LineError};
 use super::results;
 use super::serve::{Over, Serving};
 use super::whose::{is_node, may_have, owner_of_file};
 use crate::starters::Site;
+use dc_data::line::{Line, LineError};
 use dc_link::{Conn, Identity};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{FROM_DATA, FromData, ToData};

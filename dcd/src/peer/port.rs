@@ -3,7 +3,7 @@
 
 use super::serve::{Serving, serve};
 use super::trust::Trust;
-use super::{DIALLERS, clock, settings};
+use dc_data::{DIALLERS, clock, settings};
 use dc_link::{
     AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, LocalError, LocalListener,
     LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,

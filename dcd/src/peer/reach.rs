@@ -1,7 +1,7 @@
 //! The other nodes of the cluster, as announced by dcsched, and how to dial them.
 
-use super::client::NodeAt;
 use super::trust::Trust;
+use dc_data::client::NodeAt;
 use dc_link::{Endpoint, Fingerprint, Role, UnixSeconds};
 use dc_model::cluster::data::NodeAddress;
 use std::net::ToSocketAddrs;

@@ -2,8 +2,8 @@
 //! the job's directory and without following links; names are built from numbers. A result whose header
 //! differs from the journal's entry counts as missing.
 
-use super::line::{Line, LineError};
 use crate::starters::Site;
+use dc_data::line::{Line, LineError};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{PIECE_BYTES_MAX, ToData, WantedResult};
 use dc_spool::layout;

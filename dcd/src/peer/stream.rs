@@ -5,10 +5,10 @@
 
 use super::serve::{Over, Serving, next, wait};
 use super::whose::may_have;
-use super::{ALIVE_NS, clock};
 use crate::daemon::{Mailbox, PeerAsk};
 use crate::privileged::Privileged;
 use crate::starters::{ConnectError, Life, OutputEvent, OutputReader, Site};
+use dc_data::{ALIVE_NS, clock};
 use dc_link::{Conn, Identity};
 use dc_model::cluster::peer::{FromPeer, ToPeer};
 use dc_model::wire::{FromStarter, OutputAt, ToStarter};

@@ -5,8 +5,8 @@
 mod library;
 pub mod words;
 
-use crate::launch::PMI;
-use crate::process::calls::own;
+use dc_host::launch::PMI;
+use dc_host::process::calls::own;
 use dc_model::wire::FrameBuffer;
 use library::Library;
 use std::io::{Read, Write};

@@ -4,8 +4,8 @@
 
 pub mod words;
 
-use crate::launch::{Launcher, Plan, Refused};
-use crate::process::calls::{PidFd, Whose, peek, reap, signal_group, usage};
+use dc_host::launch::{Launcher, Plan, Refused};
+use dc_host::process::calls::{PidFd, Whose, peek, reap, signal_group, usage};
 use dc_model::LaunchStage;
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -80,7 +80,7 @@ fn serve() -> nix::Result<()> {
         watch(&starter, watched, pid);
     }
     let _ = signal_group(pid, SIGKILL as u8);
-    let _ = crate::process::calls::reap_blocking(pid);
+    let _ = dc_host::process::calls::reap_blocking(pid);
     Ok(())
 }
 
@@ -157,7 +157,7 @@ fn receive(starter: &OwnedFd) -> nix::Result<Option<(Orders, Vec<OwnedFd>)>> {
     let (bytes, mut fds) = (message.bytes, Vec::new());
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(crate::process::calls::own));
+            fds.extend(received.into_iter().map(dc_host::process::calls::own));
         }
     }
     if bytes == 0 || word[0] != GO || fds.len() < 3 {
@@ -170,7 +170,11 @@ fn receive(starter: &OwnedFd) -> nix::Result<Option<(Orders, Vec<OwnedFd>)>> {
     Ok(Orders::decode(&held).ok().map(|orders| (orders, fds)))
 }
 
-fn launch(orders: &Orders, streams: Vec<OwnedFd>, mask: &SigSet) -> Result<crate::launch::Launched, Refused> {
+fn launch(
+    orders: &Orders,
+    streams: Vec<OwnedFd>,
+    mask: &SigSet,
+) -> Result<dc_host::launch::Launched, Refused> {
     let no_string = |_| Refused { stage: LaunchStage::Exec, errno: Errno::EINVAL as i32 };
     let strings = |list: &[Vec<u8>]| -> Result<Vec<CString>, Refused> {
         list.iter().map(|item| CString::new(&item[..]).map_err(no_string)).collect()

@@ -1,8 +1,8 @@
 //! The messages between a rank's shim and the starter: one datagram each, over a socket that preserves their
 //! boundaries. Long data (arguments, environment) is passed in a memory file.
 
-use crate::launch::{Launched, Refused};
-use crate::process::calls::End;
+use dc_host::launch::{Launched, Refused};
+use dc_host::process::calls::End;
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::wire::Usage;
 use dc_model::{CpuSet, LaunchStage};

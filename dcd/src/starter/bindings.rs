@@ -4,8 +4,8 @@
 use super::Starter;
 use super::table::AttemptKey;
 use super::timers::Timer;
-use crate::launch::Refused;
-use crate::process::calls::affinity;
+use dc_host::launch::Refused;
+use dc_host::process::calls::affinity;
 use dc_model::wire::{FromStarter, Launch};
 use dc_model::{CpuSet, LaunchStage};
 use nix::errno::Errno;

@@ -2,8 +2,8 @@
 
 use super::Starter;
 use super::table::AttemptKey;
-use crate::cgroup::homes::{self, DEVICES};
-use crate::cgroup::ranks::{Limits, RankGroups};
+use dc_host::cgroup::homes::{self, DEVICES};
+use dc_host::cgroup::ranks::{Limits, RankGroups};
 use dc_model::resources::GPU;
 use dc_model::wire::{Enforced, Hello, Host, Launch};
 

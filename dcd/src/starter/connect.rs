@@ -9,7 +9,7 @@ use super::streams::DRAIN_MAX;
 use super::streams::StreamKey;
 use super::table::{AttemptKey, Entry};
 use super::timers::Timer;
-use crate::launch::Refused;
+use dc_host::launch::Refused;
 use dc_model::LaunchStage;
 use dc_model::wire::{FromStarter, INPUT_BYTES_MAX, InputThen, Launch, Sink};
 use dc_spool::result::{Dtype, Layout};

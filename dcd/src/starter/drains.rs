@@ -6,7 +6,7 @@ use super::lines::Lines;
 use super::lookups::{Answer, Answers};
 use super::shared::SharedFile;
 use super::table::AttemptKey;
-use crate::process::calls::bytes_readable;
+use dc_host::process::calls::bytes_readable;
 use dc_model::wire::{LINE_BYTES_MAX, Launch, Output};
 use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
 use dc_spool::result::{Results, Writer};

@@ -3,8 +3,8 @@
 use super::Starter;
 use super::lookups::Answer;
 use super::table::Report;
-use crate::process::calls::signal_group;
-use crate::sweep::kill_descendants;
+use dc_host::process::calls::signal_group;
+use dc_host::sweep::kill_descendants;
 use dc_model::Outcome;
 use nix::libc::SIGKILL;
 use nix::poll::{PollFd, PollFlags, poll};

@@ -4,7 +4,7 @@
 use super::compat;
 use super::here::Here;
 use super::python;
-use crate::devices::selector;
+use dc_host::devices::selector;
 use dc_model::resources::GPU;
 use dc_model::wire::{Given, Hello, Host, Launch, OpenMp};
 use dc_model::{CpuSet, Restart};

@@ -7,7 +7,7 @@
 
 use super::lookups::{Answer, Answers};
 use super::table::AttemptKey;
-use crate::process::calls::bytes_readable;
+use dc_host::process::calls::bytes_readable;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

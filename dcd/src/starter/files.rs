@@ -4,7 +4,7 @@
 
 use super::shared::SharedFile;
 use super::turns::Turns;
-use crate::label::Cursor;
+use crate::starter::label::Cursor;
 use dc_model::SubtaskId;
 use dc_model::job::{Array, Source};
 use dc_model::pattern::{Names, Pattern};
@@ -134,7 +134,7 @@ impl Files {
             stdin,
             names,
             is_in_cluster: hello.place.is_some(),
-            width: crate::label::width(hello.ranks),
+            width: crate::starter::label::width(hello.ranks),
             seen: HashSet::new(),
             shared: HashMap::new(),
             is_lockless_told: Arc::default(),

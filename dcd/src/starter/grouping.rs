@@ -3,8 +3,8 @@
 
 use super::Starter;
 use super::timers::Timer;
-use crate::cgroup::group::{Group, VARIABLE};
-use crate::process::children;
+use dc_host::cgroup::group::{Group, VARIABLE};
+use dc_host::process::children;
 use dc_model::wire::FromStarter;
 use nix::unistd::Pid;
 use std::collections::HashSet;

@@ -3,7 +3,7 @@
 //! Unsafe because bare numbers become owned descriptors: correct only once, at the very start of the process.
 #![allow(unsafe_code)]
 
-use crate::process::calls::close_from;
+use dc_host::process::calls::close_from;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::stat::{SFlag, fstat};
 use std::fs::File;

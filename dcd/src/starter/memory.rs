@@ -3,8 +3,8 @@
 //! names the process, if it may be read. They are checked only when a rank died of a SIGKILL that dc did not
 //! send.
 
-use crate::cgroup::own::{Hierarchy, directory};
-use crate::cgroup::ranks::oom_kills;
+use dc_host::cgroup::own::{Hierarchy, directory};
+use dc_host::cgroup::ranks::oom_kills;
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};

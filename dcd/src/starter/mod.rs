@@ -23,6 +23,7 @@ mod here;
 mod inherited;
 mod job;
 mod keeper;
+pub mod label;
 mod late;
 mod ledger;
 mod left;
@@ -35,12 +36,15 @@ mod messages;
 mod orphans;
 mod output;
 mod passing;
+mod program;
+pub mod pty;
 mod python;
 mod room;
 mod script;
 mod serve;
 mod shared;
 mod slurm;
+pub mod spawn;
 mod streams;
 mod supervise;
 mod table;
@@ -48,10 +52,10 @@ mod timers;
 mod turns;
 mod words;
 
-use crate::cgroup::group::Group;
-use crate::launch::Launcher;
 use attempt::Event;
 use control::{Control, Gone};
+use dc_host::cgroup::group::Group;
+use dc_host::launch::Launcher;
 use drains::Drains;
 use feeds::Feeds;
 use haste::Haste;
@@ -66,6 +70,7 @@ use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use orphans::Orphans;
 use output::OutputSocket;
+pub use program::{ROLE_WORD, main};
 pub use serve::serve;
 
 /// The parts of a starter that the cluster simulator runs.
@@ -145,8 +150,7 @@ struct Starter {
     serve: Option<Box<serve::Serve>>,
 }
 
-#[must_use]
-pub fn main() -> ExitCode {
+fn serve_dcrun() -> ExitCode {
     match Starter::begin() {
         Ok(starter) => {
             starter.serve();

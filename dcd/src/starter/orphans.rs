@@ -3,9 +3,9 @@
 //! the orphans that this creates, until none is left.
 
 use super::table::{AttemptKey, Table};
-use crate::process::calls::{Whose, peek, signal_group, signal_process};
-use crate::process::children::Own;
-use crate::process::tag;
+use dc_host::process::calls::{Whose, peek, signal_group, signal_process};
+use dc_host::process::children::Own;
+use dc_host::process::tag;
 use dc_model::JobUuid;
 use nix::libc::SIGKILL;
 use nix::unistd::{Pid, getpgid};

@@ -4,7 +4,7 @@
 use super::Starter;
 use super::attempt::State;
 use super::table::{AttemptKey, Entry};
-use crate::process::calls::{signal_group, signal_process};
+use dc_host::process::calls::{signal_group, signal_process};
 use dc_model::SubtaskId;
 use nix::libc::{SIGCONT, SIGSTOP};
 

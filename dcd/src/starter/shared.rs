@@ -3,7 +3,7 @@
 
 use super::files::{FileTrouble, write_all};
 use super::turns::Turns;
-use crate::label::Cursor;
+use crate::starter::label::Cursor;
 use dc_model::wire::Output;
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -4,7 +4,7 @@
 use super::lines::Lines;
 use super::output::OutputSocket;
 use super::timers::{Timer, Timers};
-use crate::process::calls::bytes_readable;
+use dc_host::process::calls::bytes_readable;
 use dc_model::wire::{LINE_BYTES_MAX, Launch, Output};
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::errno::Errno;

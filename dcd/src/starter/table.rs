@@ -80,7 +80,7 @@ pub struct Entry {
     /// The checkpoint it goes on from.
     pub origin: Option<Origin>,
     pub process: Option<Process>,
-    pub group: Option<crate::cgroup::ranks::RankGroup>,
+    pub group: Option<dc_host::cgroup::ranks::RankGroup>,
     /// Whether dcrun was told that it runs.
     pub told_started: bool,
     /// The signal by which dcrun wants it stopped.

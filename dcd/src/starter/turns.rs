@@ -2,7 +2,7 @@
 //! over NFS only the lock makes a node see the file's current length.
 
 use super::files::{ends_open, is_older};
-use crate::label::Cursor;
+use crate::starter::label::Cursor;
 use crate::starters::lock::whole_file;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};

@@ -4,8 +4,8 @@
 
 use super::lock::{Lock, noted, open_dir};
 use super::{LOCK, Life, SOCKET, life};
-use crate::cgroup::group::Group;
-use crate::sweep::sweep_job_in;
+use dc_host::cgroup::group::Group;
+use dc_host::sweep::sweep_job_in;
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, unlinkat};
@@ -35,7 +35,7 @@ pub fn bury(job: JobUuid, dir: &Path) -> io::Result<usize> {
         true => Group::at(group).kill()?,
         false => sweep_job_in(job, dir)?,
     };
-    let killed = killed + crate::cgroup::ranks::kill_left(job, Some(dir))?;
+    let killed = killed + dc_host::cgroup::ranks::kill_left(job, Some(dir))?;
     for name in [SOCKET, LOCK] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

@@ -214,7 +214,7 @@ impl Wire {
             }
         };
         for fd in fds {
-            self.came = Some(crate::process::calls::own(fd));
+            self.came = Some(dc_host::process::calls::own(fd));
         }
         match bytes {
             0 => drop(self.over.get_or_insert(Lost::Ended)),

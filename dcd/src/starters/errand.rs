@@ -3,7 +3,7 @@
 //! status tells the result.
 
 use super::{Life, bury, life};
-use crate::sweep::sweep_job_in;
+use dc_host::sweep::sweep_job_in;
 use dc_model::{JobUuid, exit};
 use std::ffi::OsString;
 use std::io::{self, Write};

@@ -37,14 +37,10 @@ pub use output::{OutputEvent, OutputReader};
 pub use site::{Site, Sites};
 pub use start::{StartError, Starting, start, start_with};
 
-use std::process::ExitCode;
-
 /// The name of a starter's socket in its job's directory.
 pub const SOCKET: &str = "starter.sock";
 /// The name of the file that a starter keeps locked.
 pub const LOCK: &str = "starter.lock";
-/// The first argument that makes dcrun act as the starter's program; dc-starter ignores it.
-pub const ROLE_WORD: &str = "--starter";
 /// The argument that makes the starter's program run an [`errand`].
 pub const SWEEP_WORD: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
@@ -53,19 +49,3 @@ pub const SERVE_WORD: &str = "serve";
 pub const FIRST_LEASE_WORD: &str = "--first-lease-ms";
 /// The argument for CPUs that are not this machine's: ranks are told them, but not bound to them.
 pub const RECORD_BINDINGS_WORD: &str = "--record-bindings";
-
-/// The starter's program: takes over descriptors 3, 4 and 5 from dcrun, and runs until everything has ended.
-/// With `serve DIRECTORY` it outlives the process that started it, and accepts connections on a socket there.
-/// Started by an MPI's launcher it is a rank's shim; with `pmix` it is a PMIx server for ranks of Open MPI.
-#[must_use]
-pub fn main() -> ExitCode {
-    let mut words = std::env::args_os().skip(1).skip_while(|word| word == ROLE_WORD);
-    match words.next() {
-        Some(word) if word == crate::shim::words::SHIM_WORD => crate::shim::main(),
-        Some(word) if word == crate::pmix::words::PMIX_WORD => crate::pmix::main(),
-        Some(word) if word == crate::pty::WORD => crate::pty::main(words),
-        Some(word) if word == SERVE_WORD => crate::starter::serve(words),
-        Some(word) if word == SWEEP_WORD => errand::main(words),
-        _ => crate::starter::main(),
-    }
-}

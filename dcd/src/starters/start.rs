@@ -1,8 +1,8 @@
 //! Starts a starter that outlives this process. Its program forks, and the first process exits when the
 //! second one accepts connections, or has failed and reported why.
 
-use crate::process::calls::{End, PidFd, Whose, reap};
-use crate::spawn::{STARTER_VARIABLE, spawn_server};
+use crate::starter::spawn::{STARTER_VARIABLE, spawn_server};
+use dc_host::process::calls::{End, PidFd, Whose, reap};
 use dc_model::JobUuid;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::Pid;
@@ -164,7 +164,7 @@ impl Drop for Starting {
     fn drop(&mut self) {
         // The first process exits in a moment by itself: this waits no longer than the start takes.
         if !self.is_reaped {
-            let _ = crate::process::calls::reap_blocking(self.pid);
+            let _ = dc_host::process::calls::reap_blocking(self.pid);
         }
     }
 }

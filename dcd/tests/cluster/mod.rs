@@ -538,7 +538,7 @@ impl Drop for Node {
         let jobs = std::fs::read_dir(self.state.join("jobs")).into_iter().flatten().flatten();
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
-                let _ = dcd::sweep::sweep_job_in(job, &entry.path());
+                let _ = dc_host::sweep::sweep_job_in(job, &entry.path());
                 let _ = dcd::starters::bury(job, &entry.path());
             }
         }

@@ -7,7 +7,7 @@ pub mod served;
 
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Output, ToStarter};
 use dc_model::{Attempt, CpuSet, JobUuid, Outcome, Rank, SubtaskId};
-use dcd::spawn::Starter;
+use dcd::starter::spawn::Starter;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -311,7 +311,7 @@ impl Drop for Job {
             std::thread::yield_now();
         }
         // As dcrun does; a long job has a control group.
-        let _ = dcd::sweep::kill_groups(self.uuid);
+        let _ = dc_host::sweep::kill_groups(self.uuid);
     }
 }
 

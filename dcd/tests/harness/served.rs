@@ -2,11 +2,11 @@
 //! started: by Close, or by the starter's process id if that fails.
 
 use super::{DEADLINE, JOB, proc};
+use dc_host::process::calls::{PidFd, signal_process};
 use dc_model::wire::{
     FromStarter, Hello, KnownPhase, Launch, OpenMp, Opening, Output, StarterState, StreamPlan, ToStarter,
 };
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
-use dcd::process::calls::{PidFd, signal_process};
 use dcd::starters::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;

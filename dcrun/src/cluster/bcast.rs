@@ -3,6 +3,7 @@
 use super::peer::Nodes;
 use super::{ClusterError, Target};
 use crate::words;
+use dc_data::push::{broadcast, content};
 use dc_model::Subtask;
 use dc_model::args::{Entry, program_entry};
 use dc_model::cluster::data::NodeAddress;
@@ -11,7 +12,6 @@ use dc_model::cluster::{NodeRow, NodeState, NodeWants};
 use dc_model::exit;
 use dc_model::job::JobRecord;
 use dc_spool::files::shown;
-use dcd::peer::broadcast::push::{broadcast, content};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};

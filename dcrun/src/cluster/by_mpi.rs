@@ -3,9 +3,9 @@
 
 use crate::setup::timeout_of;
 use dc_gather::Part;
+use dc_host::process::calls::signal_process;
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
-use dcd::process::calls::signal_process;
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

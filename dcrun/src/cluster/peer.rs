@@ -3,12 +3,12 @@
 use super::reach::{Reach, Unreached};
 use super::{ClusterError, Target};
 use dc_config::{HostPort, Place};
+use dc_data::client::{NodeAt, Stream};
+use dc_data::relay::Relay;
 use dc_link::{Endpoint, Fingerprint, KeyPair, LinkError};
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::OutputAt;
-use dcd::peer::client::{NodeAt, Stream};
-use dcd::peer::relay::Relay;
 use nix::unistd::User;
 use std::net::ToSocketAddrs;
 use std::path::Path;

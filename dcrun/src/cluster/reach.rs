@@ -1,9 +1,9 @@
 //! How nodes are reached: for the output and input of a job's ranks, and for results.
 
+use dc_data::client::{NodeAt, Stream};
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::OutputAt;
-use dcd::peer::client::{NodeAt, Stream};
 use thiserror::Error;
 
 /// Why a node cannot be connected to, in one line.

@@ -6,6 +6,7 @@ use crate::cluster::reach::Unreached;
 use crate::cluster::streams::Streams;
 use crate::cluster::way::Missing;
 use crate::front::Lane;
+use dc_data::client::Stream;
 use dc_link::{
     Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
 };
@@ -13,7 +14,6 @@ use dc_model::cluster::NodeState;
 use dc_model::cluster::peer::{FROM_PEER, FromPeer, ToPeer};
 use dc_model::wire::{FrameBuffer, OutputAt, ToStarter};
 use dc_model::{Attempt, JobUuid, Rank};
-use dcd::peer::client::Stream;
 use std::io::Read;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -104,7 +104,7 @@ impl Reach for Made {
         }
         let path = self.dir.path().join(number.to_string());
         let listener = LocalListener::bind(&path, LocalPolicy::Own).unwrap();
-        let stream = Stream::dial(&dcd::peer::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
+        let stream = Stream::dial(&dc_data::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
         let from = Parties::of(&[Party::Local]);
         let rule = |(kind, _, bytes): &(u8, &str, usize)| Rule { kind: *kind, from, body_bytes_max: *bytes };
@@ -115,7 +115,7 @@ impl Reach for Made {
         Ok(stream)
     }
 
-    fn at(&self, _: &NodeRow) -> Result<dcd::peer::client::NodeAt, Unreached> {
+    fn at(&self, _: &NodeRow) -> Result<dc_data::client::NodeAt, Unreached> {
         Err(Unreached("nobody asks".to_owned()))
     }
 }

@@ -1,9 +1,9 @@
 //! One node of a followed job: its connection, and the output that it still has.
 
 use super::owed::Owed;
+use dc_data::client::Stream;
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::wire::OutputAt;
-use dcd::peer::client::Stream;
 use std::time::{Duration, Instant};
 
 /// Pause between two tries to reach a node: the first, and the longest.

@@ -9,7 +9,7 @@ use crate::show::progress::Progress;
 use crate::words;
 use dc_client::tools::Now;
 use dc_model::wire::{FrameBuffer, Output};
-use dcd::label;
+use dcd::starter::label;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};

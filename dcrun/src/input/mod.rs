@@ -4,10 +4,10 @@
 //!
 //! Of a pipe, ranks are sent a copy; what they have not read stays in it, for the next reader after dcrun.
 
+use dc_host::process::calls::copy_pipe;
 use dc_model::job::Source;
 use dc_model::wire::{INPUT_BYTES_MAX, InputThen, ToStarter};
 use dc_model::{Attempt, SubtaskId};
-use dcd::process::calls::copy_pipe;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

@@ -7,10 +7,10 @@
 use super::Failed;
 use crate::console::Pass;
 use dc_gather::{Part, StreamError};
+use dc_host::launch::{Launcher, Plan};
+use dc_host::process::calls::{End, PidFd, Whose, peek, reap, signal_group};
 use dc_model::{CpuSet, exit};
 use dc_spool::result::Results;
-use dcd::launch::{Launcher, Plan};
-use dcd::process::calls::{End, PidFd, Whose, peek, reap, signal_group};
 use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::SigSet;

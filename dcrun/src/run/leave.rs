@@ -79,7 +79,8 @@ impl Run {
     fn on_late_message(&mut self, message: FromStarter) {
         match message {
             FromStarter::Grouped { dir } => {
-                self.group = Some(dcd::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
+                self.group =
+                    Some(dc_host::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
             }
             FromStarter::Notice { .. } if self.front.view.verbosity == Verbosity::Verbose => {
                 self.front.on_report(0, &message);

@@ -89,7 +89,7 @@ pub struct Run {
     slots: Slots,
     link: Option<Link>,
     /// The control group that the starter reported.
-    group: Option<dcd::cgroup::group::Group>,
+    group: Option<dc_host::cgroup::group::Group>,
     messages: Vec<FromStarter>,
     mailbox: Mailbox<Notice>,
     notices: Vec<Notice>,

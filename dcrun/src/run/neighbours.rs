@@ -1,8 +1,8 @@
 //! Other dcruns on this host: once ranks run, the user is told who else uses their CPUs.
 
 use super::Run;
+use dc_host::claims::{Neighbour, overlapping};
 use dc_model::CpuSet;
-use dcd::claims::{Neighbour, overlapping};
 use nix::unistd::{Uid, User};
 
 /// Neighbours that are named; more are counted.
@@ -63,8 +63,8 @@ fn name(other: &Neighbour) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_host::claims::Says;
     use dc_model::JobUuid;
-    use dcd::claims::Says;
 
     #[test]
     fn a_few_are_told_and_the_rest_counted() {

@@ -5,10 +5,10 @@ use super::{Notice, Run, console, journal};
 use crate::events;
 use crate::front::{Driver, Front};
 use crate::signals::Wish;
+use dc_host::process::calls::{End, affinity};
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason, SubtaskId, exit};
 use dc_spool::progress::Slots;
-use dcd::process::calls::{End, affinity};
 use dcsched_core::job::Event;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::unistd::Pid;
@@ -173,7 +173,8 @@ impl Run {
                 }
             }
             FromStarter::Grouped { dir } => {
-                self.group = Some(dcd::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
+                self.group =
+                    Some(dc_host::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
             }
             FromStarter::Notice { .. } => self.front.on_report(0, &message),
             FromStarter::Refused { text } => self.front.say(text),
@@ -205,12 +206,12 @@ impl Run {
         let end = link.bury();
         self.starter_dies_ns = None;
         self.on_input_ended(None);
-        if let Err(error) = dcd::sweep::kill_descendants(self.front.leash.pid().as_slice()) {
+        if let Err(error) = dc_host::sweep::kill_descendants(self.front.leash.pid().as_slice()) {
             self.front.say(format!("not all processes of the job could be ended: {error}"));
         }
         // It may have died before it reported its group.
         self.group = None;
-        if let Err(error) = dcd::sweep::kill_groups(self.front.record.uuid) {
+        if let Err(error) = dc_host::sweep::kill_groups(self.front.record.uuid) {
             self.front.say(format!("not all processes of the job could be ended: {error}"));
         }
         let how = match (closed, end) {

@@ -1,10 +1,10 @@
 //! dcrun's side of the starter: messages out in one write and in by the batch, and the starter's death.
 
+use dc_host::process::calls::{End, signal_process};
 use dc_model::JobUuid;
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, ToStarter};
-use dcd::process::calls::{End, signal_process};
-use dcd::spawn::{SpawnError, Starter};
+use dcd::starter::spawn::{SpawnError, Starter};
 use nix::sys::signal::Signal;
 use std::fs::{File, Metadata};
 use std::io::{ErrorKind, Read, Write};

@@ -3,7 +3,7 @@
 use super::ClusterError;
 use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings};
 use dc_spool::files::TMP_PREFIX;
-use dcd::daemon::VOUCH_VARIABLE;
+use dc_vouch::VOUCH_VARIABLE;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

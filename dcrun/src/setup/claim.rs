@@ -3,11 +3,11 @@
 //! together choose different cores.
 
 use super::Surroundings;
+use dc_host::claims::{Claim, Claims, NAME_BYTES_MAX, Neighbour, Says, crowd};
 use dc_model::job::JobRecord;
 use dc_model::resources::GPU;
 use dc_model::wire::Gpu;
 use dc_model::{CpuSet, Device, JobUuid, SubtaskId};
-use dcd::claims::{Claim, Claims, NAME_BYTES_MAX, Neighbour, Says, crowd};
 use dcsched_core::job::{JobSpec, gang_ranks};
 use dcsched_core::place::Bind;
 use dcsched_core::seats::{Seat, Seats, Work};

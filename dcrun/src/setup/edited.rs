@@ -72,7 +72,7 @@ pub(super) fn follow(
     record.domain =
         Some(DomainIdentity { blocks: Some(Blocks { tile: blocks.tile, versions }), ..found.identity() });
     // A rank of a killed run could still write a checkpoint of its old block.
-    dcd::sweep::sweep_job(record.uuid)
+    dc_host::sweep::sweep_job(record.uuid)
         .map_err(SetupError::system("kill the processes left by the job's last run"))?;
     spool.revise(record, &changed, replay)?;
     Ok(Some(format!(

@@ -1,10 +1,10 @@
 //! Whether a job fits on this machine: its cores, its memory, the CPUs given by number. Checked before
 //! anything is made, and again at a resume, perhaps on another machine.
 
+use dc_host::devices::Inventory;
 use dc_model::job::JobRecord;
 use dc_model::wire::{Enforced, Host};
 use dc_model::{Bind, Counts, CpuSet, Rank, Subtask, SubtaskId, resources, size};
-use dcd::devices::Inventory;
 use dcsched_core::job::JobSpec;
 use dcsched_core::seats::{Misfit, check};
 use thiserror::Error;
@@ -65,7 +65,7 @@ fn needs_memory(record: &JobRecord) -> bool {
 /// dcrun's own memory limit, for all ranks; `None` for another machine, or if no subtask gives its memory.
 #[must_use]
 pub fn memory_max_bytes(record: &JobRecord, is_here: bool) -> Option<u64> {
-    let least = || dcd::memory_limit::own_bytes().into_iter().chain(crate::slurm::memory_bytes()).min();
+    let least = || dc_host::memory_limit::own_bytes().into_iter().chain(crate::slurm::memory_bytes()).min();
     (is_here && needs_memory(record)).then(least).flatten()
 }
 
@@ -93,7 +93,7 @@ pub fn inventory(record: &JobRecord) -> Result<Inventory, FitError> {
     enforced.memory |= options.failure.growth.of_memory();
     let Inventory { devices, host } = match wanted.is_empty() {
         true => Inventory::default(),
-        false => dcd::devices::find(&variable("DC_RESOURCES", resources::FORM, Counts::parse)?),
+        false => dc_host::devices::find(&variable("DC_RESOURCES", resources::FORM, Counts::parse)?),
     };
     let ranks = if options.mpi.is_some() { options.ranks_min.unwrap_or(options.ranks) } else { 1 };
     if wanted.times_in(&devices) < ranks {

@@ -3,9 +3,9 @@
 
 use super::SetupError;
 use crate::run::starter::{Link, Program};
+use dc_host::topology::{self, Cache, Found, Source, TopologyError};
 use dc_model::{JobUuid, Topology};
 use dc_spool::progress::Slots;
-use dcd::topology::{self, Cache, Found, Source, TopologyError};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -128,7 +128,7 @@ impl Crew {
     pub fn start(ranks: u32, job: JobUuid) -> Result<Self, SetupError> {
         let slots = Slots::create(ranks);
         let slots = slots.map_err(SetupError::system("make the progress file (it counts for ulimit -f)"))?;
-        let program = Program::new(dcd::spawn::find_starter_or_self()?);
+        let program = Program::new(dcd::starter::spawn::find_starter_or_self()?);
         let (link, output) = Link::start(&program, slots.as_fd(), job)?;
         Ok(Self { program, link, output, slots })
     }

@@ -66,7 +66,7 @@ pub struct Surroundings {
 impl Surroundings {
     pub fn now() -> Result<Self, SetupError> {
         let cwd = std::env::current_dir().map_err(SetupError::NoDirectory)?;
-        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dcd::limits::own() })
+        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dc_host::limits::own() })
     }
 
     #[must_use]

@@ -58,7 +58,7 @@ pub fn resume(
     let stdin_kept_bytes = stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?;
     let stdin_missed = stdin::is_missed(&record, &input);
     // Ranks of a killed run may still be dying, or have escaped their starter's end.
-    dcd::sweep::sweep_job(record.uuid)
+    dc_host::sweep::sweep_job(record.uuid)
         .map_err(SetupError::system("kill the processes left by the job's last run"))?;
     let crew = machine.crew(record.options.ranks, record.uuid)?;
     let writer = spool.next_epoch(&replay)?;

@@ -10,4 +10,4 @@ pub mod progress;
 pub mod report;
 pub mod state;
 
-pub use dcd::draw::{amount, canvas};
+pub use dc_host::draw::{amount, canvas};

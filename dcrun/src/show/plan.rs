@@ -6,11 +6,11 @@ use super::{balance, map};
 use crate::events::{self, Event, Predicted};
 use crate::setup::learned::Source;
 use crate::setup::plan::{Forecast, Plan};
+use dc_host::topology::Found;
 use dc_model::Bind;
 use dc_model::job::JobRecord;
 use dc_model::{CpuSet, Subtask, SubtaskId, args};
 use dc_spool::files::shown;
-use dcd::topology::Found;
 use std::io::{self, Write};
 
 /// The whole page: the head, the machine, then one line a subtask.

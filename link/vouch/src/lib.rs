@@ -23,6 +23,8 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Instant;
 use tracing::{debug, warn};
 
+/// Tells a job's commands the scheduler's address and, after a blank, the path of the service's socket.
+pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
 /// The most connections at once: each has a thread, for some seconds.
 const ALL_MAX: usize = 64;
 const OF_USER_MAX: usize = 4;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 
 fn machine(name: &str) -> PathBuf {
-    root().join(format!("dcd/tests/machines/{name}.xml"))
+    root().join(format!("host/tests/machines/{name}.xml"))
 }
 
 /// Compares with the expected picture of that name, and checks the maximum width.

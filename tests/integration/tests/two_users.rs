@@ -10,6 +10,8 @@ mod scripts;
 #[path = "two_users/site.rs"]
 mod site;
 
+use dc_data::client::{NodeAt, Stream};
+use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_integration::cluster::{field, rows};
 use dc_integration::hosts::{Ended, Inside};
 use dc_integration::until;
@@ -17,8 +19,6 @@ use dc_link::{Endpoint, Fingerprint, KeyPair};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::result::Results;
-use dcd::peer::client::{NodeAt, Stream};
-use dcd::peer::fetch::{Outcome, Patience, Wanted, fetch_results};
 use site::Site;
 use std::collections::BTreeMap;
 use std::fs;

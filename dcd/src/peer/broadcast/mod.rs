@@ -2,21 +2,19 @@
 //! to node, and stored by content hash. It is verified before it gets its final name.
 
 mod blobs;
-pub mod push;
-pub(crate) mod tree;
 
 pub(crate) use blobs::{Blobs, JOB_FILE_MODE, JOB_FILES, job_files, remove_job_files};
 
-use super::clock;
-use super::dial::dial;
-use super::line::{Line, LineError};
 use super::reach::Reach;
+use dc_data::clock;
+use dc_data::dial::dial;
+use dc_data::line::{Line, LineError};
+use dc_data::tree::{Given, Progress, branches, cut, give};
 use dc_link::Sha256;
 use dc_model::cluster::data::{FromData, NodeAddress, ToData};
 use dc_model::codec::DecodeError;
 use std::sync::Arc;
 use std::time::Duration;
-use tree::{Given, Progress, branches, cut, give};
 
 /// Timeout for the next piece of a file, in ns.
 const PIECE_NS: u64 = 60_000_000_000;
@@ -92,7 +90,7 @@ fn pass_on<'a>(
             let names: Vec<String> = branch.iter().map(|node| node.name.clone()).collect();
             let spawned = std::thread::Builder::new()
                 .name("pass on".to_owned())
-                .spawn_scoped(scope, move || give(given, reach, &branch));
+                .spawn_scoped(scope, move || give(given, |node| reach.at(node), &branch));
             match spawned {
                 Ok(thread) => threads.push(thread),
                 Err(error) => failed.extend(names.into_iter().map(|name| (name, error.to_string()))),

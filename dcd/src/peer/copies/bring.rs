@@ -2,12 +2,12 @@
 //! stores them in the job's directory, where the starter finds them. Nodes that do not answer within seconds
 //! are skipped: resuming from an older checkpoint, or from none, is also correct.
 
-use super::super::clock;
-use super::super::line::LineError;
 use super::super::reach::Reach;
 use super::own::{Own, copy};
 use super::store::Store;
 use crate::starters::{Site, Sites};
+use dc_data::clock;
+use dc_data::line::LineError;
 use dc_link::Conn;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};

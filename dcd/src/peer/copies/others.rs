@@ -2,10 +2,10 @@
 //! and change the files at any time: so reports are bounded, nothing here waits for the user's processes, and
 //! the partner verifies what it receives.
 
-use super::super::line::LineError;
 use super::changes::Key;
 use super::own::Own;
 use crate::starters::Site;
+use dc_data::line::LineError;
 use dc_model::cluster::data::PIECE_BYTES_MAX;
 use dc_model::{JobUuid, Restart, SubtaskId};
 use dc_spool::layout;

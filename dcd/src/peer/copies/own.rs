@@ -1,14 +1,14 @@
 //! A job's checkpoints in one place: a local directory of this user, another node, or the starter of another
 //! user's job. All support the same operations, and checkpoints can be copied between any two.
 
-use super::super::clock;
-use super::super::dial::dial;
-use super::super::line::{Line, LineError};
 use super::super::reach::Reach;
 use super::super::theirs;
 use super::serve::pieces;
 use super::store::KEPT;
 use crate::starters::Site;
+use dc_data::clock;
+use dc_data::dial::dial;
+use dc_data::line::{Line, LineError};
 use dc_link::Conn;
 use dc_model::cluster::data::{COPIES_MAX, FromData, NodeAddress, ToData};
 use dc_model::codec::DecodeError;

@@ -1,9 +1,9 @@
 //! Serves other nodes' requests for checkpoint copies: list, send, store.
 
-use super::super::clock;
-use super::super::line::{Line, LineError};
 use super::own::{Own, Taker};
 use super::store::{KEPT, Store};
+use dc_data::clock;
+use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::Incoming;

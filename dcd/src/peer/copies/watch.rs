@@ -2,9 +2,6 @@
 //! sends only the newest of a subtask, and never blocks other threads. If the partner is unreachable the next
 //! node takes its place.
 
-use super::super::clock;
-use super::super::dial::dial;
-use super::super::line::{Line, LineError};
 use super::super::reach::Reach;
 use super::changes::{Changes, Key};
 use super::others::{Others, give};
@@ -12,6 +9,9 @@ use super::own::{Own, copy};
 use super::{Store, ToWatch};
 use crate::daemon::Mailbox;
 use crate::starters::Sites;
+use dc_data::clock;
+use dc_data::dial::dial;
+use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{FromData, NodeAddress, ToData};
 use dc_model::{Attempt, JobUuid, Restart};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

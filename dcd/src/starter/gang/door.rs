@@ -124,7 +124,7 @@ impl Door {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Some(listener) = &self.listener else { return };
         while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
-            let connection = crate::process::calls::own(fd);
+            let connection = dc_host::process::calls::own(fd);
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
             if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;

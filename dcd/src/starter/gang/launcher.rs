@@ -2,12 +2,12 @@
 //! count for a rank's state, and everything it has to do has a deadline.
 
 use super::{Deadline, Stage, Starter, command, no_launcher, own_program, refused};
-use crate::launch::{Plan, Refused};
-use crate::process::calls::{End, Whose, reap, signal_group, signal_process};
 use crate::shim::words::{GANG_VARIABLE, SHIM_WORD};
+use crate::starter::ROLE_WORD;
 use crate::starter::job::not_a_string;
 use crate::starter::timers::Timer;
-use crate::starters::ROLE_WORD;
+use dc_host::launch::{Plan, Refused};
+use dc_host::process::calls::{End, Whose, reap, signal_group, signal_process};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};

@@ -3,12 +3,12 @@
 use super::pmi::{Act, Phase, Server};
 use super::pmix::Pmix;
 use super::{Deadline, Refused, Starter, command};
-use crate::launch::{PMI, Plan};
-use crate::process::calls::signal_group;
 use crate::starter::compat;
 use crate::starter::lookups::PickedSet;
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timer;
+use dc_host::launch::{PMI, Plan};
+use dc_host::process::calls::signal_group;
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::wire::{self, Fence};
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Restart};

@@ -3,7 +3,7 @@
 use super::pmi::Phase;
 use super::{Stage, Starter, command, no_launcher};
 use crate::pmix::words::{Begin, FromServer, PMIX_WORD, ToServer};
-use crate::starters::ROLE_WORD;
+use crate::starter::ROLE_WORD;
 use dc_model::wire::FrameBuffer;
 use dc_model::{CpuSet, Outcome};
 use std::ffi::{CStr, CString};

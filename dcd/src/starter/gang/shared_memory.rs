@@ -34,7 +34,7 @@ fn is_used(path: &Path) -> bool {
         fs::read(format!("/proc/{pid}/maps"))
             .is_ok_and(|maps| maps.windows(name.len()).any(|piece| piece == name))
     };
-    crate::process::children::all()
+    dc_host::process::children::all()
         .map_or(true, |pids| pids.into_iter().any(|pid| has_open(pid) || has_mapped(pid)))
 }
 

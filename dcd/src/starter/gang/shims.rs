@@ -2,11 +2,11 @@
 //! when all shims are connected.
 
 use super::{Stage, Starter, memory_file, refused};
-use crate::launch::Refused;
-use crate::process::calls::End;
 use crate::shim::words::{FromShim, GO, Orders, REAP};
 use crate::starter::attempt::Event;
 use crate::starter::table::AttemptKey;
+use dc_host::launch::Refused;
+use dc_host::process::calls::End;
 use dc_model::wire::Usage;
 use dc_model::{LaunchStage, Outcome};
 use nix::errno::Errno;

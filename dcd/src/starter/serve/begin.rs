@@ -7,10 +7,10 @@
 use super::Serve;
 use super::door::{Door, DoorError, TIMER};
 use super::lease::Lease;
-use crate::process::calls::{End, Whose, close_from, reap, reap_blocking};
 use crate::starter::inherited::PROGRESS;
 use crate::starter::{Control, OutputSocket, Starter};
 use crate::starters::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
+use dc_host::process::calls::{End, Whose, close_from, reap, reap_blocking};
 use dc_model::exit;
 use dc_spool::layout;
 use nix::errno::Errno;

@@ -134,12 +134,12 @@ impl Door {
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = match accept4(self.listener.as_raw_fd(), flags) {
-            Ok(fd) => crate::process::calls::own(fd),
+            Ok(fd) => dc_host::process::calls::own(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 self.silent.clear();
                 self.spare = None;
                 if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-                    drop(crate::process::calls::own(fd));
+                    drop(dc_host::process::calls::own(fd));
                 }
                 self.spare = File::open("/dev/null").ok();
                 return;

@@ -1,8 +1,8 @@
 //! Suspends all descendants of the starter: by the freezer of cgroup v2, which they cannot notice, else by SIGSTOP.
 //! The freezer of cgroup v1 is not used, because its processes do not die of SIGKILL.
 
-use crate::process::calls::PidFd;
-use crate::process::{children, work};
+use dc_host::process::calls::PidFd;
+use dc_host::process::{children, work};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::unistd::{Pid, getpid};
 use std::collections::HashSet;

@@ -15,7 +15,7 @@ use super::Starter;
 use super::attempt::State;
 use super::{Ending, link};
 use crate::peer::theirs;
-use crate::sweep::strike_descendants;
+use dc_host::sweep::strike_descendants;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_spool::progress::Slots;
 use door::{Came, Door};

@@ -5,7 +5,7 @@ use crate::starter::Starter;
 use crate::starter::attempt::State;
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timers;
-use crate::sweep::kill_tree;
+use dc_host::sweep::kill_tree;
 use dc_model::wire::FromStarter;
 use nix::libc::SIGKILL;
 use std::time::Instant;

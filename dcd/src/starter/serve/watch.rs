@@ -4,7 +4,7 @@
 use super::freezer::Freezer;
 use super::lease::{boottime_ns, set_timer};
 use super::suspension::Suspension;
-use crate::sweep::strike_from_beside;
+use dc_host::sweep::strike_from_beside;
 use dc_model::lease::OnLeaseEnd;
 use nix::errno::Errno;
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};

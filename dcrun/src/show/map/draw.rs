@@ -4,8 +4,8 @@
 use super::{Domain, Package, Seat, cells};
 use crate::show::amount::{self, count, plural};
 use crate::show::canvas::Canvas;
+use dc_host::topology::{Found, MemoryNode};
 use dc_model::CpuSet;
-use dcd::topology::{Found, MemoryNode};
 use std::collections::BTreeSet;
 
 /// The most lines for cores; above this each cache is one line, then each domain, then each package.

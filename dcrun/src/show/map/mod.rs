@@ -8,8 +8,8 @@ pub use draw::draw;
 pub use object::event;
 
 use crate::setup::plan::Plan;
+use dc_host::topology::Found;
 use dc_model::{Core, NumaDomain, SubtaskId};
-use dcd::topology::Found;
 
 /// The load of a core, or of all cores of a part.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use super::{Domain, Package, Seat, cells};
 use crate::events::{self, Event, MachineCore, MachineDomain, MachineMemory, MachinePackage};
-use dcd::topology::Found;
+use dc_host::topology::Found;
 
 /// All of it: no core is left out.
 #[must_use]

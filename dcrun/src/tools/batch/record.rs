@@ -170,7 +170,7 @@ pub fn make(
         argv: argv.into_iter().chain(args.iter().map(name)).collect(),
         cwd: from.cwd.join(options.chdir.as_deref().unwrap_or_default()),
         env,
-        limits: Some(dcd::limits::own()),
+        limits: Some(dc_host::limits::own()),
         options: JobOptions {
             ranks: array.map_or(1, |array| layout.at_once(array)),
             array: array.map(|array| array.indices.clone()),

@@ -1,8 +1,8 @@
 //! Control groups hold ranks to their cores and memory.
 
 use super::{add_node, can_enforce, dcrun, node_in};
+use dc_host::cgroup::homes;
 use dc_integration::{Scratch, Small, until};
-use dcd::cgroup::homes;
 use std::fs;
 
 /// Asks for all CPUs, and prints how many it has then, and how many it was given.

@@ -25,7 +25,7 @@ fn node_in(small: &Small, name: &str, state: &str) -> Value {
 
 /// Whether control groups can be made here; says so if a test is skipped.
 fn can_enforce() -> bool {
-    let can = dcd::cgroup::homes::of_node(Enforced::ALL, false) == Enforced::ALL;
+    let can = dc_host::cgroup::homes::of_node(Enforced::ALL, false) == Enforced::ALL;
     if !can {
         dc_skip::skip!("no control groups with limits can be made here");
     }

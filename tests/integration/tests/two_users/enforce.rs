@@ -1,8 +1,8 @@
 //! Control groups under dc-exec, of the version that this machine has.
 
 use super::site::Site;
+use dc_host::cgroup::homes;
 use dc_integration::{root, until};
-use dcd::cgroup::homes;
 use std::fs;
 
 /// Leaves a process that only its control group can find, and kills the starter. The next attempt asks for all CPUs.

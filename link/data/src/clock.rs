@@ -1,4 +1,4 @@
-//! dcd's only clock: CLOCK_BOOTTIME, which cannot be set and counts while the host sleeps. Lease deadlines
+//! The clock of data connections, and dcd's only one: CLOCK_BOOTTIME, which cannot be set and counts while the host sleeps. Lease deadlines
 //! for starters use it too.
 
 use nix::time::{ClockId, clock_gettime};

@@ -2,9 +2,9 @@
 //! over a bounded number of connections. A transfer that was cut off resumes on the next connection. If a
 //! node is unreachable or no longer has a result, that result is lost but the others are still fetched.
 
-use super::client::NodeAt;
-use super::dial::{DialError, dial};
-use super::line::{Line, LineError};
+use crate::client::NodeAt;
+use crate::dial::{DialError, dial};
+use crate::line::{Line, LineError};
 use dc_model::cluster::data::{FromData, RESULTS_MAX, ToData, WantedResult};
 use dc_model::codec::DecodeError;
 use dc_model::shown::plain;

@@ -1,10 +1,10 @@
 //! Client side for commands: hashes a file and sends it to the first node that accepts it, which forwards it
 //! to all others.
 
-use super::super::client::NodeAt;
-use super::super::dial::dial;
-use super::super::line::Line;
-use super::tree::{Given, Progress, give_over};
+use crate::client::NodeAt;
+use crate::dial::dial;
+use crate::line::Line;
+use crate::tree::{Given, Progress, give_over};
 use dc_link::Sha256;
 use dc_model::cluster::data::NodeAddress;
 use dc_spool::files::{Dir, FileError, Linux, ReadFile};

@@ -1,8 +1,8 @@
 //! Starts connections to a node's peer port, for all kinds of data transfer.
 
-use super::client::NodeAt;
-use super::relay::Unreachable;
-use super::{DIALLED, clock, settings};
+use crate::client::NodeAt;
+use crate::relay::Unreachable;
+use crate::{DIALLED, clock, settings};
 use dc_link::{
     Admission, BadRule, Conn, LinkError, LocalError, LocalPolicy, Role, Session, Socket, UnixSeconds,
     connect_tcp, dial_local,
@@ -32,13 +32,13 @@ pub enum DialError {
 }
 
 /// Starts connecting; blocks only for a relay.
-pub(super) fn dial(node: &NodeAt) -> Result<Conn, DialError> {
+pub fn dial(node: &NodeAt) -> Result<Conn, DialError> {
     let kinds: Vec<Kind> = TO_PEER.iter().chain(TO_DATA).copied().collect();
     dial_for(node, &kinds)
 }
 
 /// Like [`dial`], but accepts only these kinds of messages from the node.
-pub(super) fn dial_for(node: &NodeAt, kinds: &[Kind]) -> Result<Conn, DialError> {
+pub(crate) fn dial_for(node: &NodeAt, kinds: &[Kind]) -> Result<Conn, DialError> {
     let settings = settings(DIALLED, kinds)?;
     let now = clock::boottime_ns();
     Ok(match node {

@@ -4,7 +4,7 @@
 //! Standard input carries frames: a length u8 and as many typed bytes, or 0 and the window's rows and columns, u16 each,
 //! little-endian. The first frame has the window.
 
-use crate::process::calls::{lead_session, set_window};
+use dc_host::process::calls::{lead_session, set_window};
 use dc_model::exit;
 use dc_spool::files::shown;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};

@@ -2,7 +2,7 @@
 //! timeout, and both sides send keepalives. The link bounds the send queue, `AHEAD_MAX` the messages
 //! received ahead.
 
-use super::{ALIVE_NS, clock};
+use crate::{ALIVE_NS, clock};
 use dc_link::{Conn, Event, LinkError, SendError};
 use dc_model::cluster::data::{FromData, ToData};
 use dc_model::codec::DecodeError;
@@ -36,7 +36,7 @@ pub enum LineError {
 }
 
 /// A data transfer message, in either direction.
-pub(crate) trait Message: Sized {
+pub trait Message: Sized {
     fn parts(&self) -> (u8, Vec<u8>);
     fn read(kind: u8, body: &[u8]) -> Result<Self, DecodeError>;
     /// The content, if this is a piece of a file.
@@ -67,7 +67,7 @@ impl Message for ToData {
     }
 }
 
-pub(crate) struct Line<'a> {
+pub struct Line<'a> {
     conn: &'a mut Conn,
     /// The keepalive kind of this side.
     alive: u8,

@@ -1,9 +1,9 @@
 //! Starts the starter process for dcrun: finds its program, starts it and connects its sockets.
 
-use crate::process::calls::{End, Whose, peek, reap, reap_blocking, signal_process};
-use crate::process::tag;
-use crate::starter::{CONTROL, OUTPUT, PROGRESS};
-use crate::starters::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, ROLE_WORD, SERVE_WORD};
+use crate::starter::{CONTROL, OUTPUT, PROGRESS, ROLE_WORD};
+use crate::starters::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
+use dc_host::process::calls::{End, Whose, peek, reap, reap_blocking, signal_process};
+use dc_host::process::tag;
 use dc_model::JobUuid;
 use nix::libc;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
@@ -60,7 +60,7 @@ pub struct Starter {
 
 impl Starter {
     /// Starts a starter in a new session, with an empty signal mask and no ignored signals (ranks inherit
-    /// both), sharing standard error. It carries the job's tag, so that [`crate::sweep::sweep_job`] finds it
+    /// both), sharing standard error. It carries the job's tag, so that [`dc_host::sweep::sweep_job`] finds it
     /// too: a starter that briefly outlives dcrun must not launch anything while the next run is starting.
     pub fn spawn(exe: &Path, progress: BorrowedFd<'_>, job: JobUuid) -> Result<Self, SpawnError> {
         let pair = || UnixStream::pair().map_err(SpawnError::Sockets);

@@ -2,7 +2,7 @@
 //! and is not trusted. The result is a socket to the node either way, and the node is authenticated over it
 //! as usual.
 
-use super::clock;
+use crate::clock;
 use dc_link::{
     Admission, BadRule, Conn, Endpoint, Event, LinkError, Parties, Party, Role, Rule, Rules, SendError,
     Session, Settings, Socket, UnixSeconds, connect_tcp,

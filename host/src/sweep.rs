@@ -76,7 +76,7 @@ pub fn strike_from_beside() {
 }
 
 /// Kills a child of this process with its process group, then its descendants level by level.
-pub(crate) fn kill_tree(child: Pid) {
+pub fn kill_tree(child: Pid) {
     // Read before the kill: orphans become children of this process and would be found only in the next pass.
     let level = below(child);
     let _ = signal_group(child, SIGKILL as u8);

@@ -3,7 +3,7 @@
 //! environment.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dcd::topology::{Source, discover, prepare_environment};
+use dc_host::topology::{Source, discover, prepare_environment};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;

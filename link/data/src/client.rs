@@ -3,9 +3,9 @@
 //!
 //! After a lost connection the caller dials again and passes [`Stream::have`]: no output is lost or repeated.
 
-use super::dial::{DialError, dial_for};
-use super::relay::{Relay, Unreachable};
-use super::{ALIVE_NS, clock};
+use crate::dial::{DialError, dial_for};
+use crate::relay::{Relay, Unreachable};
+use crate::{ALIVE_NS, clock};
 use dc_link::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
 use dc_model::JobUuid;
 use dc_model::cluster::peer::{FromPeer, TO_PEER, ToPeer};

@@ -1,17 +1,17 @@
 //! Forwards a file to many nodes along a tree: each node sends to at most [`FAN_OUT`] others, and forwards
 //! data while it is still receiving. If a node does not answer, the next one of its branch takes its place.
 
-use super::super::clock;
-use super::super::dial::dial;
-use super::super::line::{Line, LineError};
-use super::super::reach::Reach;
+use crate::client::NodeAt;
+use crate::clock;
+use crate::dial::dial;
+use crate::line::{Line, LineError};
 use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
 use dc_model::codec::DecodeError;
 use dc_spool::files::ReadFile;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-pub(crate) const FAN_OUT: usize = 3;
+pub const FAN_OUT: usize = 3;
 /// Timeout for a node to answer, in ns; then the next one takes its place.
 const UP_NS: u64 = 5_000_000_000;
 /// Timeout for all nodes below to receive the file after the last piece was sent, in ns. Keepalives are sent
@@ -20,7 +20,7 @@ const BELOW_NS: u64 = 3_600_000_000_000;
 
 /// How much of a file has arrived.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress(Arc<(Mutex<State>, Condvar)>);
+pub struct Progress(Arc<(Mutex<State>, Condvar)>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
@@ -60,7 +60,7 @@ impl Progress {
 
 /// A file being forwarded.
 #[derive(Clone, Debug)]
-pub(crate) struct Given {
+pub struct Given {
     pub hash: [u8; 32],
     pub bytes: u64,
     pub uid: u32,
@@ -69,17 +69,21 @@ pub(crate) struct Given {
 }
 
 /// Splits the nodes below into branches.
-pub(crate) fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
+pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
     let len = below.len().div_ceil(FAN_OUT).max(1);
     below.chunks(len).map(<[_]>::to_vec).collect()
 }
 
-/// Sends the file to a branch; returns the nodes that failed, with reasons.
-pub(crate) fn give(given: &Given, reach: &Reach, branch: &[NodeAddress]) -> Vec<(String, String)> {
+/// Sends the file to a branch; returns the nodes that failed, with reasons. `at` tells how to dial a node.
+pub fn give(
+    given: &Given,
+    at: impl Fn(&NodeAddress) -> Option<NodeAt>,
+    branch: &[NodeAddress],
+) -> Vec<(String, String)> {
     let mut failed = Vec::new();
     let mut rest = branch;
     while let Some((head, below)) = rest.split_first() {
-        match give_to(given, reach, head, below) {
+        match give_to(given, at(head), below) {
             Ok(more) => {
                 failed.extend(more);
                 return failed;
@@ -93,12 +97,11 @@ pub(crate) fn give(given: &Given, reach: &Reach, branch: &[NodeAddress]) -> Vec<
 
 fn give_to(
     given: &Given,
-    reach: &Reach,
-    head: &NodeAddress,
+    head: Option<NodeAt>,
     below: &[NodeAddress],
 ) -> Result<Vec<(String, String)>, LineError> {
     let away = |text: String| LineError::Ended(text);
-    let at = reach.at(head).ok_or_else(|| away("its address or key is not known".to_owned()))?;
+    let at = head.ok_or_else(|| away("its address or key is not known".to_owned()))?;
     let mut conn = dial(&at).map_err(|error| away(error.to_string()))?;
     let mut line = Line::dialled(&mut conn, UP_NS)?;
     let failed = give_over(&mut line, given, below)?;
@@ -107,7 +110,7 @@ fn give_to(
 }
 
 /// Sends the file over a connection.
-pub(crate) fn give_over(
+pub fn give_over(
     line: &mut Line<'_>,
     given: &Given,
     below: &[NodeAddress],
@@ -149,7 +152,7 @@ fn send(line: &mut Line<'_>, given: &Given) -> Result<(), LineError> {
 }
 
 /// Cuts a reason to the longest that a message may carry.
-pub(crate) fn cut(mut why: String) -> String {
+pub fn cut(mut why: String) -> String {
     let mut end = why.len().min(1000);
     while !why.is_char_boundary(end) {
         end -= 1;
