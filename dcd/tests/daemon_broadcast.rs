@@ -6,7 +6,7 @@ mod cluster;
 use cluster::*;
 use dc_model::Outcome;
 use dc_model::cluster::data::NodeAddress;
-use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, hex, write};
+use dc_model::cluster::files::{JobFile, hex};
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::ToStarter;
 use dcd::peer::broadcast::push::{BroadcastError, Content, broadcast, content};
@@ -106,7 +106,7 @@ fn what_is_not_what_it_says_is_kept_nowhere() {
 fn job_with(many: &Many, files: &[JobFile], kernel: &Path) -> (TestJob, ToNode) {
     let job = TestJob::quiet(many.tmp.path());
     let mut hello = job.hello();
-    hello.env.push(format!("{VARIABLE}={}", write(files)).into_bytes());
+    hello.options.broadcast = files.to_vec();
     hello.program = kernel.as_os_str().as_encoded_bytes().to_vec();
     let mut frame = Vec::new();
     ToStarter::Hello(Box::new(hello)).encode(&mut frame);
@@ -132,9 +132,9 @@ fn a_job_finds_its_files_even_on_a_node_that_came_later() {
     for node in 0..2 {
         // The kernel's path in the job record does not exist: the copy is what runs.
         let (job, open) = job_with(&many, &files, Path::new("/nonexistent/kernel"));
-        let script = format!("read x < \"${DIR_VARIABLE}/data\" || :; [ \"$x\" = 42 ]");
+        let script = "read x < \"$DC_BCAST_DIR/data\" || :; [ \"$x\" = 42 ]";
         many.talks[node].send(&open);
-        many.talks[node].order(job.uuid, &[shell(0, 1, &script)]);
+        many.talks[node].order(job.uuid, &[shell(0, 1, script)]);
         assert_eq!(many.talks[node].ended(job.uuid, 0, 1).2, Outcome::Exited(0));
         let dir = many.nodes[node].job(job.uuid);
         assert!(dir.join("bcast/data").exists());

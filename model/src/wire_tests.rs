@@ -32,6 +32,8 @@ fn hello() -> ToStarter {
         },
         limits: Some(Limits { umask: 0o027, list: vec![Limit { resource: 7, soft: 64, hard: u64::MAX }] }),
         place: Some(Place { job: 7, host: b"n2".to_vec(), node: 1, ranks_max: 2 }),
+        options: Default::default(),
+        broadcast_dir: None,
         host: Host {
             gpus: vec![Gpu { id: "GPU-a".into(), file: Some((195, 1)) }],
             hides_gpus: true,

@@ -16,9 +16,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Marks a job that goes on from an earlier one, whose number it holds.
-pub const RESUMED_VARIABLE: &str = "DC_RESUMED_JOB=";
-
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     by_job: BTreeMap<JobUuid, Queue>,

@@ -1,4 +1,4 @@
-//! Files that a job needs on each of its nodes (dcrun's --bcast): its environment names them by content hash.
+//! Files that a job needs on each of its nodes (dcrun's --bcast): its options name them by content hash.
 //! They are put into the job's directory before its ranks start, and the ranks are told their paths. In
 //! another user's directory the job's starter stores them.
 
@@ -7,7 +7,7 @@ use crate::peer::broadcast::{Blobs, JOB_FILES, have, job_files};
 use crate::peer::reach::Reach;
 use crate::peer::theirs::put_files;
 use crate::starters::Site;
-use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, read};
+use dc_model::cluster::files::JobFile;
 use dc_model::wire::Hello;
 use dc_spool::files::Dir;
 use std::os::unix::ffi::OsStrExt;
@@ -17,23 +17,15 @@ use std::time::{Duration, Instant};
 /// How long a node that has just started waits for dcsched to name the other nodes.
 const NODES_WAIT: Duration = Duration::from_secs(3);
 
-/// Reads from the environment which files a job needs, and puts their paths there for the ranks. No change if
-/// there are none.
-pub(super) fn take(hello: &mut Hello, job: &Path) -> Result<Vec<JobFile>, String> {
-    let prefix = format!("{VARIABLE}=");
-    let Some(value) = hello.env.iter().find_map(|var| var.strip_prefix(prefix.as_bytes())) else {
-        return Ok(Vec::new());
-    };
-    let files = std::str::from_utf8(value).ok().and_then(read);
-    let files = files.ok_or_else(|| format!("its {VARIABLE} cannot be read"))?;
+/// Returns the files that a job needs, and tells its starter where they will be.
+pub(super) fn take(hello: &mut Hello, job: &Path) -> Vec<JobFile> {
+    let files = hello.options.broadcast.clone();
     let dir = job.join(JOB_FILES);
     if let Some(kernel) = files.iter().find(|file| file.is_kernel) {
         hello.program = dir.join(&kernel.name).as_os_str().as_bytes().to_vec();
     }
-    let own = format!("{DIR_VARIABLE}=");
-    hello.env.retain(|var| !var.starts_with(own.as_bytes()));
-    hello.env.push([own.as_bytes(), dir.as_os_str().as_bytes()].concat());
-    Ok(files)
+    hello.broadcast_dir = (!files.is_empty()).then(|| dir.as_os_str().as_bytes().to_vec());
+    files
 }
 
 /// Puts a job's files in place, outside the loop.

@@ -25,7 +25,6 @@ mod uplink;
 mod vouch;
 mod works;
 
-pub use copies::RESUMED_VARIABLE;
 pub use error::DaemonError;
 pub(crate) use mailbox::Mailbox;
 pub use settings::{PeerPort, SchedulerAt, Settings};

@@ -86,7 +86,7 @@ impl Host for System {
             return Err(Refusal { why, of_user: true });
         }
         hello.env.extend(self.vouch.clone().map(String::into_bytes));
-        if hello.env.iter().any(|var| var.starts_with(super::RESUMED_VARIABLE.as_bytes())) {
+        if hello.options.resumed_job.is_some() {
             self.waiting.resumed.insert(uuid);
         }
         let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
@@ -102,7 +102,7 @@ impl Host for System {
             let spool = self.shared_dir().map_or(dir, |shared| shared.join(uuid.to_string()));
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
-        let files = job_files::take(hello, &self.state.job(uuid))?;
+        let files = job_files::take(hello, &self.state.job(uuid));
         Ok(Prepared { id, uid, record, named, files })
     }
 

@@ -4,9 +4,6 @@
 use super::env::Var;
 use dc_model::wire::Place;
 
-/// The variable that enables them; the kernel sees it too.
-pub const ASKED: &str = "DC_COMPAT_ENV";
-
 const OF_ALL: [&str; 6] = [
     "FLUX_JOB_SIZE",
     "OMPI_COMM_WORLD_SIZE",

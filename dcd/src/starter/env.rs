@@ -69,16 +69,15 @@ impl Environment {
     /// # Errors
     /// When a string holds a zero byte.
     pub fn new(hello: &Hello, host: &str, pid: u32, allowed: CpuSet) -> Result<Self, NulError> {
-        let asked = [compat::ASKED.as_bytes(), b"=1"].concat();
-        let compat = hello.env.contains(&asked);
+        let (compat, env) = (hello.options.compat_env, hello.variables());
         let is_own = |var: &&Vec<u8>| {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
             OWN.iter().any(|own| own.as_bytes() == name) || compat && compat::is_any(name)
         };
-        let of_node = hello.place.as_ref().map(|_| super::slurm::localised(&hello.env));
+        let of_node = hello.place.as_ref().map(|_| super::slurm::localised(&env));
         let mut shared: Vec<CString> = of_node
             .as_ref()
-            .unwrap_or(&hello.env)
+            .unwrap_or(&env)
             .iter()
             .filter(|var| !is_own(var))
             .map(|var| CString::new(&var[..]))

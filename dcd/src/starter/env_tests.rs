@@ -17,6 +17,8 @@ fn hello(env: &[&str], openmp: OpenMp) -> Hello {
         streams: dc_model::wire::StreamPlan::default(),
         limits: None,
         place: None,
+        options: Default::default(),
+        broadcast_dir: None,
         host: Default::default(),
     }
 }
@@ -121,8 +123,9 @@ fn a_zero_byte_is_refused() {
 #[test]
 fn other_launchers_variables_are_set_where_they_are_asked_for() {
     let outer = ["SLURM_CPUS_PER_TASK=64", "SLURM_NNODES=9", "SLURM_JOB_ID=7"];
-    let asked = [&outer[..], &["DC_COMPAT_ENV=1"]].concat();
-    let vars = all(&hello(&asked, OpenMp::Untold), &launch("2,3", 2), None);
+    let mut asked = hello(&outer, OpenMp::Untold);
+    asked.options.compat_env = true;
+    let vars = all(&asked, &launch("2,3", 2), None);
     for var in [
         "SLURM_PROCID=3",
         "SLURM_NTASKS=4",

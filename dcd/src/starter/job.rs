@@ -8,7 +8,6 @@ use super::python;
 use crate::launch::Refused;
 use crate::limits;
 use crate::process::calls::affinity;
-use dc_model::cluster::files::DIR_VARIABLE;
 use dc_model::wire::{Hello, Sink, StreamPlan};
 use dc_model::{JobUuid, LaunchStage, SubtaskId};
 use dc_spool::files::Dir;
@@ -33,6 +32,7 @@ pub struct Job {
     /// The directory each rank must still enter; `None` when the starter is in it, and ranks with it.
     pub cwd: Option<CString>,
     pub env: Environment,
+    broadcast_dir: Option<Vec<u8>>,
     /// The time between a signal and SIGKILL.
     pub grace: Duration,
     /// The limits on open files for ranks, if the starter's own were raised for its pipes.
@@ -82,6 +82,7 @@ impl Job {
             argv: hello.argv.iter().map(|arg| CString::new(&arg[..])).collect::<Result<_, _>>()?,
             cwd: (!entered).then_some(cwd),
             env,
+            broadcast_dir: hello.broadcast_dir.clone(),
             grace: Duration::from_millis(hello.grace_ms),
             files_max,
             ranks_at_once_max: ranks_at_once_max(&hello.streams),
@@ -107,9 +108,7 @@ impl Job {
     /// # Errors
     /// When the path holds a zero byte.
     pub fn program_at(&self, path: &[u8]) -> Result<CString, NulError> {
-        let prefix = format!("{DIR_VARIABLE}=");
-        let copies = self.env.shared().iter().find_map(|var| var.to_bytes().strip_prefix(prefix.as_bytes()));
-        match copies.filter(|_| !path.contains(&b'/')) {
+        match self.broadcast_dir.as_deref().filter(|_| !path.contains(&b'/')) {
             Some(copies) => CString::new([copies, b"/", path].concat()),
             None => CString::new(path),
         }

@@ -408,6 +408,8 @@ impl TestJob {
             streams: self.streams.clone(),
             limits: None,
             place: None,
+            options: Default::default(),
+            broadcast_dir: None,
             host: Default::default(),
         }
     }

@@ -72,6 +72,8 @@ impl Job {
             streams: dc_model::wire::StreamPlan::default(),
             limits: None,
             place: None,
+            options: Default::default(),
+            broadcast_dir: None,
             host: Default::default(),
         };
         change(&mut hello);

@@ -66,6 +66,8 @@ pub fn hello(uuid: JobUuid, dir: &Path) -> Hello {
         streams: StreamPlan::default(),
         limits: None,
         place: None,
+        options: Default::default(),
+        broadcast_dir: None,
         host: Default::default(),
     }
 }

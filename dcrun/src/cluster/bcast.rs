@@ -1,4 +1,4 @@
-//! `--bcast`: files are given to the job's nodes before it is submitted, and named by their content in its environment.
+//! `--bcast`: files are given to the job's nodes before it is submitted, and named by their content in its record.
 
 use super::peer::Nodes;
 use super::{ClusterError, Target};
@@ -6,7 +6,7 @@ use crate::words;
 use dc_model::Subtask;
 use dc_model::args::{Entry, program_entry};
 use dc_model::cluster::data::NodeAddress;
-use dc_model::cluster::files::{FILES_MAX, JobFile, VARIABLE, is_name, write};
+use dc_model::cluster::files::{FILES_MAX, JobFile, is_name};
 use dc_model::cluster::{NodeRow, NodeState, NodeWants};
 use dc_model::exit;
 use dc_model::job::JobRecord;
@@ -74,7 +74,7 @@ pub fn hand_out(
             name: name.to_owned(),
         });
     }
-    record.env.push(format!("{VARIABLE}={}", write(&list)).into_bytes());
+    record.options.node.broadcast = list;
     Ok(())
 }
 

@@ -10,7 +10,6 @@ use dc_model::job::MergeTarget;
 use dc_model::{Topology, exit};
 use dc_spool::files::Dir;
 use dc_spool::lock::Lock;
-use dcd::daemon::RESUMED_VARIABLE;
 use dcsched_core::job::{Durable, Job, JobSpec};
 use std::path::Path;
 
@@ -64,8 +63,7 @@ pub fn resume(
     if detach && !wants.detached {
         return refused(exit::DC_ERROR, "gives its output to dcrun: resume it without --detach");
     }
-    record.env.retain(|var| !var.starts_with(RESUMED_VARIABLE.as_bytes()));
-    record.env.push(format!("{RESUMED_VARIABLE}{id}").into_bytes());
+    record.options.node.resumed_job = Some(id);
     if asked.view.ticket == Ticket::default() {
         asked.view.ticket = wants.ticket.clone();
     }

@@ -165,7 +165,7 @@ impl Front {
     /// resume finds processes left over.
     #[must_use]
     pub fn around_command(&self, hello: &Hello, files_max: Option<(u64, u64)>) -> exec::Surroundings {
-        let mut env = hello.env.clone();
+        let mut env = hello.variables();
         env.push(format!("{}={}", dcd::process::tag::JOB, self.record.uuid).into_bytes());
         let (cwd, spool) = (hello.cwd.clone(), hello.spool.clone());
         exec::Surroundings { cwd, env, spool, console: self.console.pass(), files_max }

@@ -172,8 +172,6 @@ pub struct NewJob {
     pub chdir: Option<PathBuf>,
     /// The memory of subtasks whose own line gives none.
     pub memory: Memory,
-    /// Whether ranks get other launchers' variables too.
-    pub compat_env: bool,
     /// How an MPI kernel is launched.
     pub mpi: Mpi,
     /// Options for a cluster.
@@ -560,6 +558,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         },
         ..JobOptions::default()
     };
+    options.node.compat_env = cli.compat_env;
     view.apply(&mut options);
     let job = NewJob {
         nodes,
@@ -573,7 +572,6 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
-        compat_env: cli.compat_env,
         mpi: mpi(cli.mpi.as_deref())?,
     };
     let Some(format) = cli.plan else {

@@ -20,7 +20,6 @@ use dc_model::{Domain, JobUuid, SubtaskId};
 use dc_spool::files::shown;
 use dc_spool::layout;
 use dc_spool::spool::{Spool, SpoolError};
-use dcd::starter::compat::ASKED as COMPAT_ENV;
 use dcd::topology::Found;
 use dcsched_core::job::{Job, JobSpec};
 use std::ffi::OsStr;
@@ -347,10 +346,6 @@ pub(super) fn merge_targets(
 
 pub(super) fn environment(job: &NewJob, cwd: &Path, at: &Surroundings) -> Environment {
     let mut environment = strip(at.vars.iter().cloned());
-    if job.compat_env {
-        // Kept with the job's environment, so that a resume gives it again.
-        environment.vars.push((COMPAT_ENV.into(), "1".into()));
-    }
     if job.chdir.is_some() {
         for (name, value) in &mut environment.vars {
             if name == "PWD" {

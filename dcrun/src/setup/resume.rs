@@ -16,7 +16,6 @@ use dc_model::wire::Hello;
 use dc_spool::domain_file::DomainFile;
 use dc_spool::journal::Replay;
 use dc_spool::spool::{Resumed, Spool, SpoolError};
-use dcd::starter::compat::ASKED as COMPAT_ENV;
 use dcsched_core::job::{Job, JobPhase, JobSpec};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -124,6 +123,9 @@ pub(super) fn revise(
     at: &Surroundings,
 ) -> Result<(), SetupError> {
     renew(&mut record.env, view.continues, at);
+    if view.continues {
+        (record.options.node.broadcast, record.options.node.resumed_job) = (Vec::new(), None);
+    }
     let warns_anew = view.warning.is_some();
     view.inherit(&record.options);
     if let Err(error) = check_warning(view.warning, view.time_limit) {
@@ -269,7 +271,7 @@ const OF_A_BATCH_JOB: [&str; 7] = [
 fn renew(env: &mut Vec<Vec<u8>>, continues: bool, at: &Surroundings) {
     let begins = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {
-        true => !begins(var, &["PWD=", COMPAT_ENV]),
+        true => !begins(var, &["PWD="]),
         false => begins(var, &OF_A_BATCH_JOB),
     };
     env.retain(|var| !is_new(var));

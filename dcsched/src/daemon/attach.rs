@@ -98,9 +98,10 @@ impl Daemon {
         {
             // Without the lists of arguments, which only ranks need; a command that merges needs the
             // environment.
-            let JobRecord { argv, env, .. } = &described.record;
-            let (argv, env) = (argv.clone(), env.clone());
-            record = dc_spool::job::encode(&JobRecord { argv, env, ..described.record.without_lists() });
+            let JobRecord { argv, env, options, .. } = &described.record;
+            let (argv, env, options) = (argv.clone(), env.clone(), options.clone());
+            record =
+                dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_lists() });
         }
         let Some(view) = self.core.job(id) else { return false };
         // Followers do not need these, and those of an older version cannot read them.

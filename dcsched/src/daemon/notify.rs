@@ -130,6 +130,7 @@ fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: EndStat
         options: JobOptions {
             streams: StreamOptions { stdout: nowhere.clone(), stderr: nowhere, ..StreamOptions::default() },
             failure: FailurePolicy { restarts: 0, restart_on: RestartOn::NONE, ..FailurePolicy::default() },
+            node: of.options.node.clone(),
             ..JobOptions::default()
         },
         domain: None,

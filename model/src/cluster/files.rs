@@ -1,4 +1,4 @@
-//! The files that a job's nodes need. They are listed in the job's environment as [`VARIABLE`], so that nodes
+//! The files that a job's nodes need. They are listed in the job's record, so that nodes
 //! that join the job later know of them too.
 //!
 //! An entry is `HASH:KIND:NAME`, and `/` separates entries: SHA-256 in 64 lower-case hexadecimal digits, `f`
@@ -6,10 +6,6 @@
 
 use std::fmt::Write;
 
-/// The variable with the list of files.
-pub const VARIABLE: &str = "DC_BCAST_FILES";
-/// The variable with the directory of the files, as ranks see it.
-pub const DIR_VARIABLE: &str = "DC_BCAST_DIR";
 /// The most files of a job.
 pub const FILES_MAX: usize = 1024;
 

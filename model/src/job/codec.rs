@@ -1,6 +1,5 @@
 //! The payload of a job record: one section for each topic. The tags and layouts are the on-disk format.
 
-use super::Array;
 use super::binding::{self, BIND, DISTRIBUTION};
 use super::blocks::{BLOCKS, Blocks};
 use super::failure::{
@@ -14,6 +13,7 @@ use super::record::{DomainIdentity, DomainKind, JobRecord};
 use super::section;
 use super::streams::StreamOptions;
 use super::subtasks::Subtasks;
+use super::{Array, NodeOptions};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::{Args, Binding, Block, Counts, Distribution, JobUuid, Limits, MpiFamily, RestartOn, Subtask};
 use std::ffi::OsString;
@@ -117,7 +117,7 @@ fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     section::put(w, KERNEL, |w| put_file(w, &job.kernel));
     section::put(w, ARGV, |w| put_list(w, &job.argv));
     section::put(w, CWD, |w| w.raw(job.cwd.as_os_str().as_bytes()));
-    section::put(w, ENV, |w| put_list(w, &job.env));
+    section::put(w, ENV, |w| put_list(w, &job.options.node.in_record(&job.env)));
     section::put(w, OPTIONS, |w| put_options(w, &job.options));
     let merges = &job.options.merges;
     let has_later = merges.iter().any(|merge| !merge.kind.is_first());
@@ -303,6 +303,8 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     {
         return Err(DecodeError::Impossible("number of an array's tasks"));
     }
+    let mut env = parts.env.ok_or(missing)?;
+    let node = NodeOptions::take_from(&mut env);
     Ok(JobRecord {
         uuid,
         name: parts.name.ok_or(missing)?,
@@ -310,7 +312,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
         programs: parts.programs,
         argv: parts.argv.ok_or(missing)?,
         cwd: parts.cwd.ok_or(missing)?,
-        env: parts.env.ok_or(missing)?,
+        env,
         limits: parts.limits,
         options: JobOptions {
             merges: parts.merges.ok_or(missing)?,
@@ -323,6 +325,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
                 growth: parts.growth,
                 ..options.failure
             },
+            node,
             mpi: parts.mpi,
             ranks_min: parts.ranks_min,
             ..options
@@ -515,9 +518,9 @@ fn get_file(r: &mut Reader<'_>) -> Result<FileIdentity, DecodeError> {
     })
 }
 
-fn put_list(w: &mut Writer, list: &[Vec<u8>]) {
+fn put_list(w: &mut Writer, list: &[impl AsRef<[u8]>]) {
     w.u32(list.len() as u32);
-    list.iter().for_each(|item| w.bytes(item));
+    list.iter().for_each(|item| w.bytes(item.as_ref()));
 }
 
 fn get_list(r: &mut Reader<'_>) -> Result<Vec<Vec<u8>>, DecodeError> {

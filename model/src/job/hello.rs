@@ -24,6 +24,8 @@ impl Hello {
             program: record.kernel.path.as_os_str().as_bytes().to_vec(),
             argv: record.argv.clone(),
             env: environment(record),
+            options: options.node.clone(),
+            broadcast_dir: None,
             ranks: options.ranks,
             grace_ms: options.grace_ms,
             openmp: match &options.bind {
@@ -53,6 +55,12 @@ impl Hello {
                 ..Host::default()
             },
         }
+    }
+
+    /// The environment that all ranks share: `env`, and the variables that tell them of `options` and `broadcast_dir`.
+    #[must_use]
+    pub fn variables(&self) -> Vec<Vec<u8>> {
+        self.options.in_hello(&self.env, self.broadcast_dir.as_deref()).into_iter().map(Into::into).collect()
     }
 }
 
@@ -108,7 +116,9 @@ impl JobRecord {
 mod tests {
     use super::*;
     use crate::JobUuid;
-    use crate::job::{ContentHash, FileIdentity, Subtasks};
+    use crate::cluster::files::JobFile;
+    use crate::job::{ContentHash, FileIdentity, Lists, NodeOptions, Subtasks};
+    use crate::wire::ToStarter;
 
     fn record() -> JobRecord {
         JobRecord {
@@ -137,6 +147,65 @@ mod tests {
         assert_eq!(hello.limits, None);
         job.env.push(b"OMP_PLACES=threads".to_vec());
         assert_eq!(Hello::of(&job, Path::new("/s"), &RunInputs::default()).openmp, OpenMp::Untold);
+    }
+
+    fn sent(hello: Hello) -> (Vec<u8>, Hello) {
+        let mut frame = Vec::new();
+        ToStarter::Hello(Box::new(hello)).encode(&mut frame);
+        let Ok(ToStarter::Hello(hello)) = ToStarter::decode(frame[4], &frame[5..]) else {
+            panic!("no hello")
+        };
+        (frame, *hello)
+    }
+
+    /// Whether these entries stand in the bytes as a list.
+    fn has_list(bytes: &[u8], entries: &[&str]) -> bool {
+        let mut w = crate::codec::Writer::new();
+        w.u32(entries.len() as u32);
+        entries.iter().for_each(|entry| w.bytes(entry.as_bytes()));
+        bytes.windows(w.bytes.len()).any(|window| window == w.bytes)
+    }
+
+    #[test]
+    fn options_of_nodes_are_encoded_as_variables() {
+        let mut job = record();
+        let broadcast = vec![JobFile { hash: [0xa7; 32], is_kernel: true, name: "k".into() }];
+        job.options.node = NodeOptions { compat_env: true, broadcast, resumed_job: Some(12) };
+        let list = format!("DC_BCAST_FILES={}:k:k", "a7".repeat(32));
+        let stored = ["A=b", "DC_COMPAT_ENV=1", &list, "DC_RESUMED_JOB=12"];
+        let bytes = job.encode_behind(0);
+        assert!(has_list(&bytes, &stored));
+        assert_eq!(JobRecord::decode(job.uuid, &bytes, Lists::All).as_ref(), Ok(&job));
+        assert!(
+            has_list(&job.of_node().encode_behind(0), &[]) && job.of_node().options.node.broadcast.is_empty()
+        );
+
+        let mut hello = Hello::of(&job, Path::new("/s"), &RunInputs::default());
+        hello.broadcast_dir = Some(b"/s/bcast".to_vec());
+        let all =
+            [&stored[..], &["DC_JOB_NAME=sample", "DC_SUBTASKS_TOTAL=3", "DC_BCAST_DIR=/s/bcast"]].concat();
+        let (frame, received) = sent(hello.clone());
+        assert!(has_list(&frame, &all));
+        assert_eq!(received, hello);
+        assert_eq!(received.variables(), all.iter().map(|var| var.as_bytes()).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_users_variable_sets_no_option() {
+        let mut job = record();
+        let list = format!("DC_BCAST_FILES={}:k:k", "a7".repeat(32));
+        job.env.extend(["DC_COMPAT_ENV=1", &list, "DC_RESUMED_JOB=12"].map(|var| var.as_bytes().to_vec()));
+        assert_eq!(job.encode_behind(0), record().encode_behind(0));
+        job.env.push(b"DC_BCAST_DIR=/mine".to_vec());
+        let hello = |job| Hello::of(job, Path::new("/s"), &RunInputs::default());
+        assert_eq!(sent(hello(&job)).1, hello(&record()));
+    }
+
+    #[test]
+    fn a_malformed_entry_sets_no_option() {
+        let entries = ["DC_COMPAT_ENV=0", "A=b", "DC_BCAST_FILES=00:f:../x", "DC_RESUMED_JOB=x"];
+        let mut env = entries.map(|var| var.as_bytes().to_vec()).to_vec();
+        assert_eq!((NodeOptions::take_from(&mut env), env), (NodeOptions::default(), record().env));
     }
 
     #[test]

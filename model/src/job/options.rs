@@ -1,7 +1,7 @@
 //! Command-line options that still apply when the job is resumed.
 
-use super::Array;
 use super::streams::StreamOptions;
+use super::{Array, NodeOptions};
 use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn};
 use std::path::PathBuf;
 
@@ -40,6 +40,7 @@ pub struct JobOptions {
     /// The sources and targets of the ranks' streams.
     pub streams: StreamOptions,
     pub failure: FailurePolicy,
+    pub node: NodeOptions,
 }
 
 impl Default for JobOptions {
@@ -62,6 +63,7 @@ impl Default for JobOptions {
             merges: Vec::new(),
             streams: StreamOptions::default(),
             failure: FailurePolicy::default(),
+            node: NodeOptions::default(),
         }
     }
 }

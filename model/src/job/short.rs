@@ -1,10 +1,10 @@
 //! Shortened job records without long lists: for ended jobs in a scheduler, and for nodes.
 
-use super::{DomainIdentity, JobRecord, Subtasks};
+use super::{DomainIdentity, JobOptions, JobRecord, NodeOptions, Subtasks};
 use crate::Subtask;
 
 impl JobRecord {
-    /// Removes arguments, environment, limits, and the subtasks' names and blocks; keeps the rest, including
+    /// Removes arguments, environment, limits, options of nodes, and the subtasks' names and blocks; keeps the rest, including
     /// the subtasks' costs and the names of their parameters.
     #[must_use]
     pub fn without_lists(&self) -> Self {
@@ -26,7 +26,7 @@ impl JobRecord {
             argv: Vec::new(),
             cwd: self.cwd.clone(),
             env: Vec::new(),
-            options: self.options.clone(),
+            options: JobOptions { node: NodeOptions::default(), ..self.options.clone() },
             limits: None,
             domain: self.domain.clone().map(|domain| DomainIdentity { blocks: None, ..domain }),
             subtasks: Subtasks::plain(self.subtasks.len(), 1, 1).unwrap_or_default(),

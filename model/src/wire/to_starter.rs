@@ -3,6 +3,7 @@
 use super::values::{get_list, get_option, get_restart, put_list, put_option, put_restart};
 use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::job::{NodeOptions, take_broadcast_dir};
 use crate::lease::LeaseTerms;
 use crate::versions::VERSIONS;
 use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
@@ -22,8 +23,11 @@ pub struct Hello {
     pub program: Vec<u8>,
     /// The kernel's argv, from argv[0] on.
     pub argv: Vec<Vec<u8>>,
-    /// The environment that all ranks share, `NAME=value` each; a subtask's DC_ variables are added.
+    /// `NAME=value` each. Ranks get [`Hello::variables`], and their subtask's.
     pub env: Vec<Vec<u8>>,
+    pub options: NodeOptions,
+    /// The directory with the files of [`NodeOptions::broadcast`] on this host, absolute.
+    pub broadcast_dir: Option<Vec<u8>>,
     /// How many lanes the job has.
     pub ranks: u32,
     /// Time between the signal and SIGKILL, in ms.
@@ -232,7 +236,7 @@ impl ToStarter {
                 w.bytes(&hello.cwd);
                 w.bytes(&hello.program);
                 put_list(w, &hello.argv);
-                put_list(w, &hello.env);
+                put_list(w, &hello.options.in_hello(&hello.env, hello.broadcast_dir.as_deref()));
                 w.u32(hello.ranks);
                 w.u64(hello.grace_ms);
                 w.u8(hello.openmp as u8);
@@ -307,13 +311,15 @@ impl ToStarter {
         let message = match kind {
             1 => {
                 VERSIONS.expect(r)?;
-                Self::Hello(Box::new(Hello {
+                let mut hello = Box::new(Hello {
                     job: JobUuid(r.array()?),
                     spool: r.bytes()?.to_vec(),
                     cwd: r.bytes()?.to_vec(),
                     program: r.bytes()?.to_vec(),
                     argv: get_list(r)?,
                     env: get_list(r)?,
+                    options: NodeOptions::default(),
+                    broadcast_dir: None,
                     ranks: r.u32()?,
                     grace_ms: r.u64()?,
                     openmp: match r.u8()? {
@@ -326,7 +332,10 @@ impl ToStarter {
                     limits: get_option(r, Limits::decode)?,
                     place: get_option(r, Place::decode)?,
                     host: Host::decode(r)?,
-                }))
+                });
+                hello.options = NodeOptions::take_from(&mut hello.env);
+                hello.broadcast_dir = take_broadcast_dir(&mut hello.env);
+                Self::Hello(hello)
             }
             2 => Self::Launch(Box::new(get_launch(r)?)),
             3 => Self::Stop { subtask: SubtaskId(r.u32()?), attempt: Attempt(r.u32()?), signal: r.u8()? },

@@ -3,9 +3,9 @@
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::{Attempt, LaunchStage, Outcome, Restart};
 
-pub(super) fn put_list(w: &mut Writer, list: &[Vec<u8>]) {
+pub(super) fn put_list(w: &mut Writer, list: &[impl AsRef<[u8]>]) {
     w.u32(list.len() as u32);
-    list.iter().for_each(|item| w.bytes(item));
+    list.iter().for_each(|item| w.bytes(item.as_ref()));
 }
 
 pub(super) fn get_list(r: &mut Reader<'_>) -> Result<Vec<Vec<u8>>, DecodeError> {

@@ -32,6 +32,8 @@ impl World {
             streams: Default::default(),
             limits: None,
             place: None,
+            options: Default::default(),
+            broadcast_dir: None,
             host: Default::default(),
         };
         ToStarter::Hello(Box::new(first)).encode(&mut hello);

@@ -1,0 +1,93 @@
+//! The options that a job's nodes obey, and their encoding. Job records and a starter's first message carry them as
+//! entries of the environment; only this module knows that. The names are reserved: a user's variable of such a name is
+//! left out.
+
+use crate::cluster::files::{self, JobFile};
+use std::borrow::Cow;
+
+const COMPAT_ENV: &str = "DC_COMPAT_ENV=";
+const BROADCAST: &str = "DC_BCAST_FILES=";
+const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
+/// Reserved in a starter's first message only.
+const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
+/// The first variable that a starter's first message adds to those of the job record.
+const JOB_NAME: &str = "DC_JOB_NAME=";
+
+/// Copied as a whole from the job record to dcd and the starter. Ranks see each as a variable (dc-kernel(7)).
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct NodeOptions {
+    /// Whether ranks get other launchers' variables too.
+    pub compat_env: bool,
+    /// The files that each node needs (`--bcast`).
+    pub broadcast: Vec<JobFile>,
+    /// The number of the job that this one goes on from.
+    pub resumed_job: Option<u64>,
+}
+
+/// A list of `NAME=value`.
+type Entries<'a> = Vec<Cow<'a, [u8]>>;
+
+impl NodeOptions {
+    fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
+        let Self { compat_env, broadcast, resumed_job } = self;
+        let entries = [
+            compat_env.then(|| format!("{COMPAT_ENV}1")),
+            (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
+            resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
+        ];
+        entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
+    }
+
+    /// Removes the options' entries from a decoded environment. A malformed one sets nothing.
+    pub(crate) fn take_from(env: &mut Vec<Vec<u8>>) -> Self {
+        let mut options = Self::default();
+        env.retain(|entry| {
+            if !is_reserved(entry) {
+                return true;
+            }
+            let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
+            options.compat_env |= value(COMPAT_ENV) == Some("1");
+            if options.broadcast.is_empty() {
+                options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
+            }
+            options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB)?.parse().ok());
+            false
+        });
+        options
+    }
+
+    /// The environment as a job record stores it.
+    pub(super) fn in_record<'a>(&self, env: &'a [Vec<u8>]) -> Entries<'a> {
+        let mut entries = unreserved(env);
+        entries.extend(self.entries());
+        entries
+    }
+
+    /// The environment as a starter's first message carries it.
+    pub(crate) fn in_hello<'a>(&self, env: &'a [Vec<u8>], broadcast_dir: Option<&[u8]>) -> Entries<'a> {
+        let mut entries = unreserved(env);
+        entries.retain(|entry| !entry.starts_with(BROADCAST_DIR.as_bytes()));
+        let at = entries.iter().rposition(|entry| entry.starts_with(JOB_NAME.as_bytes()));
+        let at = at.unwrap_or(entries.len());
+        entries.splice(at..at, self.entries());
+        entries.extend(broadcast_dir.map(|dir| [BROADCAST_DIR.as_bytes(), dir].concat().into()));
+        entries
+    }
+}
+
+/// Removes the directory of broadcast files from the decoded environment of a starter's first message.
+pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
+    let entries = env.extract_if(.., |entry| entry.starts_with(BROADCAST_DIR.as_bytes()));
+    entries.last().map(|mut entry| entry.split_off(BROADCAST_DIR.len()))
+}
+
+fn is_reserved(entry: &[u8]) -> bool {
+    entry.starts_with(b"DC_")
+        && [COMPAT_ENV, BROADCAST, RESUMED_JOB].iter().any(|name| entry.starts_with(name.as_bytes()))
+}
+
+fn unreserved(env: &[Vec<u8>]) -> Entries<'_> {
+    let mut entries = Vec::with_capacity(env.len());
+    entries.extend(env.iter().filter(|entry| !is_reserved(entry)).map(|entry| Cow::from(&entry[..])));
+    entries
+}
