@@ -1,10 +1,10 @@
 //! Errors that end dcrun before a job runs, with their exit statuses.
 
-use crate::cluster::ClusterError;
 use crate::export::ExportError;
 use crate::launchers::LauncherError;
 use crate::request::RequestError;
 use crate::setup::SetupError;
+use dc_client::ClusterError;
 use dc_model::exit;
 use std::ffi::OsStr;
 use thiserror::Error;

@@ -56,6 +56,9 @@ pub enum Event<'a> {
         cpus: Vec<u32>,
         /// Predicted time, in ns.
         predicted_ns: Option<u64>,
+        /// The node it should run on, in a cluster.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        node: Option<&'a str>,
     },
     /// The job begins, or goes on.
     Job {
@@ -168,6 +171,9 @@ pub enum Event<'a> {
         /// The job's directory, if it still exists.
         spool: Option<&'a str>,
         command: &'a str,
+        /// The job's number, if a scheduler has its state.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
     },
     /// The job's report: sent before the end of a run in which anything ran, and by `--report`.
     Report {
@@ -203,7 +209,7 @@ pub enum Event<'a> {
         /// Attempts that were started again after a failure.
         restarts: u64,
         /// How requests for memory and time have changed.
-        resized: Option<crate::report::Resized>,
+        resized: Option<dc_client::report::Resized>,
         /// The subtask that took longest.
         slowest: Option<SlowestObject>,
     },

@@ -36,6 +36,7 @@ fn a_plan() {
          \"last_unix_s\":4}}\n"
     );
     let subtask = Event::Subtask {
+        node: None,
         id: 3,
         name: "a\"b\n".to_owned(),
         cells: 25,

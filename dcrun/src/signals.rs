@@ -74,7 +74,7 @@ impl AsFd for Signals {
     }
 }
 
-impl dc_client::sched::Interrupt for Signals {
+impl dc_client::Interrupt for Signals {
     fn interrupted(&self) -> Option<u8> {
         self.next()
     }

@@ -62,7 +62,7 @@ pub fn requeue() {
     let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
     let member = member.map(|(array, index)| format!("{array}_{index}").into());
     let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID")) else { return };
-    crate::cluster::leave_allocation();
+    crate::remote::leave_allocation();
     // A job that was cancelled meanwhile ends here.
     crate::signals::let_end(|| ());
     let error = match Command::new("scontrol").arg("requeue").arg(&job).output() {

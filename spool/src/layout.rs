@@ -13,6 +13,8 @@ pub const CKPT: &str = "ckpt";
 pub const RESULT: &str = "result";
 /// The domain, where it came from a pipe: ranks and a resume read it here.
 pub const DOMAIN: &str = "domain";
+/// The directory of the copies of the files of `--bcast`.
+pub const BCAST: &str = "bcast";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
 /// Mode of every file of a job.

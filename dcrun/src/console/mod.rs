@@ -8,8 +8,8 @@ mod streams;
 
 pub use event_file::EventFile;
 
-use crate::mailbox::Mailbox;
 use crate::show::progress::Progress;
+use dc_client::mailbox::Mailbox;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,10 +4,10 @@ use super::bar::Bar;
 use super::streams::Streams;
 use super::{Command, Events, Setup, Style, Told};
 use crate::events::{self, Event};
-use crate::mailbox::Mailbox;
 use crate::show::progress::Progress;
+use crate::tools::Now;
 use crate::words;
-use dc_client::tools::Now;
+use dc_client::mailbox::Mailbox;
 use dc_model::wire::{FrameBuffer, Output};
 use dcd::starter::label;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -117,7 +117,7 @@ impl<F: Fn(Told)> Screen<F> {
             fds.extend(file.waits().map(|fd| PollFd::new(fd, PollFlags::POLLOUT)));
         }
         // Errors such as EINTR are ignored: readiness is checked below.
-        let _ = poll(&mut fds, crate::mailbox::look_again());
+        let _ = poll(&mut fds, dc_client::mailbox::look_again());
     }
 
     /// Carries out a command; gives whether it was the last.

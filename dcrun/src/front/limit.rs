@@ -1,8 +1,10 @@
 //! The remaining time of a run. A job that can go on (`--continue`) is stopped before its Slurm job ends, as
 //! [`Closing`] advises.
 
-use super::{Driver, Ended, Front};
+use super::{Driver, Front};
+use crate::events::Event;
 use crate::slurm;
+use dc_client::replica::Ended;
 use dc_model::cluster::Said;
 use dc_model::{Record, StopReason};
 use dcsched_core::closing::{Advice, Closing};
@@ -27,6 +29,8 @@ pub(super) struct Limit {
     /// The end of the Slurm job.
     end_ns: Option<u64>,
     has_horizon: bool,
+    /// Whether the time of the signal before the limit has come.
+    has_warned: bool,
     /// Until when requested checkpoints are waited for, and the reason of the stop that follows.
     saving: Option<(u64, StopReason)>,
 }
@@ -72,7 +76,7 @@ impl Front {
             self.limit.first_launch_ns = Some(self.now_ns());
         }
         match (record, ended) {
-            (Record::Ended { .. }, _) => self.limit.due_ns = None,
+            (Record::Ended { .. }, _) => self.stop_limit(),
             _ if !self.view.continues => {}
             (Record::Launched { subtask, rank, .. }, _) => {
                 let need = self.job.spec().needs.get(subtask.index());
@@ -88,10 +92,21 @@ impl Front {
         }
     }
 
+    /// Nothing runs any more: no deadline is due.
+    pub fn stop_limit(&mut self) {
+        (self.limit.due_ns, self.limit.has_warned) = (None, true);
+    }
+
     /// The end of the job's own time limit, which in a cluster counts from the first launch.
     fn own_end_ns(&self) -> Option<u64> {
         let from_ns = if self.job.names_nodes() { self.limit.first_launch_ns? } else { 0 };
         Some(from_ns.saturating_add(ns(self.view.time_limit?)))
+    }
+
+    /// When ranks are to be warned of the time limit.
+    pub(super) fn warning_due_ns(&self) -> Option<u64> {
+        let warning = self.view.warning.filter(|_| !self.limit.has_warned && self.stop_reason.is_none())?;
+        Some(self.own_end_ns()?.saturating_sub(warning.before_ms.saturating_mul(1_000_000)))
     }
 
     /// Time to the job's own limit, or to the end of the Slurm job if that is earlier.
@@ -147,6 +162,15 @@ pub(super) fn save_and_stop(driver: &mut (impl Driver + ?Sized), reason: StopRea
 pub fn mind_limit(driver: &mut impl Driver) {
     let front = driver.front();
     let now_ns = front.now_ns();
+    if let Some(warning) =
+        front.view.warning.filter(|_| front.warning_due_ns().is_some_and(|due| due <= now_ns))
+    {
+        front.limit.has_warned = true;
+        front.tell_warning(warning);
+        front.event(|| Event::Signal { signal: warning.signal });
+        driver.warn_ranks(warning);
+    }
+    let front = driver.front();
     let Some(due_ns) = front.limit.due_ns.filter(|due_ns| *due_ns <= now_ns) else { return };
     front.limit.due_ns = Some(now_ns + TICK_NS);
     front.limit.take_answer(now_ns);

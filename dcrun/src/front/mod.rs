@@ -4,35 +4,55 @@
 mod limit;
 mod pulse;
 mod repeats;
-mod replica;
 mod tally;
 mod tell;
 mod watch;
 
 pub use limit::mind_limit;
 pub use pulse::Pulse;
-pub use replica::{Ended, Lane, Replica};
 pub use tally::Tally;
 pub use tell::{Ending, Verdict};
 pub use watch::Driver;
 
 use crate::console::{self, Console};
 use crate::events::{self, Event};
-use crate::merge::exec;
-use crate::report::Account;
+use crate::input::Input;
+use crate::merge::{MergeEnd, exec};
 use crate::request::{Verbosity, View};
 use crate::signals::{Presses, Wish, has_terminal};
-use dc_model::job::JobRecord;
+use dc_client::mailbox::Mailbox;
+use dc_client::replica::Replica;
+use dc_client::report::Account;
+use dc_model::job::{JobRecord, Source};
 use dc_model::{Attempt, Rank, StopReason, SubtaskId};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Instant;
 
-/// The user's side of a job.
+/// Messages from other threads to the loop.
 #[derive(Debug)]
+pub enum Notice {
+    Console(console::Told),
+    /// Standard input was read; no bytes mean its end.
+    Input(std::io::Result<Vec<u8>>),
+    Merged(MergeEnd),
+    /// A line for the user.
+    Said(String),
+}
+
+/// The user's side of a job.
 pub struct Front {
     pub console: Console,
+    pub mailbox: Mailbox<Notice>,
+    /// Standard input, where ranks are sent it.
+    pub input: Option<Input>,
+    /// Sources of output that the console still reads.
+    open_outputs: u32,
+    /// The predicted time of this run, in ns.
+    pub predicted_ns: Option<u64>,
     /// How dcrun behaves towards its user.
     pub view: View,
     pub record: JobRecord,
@@ -69,12 +89,6 @@ pub struct Front {
     command_dies_ns: Option<u64>,
 }
 
-/// When ranks are warned, counted from the start of the run.
-pub fn warning_ns(view: &View) -> Option<u64> {
-    let limit_ns = u64::try_from(view.time_limit?.as_nanos()).unwrap_or(u64::MAX);
-    Some(limit_ns.saturating_sub(view.warning?.before_ms.saturating_mul(1_000_000)))
-}
-
 #[derive(Debug)]
 pub struct Parts {
     pub record: JobRecord,
@@ -89,15 +103,21 @@ pub struct Parts {
     pub account: Account,
     /// Whether the report is shown without being asked for.
     pub has_costs: bool,
+    /// The ranks' standard input, and how much of it is kept.
+    pub stdin: (Source, u64),
+    pub predicted_ns: Option<u64>,
 }
 
 impl Front {
-    /// Starts the console; `told` is called from its thread.
+    /// Starts the console.
     ///
     /// # Errors
     /// When there is no thread or descriptor to be had.
-    pub fn start(parts: Parts, told: impl Fn(console::Told) + Send + 'static) -> std::io::Result<Self> {
-        let Parts { record, job, view, events, began, slots, account, has_costs } = parts;
+    pub fn start(parts: Parts) -> std::io::Result<Self> {
+        let Parts { record, job, view, events, began, slots, account, has_costs, stdin, predicted_ns } =
+            parts;
+        let mailbox = Mailbox::new()?;
+        let (told, read) = (mailbox.clone(), mailbox.clone());
         let has_events = !matches!(events, console::Events::None);
         let style = match view.verbosity {
             Verbosity::Quiet => console::Style::None,
@@ -112,7 +132,11 @@ impl Front {
         let label = view.label.then_some(ranks);
         let setup = console::Setup { label, style, events, began };
         Ok(Self {
-            console: Console::start(setup, told)?,
+            console: Console::start(setup, move |what| told.push(Notice::Console(what)))?,
+            input: Input::new(&stdin.0, stdin.1, Arc::new(move |bytes| read.push(Notice::Input(bytes)))),
+            mailbox,
+            open_outputs: 0,
+            predicted_ns,
             pulse: Pulse::new(style, has_events),
             view,
             record,
@@ -139,6 +163,21 @@ impl Front {
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    /// Shows the ranks' output that comes from this socket.
+    pub fn attach(&mut self, output: UnixStream) {
+        self.console.attach(output);
+        self.open_outputs += 1;
+    }
+
+    pub fn on_output_ended(&mut self) {
+        self.open_outputs = self.open_outputs.saturating_sub(1);
+    }
+
+    #[must_use]
+    pub fn is_output_written(&self) -> bool {
+        self.open_outputs == 0
     }
 
     /// Writes an event, if events were asked for.

@@ -1,8 +1,8 @@
 //! Counts of the work done so far; with what ranks report of themselves, the job's progress.
 
-use super::replica::{Lane, Replica};
 use crate::show::progress::Progress;
 use crate::show::state::Row;
+use dc_client::replica::{Lane, Replica};
 use dc_model::job::JobRecord;
 use dc_model::{Record, SubtaskId};
 use dcsched_core::job::{Durable, JobSpec, Phase};

@@ -2,7 +2,6 @@
 
 use super::Front;
 use super::pulse::Due;
-use super::replica::Lane;
 use super::tally::name_of;
 use crate::events::{self, Event};
 use crate::merge::{Failed, Merged};
@@ -11,8 +10,10 @@ use crate::setup::plan::Plan;
 use crate::show::amount::plural;
 use crate::show::failure::{self, Failure, Then};
 use crate::show::{self, amount, state};
+use dc_client::replica::Lane;
 use dc_model::{Cause, LaunchStage, Outcome, Record, Restart, StopReason, exit, size};
 use dc_spool::files::shown;
+use dc_spool::spool::Spool;
 use dcsched_core::job::{JobPhase, NextStart, is_worthwhile};
 
 /// The end of an attempt.
@@ -54,45 +55,29 @@ fn word(reason: StopReason) -> &'static str {
 }
 
 impl Front {
-    pub fn tell_plan(&self, plan: &Plan, host: &str) {
+    pub fn tell_plan(&self, plan: &Plan) {
         if self.console.has_events() {
-            for event in show::plan::all_events(&self.record, plan, host) {
+            for event in show::plan::all_events(&self.record, plan) {
                 self.event(|| event);
             }
         }
     }
 
-    /// The job begins, or goes on, in this directory.
-    pub fn tell_job(&self, spool: &str, epoch: u64) {
-        let completed = self.tally.done;
-        self.tell_detail(|| {
-            format!("job {} ({}), run {epoch}, in {}", self.record.name, self.record.uuid, shown(spool))
+    /// The job begins, or goes on. `spool`: its own directory, if it has one; `at_scheduler`: its number and the
+    /// scheduler's address in a cluster.
+    pub fn tell_job(&self, spool: &str, at_scheduler: Option<(u64, &str)>) {
+        let (completed, epoch) = (self.tally.done, self.account.next_run());
+        let (name, uuid) = (&self.record.name, self.record.uuid.to_string());
+        self.tell_detail(|| match at_scheduler {
+            Some((id, place)) => format!("job {id}: {name} ({uuid}), of the scheduler at {place}"),
+            None => format!("job {name} ({uuid}), run {epoch}, in {}", shown(spool)),
         });
         if epoch > 1 {
             let total = self.record.subtasks.len();
-            self.say_if_not_quiet(format!(
-                "resuming {}: {completed} of {total} subtasks are done",
-                self.record.name
-            ));
+            self.say_if_not_quiet(format!("resuming {name}: {completed} of {total} subtasks are done"));
         }
-        let uuid = self.record.uuid.to_string();
-        self.event(|| Event::Job { spool, uuid: &uuid, pid: std::process::id(), epoch, completed, id: None });
-    }
-
-    /// dcrun follows a job at a scheduler.
-    pub fn tell_follow(&self, id: u64, place: &str) {
-        self.tell_detail(|| {
-            format!("job {id}: {} ({}), of the scheduler at {place}", self.record.name, self.record.uuid)
-        });
-        let uuid = self.record.uuid.to_string();
-        self.event(|| Event::Job {
-            spool: "",
-            uuid: &uuid,
-            pid: std::process::id(),
-            epoch: 1,
-            completed: self.tally.done,
-            id: Some(id),
-        });
+        let id = at_scheduler.map(|(id, _)| id);
+        self.event(|| Event::Job { spool, uuid: &uuid, pid: std::process::id(), epoch, completed, id });
     }
 
     pub fn tell_started(&self, lane: Lane, pid: u32, from: Option<Restart>) {
@@ -339,7 +324,7 @@ impl Front {
             Verbosity::Verbose => true,
         };
         if !wants_lines {
-            self.account.resized.lines().for_each(|line| self.say_if_not_quiet(line));
+            show::report::resized(&self.account.resized).for_each(|line| self.say_if_not_quiet(line));
         }
         if !wants_lines && !self.console.has_events() {
             return;
@@ -353,6 +338,19 @@ impl Front {
             }
         }
         self.event(|| show::report::event(&self.record.subtasks, &report));
+    }
+
+    /// Removes a job's directory, and says what is left of it.
+    pub fn remove(&self, spool: Spool) {
+        let path = spool.path().to_owned();
+        match spool.remove() {
+            Ok(removed) => {
+                for left in removed.left {
+                    self.say(format!("did not remove {}: dc did not create it", shown(&left)));
+                }
+            }
+            Err(error) => self.say(format!("{error}; {} can be removed", shown(&path))),
+        }
     }
 
     pub fn tell_end(&self, status: u8, kept: bool) {

@@ -1,13 +1,15 @@
 //! Handles a job's records and starters' reports, wherever the job runs, and the user's signals, which a
 //! [`Driver`] carries out.
 
-use super::replica::{Contradiction, Ended, Lane};
+use super::pulse::Due;
 use super::{Ending, Front, Verdict};
 use crate::events::Event;
 use crate::merge::exec;
 use crate::request::Verbosity;
 use crate::show::{amount, failure};
 use crate::signals::{Wish, stop_self};
+use dc_client::replica::{Contradiction, Ended, Lane};
+use dc_model::job::Warning;
 use dc_model::wire::{FromStarter, Hello};
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason};
 use nix::libc::{SIGCONT, SIGSTOP};
@@ -29,13 +31,13 @@ pub(super) struct End {
 }
 
 impl Front {
-    /// Applies the next record, and reports what follows from it; gives the attempt that it ends. The caller
-    /// keeps the account for the report, because clocks differ.
+    /// Applies the next record, and reports what follows from it; gives the attempt that it ends.
     ///
     /// # Errors
     /// When the record does not fit; nothing is changed then.
     pub fn on_record(&mut self, record: &Record) -> Result<Option<Ended>, Contradiction> {
         let ended = self.job.apply(record)?;
+        self.account.on_record(record);
         self.tally.on_record(record, self.job.spec());
         self.tell_record(record);
         self.note_for_limit(record, ended);
@@ -155,7 +157,7 @@ impl Front {
     }
 
     /// The time limit is near, and ranks get a signal.
-    pub fn tell_warning(&self, warning: dc_model::job::Warning) {
+    pub fn tell_warning(&self, warning: Warning) {
         let left = amount::duration(warning.before_ms.saturating_mul(1_000_000));
         let name = failure::signal_name(warning.signal);
         self.say_if_not_quiet(format!("the time limit is reached in {left}: the ranks get signal {name}"));
@@ -165,7 +167,7 @@ impl Front {
     /// resume finds processes left over.
     #[must_use]
     pub fn around_command(&self, hello: &Hello, files_max: Option<(u64, u64)>) -> exec::Surroundings {
-        let mut env = hello.env.clone();
+        let mut env = hello.variables();
         env.push(format!("{}={}", dc_host::process::tag::JOB, self.record.uuid).into_bytes());
         let (cwd, spool) = (hello.cwd.clone(), hello.spool.clone());
         exec::Surroundings { cwd, env, spool, console: self.console.pass(), files_max }
@@ -192,21 +194,20 @@ impl Front {
     /// When the display is due, or the merge command is to be killed.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
-        [self.pulse.due_ns(), self.command_dies_ns, self.limit.due_ns].into_iter().flatten().min()
+        [self.pulse.due_ns(), self.command_dies_ns, self.limit.due_ns, self.warning_due_ns()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Does what is due. `look` is called before progress is shown.
-    pub fn on_time(&mut self, look: impl FnOnce(&mut Self)) {
+    /// Does what is due; gives what is to be shown of the progress, if anything.
+    pub fn on_time(&mut self) -> Option<Due> {
         let now_ns = self.now_ns();
         if self.command_dies_ns.is_some_and(|due| now_ns >= due) {
             self.command_dies_ns = None;
             self.leash.stop(SIGKILL);
         }
-        let due = self.pulse.take(now_ns);
-        if due.display || due.event {
-            look(self);
-            self.tell_progress(due);
-        }
+        Some(self.pulse.take(now_ns)).filter(|due| due.display || due.event)
     }
 }
 
@@ -221,6 +222,9 @@ pub trait Driver {
 
     /// Sends all ranks a signal; they go on.
     fn signal_ranks(&mut self, signal: u8);
+
+    /// The time limit is near.
+    fn warn_ranks(&mut self, warning: Warning);
 
     /// Requests a checkpoint of all ranks, with SIGCONT, which does no harm.
     fn request_checkpoints(&mut self);

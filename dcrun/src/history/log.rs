@@ -2,8 +2,8 @@
 //! it cannot be written, jobs run all the same.
 
 use super::{Line, Past, add_up};
-use crate::report::{Standing, State};
-use crate::setup::{Surroundings, read_account, state_directory};
+use crate::setup::{SetupError, Surroundings, read_account, state_directory};
+use dc_client::report::{Standing, State};
 use dc_model::job::JobRecord;
 use dc_model::shell::quoted;
 use dc_spool::files::Dir;
@@ -32,8 +32,9 @@ pub struct Log {
 
 impl Log {
     /// Adds a run that begins. `None` without a place for a log, and for a job started by another job's rank.
+    /// `id`: the job's number, if a scheduler has its state.
     #[must_use]
-    pub fn begin(record: &JobRecord, spool: &Path, at: &Surroundings) -> Option<Self> {
+    pub fn begin(record: &JobRecord, spool: &Path, id: Option<u64>, at: &Surroundings) -> Option<Self> {
         if at.var("DC_JOB_UUID").is_some() {
             return None;
         }
@@ -54,15 +55,17 @@ impl Log {
             spool: spool.into(),
             cwd: at.cwd.as_path().into(),
             command,
+            id,
+            pid: id.map(|_| std::process::id()),
         });
         Some(log)
     }
 
-    /// Adds the end of the run.
-    pub fn end(&self, standing: Standing) {
+    /// Adds the end of the run. `is_kept`: a scheduler keeps work to go on from.
+    pub fn end(&self, standing: Standing, is_kept: bool) {
         let Standing { state, done, failed, total } = standing;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
-        self.add(&Line::Ended { uuid, unix_s, state, done, failed, subtasks: total });
+        self.add(&Line::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }
 
     /// A full disk or a read-only home must not keep a job from running.
@@ -114,6 +117,16 @@ pub fn host() -> String {
         .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
+/// The job that `choose` picks for dcrun's working directory.
+pub fn latest(
+    at: &Surroundings,
+    purpose: &'static str,
+    choose: for<'a> fn(&'a [Past], &Path) -> Option<&'a Past>,
+) -> Result<Past, SetupError> {
+    let found = choose(&listed(at), &at.cwd).cloned();
+    found.ok_or_else(|| SetupError::NoJobHere { dir: at.cwd.clone(), purpose })
+}
+
 /// The jobs of this user on this machine, the latest last, each with what its directory tells.
 #[must_use]
 pub fn listed(at: &Surroundings) -> Vec<Past> {
@@ -126,6 +139,13 @@ pub fn listed(at: &Surroundings) -> Vec<Past> {
         let dir = Dir::open(&past.spool).ok();
         let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
         past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
+        if past.id.is_some() {
+            // Without its dcrun the job may go on: only the scheduler knows.
+            let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+            let running = Standing { state: State::Running, done: 0, failed: 0, total: 0 };
+            past.standing = past.standing.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+            continue;
+        }
         // A run that has logged its end has logged its progress, too.
         if past.has_files && past.standing.is_none() {
             let read = read_account(&past.spool, at).ok();

@@ -3,9 +3,9 @@
 
 mod log;
 
-pub use log::{Log, host, listed};
+pub use log::{Log, host, latest, listed};
 
-use crate::report::{Standing, State};
+use dc_client::report::{Standing, State};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -50,6 +50,12 @@ enum Line {
         spool: PathText,
         cwd: PathText,
         command: String,
+        /// The job's number, if a scheduler has its state.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
+        /// The dcrun that follows such a job.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pid: Option<u32>,
     },
     Ended {
         uuid: String,
@@ -58,6 +64,9 @@ enum Line {
         done: u64,
         failed: u64,
         subtasks: u64,
+        /// Whether the scheduler keeps work to go on from.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_kept: bool,
     },
 }
 
@@ -80,13 +89,19 @@ pub struct Past {
     pub standing: Option<Standing>,
     /// Whether its directory is there.
     pub has_files: bool,
+    /// Its number, if a scheduler has its state and its directory has no journal.
+    pub id: Option<u64>,
+    pid: Option<u32>,
+    /// Whether that scheduler keeps work to go on from.
+    is_kept: bool,
 }
 
 impl Past {
     /// Whether the job can be resumed.
     fn can_resume(&self) -> bool {
         let state = self.standing.map(|standing| standing.state);
-        self.has_files && !matches!(state, Some(State::Done | State::Running))
+        let has_work = if self.id.is_some() { self.is_kept } else { self.has_files };
+        has_work && !matches!(state, Some(State::Done | State::Running))
     }
 }
 
@@ -96,7 +111,7 @@ fn add_up(lines: &str) -> Vec<Past> {
     let mut jobs: HashMap<String, (usize, Past)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
-            Ok(Line::Began { uuid, unix_s, host, spool, cwd, command }) => {
+            Ok(Line::Began { uuid, unix_s, host, spool, cwd, command, id, pid }) => {
                 let past = Past {
                     uuid: uuid.clone(),
                     began_unix_s: unix_s,
@@ -107,12 +122,15 @@ fn add_up(lines: &str) -> Vec<Past> {
                     command,
                     standing: None,
                     has_files: false,
+                    id,
+                    pid,
+                    is_kept: false,
                 };
                 jobs.insert(uuid, (at, past));
             }
-            Ok(Line::Ended { uuid, unix_s, state, done, failed, subtasks }) => {
+            Ok(Line::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept }) => {
                 if let Some((_, past)) = jobs.get_mut(&uuid) {
-                    past.ended_unix_s = Some(unix_s);
+                    (past.ended_unix_s, past.is_kept) = (Some(unix_s), is_kept);
                     past.standing = Some(Standing { state, done, failed, total: subtasks });
                 }
             }
@@ -133,7 +151,7 @@ pub fn to_resume<'a>(jobs: &'a [Past], cwd: &Path) -> Option<&'a Past> {
 /// The latest job that was started in this directory and has files to report from.
 #[must_use]
 pub fn to_report<'a>(jobs: &'a [Past], cwd: &Path) -> Option<&'a Past> {
-    jobs.iter().rev().find(|past| past.cwd == cwd && past.has_files)
+    jobs.iter().rev().find(|past| past.cwd == cwd && past.has_files && past.id.is_none())
 }
 
 #[cfg(test)]
@@ -148,6 +166,8 @@ mod tests {
         let cwd = Path::new(std::ffi::OsStr::from_bytes(cwd)).into();
         let (host, command) = ("h".to_owned(), "./k 'a b'".to_owned());
         line(&Line::Began {
+            id: None,
+            pid: None,
             uuid: uuid.to_owned(),
             unix_s,
             host,
@@ -158,7 +178,15 @@ mod tests {
     }
 
     fn ended(uuid: &str, state: State) -> String {
-        line(&Line::Ended { uuid: uuid.to_owned(), unix_s: 9, state, done: 1, failed: 0, subtasks: 2 })
+        line(&Line::Ended {
+            is_kept: false,
+            uuid: uuid.to_owned(),
+            unix_s: 9,
+            state,
+            done: 1,
+            failed: 0,
+            subtasks: 2,
+        })
     }
 
     #[test]

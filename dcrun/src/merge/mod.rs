@@ -1,4 +1,4 @@
-//! The merge, in a thread of its own: committed results into the files asked for, or to a command.
+//! The merge: committed results into the files asked for, or to a command.
 
 pub mod exec;
 mod grid;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub use sheet::sheet;
 
-/// All that a merge needs, owned by its thread.
+/// All that a merge needs.
 #[derive(Debug)]
 pub struct Merge {
     pub dir: Dir,
@@ -35,6 +35,20 @@ pub struct Merge {
     pub leash: Leash,
     /// Whether these are all parts of the job.
     pub is_whole: bool,
+}
+
+#[derive(Debug)]
+pub enum MergeEnd {
+    /// With the subtasks whose results every merge would refuse.
+    Ended(Result<Vec<Merged>, Failed>, Vec<SubtaskId>),
+    /// These results are lost with their nodes, for this reason: nothing is merged.
+    Lost(Vec<SubtaskId>, String),
+}
+
+impl From<Failed> for MergeEnd {
+    fn from(failed: Failed) -> Self {
+        Self::Ended(Err(failed), Vec::new())
+    }
 }
 
 /// The outcome for one target.
@@ -80,20 +94,11 @@ pub fn parts(record: &JobRecord, entries: &[Entry]) -> Vec<Part> {
 }
 
 impl Merge {
-    /// Merges in a thread of its own, and calls `told` there with the outcome and the subtasks whose results
-    /// every merge would refuse. If no thread can be started, calls it at once.
-    pub fn start(self, told: impl Fn(Result<Vec<Merged>, Failed>, Vec<SubtaskId>) + Clone + Send + 'static) {
-        let theirs = told.clone();
-        let thread = std::thread::Builder::new().name("merge".to_owned());
-        let merge = move || {
-            let merged = self.run();
-            let may_be_theirs = matches!(&merged, Err(failed) if failed.status == exit::DC_ERROR);
-            let refused = if may_be_theirs { self.refused() } else { Vec::new() };
-            theirs(merged, refused);
-        };
-        if let Err(error) = thread.spawn(merge) {
-            told(Err(Failed::own("start a thread", &error)), Vec::new());
-        }
+    /// Merges, and finds the results that every merge would refuse.
+    pub fn judge(&self) -> MergeEnd {
+        let result = self.run();
+        let may_be_theirs = matches!(&result, Err(failed) if failed.status == exit::DC_ERROR);
+        MergeEnd::Ended(result, if may_be_theirs { self.refused() } else { Vec::new() })
     }
 
     fn refused(&self) -> Vec<SubtaskId> {
@@ -110,7 +115,7 @@ impl Merge {
     ///
     /// # Errors
     /// One line; the target it is about is as it was before.
-    pub fn run(&self) -> Result<Vec<Merged>, Failed> {
+    fn run(&self) -> Result<Vec<Merged>, Failed> {
         let results = Results::open(&self.dir, self.job).map_err(|e| Failed::merge(e.into()))?;
         self.targets.iter().map(|target| self.one(target, &results)).collect()
     }

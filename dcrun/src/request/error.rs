@@ -113,8 +113,6 @@ pub enum RequestError {
     Ticket(String),
     #[error("--continue needs dcrun to keep running: leave out --detach")]
     ContinueDetached,
-    #[error("--partial is for jobs on one machine (--local)")]
-    PartialInCluster,
     #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
     InputIsList,
     /// Two merges into one file.

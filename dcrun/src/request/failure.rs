@@ -70,7 +70,7 @@ pub fn warning(given: &str) -> Result<Warning, RequestError> {
             _ => return Err(bad()),
         },
     };
-    let signal = dc_client::signal::parse(name).ok_or_else(bad)?;
+    let signal = crate::signal::parse(name).ok_or_else(bad)?;
     Ok(Warning { signal, leaders_only, before_ms: before.as_millis() as u64 })
 }
 

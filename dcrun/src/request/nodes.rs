@@ -3,7 +3,7 @@
 
 use super::{COUNT_MAX, NewJob, RequestError, digits};
 use crate::cli::Cli;
-use crate::cluster::Hosts;
+use crate::remote::Hosts;
 use dc_model::JobUuid;
 use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{NODE_NAME_BYTES_MAX, NodeWants, Waits};
@@ -159,7 +159,6 @@ pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
         ("--local", cli.local),
         ("--merge", !cli.merge.is_empty()),
         ("--fill", cli.fill.is_some()),
-        ("--partial", cli.partial),
         ("-t", cli.time.is_some()),
         ("-p", cli.queue.is_some()),
         ("-A", cli.account.is_some()),

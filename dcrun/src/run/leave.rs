@@ -1,184 +1,102 @@
-//! The end of a run: what becomes of the job's directory, the rest of the output, the last words.
+//! The end of a run: the rest of the output, a partial merge, the job's files, the last messages.
 
-use super::Run;
-use crate::console::Console;
-use crate::front::Driver;
+use super::{Backend, Drain, Finish, Left, Run};
 use crate::input::Input;
-use crate::request::Verbosity;
-use crate::signals::{Wish, let_end};
+use crate::signals::{Wish, let_end, stop_self};
 use crate::words;
-use dc_model::shell::quoted;
-use dc_model::wire::FromStarter;
-use dc_model::{StopReason, exit};
-use dc_spool::files::shown;
-use dc_spool::layout;
-use dc_spool::spool::Spool;
-use dcsched_core::job::Phase;
-use nix::sys::signal::Signal;
-use std::os::unix::ffi::OsStringExt;
-use std::time::Instant;
+use dc_model::exit;
 
-impl Run {
-    /// Lets the starter end, keeps or removes the directory, writes the rest of the output; gives the exit status.
-    pub fn leave(mut self, status: u8) -> u8 {
-        self.input.iter_mut().for_each(Input::empty);
-        let is_partial = self.is_partial_due(status);
-        self.front.tell_status(status, self.job.spec().has_merge() && !is_partial);
-        if is_partial {
-            self.merge_partial();
-        } else if self.job.spec().has_merge() && self.front.tally.failed > 0 {
-            self.front.say_if_not_quiet("--partial merges the available results, also with --resume");
-        }
-        if let Some(link) = &mut self.link {
-            link.say_bye();
-        }
-        // While the starter ends.
-        self.keep_taught();
-        let keeps = self.keeps(status);
-        let journal = self.journal.take().into_iter();
-        if keeps {
-            // A disk may hang.
-            self.let_end(|| journal.for_each(super::journal::Journal::close));
-        } else if let Some(spool) = self.spool.take() {
-            // The space of a removed file that is still open would only be freed at the exit, and delay that.
-            journal.for_each(super::journal::Journal::discard);
-            remove(spool, &self.front.console);
-        }
-        let (status, is_stuck) = match self.drain() {
-            Some(signal) => (exit::SIGNAL_BASE.saturating_add(signal), true),
-            None => (self.front.outward_status(status), false),
+impl<B: Backend> Run<B> {
+    /// Gives dcrun's exit status.
+    pub(super) fn leave(mut self, finish: Finish) -> u8 {
+        let front = self.backend.front();
+        front.input.iter_mut().for_each(Input::empty);
+        front.pulse.stop();
+        front.stop_limit();
+        front.on_merge_ended();
+        let (status, is_stuck) = match finish {
+            Finish::Job(status) => self.end_job(status),
+            Finish::Abandoned(text, status) => {
+                let Left { advice, .. } = self.backend.finish(None);
+                let front = self.backend.front();
+                advice.into_iter().chain([text]).for_each(|text| front.say(text));
+                front.tell_end(status, true);
+                (status, false)
+            }
         };
-        let status = self.front.last_status(status);
-        self.front.tell_report();
-        self.front.tell_end(status, keeps);
-        let resume = format!("resume with: dcrun --resume {}", quoted(self.dir.path()));
-        if is_stuck {
-            // The console waits for a reader.
-            words::say_if_read("not all output was read, and the rest is lost");
-            words::say_if_read(if keeps { &resume } else { "" });
-            return status;
+        if !is_stuck {
+            while self.signals.next().is_some() {}
+            let front = self.backend.into_front();
+            let_end(|| front.console.finish());
         }
-        if keeps && status != exit::OK {
-            self.front.say(resume);
-        } else if keeps {
-            self.front.tell_detail(|| format!("the job's files are in {}", shown(self.dir.path())));
-        }
-        let Self { front, signals, .. } = self;
-        while signals.next().is_some() {}
-        let_end(|| front.console.finish());
         status
     }
 
-    /// Waits for what may hang, such as a disk: a signal from now on ends dcrun.
-    fn let_end(&self, wait: impl FnOnce()) {
+    /// Gives dcrun's status, and whether output was given up.
+    fn end_job(&mut self, job_status: u8) -> (u8, bool) {
+        let is_partial = self.is_partial_due(job_status);
+        let front = self.backend.front();
+        let merges = front.job.spec().has_merge() && !is_partial;
+        front.tell_status(job_status, merges);
+        if merges && front.tally.failed > 0 {
+            front.say_if_not_quiet("--partial merges the available results, also with --resume");
+        }
+        // The back end may wait for a disk that hangs: only a later signal ends dcrun then.
         while self.signals.next().is_some() {}
-        let_end(wait);
+        self.backend.close(job_status);
+        self.keep_taught();
+        let cut = self.drain();
+        if is_partial && cut.is_none() {
+            self.merge_partial();
+        }
+        let front = self.backend.front();
+        let status = cut.map_or_else(
+            || front.outward_status(job_status),
+            |signal| exit::SIGNAL_BASE.saturating_add(signal),
+        );
+        let Left { status, is_kept, advice } = self.backend.finish(Some(status));
+        let front = self.backend.front();
+        let status = front.last_status(status);
+        self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept));
+        front.tell_report();
+        front.tell_end(status, is_kept);
+        if cut.is_some() {
+            // The console may wait for a reader.
+            words::say_if_read("not all output was read, and the rest is lost");
+            advice.iter().for_each(|text| words::say_if_read(text));
+        } else {
+            advice.into_iter().for_each(|text| front.say(text));
+        }
+        (status, cut.is_some())
     }
 
-    /// The job has ended: only messages about what must be cleaned up matter, and what -v asks for.
-    fn on_late_message(&mut self, message: FromStarter) {
-        match message {
-            FromStarter::Grouped { dir } => {
-                self.group =
-                    Some(dc_host::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
-            }
-            FromStarter::Notice { .. } if self.front.view.verbosity == Verbosity::Verbose => {
-                self.front.on_report(0, &message);
-            }
-            _ => {}
+    /// Keeps what this run has taught of its kernel. Only a hint: a failure to keep it is ignored.
+    fn keep_taught(&mut self) {
+        let front = self.backend.front();
+        if let Some(Err(error)) =
+            self.learning.as_ref().map(|it| it.keep(front.job.taught(), front.account.core_ns()))
+        {
+            front.tell_detail(|| format!("cannot save this run's timings for predictions: {error}"));
         }
     }
 
-    /// Whether the directory is kept: not if the run failed by itself and left nothing for a resume to use.
-    fn keeps(&self, status: u8) -> bool {
-        if self.front.view.keep {
-            return true;
-        }
-        if status == exit::OK {
-            return false;
-        }
-        let by_itself =
-            matches!(self.front.stop_reason, None | Some(StopReason::SubtaskFailed | StopReason::BrokenPipe));
-        self.named_spool || !by_itself || self.has_gained()
-    }
-
-    /// Whether a resume would have less to do than a new job.
-    fn has_gained(&self) -> bool {
-        let needs = &self.job.spec().needs;
-        let entries = &self.job.durable().entries;
-        let any_done = entries.iter().zip(needs).any(|(entry, need)| {
-            let done = matches!(entry.phase, Phase::Computed | Phase::Merging | Phase::Completed);
-            need.cells > 0 && (done || entry.newest().is_some())
-        });
-        let holds_any = |name| {
-            let listed = self.dir.subdir(name).and_then(|dir| dir.list());
-            listed.map_or(true, |entries| !entries.is_empty())
-        };
-        any_done || holds_any(layout::CKPT) || holds_any(layout::RESULT)
-    }
-
-    /// Waits until the starter has ended and all output is written; gives the signal that cuts this short.
+    /// Waits until all output is written; gives the signal that cuts this short.
     fn drain(&mut self) -> Option<u8> {
-        (self.time_limit_ns, self.starter_dies_ns, self.warning_ns) = (None, None, None);
-        self.front.pulse.stop();
-        // A user who has asked for the end need not ask again because nobody reads the output.
-        let patience = self.front.stop_reason.and_then(|reason| match reason {
-            StopReason::Interrupted => Some((Signal::SIGINT as u8, self.front.view.grace())),
-            StopReason::Signal(signal) => Some((signal, self.front.view.grace())),
-            _ => None,
-        });
-        let began = Instant::now();
         loop {
-            if let Some((signal, _)) = patience.filter(|(_, grace)| began.elapsed() >= *grace) {
-                return Some(signal);
-            }
-            self.on_rest();
+            self.on_notices().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {
-                match self.front.on_signal(signal) {
+                match self.backend.front().on_signal(signal) {
+                    Wish::Tell if self.backend.has_offered_to_leave() => return Some(signal),
                     Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd => {}
-                    Wish::Hold => self.hold(),
+                    Wish::Hold => stop_self(),
                     Wish::Interrupt | Wish::End(_) | Wish::KillNow => return Some(signal),
                 }
             }
-            let (attached, ended) = self.outputs;
-            if self.link.is_none() && ended >= attached {
-                return None;
-            }
-            self.wait();
-        }
-    }
-
-    /// Handles what still arrives after the job's end.
-    fn on_rest(&mut self) {
-        let mut notices = std::mem::take(&mut self.notices);
-        self.mailbox.drain(&mut notices);
-        for notice in notices.drain(..) {
-            if let super::Notice::Console(told) = notice {
-                self.on_console(told);
+            match self.backend.drain() {
+                Drain::Busy => self.wait(),
+                Drain::Done => return None,
+                Drain::Cut(signal) => return Some(signal),
             }
         }
-        if let Some(link) = &mut self.link {
-            link.flush();
-            let closed = link.receive(&mut self.messages).is_err();
-            for message in std::mem::take(&mut self.messages) {
-                self.on_late_message(message);
-            }
-            if closed {
-                self.link.take().into_iter().for_each(super::starter::Link::wait);
-                self.group.take().into_iter().for_each(|group| group.remove());
-            }
-        }
-    }
-}
-
-fn remove(spool: Spool, console: &Console) {
-    let path = spool.path().to_owned();
-    match spool.remove() {
-        Ok(removed) => {
-            for left in removed.left {
-                console.say(format!("did not remove {}: dc did not create it", shown(&left)));
-            }
-        }
-        Err(error) => console.say(format!("{error}; {} can be removed", shown(&path))),
     }
 }

@@ -43,13 +43,8 @@ pub enum SetupError {
     /// The domain's file is not a domain.
     #[error("{}: {source}", shown(path))]
     Domain { path: PathBuf, source: DomainError },
-    /// A domain from a pipe, for other hosts.
-    #[error(
-        "--domain {}: this is not a regular file, and nodes cannot read it: write it into a file that they \
-         see",
-        shown(path)
-    )]
-    PipedDomain { path: PathBuf },
+    #[error("--bcast: {0}")]
+    Broadcast(String),
     /// More tiles than a job can have.
     #[error(
         "--split {width}x{height} makes {total} tiles; {} is the most: give larger ones",

@@ -2,7 +2,7 @@
 //! millisecond, and so does starting the starter.
 
 use super::SetupError;
-use crate::run::starter::{Link, Program};
+use crate::local::starter::{Link, Program};
 use dc_host::topology::{self, Cache, Found, Source, TopologyError};
 use dc_model::{JobUuid, Topology};
 use dc_spool::progress::Slots;

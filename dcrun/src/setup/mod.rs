@@ -1,10 +1,12 @@
 //! From a checked command line to a job that can run: its subtasks, its directory, its starter.
 
 mod auto_cores;
+mod broadcast;
 mod claim;
+pub mod cluster;
 mod descriptors;
+mod draft;
 mod edited;
-mod elsewhere;
 mod error;
 mod fit;
 mod interpreter;
@@ -14,7 +16,7 @@ mod machine;
 mod merge_target;
 mod mpi;
 mod new;
-mod onward;
+mod offer;
 mod outputs;
 mod past;
 mod place_of_files;
@@ -25,29 +27,26 @@ mod stdin;
 mod work;
 
 pub use claim::Claimed;
-use dc_client::environment;
-use dc_model::job::GangLauncher;
-pub use elsewhere::{Offer, Submission, elsewhere};
 pub use error::SetupError;
 pub use machine::{Crew, Machine};
 pub use mpi::{find_parts, timeout_of};
 pub use new::{Planned, new, plan_only};
-pub use onward::{Home, from_record, go_on, settle};
+pub use offer::Offer;
 pub use outputs::begin_outputs;
 pub use past::read_account;
 pub use place_of_files::{cache_directory, default_directory, state_directory};
-pub use resume::{Resumption, domain_again, resume};
+pub use resume::{Changes, Resumption, resume};
+pub use stdin::is_missed as is_stdin_missed;
 
-use crate::report::Account;
 use crate::request::{Verbosity, View};
+use dc_client::report::Account;
 use dc_model::Limits;
-use dc_model::job::JobRecord;
-use dc_model::job::RunInputs;
-use dc_model::job::Source;
+use dc_model::job::{GangLauncher, JobRecord, RunInputs, Source};
 use dc_model::wire::Hello;
 use dc_spool::domain_file::DomainFile;
 use dc_spool::journal::Writer;
 use dc_spool::spool::Spool;
+use dcsched_core::cost::CostModel;
 use dcsched_core::job::Job;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -75,42 +74,63 @@ impl Surroundings {
     }
 }
 
-/// A job that can run.
+/// What a run of a job needs on either back end.
 #[derive(Debug)]
-pub struct Ready {
+pub struct Prepared {
     pub record: JobRecord,
-    pub job: Job,
-    pub spool: Spool,
-    pub writer: Writer,
-    /// Its starter, and the first message to it.
-    pub crew: Crew,
-    pub hello: Hello,
+    pub inputs: RunInputs,
     /// The domain, where results are merged onto its grid.
     pub domain: Option<DomainFile>,
-    /// Its plan, if that is to be shown.
-    pub plan: Option<plan::Plan>,
-    /// What is known of its kernel, and where its new times are stored.
-    pub learning: learned::Learning,
-    /// Predicted time to its end, in ns.
-    pub predicted_ns: Option<u64>,
+    pub outlook: Outlook,
     /// Figures of its earlier runs for the report.
     pub account: Account,
     /// Whether its subtasks have costs of their own.
     pub has_costs: bool,
-    /// Whether the user named the directory.
-    pub named_spool: bool,
     /// Bytes of standard input that are kept for another attempt.
     pub stdin_kept_bytes: u64,
-    /// The job's standard input was a pipe, and is not there any more.
-    pub stdin_missed: bool,
+    /// Lines for the user before anything runs.
+    pub warnings: Vec<String>,
+}
+
+/// What is expected of a run.
+#[derive(Debug, Default)]
+pub struct Outlook {
+    /// Its plan, if that is to be shown.
+    pub plan: Option<plan::Plan>,
+    /// What is known of its kernel, and where its new times are stored.
+    pub learning: Option<learned::Learning>,
+    /// Predicted time to its end, in ns.
+    pub predicted_ns: Option<u64>,
+}
+
+impl Outlook {
+    /// The times that a run may count on from its first subtask.
+    #[must_use]
+    pub fn seed(&self) -> CostModel {
+        self.learning.as_ref().map(learned::Learning::seed).unwrap_or_default()
+    }
+}
+
+/// A job's own directory, with its journal.
+#[derive(Debug)]
+pub struct Home {
+    pub spool: Spool,
+    pub writer: Writer,
+}
+
+/// A job that can run on this machine.
+#[derive(Debug)]
+pub struct Ready {
+    pub prepared: Prepared,
+    pub job: Job,
+    pub home: Home,
+    /// Its starter, and the first message to it.
+    pub crew: Crew,
+    pub hello: Hello,
+    /// Whether the user named the directory.
+    pub named_spool: bool,
     /// Which CPUs it uses, and who else does.
     pub claimed: Claimed,
-    /// What launches its ranks, where they are a gang.
-    pub launcher: Option<GangLauncher>,
-    /// A line about its MPI.
-    pub mpi_warning: Option<String>,
-    /// An OpenMP variable of the user's that conflicts with the cores of a rank.
-    pub openmp: Option<String>,
 }
 
 /// The MPIs on this machine, and what the kernel was recognised as.
@@ -122,20 +142,12 @@ pub fn mpi_list(kernel: Option<&OsStr>, at: &Surroundings) -> Result<Vec<String>
 /// What this process adds to the job record.
 fn inputs(record: &JobRecord, view: &View, launcher: Option<&mpi::Launcher>, stdin: Source) -> RunInputs {
     RunInputs {
-        user: if record.names_user(&stdin) { user(nix::unistd::getuid()).into_bytes() } else { Vec::new() },
-        stdin,
         launcher: launcher.map(|launcher| GangLauncher {
             family: launcher.family,
             path: launcher.path.as_os_str().as_bytes().to_vec(),
             timeout_ms: u64::try_from(launcher.timeout.as_millis()).unwrap_or(u64::MAX),
             verbose: view.verbosity == Verbosity::Verbose,
         }),
-        ..RunInputs::default()
+        ..dc_client::run_inputs(record, stdin)
     }
-}
-
-/// A user's name, or number where it has none.
-fn user(uid: nix::unistd::Uid) -> String {
-    let found = nix::unistd::User::from_uid(uid).ok().flatten();
-    found.map_or_else(|| uid.to_string(), |user| user.name)
 }

@@ -1,11 +1,11 @@
 //! Reads the past runs of a job from its directory. Takes no lock: of a running job it sees what is on disk.
 
 use super::{SetupError, Surroundings};
-use crate::report::Account;
-use dc_model::job::Subtasks;
+use dc_client::report::Account;
+use dc_model::job::{JobRecord, Subtasks};
 use dc_spool::files::Dir;
 use dc_spool::job::{self};
-use dc_spool::journal;
+use dc_spool::journal::{self, Replay};
 use dc_spool::lock::Lock;
 use dc_spool::spool::SpoolError;
 use std::path::Path;
@@ -23,7 +23,12 @@ pub fn read_account(directory: &Path, at: &Surroundings) -> Result<(Subtasks, Ac
     let record = job::load(&dir).map_err(SpoolError::Job)?;
     let replay = journal::read_all(&dir, record.uuid)
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
+    let account = account(&record, &replay);
+    Ok((record.subtasks, account, Lock::is_held(&dir)))
+}
+
+pub(super) fn account(record: &JobRecord, replay: &Replay) -> Account {
     let mut account = Account::new(&record.subtasks);
     record.current(&replay.records).for_each(|record| account.on_record(&record));
-    Ok((record.subtasks, account, Lock::is_held(&dir)))
+    account
 }

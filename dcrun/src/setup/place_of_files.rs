@@ -3,7 +3,7 @@
 use super::SetupError;
 use dc_model::JobUuid;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The directory of a new job.
 pub fn default_directory(
@@ -33,20 +33,10 @@ pub fn cache_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf
     Some(cache.join("dc"))
 }
 
-/// A job's name, made from its kernel's: characters that a name may not have become `_`.
-#[must_use]
-pub fn name_of_kernel(kernel: &Path) -> String {
-    let file = kernel.file_name().unwrap_or_default().to_string_lossy();
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let name: String = file.chars().map(|c| if plain(c) { c } else { '_' }).collect();
-    let name = name.trim_start_matches(['.', '-']);
-    let name = &name[..name.len().min(dc_lists::NAME_BYTES_MAX)];
-    if name.is_empty() { "job".to_owned() } else { name.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
 
     #[test]
     fn the_state_directory_is_the_users() {
@@ -60,16 +50,5 @@ mod tests {
         assert_eq!(at(Some("/x"), Some("/h")).unwrap(), Path::new("/x/dc/k-0a010203"));
         assert_eq!(at(Some("x"), Some("/h")).unwrap(), Path::new("/h/.local/state/dc/k-0a010203"));
         assert!(matches!(at(Some(""), None), Err(SetupError::NoHome)));
-    }
-
-    #[test]
-    fn names_are_safe() {
-        let names =
-            ["/a/ocean", "/a/my kernel\n", "/a/-.x", "/", "/a/ä"].map(|path| name_of_kernel(Path::new(path)));
-        assert_eq!(names, ["ocean", "my_kernel_", "x", "job", "_"]);
-        for name in names {
-            assert!(dc_lists::is_name(name.as_bytes()), "{name}");
-        }
-        assert_eq!(name_of_kernel(Path::new(&"k".repeat(100))).len(), 64);
     }
 }

@@ -1,13 +1,18 @@
 //! The prediction for a job: which rank and which CPUs each subtask gets, how balanced it is, when it ends.
 //! Uses the core's own choice of lanes, cores and memory, with run times predicted from costs alone.
 
-use super::learned::Known;
-use dc_model::cluster::NodeWants;
-use dc_model::{CpuSet, SubtaskId};
+use super::draft::Draft;
+use super::learned::{Known, Learning};
+use super::{Outlook, Surroundings};
+use crate::request::View;
+use dc_model::cluster::{NodeRow, NodeWants};
+use dc_model::job::JobRecord;
+use dc_model::{Bind, Counts, CpuSet, SubtaskId, Topology};
 use dcsched_core::cluster::plan_gang;
 use dcsched_core::cost::{CostModel, order};
-use dcsched_core::job::{JobSpec, Member, Need, gang_members};
+use dcsched_core::job::{Durable, JobSpec, Member, Most, Need, PartSpec, Spread, gang_members, gang_spread};
 use dcsched_core::seats::{Seat, Seats, Work};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -34,15 +39,17 @@ pub struct Plan {
     /// The subtasks that run, in starting order, with their places.
     pub starts: Vec<(SubtaskId, PlaceId)>,
     pub places: Places,
-    /// The node of each rank of an MPI job, if there are several.
-    pub nodes: Vec<u32>,
+    /// The host, or the number of nodes.
+    pub host: String,
+    /// The nodes, if it is for a cluster. Only their cores and memory are known.
+    pub nodes: Vec<Topology>,
 }
 
 /// The index of a place.
 pub type PlaceId = u32;
 
-/// Cores, as indices into the topology's, and the CPUs that a rank is bound to there.
-type Place = (Vec<u32>, CpuSet);
+/// Cores, as indices into the topology's, the CPUs that a rank is bound to there, and their node.
+type Place = (Vec<u32>, CpuSet, u32);
 
 /// The places of all subtasks, each stored once: a million subtasks may share two cores.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -69,13 +76,18 @@ impl Places {
 
 impl Plan {
     pub fn node_count(&self) -> u32 {
-        self.nodes.iter().max().map_or(1, |last| last + 1)
+        self.places.all.iter().map(|place| place.2 + 1).max().unwrap_or(1)
     }
 
-    /// A subtask's node, if there are several.
+    /// A subtask's node; none for one that costs nothing.
     pub fn node_of(&self, subtask: SubtaskId) -> Option<u32> {
-        let (rank, _) = (*self.seats.get(subtask.index())?)?;
-        self.nodes.get(rank as usize).copied()
+        let (_, place) = (*self.seats.get(subtask.index())?)?;
+        Some(self.places.get(place).2)
+    }
+
+    /// The name of a subtask's node in a cluster.
+    pub fn node_name(&self, subtask: SubtaskId) -> Option<&str> {
+        Some(&self.nodes.get(self.node_of(subtask)? as usize)?.host)
     }
 
     /// Each subtask's rank and CPUs, by id; none for one that costs nothing.
@@ -83,9 +95,12 @@ impl Plan {
         self.seats.iter().map(|seat| seat.map(|(rank, place)| (rank, &self.places.get(place).1)))
     }
 
-    /// The subtasks that run, in starting order, with their cores: indices into the topology's.
-    pub fn starts(&self) -> impl Iterator<Item = (SubtaskId, &[u32])> {
-        self.starts.iter().map(|(subtask, place)| (*subtask, &self.places.get(*place).0[..]))
+    /// The subtasks that run, in starting order, with their node and its cores: indices into the topology's.
+    pub fn starts(&self) -> impl Iterator<Item = (SubtaskId, u32, &[u32])> {
+        self.starts.iter().map(|(subtask, place)| {
+            let (cores, _, node) = self.places.get(*place);
+            (*subtask, *node, &cores[..])
+        })
     }
 }
 
@@ -101,54 +116,152 @@ pub struct Forecast {
     pub known: Known,
 }
 
-/// Simulates the job in predicted time: in cells, and with the times of earlier runs.
-#[must_use]
-pub fn predict(spec: &JobSpec, better_split: Option<u32>, known: Option<&Known>) -> Plan {
-    let gang = spec.is_gang().then(|| gang_members(spec, &[])).flatten();
-    predict_with(spec, gang.as_deref(), better_split, known)
+/// The cores that a job is predicted on: those of its spec, or idle nodes of a cluster.
+pub struct Cores<'a> {
+    spec: Cow<'a, JobSpec>,
+    parts: Vec<PartSpec>,
 }
 
-/// The same for an MPI job on several such machines; `None` if it does not fit.
-#[must_use]
-pub fn predict_on_nodes(spec: &JobSpec, wants: &NodeWants, known: Option<&Known>) -> Option<Plan> {
-    let gang = plan_gang(spec, wants)?;
-    let nodes = gang.iter().map(|member| member.placement.node).collect();
-    Some(Plan { nodes, ..predict_with(spec, Some(&gang), None, known) })
-}
-
-fn predict_with(
-    spec: &JobSpec,
-    gang: Option<&[Member]>,
-    better_split: Option<u32>,
-    known: Option<&Known>,
-) -> Plan {
-    let time = |need: Need| need.cells.div_ceil(u64::from(need.cores.max(1)));
-    let mut plan = plan_in_cells(spec, better_split, play(spec, gang, Places::default(), time));
-    if let Some(known) = known {
-        let model = &known.model;
-        let mut timed = play(spec, gang, std::mem::take(&mut plan.places), |need| subtask_ns(model, need));
-        let subtask_ns: Vec<u64> = spec.needs.iter().map(|need| subtask_ns(model, *need)).collect();
-        let core_ns =
-            subtask_ns.iter().zip(&spec.needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
-        plan.seats = std::mem::take(&mut timed.seated);
-        plan.places = timed.places;
-        plan.forecast = Some(Forecast {
-            makespan_ns: timed.last_end,
-            core_ns: core_ns.fold(0, u64::saturating_add),
-            subtask_ns,
-            known: known.clone(),
-        });
+impl<'a> Cores<'a> {
+    #[must_use]
+    pub fn here(spec: &'a JobSpec) -> Self {
+        Self { spec: Cow::Borrowed(spec), parts: Vec::new() }
     }
-    plan
+
+    /// `nodes`: those with the most cores first. Their CPU numbers and devices are not known here.
+    #[must_use]
+    pub fn of_cluster(record: &JobRecord, nodes: &[NodeRow], wants: &NodeWants) -> Self {
+        let mut spec = super::cluster::spec(record);
+        (spec.options.bind, spec.options.resources) = (Some(Bind::None), Counts::NONE);
+        let is_on_one = spec.is_gang() && !spec.may_spread();
+        let nodes = &nodes[..nodes.len().min(if is_on_one { 1 } else { spec.options.ranks as usize })];
+        let cores: Vec<u32> = nodes.iter().map(|node| node.cores.max(1)).collect();
+        let mut ranks_max = vec![(wants.ranks_per_node > 0).then_some(wants.ranks_per_node); nodes.len()];
+        if spec.options.oversubscribe {
+            let wanted = u64::from(spec.options.ranks) * u64::from(Most::of(&spec.needs).cores);
+            let all = cores.iter().copied().map(u64::from).sum::<u64>().max(1);
+            spec.ranks_per_core = u32::try_from(wanted.div_ceil(all)).unwrap_or(u32::MAX);
+        }
+        if let Some(spread) =
+            Some(&spec).filter(|spec| spec.may_spread() && wants.nodes_min > 1).and_then(gang_spread)
+        {
+            let spread = Spread { sharers: spec.ranks_per_core.saturating_sub(1), ..spread };
+            ranks_max = spread.over(&cores, wants).0.into_iter().map(Some).collect();
+        }
+        let part = |((number, node), ranks_max): ((u32, &NodeRow), Option<u32>)| {
+            let cores = node.cores.max(1);
+            let mut topology = Topology { host: node.name.clone(), ..Topology::uniform(cores, cores, cores) };
+            topology.numa[0].memory_bytes = node.memory_bytes;
+            PartSpec { part: number + 1, node: number, ranks_max, ..PartSpec::machine(&topology, None) }
+        };
+        Self { parts: (0..).zip(nodes).zip(ranks_max).map(part).collect(), spec: Cow::Owned(spec) }
+    }
+
+    #[must_use]
+    pub fn spec(&self) -> &JobSpec {
+        &self.spec
+    }
+
+    /// The hardware that measured times are stored for. A cluster's nodes have other names in each allocation.
+    #[must_use]
+    pub fn shape(&self) -> Cow<'_, Topology> {
+        match self.parts.first() {
+            Some(part) => Cow::Owned(Topology { host: "cluster".to_owned(), ..part.topology.clone() }),
+            None => Cow::Borrowed(&self.spec.topology),
+        }
+    }
+
+    fn count(&self) -> u32 {
+        let topologies = self.parts.iter().map(|part| &part.topology).chain([&self.spec.topology]);
+        topologies.fold(0, |sum, topology| sum.saturating_add(topology.cores.len() as u32))
+    }
+
+    fn seats(&self) -> Seats {
+        let mut seats = Seats::new(&self.spec);
+        self.parts.iter().for_each(|part| seats.join(part));
+        seats
+    }
+
+    /// How many subtasks can run at once, if each needs the most cores of any and the mean memory.
+    #[must_use]
+    pub fn slots(&self) -> u32 {
+        let live = || self.spec.needs.iter().filter(|need| need.cells > 0);
+        let cores = live().map(|need| need.cores.max(1)).max().unwrap_or(1);
+        let memory: u128 = live().map(|need| u128::from(need.mem_bytes)).sum();
+        let mem_bytes = u64::try_from(memory / live().count().max(1) as u128).unwrap_or(u64::MAX);
+        self.seats().slots(Need { cells: 1, cores, mem_bytes }).max(1)
+    }
+
+    /// Simulates the job in predicted time: in cells, and with the times of earlier runs.
+    #[must_use]
+    pub fn predict(&self, better_split: Option<u32>, known: Option<&Known>) -> Plan {
+        let gang = self.spec.is_gang().then(|| gang_members(&self.spec, &self.parts)).flatten();
+        self.predict_with(gang.as_deref(), better_split, known)
+    }
+
+    fn predict_with(
+        &self,
+        gang: Option<&[Member]>,
+        better_split: Option<u32>,
+        known: Option<&Known>,
+    ) -> Plan {
+        let time = |need: Need| need.cells.div_ceil(u64::from(need.cores.max(1)));
+        let mut plan = plan_in_cells(self, better_split, play(self, gang, Places::default(), time));
+        if let Some(known) = known {
+            let (model, needs) = (&known.model, &self.spec.needs);
+            let timed = play(self, gang, std::mem::take(&mut plan.places), |need| subtask_ns(model, need));
+            let subtask_ns: Vec<u64> = needs.iter().map(|need| subtask_ns(model, *need)).collect();
+            let core_ns = subtask_ns.iter().zip(needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
+            (plan.seats, plan.places) = (timed.seated, timed.places);
+            plan.forecast = Some(Forecast {
+                makespan_ns: timed.last_end,
+                core_ns: core_ns.fold(0, u64::saturating_add),
+                subtask_ns,
+                known: known.clone(),
+            });
+        }
+        plan
+    }
+
+    /// Predicted time left, in ns, without a simulation: the mean load, but at least the longest subtask. For
+    /// jobs whose plan is not shown.
+    fn predict_roughly(&self, left: impl Iterator<Item = SubtaskId>, known: &Known) -> Option<u64> {
+        let needs =
+            left.filter_map(|subtask| self.spec.needs.get(subtask.index())).filter(|need| need.cells > 0);
+        known.model.predict_end_ns(needs.map(|need| need.cells / u64::from(need.cores.max(1))), self.slots())
+    }
 }
 
-/// Predicted time left, in ns, without a simulation: the mean load, but at least the longest subtask. For
-/// jobs whose plan is not shown.
+/// The plan of an MPI job on several machines like the spec's; `None` if it does not fit.
 #[must_use]
-pub fn predict_roughly(spec: &JobSpec, left: impl Iterator<Item = SubtaskId>, known: &Known) -> Option<u64> {
-    let needs = left.filter_map(|subtask| spec.needs.get(subtask.index())).filter(|need| need.cells > 0);
-    let cells = needs.map(|need| need.cells / u64::from(need.cores.max(1)));
-    known.model.predict_end_ns(cells, slots(spec))
+pub fn predict_on_copies(spec: &JobSpec, wants: &NodeWants, known: Option<&Known>) -> Option<Plan> {
+    Some(Cores::here(spec).predict_with(Some(&plan_gang(spec, wants)?), None, known))
+}
+
+impl Outlook {
+    pub(super) fn of_new(draft: &Draft, cores: &Cores<'_>, view: &View, at: &Surroundings) -> Self {
+        if cores.count() == 0 {
+            return Self::default();
+        }
+        let learning = Learning::look(&draft.record, &cores.shape(), at);
+        let (known, is_shown) = (learning.known.as_ref(), view.json.is_some() || draft.job.work.has_costs());
+        let plan = is_shown.then(|| cores.predict(draft.better_split, known));
+        let all = (0..draft.record.subtasks.len()).map(SubtaskId);
+        let predicted_ns = match plan.as_ref().and_then(|plan| plan.forecast.as_ref()) {
+            Some(forecast) => Some(forecast.makespan_ns),
+            None => known.and_then(|known| cores.predict_roughly(all, known)),
+        };
+        Self { plan, learning: Some(learning), predicted_ns }
+    }
+
+    /// For the subtasks that are unfinished in this state.
+    pub(super) fn of_rest(record: &JobRecord, state: &Durable, cores: &Cores<'_>, at: &Surroundings) -> Self {
+        let learning = Learning::look(record, &cores.shape(), at);
+        let left = (0..).map(SubtaskId).zip(&state.entries).filter(|(_, entry)| entry.is_unfinished());
+        let left = left.map(|(id, _)| id);
+        let predicted_ns = learning.known.as_ref().and_then(|known| cores.predict_roughly(left, known));
+        Self { plan: None, learning: Some(learning), predicted_ns }
+    }
 }
 
 fn subtask_ns(model: &CostModel, need: Need) -> u64 {
@@ -158,9 +271,10 @@ fn subtask_ns(model: &CostModel, need: Need) -> u64 {
     }
 }
 
-fn play(spec: &JobSpec, gang: Option<&[Member]>, places: Places, time: impl Fn(Need) -> u64) -> Play {
+fn play(cores: &Cores<'_>, gang: Option<&[Member]>, places: Places, time: impl Fn(Need) -> u64) -> Play {
+    let spec = cores.spec();
     let order = order(spec.needs.iter().map(|need| (need.cells, need.cores)));
-    let mut play = Play::new(spec, places);
+    let mut play = Play::new(cores, places);
     match gang {
         Some(members) => {
             members.iter().cloned().for_each(|member| play.start_member(member, &spec.needs, &time))
@@ -170,18 +284,17 @@ fn play(spec: &JobSpec, gang: Option<&[Member]>, places: Places, time: impl Fn(N
     play
 }
 
-fn plan_in_cells(spec: &JobSpec, better_split: Option<u32>, play: Play) -> Plan {
-    let makespan = play.last_end;
+fn plan_in_cells(cores: &Cores<'_>, better_split: Option<u32>, play: Play) -> Plan {
+    let (spec, makespan) = (cores.spec(), play.last_end);
     let cells_total: u64 = spec.needs.iter().map(|need| need.cells).sum();
     let real = || spec.needs.iter().map(|need| need.cells).filter(|cells| *cells > 0);
     let mean = cells_total as f64 / real().count().max(1) as f64;
     let dearest = real().max().unwrap_or(0) as f64;
-    let cores = spec.topology.cores.len() as u32;
     let used = play.most_ranked_cores;
     Plan {
-        cores,
+        cores: cores.count(),
         lanes: spec.options.ranks,
-        slots: slots(spec).max(play.most_ranks),
+        slots: cores.slots().max(play.most_ranks),
         cells_total,
         balance: if mean > 0.0 { dearest / mean } else { 1.0 },
         makespan,
@@ -195,18 +308,13 @@ fn plan_in_cells(spec: &JobSpec, better_split: Option<u32>, play: Play) -> Plan 
         seats: play.seated,
         starts: play.starts,
         places: play.places,
-        nodes: Vec::new(),
+        host: match &cores.parts[..] {
+            [] => spec.topology.host.clone(),
+            [only] => only.topology.host.clone(),
+            parts => format!("{} nodes", parts.len()),
+        },
+        nodes: cores.parts.iter().map(|part| part.topology.clone()).collect(),
     }
-}
-
-/// How many subtasks can run at once, if each needs the most cores of any and the mean memory.
-#[must_use]
-pub fn slots(spec: &JobSpec) -> u32 {
-    let live = || spec.needs.iter().filter(|need| need.cells > 0);
-    let cores = live().map(|need| need.cores.max(1)).max().unwrap_or(1);
-    let memory: u128 = live().map(|need| u128::from(need.mem_bytes)).sum();
-    let mem_bytes = u64::try_from(memory / live().count().max(1) as u128).unwrap_or(u64::MAX);
-    Seats::new(spec).slots(Need { cells: 1, cores, mem_bytes }).max(1)
 }
 
 struct Play {
@@ -227,9 +335,10 @@ struct Play {
 }
 
 impl Play {
-    fn new(spec: &JobSpec, places: Places) -> Self {
+    fn new(cores: &Cores<'_>, places: Places) -> Self {
+        let spec = cores.spec();
         Self {
-            seats: Seats::new(spec),
+            seats: cores.seats(),
             running: BTreeMap::new(),
             places,
             seated: vec![None; spec.needs.len()],
@@ -271,7 +380,7 @@ impl Play {
         self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));
         self.most_ranks += 1;
         self.most_ranked_cores += member.placement.cores.len() as u64;
-        let place = self.places.id((member.placement.cores, member.placement.cpus));
+        let place = self.places.id((member.placement.cores, member.placement.cpus, member.placement.node));
         for subtask in member.subtasks {
             self.seated[subtask.index()] = Some((member.rank.0, place));
             self.starts.push((subtask, place));
@@ -283,7 +392,8 @@ impl Play {
         self.last_end = self.last_end.max(end);
         self.ranked_cores += seat.placement.cores.len() as u64;
         self.most_ranked_cores = self.most_ranked_cores.max(self.ranked_cores);
-        let place = self.places.id((seat.placement.cores.clone(), seat.placement.cpus.clone()));
+        let place =
+            self.places.id((seat.placement.cores.clone(), seat.placement.cpus.clone(), seat.placement.node));
         self.seated[seat.subtask.index()] = Some((seat.rank.0, place));
         self.starts.push((seat.subtask, place));
         self.running.insert((end, seat.subtask.0), seat);
@@ -302,8 +412,10 @@ impl Play {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_model::Topology;
-    use dcsched_core::place::Bind;
+
+    fn predict(spec: &JobSpec, better_split: Option<u32>, known: Option<&Known>) -> Plan {
+        Cores::here(spec).predict(better_split, known)
+    }
 
     fn spec(cells: &[u64], ranks: u32, cores: u32) -> JobSpec {
         let needs = cells.iter().map(|cells| Need { cells: *cells, cores: 1, mem_bytes: 0 }).collect();
@@ -345,7 +457,7 @@ mod tests {
         let ranks: Vec<_> = plan.seats.iter().map(|seat| seat.as_ref().map(|(rank, _)| *rank)).collect();
         assert_eq!(ranks, [Some(0), Some(0), None, Some(1), Some(1)]);
         assert_eq!(plan.better_split, Some(7));
-        let starts: Vec<_> = plan.starts().map(|(subtask, cores)| (subtask.0, cores[0])).collect();
+        let starts: Vec<_> = plan.starts().map(|(subtask, _, cores)| (subtask.0, cores[0])).collect();
         assert_eq!(starts, [(1, 0), (3, 1), (4, 1), (0, 0)], "the longest first");
     }
 
@@ -376,7 +488,7 @@ mod tests {
         near(forecast.subtask_ns[0], 1_020_000);
         assert_eq!(forecast.subtask_ns[4], 0);
         let left = (0..5).map(SubtaskId);
-        let roughly = predict_roughly(&spec, left, &known(1_000_000, 10)).unwrap();
+        let roughly = Cores::here(&spec).predict_roughly(left, &known(1_000_000, 10)).unwrap();
         near(roughly, (4 * 1_000_000 + 4000 * 10) / 2);
     }
 }

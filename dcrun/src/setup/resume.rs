@@ -1,46 +1,56 @@
 //! Resumes a job: finds and locks it, compares it with what it was, and cleans up after its last run.
 
-use super::learned::Learning;
 use super::machine::Machine;
-use super::plan::predict_roughly;
+use super::plan::Cores;
 use super::{
-    Ready, SetupError, Surroundings, claim, fit, inputs, kernel, merge_target, mpi, stdin, user, work,
+    Home, Outlook, Prepared, Ready, SetupError, Surroundings, broadcast, claim, fit, inputs, kernel,
+    merge_target, mpi, stdin, work,
 };
-use crate::report::Account;
 use crate::request::{RequestError, Verbosity, View, check_merges, check_warning};
 use crate::signals::let_end;
-use dc_model::SubtaskId;
+use dc_client::report::Account;
+use dc_client::user_name;
 use dc_model::domain::{Meaning, Selection};
-use dc_model::job::{DomainKind, JobRecord, MergeTarget, Source};
+use dc_model::job::{DomainKind, JobRecord, MergeTarget};
 use dc_model::wire::Hello;
 use dc_spool::domain_file::DomainFile;
 use dc_spool::journal::Replay;
 use dc_spool::spool::{Resumed, Spool, SpoolError};
-use dcd::starter::compat::ASKED as COMPAT_ENV;
-use dcsched_core::job::{Job, JobPhase, JobSpec};
+use dcsched_core::job::{Durable, Job, JobPhase, JobSpec};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What was found to resume.
 #[derive(Debug)]
-pub enum Resumption {
-    Ready(Box<Ready>),
+pub enum Resumption<T> {
+    Ready(T),
     Succeeded { name: String },
 }
 
-/// Resumes a job.
+/// What the command line of a resume says about the job.
+#[derive(Clone, Copy, Debug)]
+pub struct Changes<'a> {
+    /// Whether a changed kernel or domain is taken.
+    pub force: bool,
+    /// New merge targets, if any are given.
+    pub merges: &'a [MergeTarget],
+    /// The files of `--bcast`.
+    pub files: &'a [PathBuf],
+}
+
+/// Resumes a job on this machine.
 ///
 /// # Errors
 /// When it cannot be resumed; it is left unchanged then.
 pub fn resume(
     directory: &Path,
-    force: bool,
-    merges: &[MergeTarget],
+    changes: Changes<'_>,
     view: &mut View,
     at: &Surroundings,
     machine: &mut Machine,
-) -> Result<Resumption, SetupError> {
-    let Resumed { spool, job: mut record, replay } = find(directory, merges, view, at)?;
+) -> Result<Resumption<Ready>, SetupError> {
+    let Resumed { spool, job: record, replay } = find(directory, changes.merges, view, at)?;
     let mut spec = JobSpec::of(&record, machine.topology()?);
     fit::fit(&mut spec, &record, machine.is_here())?;
     let inventory = fit::inventory(&record)?;
@@ -48,54 +58,27 @@ pub fn resume(
     let claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
     let job = replayed(spec, &record, &replay, &spool)?;
     // Results that were kept can be merged later.
-    if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && merges.is_empty() {
+    if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && changes.merges.is_empty() {
         return Ok(Resumption::Succeeded { name: record.name });
     }
-    let Again { launcher, domain, input } = again(&mut record, force, view, at)?;
-    if launcher.is_some() {
+    broadcast::copies(spool.dir(), &record, changes.files)?;
+    let (account, cores) = (super::past::account(&record, &replay), Cores::here(job.spec()));
+    let prepared = prepare_again(record, account, (job.durable(), &cores), changes.force, view, at)?;
+    let record = &prepared.record;
+    if job.spec().is_gang() {
         mpi::check_gang(job.spec())?;
     }
-    let stdin_kept_bytes = stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?;
-    let stdin_missed = stdin::is_missed(&record, &input);
     // Ranks of a killed run may still be dying, or have escaped their starter's end.
     dc_host::sweep::sweep_job(record.uuid)
         .map_err(SetupError::system("kill the processes left by the job's last run"))?;
     let crew = machine.crew(record.options.ranks, record.uuid)?;
     let writer = spool.next_epoch(&replay)?;
-    let inputs = inputs(&record, view, launcher.as_ref(), input);
-    let mut hello = Hello::of(&record, spool.path(), &inputs);
-    hello.host = inventory.host;
+    let mut hello = Hello::of(record, spool.path(), &prepared.inputs);
+    (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::directory(spool.dir(), record));
     // If they equal the present limits, the starter has them already.
     hello.limits = record.limits.clone().filter(|limits| *limits != at.limits);
-    let mut account = Account::new(&record.subtasks);
-    record.current(&replay.records).for_each(|record| account.on_record(&record));
-    let learning = Learning::look(&record, &machine.topology()?, at);
-    let left = job.durable().entries.iter().enumerate().filter(|(_, entry)| entry.is_unfinished());
-    let left = left.map(|(id, _)| SubtaskId(id as u32));
-    let predicted_ns = learning.known.as_ref().and_then(|known| predict_roughly(job.spec(), left, known));
-    let job = job.learned(learning.seed());
-    let has_costs = record.domain.is_some() || record.subtasks.iter().any(|subtask| subtask.cells != 1);
-    Ok(Resumption::Ready(Box::new(Ready {
-        record,
-        job,
-        spool,
-        writer,
-        crew,
-        hello,
-        domain,
-        plan: None,
-        has_costs,
-        learning,
-        predicted_ns,
-        account,
-        named_spool: true,
-        stdin_kept_bytes,
-        stdin_missed,
-        claimed,
-        launcher: inputs.launcher,
-        mpi_warning: None,
-        openmp: None,
-    })))
+    let (job, home) = (job.learned(prepared.outlook.seed()), Home { spool, writer });
+    Ok(Resumption::Ready(Ready { prepared, job, home, crew, hello, named_spool: true, claimed }))
 }
 
 /// Finds and locks the job, with the options of this run.
@@ -164,26 +147,35 @@ pub(super) fn replayed(
         .map_err(|error| SetupError::Replay { dir: spool.path().to_owned(), error })
 }
 
-/// What a job needs of the host again.
-pub(super) struct Again {
-    pub launcher: Option<mpi::Launcher>,
-    pub domain: Option<DomainFile>,
-    pub input: Source,
-}
-
-/// Checks that targets, kernel and domain are as they were.
-pub(super) fn again(
-    record: &mut JobRecord,
+/// Prepares the next run of a job in this state, on these cores. Checks that targets, kernel and domain are as they were.
+pub(super) fn prepare_again(
+    mut record: JobRecord,
+    account: Account,
+    (state, cores): (&Durable, &Cores<'_>),
     force: bool,
     view: &View,
     at: &Surroundings,
-) -> Result<Again, SetupError> {
-    merge_target::check_again(&record.options.merges, &merge_target::used_again(record, view, &at.cwd))?;
-    let_end(|| check_kernel(record, force))?;
-    let program = &record.kernel.path;
-    let launcher = record.options.mpi.map(|family| mpi::again(family, program, at)).transpose()?;
-    let domain = let_end(|| check_domain(record, force))?;
-    Ok(Again { launcher, domain, input: stdin::source(record, true)? })
+) -> Result<Prepared, SetupError> {
+    merge_target::check_again(&record.options.merges, &merge_target::used_again(&record, view, &at.cwd))?;
+    let_end(|| check_kernel(&mut record, force))?;
+    let launcher =
+        record.options.mpi.map(|family| mpi::again(family, &record.kernel.path, at)).transpose()?;
+    let domain = let_end(|| check_domain(&record, force))?;
+    let input = stdin::source(&record, true)?;
+    Ok(Prepared {
+        inputs: inputs(&record, view, launcher.as_ref(), input),
+        outlook: Outlook::of_rest(&record, state, cores, at),
+        has_costs: has_costs(&record),
+        stdin_kept_bytes: stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?,
+        warnings: Vec::new(),
+        record,
+        domain,
+        account,
+    })
+}
+
+pub(super) fn has_costs(record: &JobRecord) -> bool {
+    record.domain.is_some() || record.subtasks.iter().any(|subtask| subtask.cells != 1)
 }
 
 /// The merge targets, if new ones are given.
@@ -209,7 +201,7 @@ fn check_owner(directory: &Path) -> Result<(), SetupError> {
         // A missing or unreadable directory is reported when it is read.
         let owner = std::fs::metadata(&path).map_or(me.as_raw(), |meta| meta.uid());
         if owner != me.as_raw() {
-            return Err(SetupError::NotOwner { dir: directory.to_owned(), owner: user(owner.into()) });
+            return Err(SetupError::NotOwner { dir: directory.to_owned(), owner: user_name(owner.into()) });
         }
     }
     Ok(())
@@ -224,11 +216,6 @@ pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), Se
         }
     }
     Ok(())
-}
-
-/// The domain of a job that was submitted before, as it was then.
-pub fn domain_again(record: &JobRecord) -> Result<Option<DomainFile>, SetupError> {
-    check_domain(record, false)
 }
 
 /// Reads the domain again, if results are merged onto its grid. Even by force its shape must not change.
@@ -269,10 +256,14 @@ const OF_A_BATCH_JOB: [&str; 7] = [
 fn renew(env: &mut Vec<Vec<u8>>, continues: bool, at: &Surroundings) {
     let begins = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {
-        true => !begins(var, &["PWD=", COMPAT_ENV]),
+        true => !begins(var, &["PWD="]),
         false => begins(var, &OF_A_BATCH_JOB),
     };
     env.retain(|var| !is_new(var));
-    let vars = super::environment::strip(at.vars.iter().cloned()).vars;
-    env.extend(vars.iter().map(|(name, value)| super::new::var(name, value)).filter(|var| is_new(var)));
+    let vars = dc_client::environment::strip(at.vars.iter().cloned()).vars;
+    env.extend(
+        vars.iter()
+            .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat())
+            .filter(|var| is_new(var)),
+    );
 }

@@ -7,9 +7,9 @@ use dc_model::job::{Found, InputFrom, JobRecord};
 use dc_model::pattern::{Names, Pattern};
 use dc_model::{SubtaskId, size};
 use nix::sys::stat::{SFlag, fstat};
-use nix::unistd::{Whence, isatty, lseek};
+use nix::unistd::{Whence, dup2_stdin, isatty, lseek};
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -112,6 +112,20 @@ pub fn source(record: &JobRecord, resumed: bool) -> Result<Source, SetupError> {
             None => Source::Null,
         }),
     }
+}
+
+/// The same for ranks on other hosts, which cannot open a file of this one: dcrun reads it as its own standard input.
+pub fn relayed(source: Source) -> Result<Source, SetupError> {
+    let Source::At { path, offset, only } = source else { return Ok(source) };
+    let path = Path::new(std::ffi::OsStr::from_bytes(&path));
+    if !path.starts_with("/proc") {
+        let opened = File::open(path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(offset))?;
+            Ok(dup2_stdin(file)?)
+        });
+        opened.map_err(|source| SetupError::Read { path: path.to_owned(), source })?;
+    }
+    Ok(Source::Relay { only })
 }
 
 /// The standard input of the resume, in the place of a pipe that is gone.

@@ -2,7 +2,8 @@
 
 use crate::events::{self, Event};
 use crate::history::Past;
-use dc_client::tools::{Column, Now, draw};
+use crate::tools::{Column, Now, draw};
+use dc_client::report::Standing;
 use dc_model::shell::quoted;
 
 /// How far a job got, and its word.
@@ -10,8 +11,21 @@ fn state(past: &Past) -> &'static str {
     past.standing.map_or("unknown", |standing| standing.state.word())
 }
 
+/// The progress of a cluster's job is logged at its end only.
+fn counts(past: &Past) -> Option<Standing> {
+    past.standing.filter(|_| past.id.is_none() || past.ended_unix_s.is_some())
+}
+
 fn done(past: &Past) -> String {
-    past.standing.map(|standing| format!("{}/{}", standing.done, standing.total)).unwrap_or_default()
+    counts(past).map(|standing| format!("{}/{}", standing.done, standing.total)).unwrap_or_default()
+}
+
+fn files(past: &Past) -> String {
+    match past.id {
+        Some(id) => format!("job {id}"),
+        None if past.has_files => quoted(&past.spool),
+        None => String::new(),
+    }
 }
 
 /// A row: a job, and when its last run began.
@@ -24,7 +38,7 @@ pub fn table(jobs: &[Past], now: &Now) -> String {
         Column::number("done", |row| done(row.0)),
         Column::word("began", |row| row.1.clone()),
         Column::word("directory", |row| quoted(&row.0.cwd)),
-        Column::word("files", |row| if row.0.has_files { quoted(&row.0.spool) } else { String::new() }),
+        Column::word("files", |row| files(row.0)),
         Column::word("command", |row| row.0.command.clone()),
     ];
     let rows: Vec<Row<'_>> = jobs.iter().map(|past| (past, now.clock_at(past.began_unix_s))).collect();
@@ -38,13 +52,14 @@ pub fn events(jobs: &[Past]) -> Vec<u8> {
         let event = Event::Past {
             uuid: &past.uuid,
             state: state(past),
-            done: past.standing.map(|standing| standing.done),
-            subtasks_total: past.standing.map(|standing| standing.total),
+            done: counts(past).map(|standing| standing.done),
+            subtasks_total: counts(past).map(|standing| standing.total),
             began_unix_s: past.began_unix_s,
             ended_unix_s: past.ended_unix_s,
             directory: &past.cwd.to_string_lossy(),
             spool: spool.as_deref(),
             command: &past.command,
+            id: past.id,
         };
         events::line(&event, None)
     };

@@ -9,7 +9,7 @@ use crate::setup::plan::{Forecast, Plan};
 use dc_host::topology::Found;
 use dc_model::Bind;
 use dc_model::job::JobRecord;
-use dc_model::{CpuSet, Subtask, SubtaskId, args};
+use dc_model::{CpuSet, Subtask, SubtaskId, Topology, args};
 use dc_spool::files::shown;
 use std::io::{self, Write};
 
@@ -21,14 +21,14 @@ pub fn page(
     canvas: Canvas,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let topology = &found.topology;
+    let cpus =
+        if plan.nodes.is_empty() { format!(" (CPUs {})", found.topology.cpus()) } else { String::new() };
     writeln!(
         out,
-        "job {} on {}: {} allowed (CPUs {}), {}, {} at a time",
+        "job {} on {}: {} allowed{cpus}, {}, {} at a time",
         record.name,
-        topology.host.escape_debug(),
+        plan.host.escape_debug(),
         counted(u64::from(plan.cores), "core", "cores"),
-        topology.cpus(),
         counted(u64::from(plan.lanes), "rank", "ranks"),
         plan.slots
     )?;
@@ -46,7 +46,8 @@ pub fn page(
         writeln!(out, "{}", in_time(forecast))?;
     }
     let is_bound = record.options.bind != Some(Bind::None);
-    let nodes = plan.node_count();
+    let nodes = if plan.nodes.is_empty() { plan.node_count() } else { 0 };
+    cluster_lines(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     for node in 0..nodes {
         writeln!(out)?;
         let packages = packages(record, plan, node, found);
@@ -63,7 +64,7 @@ pub fn page(
         "cells",
         plan.forecast.as_ref().map_or(String::new(), |_| format!("  {:>9}", "seconds")),
         "rank",
-        "cpus",
+        if plan.nodes.is_empty() { "cpus" } else { "node" },
         "block"
     )?;
     for (id, (subtask, seat)) in record.subtasks.iter().zip(plan.seats()).enumerate() {
@@ -71,14 +72,42 @@ pub fn page(
             Some((rank, cpus)) => (rank.to_string(), shown_cpus(cpus)),
             None => ("-".to_owned(), "-".to_owned()),
         };
-        let cpus =
-            plan.node_of(SubtaskId(id as u32)).map_or_else(String::new, |node| format!("{node}:")) + &cpus;
+        let cpus = match (plan.node_name(SubtaskId(id as u32)), plan.node_of(SubtaskId(id as u32))) {
+            (Some(name), _) => name.escape_debug().to_string(),
+            (None, Some(node)) if nodes > 1 => format!("{node}:{cpus}"),
+            _ => cpus,
+        };
         let block = subtask.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
         let name = subtask.shown(SubtaskId(id as u32));
         let seconds = predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", seconds(ns)));
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
     Ok(())
+}
+
+/// The load of each node of a cluster, after an empty line.
+fn cluster_lines(record: &JobRecord, plan: &Plan) -> Vec<String> {
+    let mut loads = vec![(0, 0); plan.nodes.len()];
+    for (id, subtask) in (0..).map(SubtaskId).zip(record.subtasks.iter()) {
+        if let Some((subtasks, cells)) = plan.node_of(id).and_then(|node| loads.get_mut(node as usize)) {
+            (*subtasks, *cells) = (*subtasks + 1, *cells + subtask.cells);
+        }
+    }
+    let line = |(node, (subtasks, cells)): (&Topology, (u64, u64))| {
+        format!(
+            "node {}: {}, {}, {}",
+            node.host.escape_debug(),
+            counted(node.cores.len() as u64, "core", "cores"),
+            counted(subtasks, "subtask", "subtasks"),
+            counted(cells, "cell", "cells")
+        )
+    };
+    plan.nodes
+        .first()
+        .map(|_| String::new())
+        .into_iter()
+        .chain(plan.nodes.iter().zip(loads).map(line))
+        .collect()
 }
 
 /// The programs of an MPI job with several, and the ranks that run each.
@@ -97,14 +126,10 @@ fn programs(record: &JobRecord) -> Vec<(String, String)> {
 }
 
 /// The plan as objects: one for the whole, then one for each subtask.
-pub fn all_events<'a>(
-    record: &'a JobRecord,
-    plan: &'a Plan,
-    host: &'a str,
-) -> impl Iterator<Item = Event<'a>> {
+pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<Item = Event<'a>> {
     let head = Event::Plan {
         name: &record.name,
-        host,
+        host: &plan.host,
         cores: plan.cores,
         lanes: plan.lanes,
         slots: plan.slots,
@@ -132,6 +157,7 @@ pub fn all_events<'a>(
             rank,
             cpus,
             predicted_ns: predicted_ns(plan, id),
+            node: plan.node_name(SubtaskId(id as u32)),
         }
     });
     std::iter::once(head).chain(subtasks)
@@ -139,10 +165,21 @@ pub fn all_events<'a>(
 
 /// The plan's events as lines without times: the machine follows the plan.
 pub fn events(record: &JobRecord, plan: &Plan, found: &Found, out: &mut dyn Write) -> io::Result<()> {
-    let nodes: Vec<_> = (0..plan.node_count()).map(|node| packages(record, plan, node, found)).collect();
-    let mut all = all_events(record, plan, &found.topology.host);
-    let head = all.next().into_iter().chain(nodes.iter().map(|packages| map::event(found, packages)));
-    head.chain(all).try_for_each(|event| out.write_all(&events::line(&event, None)))
+    let mut all = all_events(record, plan);
+    all.next().into_iter().try_for_each(|event| out.write_all(&events::line(&event, None)))?;
+    for node in 0..plan.node_count().max(plan.nodes.len() as u32) {
+        let of_cluster = plan.nodes.get(node as usize).map(cluster_node);
+        let found = of_cluster.as_ref().unwrap_or(found);
+        out.write_all(&events::line(&map::event(found, &packages(record, plan, node, found)), None))?;
+    }
+    all.try_for_each(|event| out.write_all(&events::line(&event, None)))
+}
+
+/// A cluster's node, whose CPU numbers are not known.
+fn cluster_node(node: &Topology) -> Found {
+    let mut topology = node.clone();
+    topology.cores.iter_mut().for_each(|core| core.cpus = CpuSet::new());
+    Found { topology, described_by: None, cache: None, memory_only: Vec::new(), left_out: CpuSet::new() }
 }
 
 fn packages<'a>(record: &JobRecord, plan: &Plan, node: u32, found: &'a Found) -> Vec<map::Package<'a>> {

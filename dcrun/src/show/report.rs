@@ -1,17 +1,34 @@
 //! A report, as lines and as an object.
 
-use super::amount::{count, measured, plural};
+use super::amount::{count, counted, measured, plural};
 use crate::events::{Event, SlowestObject};
-use crate::report::{Place, Report, Resized, Slowest, Standing, State, Why};
+use dc_client::report::{Place, Report, Resized, Slowest, Standing, State, Why};
 use dc_model::job::Subtasks;
+use dc_model::size;
 
 /// The lines; `host` names a cluster's node.
 #[must_use]
 pub fn lines(subtasks: &Subtasks, report: &Report, host: &dyn Fn(u32) -> String) -> Vec<String> {
     let mut lines = vec![first(report), second(report)];
     lines.extend(report.slowest.as_ref().map(|slowest| of_slowest(subtasks, slowest, host)));
-    lines.extend(report.resized.lines());
+    lines.extend(resized(&report.resized));
     lines
+}
+
+/// A line about memory and one about time, where they changed.
+pub fn resized(resized: &Resized) -> impl Iterator<Item = String> {
+    let line = |what: &str, raises: u64, most: String, later: Option<String>| {
+        let raised =
+            (raises > 0).then(|| format!("{} got more, up to {most}", counted(raises, "retry", "retries")));
+        let later = later.map(|later| format!("later subtasks got {later}, based on what earlier ones used"));
+        let parts: Vec<String> = raised.into_iter().chain(later).collect();
+        (!parts.is_empty()).then(|| format!("{what}: {}", parts.join("; ")))
+    };
+    let memory =
+        (resized.later_mem_factor > 0.0).then(|| format!("{} times their request", resized.later_mem_factor));
+    let time = (resized.later_time_s > 0).then(|| format!("{} s", resized.later_time_s));
+    let memory = line("memory", resized.mem_raises, size::shown(resized.mem_most_bytes), memory);
+    memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
 }
 
 /// What became of the job.

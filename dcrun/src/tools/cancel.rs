@@ -1,10 +1,10 @@
 //! `dccancel`: stops jobs, or sends their ranks signals.
 
-use super::ask::Asker;
 use super::queue::{state, states};
 use super::{Failed, NOT_ALL, Said, SchedArgs, filter};
-use crate::sched::ClusterError;
 use clap::Parser;
+use dc_client::ClusterError;
+use dc_client::Connection;
 use dc_model::SubtaskId;
 use dc_model::cluster::{Cancelled, FromClient, JobRow};
 use dc_model::job::Array;
@@ -79,8 +79,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
                 .to_owned(),
         ));
     }
-    let mut asker = cli.sched.dial()?;
-    let rows = asker.jobs(numbers.clone(), !numbers.is_empty())?;
+    let mut connection = cli.sched.dial()?;
+    let rows = connection.jobs(numbers.clone(), !numbers.is_empty(), &())?;
     let rows: BTreeMap<u64, JobRow> = rows.into_iter().map(|row| (row.id, row)).collect();
     let is_wanted = |row: &JobRow| {
         users.as_ref().is_none_or(|users| users.contains(&row.uid))
@@ -97,15 +97,15 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             let mut jobs: Vec<u64> = targets.iter().map(|(id, _)| *id).collect();
             jobs.sort_by_key(|id| (rows.get(id).is_some_and(|row| row.cores > 0), std::cmp::Reverse(*id)));
             jobs.dedup();
-            let mut done = cancel(&mut asker, jobs, states.into_iter().flatten().collect(), is_named)?;
-            cancel_tasks(&mut asker, arrays, &mut done)?;
+            let mut done = cancel(&mut connection, jobs, states.into_iter().flatten().collect(), is_named)?;
+            cancel_tasks(&mut connection, arrays, &mut done)?;
             done
         }
         Some(signal) => {
             for (job, tasks) in arrays {
                 targets.extend(tasks.indices().map(|index| (job, Some(SubtaskId(index)))));
             }
-            send(&mut asker, targets, &rows, (signal, !cli.full))?
+            send(&mut connection, targets, &rows, (signal, !cli.full))?
         }
     };
     done.lines.iter().try_for_each(|line| said.line(line))?;
@@ -175,7 +175,7 @@ fn ranges(numbers: &[u64]) -> String {
 
 /// Cancels all in one request, so that no job starts because another has ended.
 fn cancel(
-    asker: &mut Asker,
+    connection: &mut Connection,
     jobs: Vec<u64>,
     states: Vec<String>,
     is_named: bool,
@@ -186,7 +186,7 @@ fn cancel(
     let (mut uid, mut outcomes) = (0, BTreeMap::new());
     for batch in jobs.chunks(BATCH_JOBS) {
         let (by, answers) =
-            asker.cancel(BTreeSet::from_iter(batch).into_iter().copied().collect(), states.clone())?;
+            connection.cancel(BTreeSet::from_iter(batch).into_iter().copied().collect(), states.clone())?;
         uid = by;
         outcomes.extend(answers);
     }
@@ -208,10 +208,14 @@ fn cancel(
     Ok(done)
 }
 
-fn cancel_tasks(asker: &mut Asker, arrays: Vec<(u64, Array)>, done: &mut Done) -> Result<(), Failed> {
+fn cancel_tasks(
+    connection: &mut Connection,
+    arrays: Vec<(u64, Array)>,
+    done: &mut Done,
+) -> Result<(), Failed> {
     for (job, tasks) in arrays {
-        asker.check_release()?;
-        match asker.order(|request| FromClient::CancelTasks { request, job, tasks }) {
+        connection.check_release()?;
+        match connection.order(|request| FromClient::CancelTasks { request, job, tasks }) {
             Err(ClusterError::Refused { text, .. }) => {
                 done.not.entry(Why::Refused(text)).or_default().push(job)
             }
@@ -223,7 +227,7 @@ fn cancel_tasks(asker: &mut Asker, arrays: Vec<(u64, Array)>, done: &mut Done) -
 
 /// Sends a signal to each.
 fn send(
-    asker: &mut Asker,
+    connection: &mut Connection,
     targets: Vec<Target>,
     rows: &BTreeMap<u64, JobRow>,
     (signal, leaders_only): (u8, bool),
@@ -233,7 +237,7 @@ fn send(
         let why = match rows.get(&id) {
             None => Why::Unknown,
             Some(JobRow { status: Some(status), .. }) => Why::Ended(*status),
-            Some(_) => match asker.signal(id, subtask, signal, leaders_only) {
+            Some(_) => match connection.signal(id, subtask, signal, leaders_only) {
                 Ok(text) => {
                     done.lines.push(text);
                     continue;

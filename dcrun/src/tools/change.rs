@@ -46,13 +46,13 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
     if ids.is_empty() {
         return Err(Failed::own("say which jobs: dcqueue lists their numbers"));
     }
-    let mut asker = sched.dial()?;
-    asker.check_release()?;
-    if change.priority.is_some() && asker.version() < dc_model::VERSION_6 {
+    let mut connection = sched.dial()?;
+    connection.check_release()?;
+    if change.priority.is_some() && connection.version() < dc_model::VERSION_6 {
         return Err(Failed::own("priority: the scheduler must be upgraded for it"));
     }
     let change = Box::new(change);
-    let answer = asker.order(|request| FromClient::Change { request, jobs: ids, change });
+    let answer = connection.order(|request| FromClient::Change { request, jobs: ids, change });
     tell(said, answer)
 }
 

@@ -2,8 +2,8 @@
 
 use super::forget::{self, Forget};
 use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, standing};
-use crate::sched::ClusterError;
 use clap::{Parser, Subcommand};
+use dc_client::ClusterError;
 use dc_model::cluster::client::REASON_BYTES_MAX;
 use dc_model::cluster::{FromClient, Hold};
 use std::time::Instant;
@@ -115,12 +115,12 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             tell(said, answer)
         }
         Command::Ping => {
-            let mut asker = cli.sched.dial()?;
+            let mut connection = cli.sched.dial()?;
             let began = Instant::now();
             // No job has this number, which makes the shortest answer.
-            asker.jobs(vec![0], false)?;
+            connection.jobs(vec![0], false, &())?;
             let ms = began.elapsed().as_secs_f64() * 1000.0;
-            said.line(&format!("the scheduler at {} answers after {ms:.2} ms", asker.place()))?;
+            said.line(&format!("the scheduler at {} answers after {ms:.2} ms", connection.place()))?;
             Ok(0)
         }
     }
@@ -145,10 +145,10 @@ fn drain(
 }
 
 fn explain(sched: &SchedArgs, said: &mut Said<'_>, what: Vec<String>) -> Result<u8, Failed> {
-    let mut asker = sched.dial()?;
+    let mut connection = sched.dial()?;
     let mut status = 0;
     for what in what {
-        let answer = asker.order(|request| FromClient::Explain { request, what });
+        let answer = connection.order(|request| FromClient::Explain { request, what });
         status = status.max(tell(said, answer)?);
     }
     Ok(status)

@@ -145,7 +145,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let known = STATES.map(NodeState::word);
     let states = cli.states.as_deref().map(|given| filter::words(given, "node", &known)).transpose()?;
     watch::show(&cli.list, said, |said| {
-        let mut nodes = cli.sched.dial()?.nodes()?;
+        let mut nodes = cli.sched.dial()?.all_nodes(&())?;
         let absent = absent(&wanted, &nodes);
         absent.iter().try_for_each(|name| said.complain(&format!("no node is called {}", shown(name))))?;
         let is_wanted = |node: &NodeRow| {

@@ -1,7 +1,6 @@
 //! The small commands of a cluster: what they share, such as how they begin, end and fail.
 
 pub mod acct;
-mod ask;
 pub mod batch;
 mod begin;
 pub mod cancel;
@@ -26,7 +25,9 @@ pub use times::Now;
 mod watch;
 
 use clap::Parser;
+use dc_client::{Connection, Named, Target};
 use dc_command::{Failed, say};
+use dc_config::Surroundings;
 use dc_model::shown::plain;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
@@ -39,6 +40,31 @@ pub struct SchedArgs {
     /// The scheduler's address, instead of DC_SCHED or dc.toml
     #[arg(long, global = true, value_name = "ADDRESS")]
     sched: Option<String>,
+}
+
+impl SchedArgs {
+    /// The chosen scheduler.
+    fn target(&self) -> Result<Target, Failed> {
+        self.target_in(&Surroundings::of_environment())
+    }
+
+    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
+        let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
+        let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
+        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
+        found.ok_or_else(|| {
+            Failed::own(
+                "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
+                 [scheduler], see dc.toml(5)"
+                    .to_owned(),
+            )
+        })
+    }
+
+    /// Connects to the chosen scheduler.
+    fn dial(&self) -> Result<Connection, Failed> {
+        Ok(Connection::dial(&self.target()?)?)
+    }
 }
 
 /// How a list is shown.

@@ -2,7 +2,7 @@
 
 use super::times::Now;
 use super::{Failed, ListArgs, Said};
-use crate::sched::ClusterError;
+use dc_client::ClusterError;
 use std::error::Error;
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -48,5 +48,5 @@ pub(super) fn show(
 }
 
 fn may_pass(error: &(dyn Error + Send + Sync + 'static)) -> bool {
-    error.downcast_ref::<ClusterError>().is_some_and(ClusterError::may_pass)
+    error.downcast_ref::<ClusterError>().is_some_and(ClusterError::is_transient)
 }

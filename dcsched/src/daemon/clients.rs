@@ -91,6 +91,9 @@ impl Daemon {
             FromClient::ResultsLost { job, subtasks } => {
                 self.on_merge_over(link, party, job, |job| Event::ResultsLost { job, subtasks })?;
             }
+            FromClient::ResultsRefused { job, subtasks } => {
+                self.on_merge_over(link, party, job, |job| Event::ResultsRefused { job, subtasks })?;
+            }
             FromClient::Horizon { job, left_ns } => self.on_horizon(party, job, left_ns)?,
             FromClient::Books { request, query } => self.on_books_query(link, party, request, query),
             FromClient::Cron { request, ask } => self.on_cron(link, party, request, ask)?,

@@ -49,7 +49,12 @@ impl Daemon {
                 let Some(running) = unreported else { return Ok(()) };
                 let reported = self.take_reported();
                 let ran_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since);
-                self.note_used(job, subtask, if self.shares_rank(job, subtask) { 0 } else { ran_ns }, reported)
+                self.note_used(
+                    job,
+                    subtask,
+                    if self.shares_rank(job, subtask) { 0 } else { ran_ns },
+                    reported,
+                )
             }
             Record::Ended { status } => {
                 let Some(state) = self.core.job(job).map(|view| view.end_state(status)) else {

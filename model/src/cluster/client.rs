@@ -44,6 +44,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
     (0x5b, "cancel tasks", 8 << 20),
     (0x5d, "horizon", 64),
+    (0x5f, "results refused", 8 << 20),
 ];
 
 /// The only kind that submit hosts and nodes may send too.
@@ -162,6 +163,11 @@ pub enum FromClient {
     },
     /// Results that the merge needs are on nodes that are lost: these subtasks are to be computed again.
     ResultsLost {
+        job: JobUuid,
+        subtasks: Vec<SubtaskId>,
+    },
+    /// The merge has failed, and refuses these results: a resume is to compute them again. Since version 6.
+    ResultsRefused {
         job: JobUuid,
         subtasks: Vec<SubtaskId>,
     },
@@ -381,6 +387,7 @@ impl FromClient {
             Self::Window { .. } => 0x4b,
             Self::Horizon { .. } => 0x5d,
             Self::ResultsLost { .. } => 0x4c,
+            Self::ResultsRefused { .. } => 0x5f,
             Self::Forget { .. } => 0x4d,
             Self::Cancel { .. } => 0x4e,
             Self::CancelTasks { .. } => 0x5b,
@@ -478,7 +485,7 @@ impl FromClient {
                 w.u64(*request);
                 put_text(w, what);
             }
-            Self::ResultsLost { job, subtasks } => {
+            Self::ResultsLost { job, subtasks } | Self::ResultsRefused { job, subtasks } => {
                 w.raw(&job.0);
                 put_list(w, subtasks, |w, subtask| w.u32(subtask.0));
             }
@@ -550,6 +557,10 @@ impl FromClient {
             0x4b => Self::Window { job: JobUuid(r.array()?), seq: r.u64()? },
             0x5d => Self::Horizon { job: JobUuid(r.array()?), left_ns: r.u64()? },
             0x4c => Self::ResultsLost {
+                job: JobUuid(r.array()?),
+                subtasks: get_list(r, 4, |r| Ok(SubtaskId(r.u32()?)))?,
+            },
+            0x5f => Self::ResultsRefused {
                 job: JobUuid(r.array()?),
                 subtasks: get_list(r, 4, |r| Ok(SubtaskId(r.u32()?)))?,
             },

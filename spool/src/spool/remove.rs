@@ -44,6 +44,7 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
             Some(layout::RESULT) if is_dir => {
                 files(dir, &entry, &mut left, |name| layout::parse_result(name).is_some())?;
             }
+            Some(layout::BCAST) if is_dir => files(dir, &entry, &mut left, |_| true)?,
             Some(layout::DOMAIN) if !is_dir => drop(dir.remove(&entry.name)?),
             _ if !is_dir && (is_tmp(&entry) || layout::parse_journal(&entry.name).is_some()) => {
                 dir.remove(&entry.name)?;
@@ -59,7 +60,9 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
 
 /// Whether an entry may belong to the remains of a job that has no record.
 pub(super) fn is_remains(entry: &Entry) -> bool {
-    [layout::LOCK, layout::CKPT, layout::RESULT, layout::DOMAIN].iter().any(|name| entry.name == *name)
+    [layout::LOCK, layout::CKPT, layout::RESULT, layout::DOMAIN, layout::BCAST]
+        .iter()
+        .any(|name| entry.name == *name)
         || is_tmp(entry)
         || layout::parse_journal(&entry.name).is_some()
 }

@@ -98,7 +98,7 @@ fn what_is_inherited_is_told_to_those_who_ask() {
     ended.says(&[
         "are allowed, by this process's affinity",
         "inside job 4711 of Slurm",
-        "job's: SLURM_PROCID",
+        "the ranks' environment: SLURM_PROCID",
     ]);
 }
 

@@ -121,7 +121,7 @@ impl Blobs {
 }
 
 /// Name of the directory for these files in a job's directory.
-pub(crate) const JOB_FILES: &str = "bcast";
+pub(crate) const JOB_FILES: &str = layout::BCAST;
 
 pub(crate) fn job_files(job: &Dir) -> Result<Dir, FileError> {
     match job.make_subdir(JOB_FILES, layout::DIR_MODE) {

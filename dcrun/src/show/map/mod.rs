@@ -73,7 +73,7 @@ pub fn packages<'a>(
 ) -> Vec<Package<'a>> {
     let topology = &found.topology;
     let mut loads = vec![Load::default(); topology.cores.len()];
-    for (subtask, cores) in plan.starts().filter(|(subtask, _)| plan.node_of(*subtask).unwrap_or(0) == node) {
+    for (subtask, _, cores) in plan.starts().filter(|(_, on, _)| *on == node) {
         let cells = cells_of(subtask);
         let count = cores.len().max(1) as u64;
         for (i, core) in (0..).zip(cores) {

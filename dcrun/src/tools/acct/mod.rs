@@ -87,7 +87,8 @@ pub struct Cli {
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let named = cli.jobs.as_deref().map(named::Named::parse).transpose()?.unwrap_or_default();
     let query = query::of(&cli, &named, &jiff::Zoned::now())?;
-    let dial = || cli.sched.dial().and_then(|mut asker| asker.check_release().map(|()| asker));
+    let dial =
+        || cli.sched.dial().and_then(|mut connection| Ok(connection.check_release().map(|()| connection)?));
     if !cli.by.is_empty() {
         let keys = cli.by.join(",");
         let columns = cli.columns(columns::SUMS, &format!("{keys},{}", columns::USUAL_SUMS))?;

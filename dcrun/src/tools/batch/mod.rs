@@ -12,13 +12,12 @@ mod wait;
 pub(super) use record::login_environment;
 pub(super) use stored::of_script;
 
-use super::ask::check_release;
 use super::{Failed, Said, SchedArgs, begin};
-use crate::sched::{ClusterError, Wire};
 use array::Tasks;
 use clap::Parser;
+use dc_client::{ClusterError, Connection, PATIENCE_BEFORE, Submission};
 use dc_config::Surroundings;
-use dc_model::cluster::{FromClient, Hold, Ticket, Waits, Wants};
+use dc_model::cluster::{Hold, Ticket, Waits, Wants};
 use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
 use dc_spool::files::shown;
 use jiff::Zoned;
@@ -26,14 +25,6 @@ use layout::Layout;
 use options::Options;
 use script::Script;
 use std::ffi::OsString;
-use std::time::Duration;
-
-const SUBMIT: u64 = 2;
-/// How long a submission is repeated whose answer was lost.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the scheduler may be away before that: a restarting one is back by then.
-const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Parser, Debug)]
 #[command(
@@ -99,10 +90,11 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let lists = options.nodelist.iter().chain(&options.exclude);
     let named = super::filter::hosts(lists).unwrap_or_default();
     let target = cli.sched.target_in(&surroundings)?;
-    let (mut wire, nodes) = Wire::until_answered(None, &target, PATIENCE_BEFORE, &(), |wire| {
-        wire.queue_nodes(&ticket, &named, &())
-    })?;
-    check_release(&mut wire)?;
+    let (mut connection, nodes) =
+        Connection::until_answered(None, &target, PATIENCE_BEFORE, &(), |connection| {
+            connection.queue_nodes(&ticket, &named, &())
+        })?;
+    connection.check_release()?;
     let layout = Layout::of(&options, &nodes).map_err(Failed::own)?;
     let from = record::From {
         cwd: std::env::current_dir()?,
@@ -115,35 +107,31 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     for warning in slurm::warnings(&script.text, &record.env, &options) {
         said.complain(&format!("{}: {warning}", script.name))?;
     }
-    let no_requeue = options.no_requeue && wire.version() >= dc_model::VERSION_6;
+    let no_requeue = options.no_requeue && connection.version() >= dc_model::VERSION_6;
     if no_requeue != options.no_requeue {
         said.complain("--no-requeue is ignored: the scheduler must be upgraded for it")?;
     }
     let wants =
         Wants { detached: true, no_requeue, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
-    // The key makes it one job, however often it is sent.
-    let hashed =
-        |key: String| dc_spool::hash::identify_bytes("".as_ref(), key.as_bytes()).hash.0.to_le_bytes();
-    let key = cli.once.map_or(record.uuid.0, hashed);
     if cli.test_only {
-        wire.try_out(wants, record)?.iter().try_for_each(|warning| said.complain(warning))?;
+        connection.try_out(wants, record)?.iter().try_for_each(|warning| said.complain(warning))?;
         let times = array.map(|array| {
             format!(", {} times, at most {} at once", array.indices.count(), layout.at_once(array))
         });
         said.line(&(layout.shown() + &times.unwrap_or_default()))?;
         return Ok(0);
     }
-    let record = dc_spool::job::encode(&record);
-    let question = FromClient::Submit { request: SUBMIT, key, wants: Box::new(wants), record };
-    let (wire, id) =
-        Wire::until_answered(Some(wire), &target, PATIENCE, &(), |wire| wire.submit(&question, SUBMIT, &()))?;
-    wire.warning().iter().try_for_each(|warning| said.complain(warning))?;
-    wire.close();
+    let submission = Submission::new(&record, wants)?;
+    let submission = cli.once.iter().fold(submission, |submission, key| submission.once(key));
+    let (connection, accepted) = submission.send(connection, &target, &())?;
+    accepted.warning.iter().try_for_each(|warning| said.complain(warning))?;
+    let id = accepted.id;
+    connection.close();
     said.text(&if cli.parsable { format!("{id}\n") } else { format!("Submitted batch job {id}\n") })?;
     if !cli.wait {
         return Ok(0);
     }
-    let (status, reason) = wait::until_ended(&target, id)?;
+    let (status, reason) = wait::until_ended(target, id)?;
     // A single script's own status needs no explanation.
     if !reason.is_empty() && (array.is_some() || matches!(status, DC_ERROR | TIME_LIMIT | OUT_OF_MEMORY)) {
         said.complain(&format!("job {id} has failed: {reason}"))?;

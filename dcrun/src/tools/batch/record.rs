@@ -5,20 +5,20 @@ use super::array::Tasks;
 use super::layout::Layout;
 use super::options::Options;
 use super::script::Script;
-use crate::environment::{is_of_array, strip};
 use crate::tools::Failed;
+use dc_client::environment::{is_of_array, strip};
+use dc_client::{JobBuilder, new_uuid, run_inputs};
 use dc_config::{CONFIG_VARIABLE, SCHEDULER_VARIABLE};
 use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, OPENMP, OutputTo, RunInputs, StreamOptions, Subtasks,
 };
 use dc_model::pattern::Pattern;
 use dc_model::resources::Counts;
-use dc_model::{Bind, JobUuid, RestartOn, Subtask};
+use dc_model::{Bind, RestartOn, Subtask};
 use dc_spool::files::{TMP_PREFIX, shown};
 use nix::unistd::{User, getuid};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -99,7 +99,12 @@ pub fn login_environment() -> Vec<(OsString, OsString)> {
     vars.into_iter().collect()
 }
 
-fn environment(from: &From, options: &Options, layout: &Layout, name: &str) -> Result<Vec<Vec<u8>>, Failed> {
+fn environment(
+    from: &From,
+    options: &Options,
+    layout: &Layout,
+    name: &str,
+) -> Result<Vec<(OsString, OsString)>, Failed> {
     let mut vars = strip(from.vars.iter().filter(|(name, _)| !is_of_array(name)).cloned()).vars;
     super::slurm::export(options.export.as_deref().unwrap_or("ALL"), &mut vars).map_err(Failed::own)?;
     let mut set = |name: &str, value: OsString| {
@@ -118,8 +123,7 @@ fn environment(from: &From, options: &Options, layout: &Layout, name: &str) -> R
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
     relative.for_each(|path| set(CONFIG_VARIABLE, from.cwd.join(path).into()));
-    let var = |(name, value): (OsString, OsString)| [name.as_bytes(), b"=", value.as_bytes()].concat();
-    Ok(vars.into_iter().map(var).collect())
+    Ok(vars)
 }
 
 /// Makes the record, and the inputs that go with it.
@@ -133,7 +137,7 @@ pub fn make(
 ) -> Result<(JobRecord, RunInputs), Failed> {
     let job_name = options.job_name.as_ref().unwrap_or(&script.name);
     let env = environment(from, options, layout, job_name)?;
-    let sets = |name: &&str| env.iter().any(|var| var.starts_with(&[name.as_bytes(), b"="].concat()));
+    let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
     let mut exports = format!("export DC_NTASKS={};", layout.tasks);
     if layout.holds(array) {
         exports += "export DC_ALLOCATION=$DC_JOB_ID;";
@@ -155,55 +159,48 @@ pub fn make(
     let stderr = options.error.as_deref().map(|given| output("-e", given, array.is_some())).transpose()?;
     // A whole node has as many cores as it has: the script is not bound there.
     let whole = layout.wants.cores == 0;
-    let mut uuid = [0; 16];
-    getrandom::fill(&mut uuid).map_err(|error| Failed::own(format!("cannot generate a job id: {error}")))?;
-    let shell = Path::new(SHELL);
+    let uuid = new_uuid().map_err(|error| Failed::own(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     let argv = [b"sh".to_vec(), b"-c".to_vec(), text, script.name.clone().into_bytes()];
     let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::plain(1, layout.wants.cores.max(1)) };
     let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
-    let record = JobRecord {
-        uuid: JobUuid(uuid),
-        name: job_name.clone(),
-        kernel: dc_spool::hash::identify(shell)?,
-        programs: Vec::new(),
-        argv: argv.into_iter().chain(args.iter().map(name)).collect(),
-        cwd: from.cwd.join(options.chdir.as_deref().unwrap_or_default()),
-        env,
-        limits: Some(dc_host::limits::own()),
-        options: JobOptions {
-            ranks: array.map_or(1, |array| layout.at_once(array)),
-            array: array.map(|array| array.indices.clone()),
-            bind: whole.then_some(Bind::None),
-            resources: if layout.holds(array) { Counts::NONE } else { layout.wants.resources.clone() },
-            cores: layout.wants.cores.max(1),
-            streams: StreamOptions {
-                stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),
-                stdout: Some(stdout),
-                ..StreamOptions::default()
-            },
-            failure: FailurePolicy {
-                restarts: 0,
-                restart_on: RestartOn::NONE,
-                keep_going: array.is_some(),
-                subtask_time_s: task_ns
-                    .map(|ns| u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX)),
-                ..FailurePolicy::default()
-            },
-            ..JobOptions::default()
+    let job_options = JobOptions {
+        ranks: array.map_or(1, |array| layout.at_once(array)),
+        array: array.map(|array| array.indices.clone()),
+        bind: whole.then_some(Bind::None),
+        resources: if layout.holds(array) { Counts::NONE } else { layout.wants.resources.clone() },
+        cores: layout.wants.cores.max(1),
+        streams: StreamOptions {
+            stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),
+            stdout: Some(stdout),
+            ..StreamOptions::default()
         },
-        domain: None,
-        subtasks: match array {
-            Some(array) => array.subtasks(&each),
-            None => Subtasks::from_list([each]).unwrap_or_default(),
+        failure: FailurePolicy {
+            restarts: 0,
+            restart_on: RestartOn::NONE,
+            keep_going: array.is_some(),
+            subtask_time_s: task_ns.map(|ns| u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX)),
+            ..FailurePolicy::default()
         },
+        ..JobOptions::default()
     };
-    let mut inputs = RunInputs { since_ns: now_ns().saturating_sub(CLOCKS_APART_NS), ..RunInputs::default() };
-    inputs.notify = options.notify.clone().unwrap_or_default().into_bytes();
-    if record.names_user(&inputs.stdin) {
-        let user = User::from_uid(getuid()).map_err(io::Error::from)?;
-        inputs.user = user.map_or_else(|| getuid().to_string(), |user| user.name).into_bytes();
-    }
+    let subtasks = match array {
+        Some(array) => array.subtasks(&each),
+        None => Subtasks::from_list([each]).unwrap_or_default(),
+    };
+    let argv = argv.into_iter().chain(args.iter().map(name)).collect();
+    let cwd = from.cwd.join(options.chdir.as_deref().unwrap_or_default());
+    let record = JobBuilder::new(uuid, dc_spool::hash::identify(Path::new(SHELL))?, argv, cwd)
+        .name(Some(job_name.clone()))
+        .process(&env, dc_host::limits::own())
+        .options(job_options)
+        .work(subtasks, None)
+        .build();
+    let inputs = RunInputs {
+        since_ns: now_ns().saturating_sub(CLOCKS_APART_NS),
+        notify: options.notify.clone().unwrap_or_default().into_bytes(),
+        ..run_inputs(&record, RunInputs::default().stdin)
+    };
     Ok((record, inputs))
 }
 

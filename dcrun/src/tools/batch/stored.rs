@@ -1,7 +1,7 @@
 //! A script's job for the scheduler to submit later, as dccron stores it.
 
 use super::{Failed, Layout, Options, Script, Tasks, record};
-use crate::sched::{ClusterError, Target};
+use dc_client::{ClusterError, Target};
 use dc_config::Surroundings;
 use dc_model::cluster::{NodeRow, Ticket, Waits, Wants};
 use std::ffi::OsString;

@@ -1,54 +1,38 @@
 //! `-W`: waits for the end of a job, also over an outage of the scheduler.
 
-use super::PAUSE;
-use crate::sched::{ClusterError, Target, Wire};
+use super::Failed;
+use dc_client::follow::{FollowError, Follower, Update};
+use dc_client::{Connection, Target};
 use dc_model::cluster::client::WhichJob;
-use dc_model::cluster::{FromClient, ToClient};
+use std::sync::Arc;
 use std::time::Duration;
 
-const ATTACH: u64 = 3;
-const LIST: u64 = 4;
-const TURN: Duration = Duration::from_secs(1);
-
 /// The status of the job, and the reason of a failure.
-pub fn until_ended(target: &Target, id: u64) -> Result<(u8, String), ClusterError> {
+pub fn until_ended(target: Target, id: u64) -> Result<(u8, String), Failed> {
+    let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(id), &());
+    let (connection, attached) = Connection::until_answered(None, &target, Duration::MAX, &(), attach)?;
+    let job = attached.record().map_err(|error| connection.invalid(error))?.uuid;
+    let target = Arc::new(target);
+    let mut follower = Follower::new(connection, Arc::clone(&target), job, attached)?;
     loop {
-        match follow(target, id) {
-            Err(error) if error.may_pass() => {
-                std::thread::park_timeout(PAUSE);
-            }
-            ended => return ended,
-        }
-    }
-}
-
-/// Follows the job on one connection.
-fn follow(target: &Target, id: u64) -> Result<(u8, String), ClusterError> {
-    let mut wire = Wire::dial(target)?;
-    wire.ask(&FromClient::Attach { request: ATTACH, job: WhichJob::Id(id), after: 0 }, ATTACH, &())?;
-
-    let mut messages = Vec::new();
-    loop {
-        let turned = wire.turn(&mut messages);
-        for message in messages.drain(..) {
-            match message {
-                // The end is sent after all decisions, and those only as far as they are acknowledged.
-                ToClient::Records { job, durable_seq: seq, .. } => {
-                    wire.send(&FromClient::Window { job, seq })?
+        for update in follower.turn() {
+            match update {
+                Update::Ended(status) => {
+                    follower.close();
+                    return Ok((status, reason(&target, id).unwrap_or_default()));
                 }
-                ToClient::Ended { status, .. } => {
-                    let question = FromClient::ListJobs { request: LIST, ids: vec![id], ended: true };
-                    let reason = match wire.ask(&question, LIST, &()) {
-                        Ok(ToClient::Jobs { mut jobs, .. }) => jobs.pop().map(|row| row.reason),
-                        _ => None,
-                    };
-                    wire.close();
-                    return Ok((status, reason.unwrap_or_default()));
-                }
+                Update::Failed(FollowError::Connection(error)) => return Err(error.into()),
+                Update::Failed(error) => return Err(Failed::own(error.to_string())),
                 _ => {}
             }
         }
-        turned?;
-        wire.wait(TURN);
+        follower.wait();
     }
+}
+
+fn reason(target: &Target, id: u64) -> Option<String> {
+    let mut connection = Connection::dial(target).ok()?;
+    let row = connection.jobs(vec![id], true, &()).ok()?.pop();
+    connection.close();
+    row.map(|row| row.reason)
 }

@@ -3,10 +3,9 @@
 mod edit;
 mod lines;
 
-use super::ask::check_release;
 use super::{Failed, NOT_ALL, Said, SchedArgs, batch, filter};
-use crate::sched::{Wire, enrol_for};
 use clap::Parser;
+use dc_client::{Connection, enrol_for};
 use dc_model::cluster::FromClient;
 use dc_model::cluster::cron::{Ask, Entry, TABLE_BYTES_MAX, TEXT_BYTES_MAX, Table};
 use dc_model::codec::Writer;
@@ -111,9 +110,9 @@ fn environment() -> BTreeMap<OsString, OsString> {
 impl Cli {
     /// Gives the text that the table had before.
     fn ask(&self, ask: Ask) -> Result<String, Failed> {
-        let mut asker = self.sched.dial()?;
-        asker.check_release()?;
-        Ok(asker.order(|request| FromClient::Cron { request, ask })?)
+        let mut connection = self.sched.dial()?;
+        connection.check_release()?;
+        Ok(connection.order(|request| FromClient::Cron { request, ask })?)
     }
 
     fn install(&self, text: String, said: &mut Said<'_>) -> Result<(), Failed> {
@@ -127,13 +126,13 @@ impl Cli {
             said.complain(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;
         }
         let target = self.sched.target()?;
-        let mut wire = Wire::dial(&target)?;
-        check_release(&mut wire)?;
-        let nodes = wire.all_nodes(&())?;
-        if let Err(error) = enrol_for(&nodes, &mut wire, &target) {
+        let mut connection = Connection::dial(&target)?;
+        connection.check_release()?;
+        let nodes = connection.all_nodes(&())?;
+        if let Err(error) = enrol_for(&nodes, &mut connection, &target) {
             said.complain(&format!("a dcrun in a job may not reach the scheduler: {error}"))?;
         }
-        wire.close();
+        connection.close();
         let entries = lines.into_iter().map(|line| {
             let made = batch::of_script(line.script, &line.options, line.vars, &nodes, &target);
             let (wants, record) =

@@ -4,7 +4,7 @@ use super::super::columns::{Column, choose};
 use super::super::times::{Now, span};
 use super::super::{Failed, NOT_ALL, Said, document, filter, sum, table, watch};
 use super::Cli;
-use crate::tools::ask::Asker;
+use dc_client::{Connection, JobState};
 use dc_model::EndState;
 use dc_model::cluster::JobRow;
 
@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn all_states() -> Vec<&'static str> {
-    [&["waiting", "running", "stopping", "merging"][..], &EndState::ALL.map(EndState::word)].concat()
+    JobState::all().map(JobState::word).collect()
 }
 
 /// Reads a list of states. `failed` includes the failures that have a state of their own.
@@ -24,12 +24,8 @@ pub(in crate::tools) fn states(given: &str) -> Result<BTreeSet<String>, Failed> 
     Ok(states)
 }
 
-/// A job's state. Schedulers before version 6 call every end "ended".
-pub(in crate::tools) fn state(row: &JobRow) -> &str {
-    match row.status {
-        Some(status) if row.state == "ended" => EndState::of_status(status).word(),
-        _ => &row.state,
-    }
+pub(in crate::tools) fn state(row: &JobRow) -> &'static str {
+    JobState::of(row).word()
 }
 
 /// A job, and the other data for its row.
@@ -154,8 +150,8 @@ impl<'a> Wanted<'a> {
     }
 
     /// The jobs that exist, and the numbers of those that do not.
-    pub fn ask(&self, asker: &mut Asker) -> Result<(Vec<JobRow>, Vec<u64>), Failed> {
-        let mut rows = asker.jobs(self.ids.clone(), self.ended)?;
+    pub fn ask(&self, connection: &mut Connection) -> Result<(Vec<JobRow>, Vec<u64>), Failed> {
+        let mut rows = connection.jobs(self.ids.clone(), self.ended, &())?;
         let found: BTreeSet<u64> = rows.iter().map(|row| row.id).collect();
         let absent = self.ids.iter().copied().filter(|id| !found.contains(id)).collect();
         rows.retain(|row| {
@@ -174,9 +170,9 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let columns = choose(COLUMNS, names)?;
     let wanted = Wanted::of(cli, cli.states.as_deref())?;
     watch::show(&cli.list, said, |said| {
-        let mut asker = cli.sched.dial()?;
-        let (rows, absent) = wanted.ask(&mut asker)?;
-        let labels = asker.labels(&rows)?;
+        let mut connection = cli.sched.dial()?;
+        let (rows, absent) = wanted.ask(&mut connection)?;
+        let labels = connection.labels(&rows)?;
         let has = |list: &Option<String>, name: &str| {
             list.as_ref().is_none_or(|list| list.split(',').any(|it| it == name))
         };
@@ -203,7 +199,7 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
                 "{}\n",
                 sum("job", lines.len(), &all_states().into_iter().map(count).collect::<Vec<_>>())
             );
-            text += &super::runs::footer(cli, &mut asker)?;
+            text += &super::runs::footer(cli, &mut connection)?;
         }
         Ok((text, status))
     })

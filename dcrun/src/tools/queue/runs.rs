@@ -1,9 +1,9 @@
 //! The next runs of recurring jobs.
 
 use super::Cli;
-use crate::tools::ask::Asker;
 use crate::tools::columns::{Column, choose};
 use crate::tools::{Failed, Now, Said, document, filter, table, watch};
+use dc_client::Connection;
 use dc_model::cluster::cron::NextRun;
 use jiff::Timestamp;
 use serde_json::json;
@@ -35,18 +35,18 @@ fn user(run: &NextRun) -> String {
     filter::user_name(run.uid as u32)
 }
 
-fn ask(cli: &Cli, asker: &mut Asker, count_max: u32) -> Result<Vec<NextRun>, Failed> {
+fn ask(cli: &Cli, connection: &mut Connection, count_max: u32) -> Result<Vec<NextRun>, Failed> {
     let uids = filter::users(cli.user.as_deref(), cli.me)?.into_iter().flatten().collect();
-    Ok(asker.next_runs(uids, count_max)?)
+    Ok(connection.next_runs(uids, count_max)?)
 }
 
 /// The soonest runs, for the end of a list of jobs that selects by user alone.
-pub(super) fn footer(cli: &Cli, asker: &mut Asker) -> Result<String, Failed> {
+pub(super) fn footer(cli: &Cli, connection: &mut Connection) -> Result<String, Failed> {
     let is_narrowed = [&cli.jobs, &cli.name, &cli.states, &cli.list.output].iter().any(|it| it.is_some());
-    if is_narrowed || asker.check_release().is_err() {
+    if is_narrowed || connection.check_release().is_err() {
         return Ok(String::new());
     }
-    let runs = ask(cli, asker, SOONEST)?;
+    let runs = ask(cli, connection, SOONEST)?;
     let table = table::draw(&choose(COLUMNS, USUAL)?, &runs, true);
     Ok(if runs.is_empty() {
         String::new()
@@ -58,9 +58,9 @@ pub(super) fn footer(cli: &Cli, asker: &mut Asker) -> Result<String, Failed> {
 pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let columns = choose(COLUMNS, cli.list.output.as_deref().unwrap_or(USUAL))?;
     watch::show(&cli.list, said, |_| {
-        let mut asker = cli.sched.dial()?;
-        asker.check_release()?;
-        let mut runs = ask(cli, &mut asker, u32::MAX)?;
+        let mut connection = cli.sched.dial()?;
+        connection.check_release()?;
+        let mut runs = ask(cli, &mut connection, u32::MAX)?;
         runs.retain(|run| cli.name.as_ref().is_none_or(|name| *name == run.name));
         if !cli.list.json {
             return Ok((table::draw(&columns, &runs, !cli.list.noheader), 0));

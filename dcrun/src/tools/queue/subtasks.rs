@@ -5,15 +5,12 @@ use super::super::times::{Now, span};
 use super::super::{Failed, NOT_ALL, Said, document, filter, sum, table, watch};
 use super::Cli;
 use super::jobs::Wanted;
-use crate::sched::ClusterError;
+use dc_client::{ClusterError, SubtaskState};
 use dc_model::JobUuid;
 use dc_model::cluster::SubtaskRow;
 use dc_model::cluster::client::WhichJob;
 use dc_spool::files::shown;
 use serde::Serialize;
-
-/// All states of a subtask.
-const STATES: [&str; 6] = ["split", "computing", "computed", "merging", "completed", "failed"];
 
 struct Line {
     job: String,
@@ -97,17 +94,17 @@ pub(super) fn run(cli: &Cli, job: Option<&str>, said: &mut Said<'_>) -> Result<u
     let columns = choose(COLUMNS, names)?;
     let states = match cli.states.as_deref() {
         None | Some("all") => None,
-        Some(given) => Some(filter::words(given, "subtask", &STATES)?),
+        Some(given) => Some(filter::words(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?),
     };
     let one = job.map(which).transpose()?;
     let wanted = Wanted::of(cli, None)?;
     watch::show(&cli.list, said, |said| {
-        let mut asker = cli.sched.dial()?;
+        let mut connection = cli.sched.dial()?;
         let mut status = 0;
         let jobs: Vec<(String, WhichJob)> = match (one, job) {
             (Some(which), Some(job)) => vec![(job.to_owned(), which)],
             _ => {
-                let (rows, absent) = wanted.ask(&mut asker)?;
+                let (rows, absent) = wanted.ask(&mut connection)?;
                 absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
                 status = if absent.is_empty() { 0 } else { NOT_ALL };
                 rows.iter().map(|row| (row.id.to_string(), WhichJob::Id(row.id))).collect()
@@ -115,7 +112,7 @@ pub(super) fn run(cli: &Cli, job: Option<&str>, said: &mut Said<'_>) -> Result<u
         };
         let mut lines = Vec::new();
         for (job, which) in jobs {
-            let rows = match asker.subtasks(which) {
+            let rows = match connection.subtasks(which) {
                 // It never existed, or was forgotten since it was listed.
                 Err(ClusterError::Refused { text, .. }) => {
                     said.complain(&text)?;
@@ -136,8 +133,9 @@ pub(super) fn run(cli: &Cli, job: Option<&str>, said: &mut Said<'_>) -> Result<u
         }
         let mut text = table::draw(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
-            let count = |word: &'static str| (lines.iter().filter(|l| l.row.state == word).count(), word);
-            text += &format!("{}\n", sum("subtask", lines.len(), &STATES.map(count)));
+            let in_state = |state| lines.iter().filter(|l| SubtaskState::of(&l.row) == Some(state)).count();
+            let count = |state: SubtaskState| (in_state(state), state.word());
+            text += &format!("{}\n", sum("subtask", lines.len(), &SubtaskState::ALL.map(count)));
         }
         Ok((text, status))
     })

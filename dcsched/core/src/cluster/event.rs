@@ -203,6 +203,11 @@ pub enum Event {
         job: JobId,
         subtasks: Vec<SubtaskId>,
     },
+    /// A job's merge has failed, and refuses these results.
+    ResultsRefused {
+        job: JobId,
+        subtasks: Vec<SubtaskId>,
+    },
     /// The merge that a follower was asked for has ended.
     MergeEnded {
         job: JobId,

@@ -314,6 +314,9 @@ impl Cluster {
             Event::Horizon { job, left_ns } => {
                 self.step_job(now, job, crate::job::Event::Horizon { left_ns }, out);
             }
+            Event::ResultsRefused { job, subtasks } => {
+                self.step_job(now, job, crate::job::Event::ResultsRefused { subtasks }, out);
+            }
             Event::ResultsLost { job, subtasks } => {
                 self.step_job(now, job, crate::job::Event::ResultsLost { subtasks }, out);
             }

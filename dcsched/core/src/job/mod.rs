@@ -80,8 +80,6 @@ pub struct Job {
     live: Live,
     /// The kernel's cost as learned in earlier runs and in this one.
     cost: CostModel,
-    /// The kernel's cost as learned in this run alone.
-    taught: CostModel,
     /// The ranks of an MPI job.
     gang: Option<gang::Gang>,
     /// Subtasks that wait, are granted, or compute.
@@ -162,7 +160,6 @@ impl Job {
             durable,
             live,
             cost: CostModel::default(),
-            taught: CostModel::default(),
             unfinished: 0,
             failed: 0,
             finished: false,
@@ -227,7 +224,8 @@ impl Job {
             Event::Measured { subtask, attempt, ran_ns, kept_ns } => {
                 if self.is_heard(subtask, attempt) {
                     let ended_ns = now;
-                    let [ran_ns, kept_ns] = [ran_ns, kept_ns.min(ran_ns)].map(|ns| self.share_ns(subtask, ns));
+                    let [ran_ns, kept_ns] =
+                        [ran_ns, kept_ns.min(ran_ns)].map(|ns| self.share_ns(subtask, ns));
                     self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
                 }
             }
@@ -335,12 +333,6 @@ impl Job {
         done && !self.live.is_uncommitted(subtask)
     }
 
-    /// The kernel's cost as learned in this run alone, to be saved for the next.
-    #[must_use]
-    pub fn taught(&self) -> &CostModel {
-        &self.taught
-    }
-
     /// Learns from a success. An attempt that restarted from a checkpoint has computed an unknown part of its
     /// cells, and teaches nothing.
     fn observe(&mut self, subtask: SubtaskId, ran_ns: u64) {
@@ -350,7 +342,6 @@ impl Job {
         if let (Some(need), true) = (need, from_the_beginning) {
             let cells = need.cells / u64::from(need.cores.max(1));
             self.cost.observe(cells, ran_ns);
-            self.taught.observe(cells, ran_ns);
         }
     }
 

@@ -65,16 +65,17 @@ impl Spread {
         cores.saturating_mul(self.sharers.saturating_add(1))
     }
 
-    /// The same with the fewest sharers that let all ranks run on nodes with these cores.
+    /// How many ranks each of the idle nodes with these cores gets, and whether that is all ranks.
+    #[must_use]
+    pub fn over(mut self, nodes: &[u32], wants: &NodeWants) -> (Vec<u32>, bool) {
+        let seat = |(at, cores): (usize, &u32)| self.seat(*cores, ranks_on_node(wants, at, self.count())).0;
+        (nodes.iter().enumerate().map(seat).collect(), self.ranks.is_empty())
+    }
+
+    /// The same ranks with the fewest sharers that let all of them run on nodes with these cores.
     #[must_use]
     pub fn sharing(self, nodes: &[u32], wants: &NodeWants) -> Self {
-        let fits = |sharers: u32| {
-            let mut left = Self { sharers, ..self.clone() };
-            for (at, cores) in nodes.iter().enumerate() {
-                left.seat(*cores, ranks_on_node(wants, at, left.count()));
-            }
-            left.ranks.is_empty()
-        };
+        let fits = |sharers: u32| Self { sharers, ..self.clone() }.over(nodes, wants).1;
         let counts: Vec<u32> = (0..self.count()).collect();
         Self { sharers: counts.partition_point(|sharers| !fits(*sharers)) as u32, ..self }
     }

@@ -1,0 +1,73 @@
+//! This user's key, by which nodes and schedulers on other hosts know the user. A scheduler of this host
+//! records it, because the kernel tells whose process asks; on a login host the submit host's service has it
+//! recorded, and in a job the node's. So the user need not do anything.
+
+use crate::{ClusterError, Connection, Target};
+use dc_config::Place;
+use dc_link::{
+    Claim, ClusterId, EnrolError, Fingerprint, KeyPair, LocalError, Name, PeersFile, key_or_make,
+    know_scheduler,
+};
+use dc_model::cluster::{Enrol, FromClient, NodeRow, ToClient};
+use nix::unistd::{User, geteuid};
+
+/// Records the user's key before nodes are asked for anything, if one of them is on another host or has a TLS
+/// port, and this process reaches the scheduler by its Unix socket. Does nothing if the key is recorded
+/// already.
+///
+/// # Errors
+/// One line, when there is no key and none can be made or recorded.
+pub fn enrol_for(
+    nodes: &[NodeRow],
+    connection: &mut Connection,
+    target: &Target,
+) -> Result<(), ClusterError> {
+    let wants_key =
+        |node: &NodeRow| node.state.is_future() || !node.address.is_empty() && !node.address.starts_with('/');
+    if connection.is_local() && nodes.iter().any(wants_key) { enrol(connection, target) } else { Ok(()) }
+}
+
+/// The key and the peers file for TLS. Where one is missing, the submit host's service is asked.
+pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterError> {
+    let read = || Ok::<_, ClusterError>((KeyPair::read(&target.key)?, PeersFile::open(&target.peers)?));
+    let missing = match read() {
+        Err(error) if error.is_without_files() => error,
+        // Another command of the job has created the peers file, and is about to add the scheduler.
+        Ok((_, file)) if target.key_of_job.is_some() && file.peers().iter().next().is_none() => {
+            ClusterError::Silent { place: target.shown() }
+        }
+        other => return other,
+    };
+    match Connection::dial_one(target, &Place::Unix(target.vouches.clone())) {
+        Ok(mut connection) => {
+            enrol(&mut connection, target)?;
+            connection.close();
+            read()
+        }
+        // The node's dcd may be restarting.
+        Err(error) if target.key_of_job.is_some() => Err(error),
+        Err(ClusterError::Local(LocalError::Nobody(_) | LocalError::Guard(_))) => Err(missing),
+        Err(error) => Err(error),
+    }
+}
+
+fn enrol(connection: &mut Connection, target: &Target) -> Result<(), ClusterError> {
+    let no_name = || ClusterError::Enrol("the user of this process has no name on this host".to_owned());
+    let user = User::from_uid(geteuid()).ok().flatten().ok_or_else(no_name)?.name;
+    let user = Name::parse(&user)
+        .map_err(|bad| ClusterError::Enrol(format!("the user's name {} is {bad}", user.escape_debug())))?;
+    let failed = |error: EnrolError| ClusterError::Enrol(error.to_string());
+    let key = key_or_make(&target.key).map_err(failed)?;
+    let knows = PeersFile::open(&target.peers).map_or([0; 16], |file| file.peers().cluster().0);
+    let Claim { public, signature } = Claim::sign(&key, &user);
+    let asked =
+        |request| Enrol { request, user: String::new(), knows, public, signature, job: target.key_of_job };
+    match connection.ask(|request| FromClient::Enrol(Box::new(asked(request))), &())? {
+        // The peers file is for a host without the scheduler; another cluster's is left as it is.
+        ToClient::Enrolled { cluster, .. } if knows != [0; 16] && knows != cluster => Ok(()),
+        ToClient::Enrolled { cluster, scheduler, .. } => {
+            know_scheduler(&target.peers, ClusterId(cluster), Fingerprint(scheduler)).map_err(failed)
+        }
+        _ => connection.unexpected(),
+    }
+}

@@ -1,0 +1,166 @@
+//! Why a scheduler cannot be asked, or refuses a request: one line each, with what to do about it.
+
+use dc_config::{BadPlace, ConfigError};
+use dc_link::{GuardError, KeyError, LinkError, LocalError, PeersError, SendError};
+use dc_model::codec::DecodeError;
+use dc_model::{exit, size};
+use std::io;
+use thiserror::Error;
+
+/// Why there is no answer, or a refusal.
+#[derive(Debug, Error)]
+pub enum ClusterError {
+    /// An invalid address.
+    #[error("{what} {}: {why}", given.escape_debug())]
+    Address {
+        what: &'static str,
+        given: String,
+        /// What is wrong with it.
+        why: BadPlace,
+    },
+    /// An invalid number of an allocation.
+    #[error("DC_ALLOCATION={}: not a batch job's number; unset it to use the whole cluster", given.escape_debug())]
+    Allocation { given: String },
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("{source}{}", hint(no_key(.source)))]
+    Key {
+        #[from]
+        source: KeyError,
+    },
+    #[error("{source}{}", hint(no_peers(.source)))]
+    Peers {
+        #[from]
+        source: PeersError,
+    },
+    /// This user's key cannot be made, or recorded.
+    #[error("this user has no key, which nodes on other hosts require: {0}")]
+    Enrol(String),
+    /// The socket of a scheduler of this host.
+    #[error("the scheduler: {0}")]
+    Local(#[from] LocalError),
+    /// A host that is not known, or does not answer.
+    #[error("the scheduler at {place}: {source}")]
+    Dial { place: String, source: io::Error },
+    /// The connection to the scheduler fails.
+    #[error("the scheduler at {place}: {source}")]
+    Link { place: String, source: LinkError },
+    /// The scheduler ended the connection on purpose.
+    #[error("the scheduler at {place} ended the connection: {text}")]
+    Ended { place: String, text: String },
+    /// The scheduler did not answer in time.
+    #[error("the scheduler at {place} does not answer")]
+    Silent { place: String },
+    #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
+    TooOld { place: String },
+    /// A message that cannot be sent.
+    #[error("cannot send the request to the scheduler at {place}: {source}")]
+    Send { place: String, source: SendError },
+    /// A request with something that no scheduler accepts.
+    #[error(
+        "not sent to the scheduler at {place}: the request {source}; give shorter names and texts, or fewer of them"
+    )]
+    Unsendable {
+        place: String,
+        /// What is wrong with it.
+        source: DecodeError,
+    },
+    /// An invalid message from the scheduler.
+    #[error("the scheduler at {place} sent a message that {source}")]
+    Foreign {
+        place: String,
+        /// What is wrong with it.
+        source: DecodeError,
+    },
+    /// The scheduler refuses the request.
+    #[error("{text}")]
+    Refused { status: u8, text: String },
+    /// The hosts of `--hostfile` cannot be used.
+    #[error("{0}")]
+    Hosts(String),
+    /// A job record that is too large for any scheduler.
+    #[error(
+        "the job's subtasks, arguments and environment take {}, and no scheduler takes more than {}: submit the list in \
+         parts, or have the kernel read long arguments from a file by its DC_SUBTASK",
+        size::shown(*bytes as u64), size::shown(*max as u64)
+    )]
+    TooLong { bytes: usize, max: usize },
+    /// The scheduler's records of the job contradict each other.
+    #[error("the scheduler at {place} sent an inconsistent job history, at decision {seq}")]
+    Contradiction { place: String, seq: u64 },
+    /// A signal came before the job was accepted.
+    #[error("signal {0}: the job was not submitted")]
+    Signal(u8),
+    #[error("cannot {what}: {source}")]
+    System { what: &'static str, source: io::Error },
+}
+
+/// Whether the key file is missing, perhaps with its directory.
+fn no_key(error: &KeyError) -> bool {
+    match error {
+        KeyError::Missing(_) => true,
+        KeyError::Guard(GuardError::File(file)) => file.is_not_found(),
+        _ => false,
+    }
+}
+
+fn no_peers(error: &PeersError) -> bool {
+    match error {
+        PeersError::Missing(_) => true,
+        PeersError::Guard(GuardError::File(file)) => file.is_not_found(),
+        _ => false,
+    }
+}
+
+fn hint(is_missing: bool) -> &'static str {
+    if is_missing {
+        "; a host without the scheduler needs a token (dcsched token --role client, then dcd join --client), or the service \
+         that vouches for its users (dcsched vouch)"
+    } else {
+        ""
+    }
+}
+
+impl ClusterError {
+    /// Whether no process listens at the scheduler's socket.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Local(LocalError::Nobody(_)))
+    }
+
+    /// Whether this side has no key, or no peers file.
+    pub(super) fn is_without_files(&self) -> bool {
+        match self {
+            Self::Key { source } => no_key(source),
+            Self::Peers { source } => no_peers(source),
+            _ => false,
+        }
+    }
+
+    #[must_use]
+    pub fn status(&self) -> u8 {
+        match self {
+            Self::Refused { status, .. } => *status,
+            Self::Signal(signal) => exit::SIGNAL_BASE.saturating_add(*signal),
+            _ => exit::DC_ERROR,
+        }
+    }
+
+    /// Whether another try a moment later may succeed.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Local(error) => matches!(error, LocalError::Nobody(_) | LocalError::Os { .. }),
+            Self::Dial { .. } | Self::Ended { .. } | Self::Silent { .. } => true,
+            Self::Link { source, .. } => matches!(
+                source,
+                LinkError::Lost { .. }
+                    | LinkError::Io(_)
+                    | LinkError::HandshakeTimeout
+                    | LinkError::Idle(_)
+                    | LinkError::Stalled(_)
+            ),
+            _ => false,
+        }
+    }
+}

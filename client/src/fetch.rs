@@ -1,0 +1,172 @@
+//! Copies a job's results from its nodes into a directory of this host.
+
+use crate::nodes::Reach;
+use dc_data::client::NodeAt;
+use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
+use dc_model::cluster::{NodeRow, NodeState};
+use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
+use dc_spool::files::Dir;
+use dc_spool::result::Results;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long a node that does not answer is tried, before checking whether it is lost.
+const ROUND: Duration = Duration::from_secs(1);
+/// How long a result is asked for that no node gives, although none is lost.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The nodes as last reported by the scheduler. Clones are the same list, so it can change during a fetch.
+#[derive(Clone, Default, Debug)]
+pub struct NodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
+
+impl NodeList {
+    pub fn set<'a>(&self, rows: impl Iterator<Item = &'a NodeRow>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            rows.map(|row| (row.number, row.clone())).collect();
+    }
+
+    #[must_use]
+    pub fn get(&self) -> BTreeMap<u32, NodeRow> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// A committed result.
+#[derive(Clone, Copy, Debug)]
+pub struct Located {
+    pub subtask: SubtaskId,
+    pub attempt: Attempt,
+    pub meta: ResultMeta,
+    /// The node that made it, where that is known.
+    pub node: Option<u32>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FetchError {
+    /// These results have to be computed again, for this reason. The others that were fetched stay.
+    Lost(Vec<SubtaskId>, String),
+    Failed(String),
+}
+
+pub struct Fetch {
+    pub job: JobUuid,
+    pub reach: Arc<dyn Reach>,
+    pub nodes: NodeList,
+    /// Results that no node would give were computed again once: another time does not help.
+    pub has_recomputed: bool,
+}
+
+/// A result that is still to be fetched.
+struct Missing {
+    result: Located,
+    /// Nodes that may have it: the one that made it, where known, else all; the first one is asked next.
+    at: Vec<u32>,
+    why: String,
+}
+
+impl Missing {
+    fn wanted(&self) -> Wanted {
+        let Located { subtask, attempt, meta, .. } = self.result;
+        Wanted { node: self.at.first().copied().unwrap_or(u32::MAX), subtask, attempt, meta }
+    }
+
+    fn node_name<'a>(&self, nodes: &'a BTreeMap<u32, NodeRow>) -> &'a str {
+        self.at.first().and_then(|node| nodes.get(node)).map_or("a node", |row| &row.name)
+    }
+}
+
+impl Fetch {
+    /// Copies these results into a job's directory, and verifies them. Blocks.
+    pub fn results(
+        &self,
+        wanted: &[Located],
+        dir: &Dir,
+        is_stopped: impl Fn() -> bool,
+    ) -> Result<(), FetchError> {
+        let results = Results::open(dir, self.job).map_err(|error| FetchError::Failed(error.to_string()))?;
+        let (began, all) = (Instant::now(), self.nodes.get().into_keys().collect::<Vec<_>>());
+        let missing = |result: &Located| {
+            let at = result.node.map_or_else(|| all.clone(), |node| vec![node]);
+            (result.subtask, Missing { result: *result, at, why: "its node is unknown".to_owned() })
+        };
+        let mut missing: BTreeMap<_, _> = wanted.iter().map(missing).collect();
+        loop {
+            let (nodes, mut lost) = (self.nodes.get(), BTreeMap::new());
+            let wanted: Vec<Wanted> = missing.values().map(Missing::wanted).collect();
+            let at = self.addresses(&nodes, &wanted, &mut missing);
+            let fetched =
+                fetch_results(
+                    self.job,
+                    &wanted,
+                    &at,
+                    &results,
+                    Patience(ROUND),
+                    |one, outcome| match outcome {
+                        Outcome::Fetched => drop(missing.remove(&one.subtask)),
+                        Outcome::Lost(why) => drop(lost.insert(one.subtask, why)),
+                    },
+                );
+            fetched.map_err(|error| FetchError::Failed(error.to_string()))?;
+            if missing.is_empty() {
+                return Ok(());
+            }
+            for (subtask, why) in lost {
+                if let Some(one) = missing.get_mut(&subtask) {
+                    one.why = format!("{}: {why}", one.node_name(&nodes));
+                    one.at.rotate_left(1);
+                }
+            }
+            self.check_lost(&missing, began.elapsed() >= PATIENCE, is_stopped())?;
+            std::thread::park_timeout(ROUND / 4);
+        }
+    }
+
+    /// The addresses of these nodes. If one has none, the reason is kept with its missing results.
+    fn addresses(
+        &self,
+        nodes: &BTreeMap<u32, NodeRow>,
+        wanted: &[Wanted],
+        missing: &mut BTreeMap<SubtaskId, Missing>,
+    ) -> BTreeMap<u32, NodeAt> {
+        let mut found = BTreeMap::new();
+        for one in wanted {
+            let Some(row) = nodes.get(&one.node).filter(|_| !found.contains_key(&one.node)) else { continue };
+            match self.reach.at(row) {
+                Ok(at) => drop(found.insert(one.node, at)),
+                Err(why) => {
+                    if let Some(one) = missing.get_mut(&one.subtask) {
+                        one.why = format!("{}: {why}", row.name);
+                    }
+                }
+            }
+        }
+        found
+    }
+
+    /// Results of lost nodes must be computed again at once; others when they are overdue, and only once.
+    fn check_lost(
+        &self,
+        missing: &BTreeMap<SubtaskId, Missing>,
+        is_overdue: bool,
+        is_stopped: bool,
+    ) -> Result<(), FetchError> {
+        let nodes = self.nodes.get();
+        let is_lost = |node: &u32| nodes.get(node).is_none_or(|row| row.state == NodeState::Lost);
+        let of_lost: Vec<&Missing> = missing.values().filter(|one| one.at.iter().all(is_lost)).collect();
+        if let Some(first) = of_lost.first() {
+            let why = format!("{} is lost", first.node_name(&nodes));
+            return Err(FetchError::Lost(of_lost.iter().map(|one| one.result.subtask).collect(), why));
+        }
+        match missing.first_key_value() {
+            Some((_, first)) if is_overdue && !self.has_recomputed => {
+                Err(FetchError::Lost(missing.keys().copied().collect(), first.why.clone()))
+            }
+            Some((subtask, first)) if is_overdue || is_stopped => Err(FetchError::Failed(format!(
+                "the result of subtask {subtask} cannot be fetched: {}",
+                first.why
+            ))),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! Follows a job at a scheduler, also through its outages: gives the job's decisions once they are on disk, each
+//! once and in order.
+
+mod clock;
+mod reconnect;
+
+use crate::{ClusterError, Connection, Interrupt, Target};
+use clock::JobClock;
+use dc_model::cluster::client::{FromClient, RecordBytes, ToClient, WhichJob};
+use dc_model::cluster::{JobRow, NodeRow, Said, SubtaskRow, Wants};
+use dc_model::codec::DecodeError;
+use dc_model::job::JobRecord;
+use dc_model::wire::{FrameBuffer, FromStarter};
+use dc_model::{JobUuid, Record};
+use nix::poll::{PollFd, PollTimeout, poll};
+use reconnect::Link;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use thiserror::Error;
+
+/// The scheduler's answer to a request to follow a job.
+#[derive(Debug)]
+pub struct Attached {
+    pub id: u64,
+    pub wants: Wants,
+    /// The state after decision `seq`, encoded; empty if the job's decisions are sent from the first on.
+    pub state: Vec<u8>,
+    seq: u64,
+    record: Vec<u8>,
+}
+
+impl Attached {
+    pub fn record(&self) -> Result<JobRecord, DecodeError> {
+        dc_spool::job::decode(&self.record).map_err(|_| DecodeError::Impossible("job record"))
+    }
+}
+
+impl Connection {
+    /// Asks to follow a job; a [`Follower`] takes the connection over.
+    pub fn attach(&mut self, job: WhichJob, signals: &impl Interrupt) -> Result<Attached, ClusterError> {
+        match self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)? {
+            ToClient::Attached { id, wants, record, seq, state, .. } => {
+                Ok(Attached { id, wants: *wants, state, seq, record })
+            }
+            _ => self.unexpected(),
+        }
+    }
+}
+
+/// News of a followed job.
+#[derive(Debug)]
+pub enum Update {
+    /// The decision with this number. Its times count from the beginning of the first attempt that was seen.
+    Record(u64, Record),
+    /// The encoded state after the decision with this number. It replaces decisions that the scheduler no longer has.
+    State(u64, Vec<u8>),
+    /// A report of the starter on this node.
+    Report(u32, Box<FromStarter>),
+    Progress(Vec<Said>),
+    /// Everything is computed, and this client is to merge.
+    Merge,
+    /// The job has ended with this status. May come twice.
+    Ended(u8),
+    /// Nodes have changed, or were asked for.
+    Nodes(Vec<NodeRow>),
+    /// Answers to requests.
+    Job(JobRow),
+    Subtasks(Vec<SubtaskRow>),
+    Refused(String),
+    /// The connection has been lost for a while, for this reason.
+    Disconnected(String),
+    /// The job is followed on a new connection. `was_reported`: `Disconnected` came before.
+    Reconnected {
+        was_reported: bool,
+    },
+    /// The job cannot be followed any further.
+    Failed(FollowError),
+}
+
+#[derive(Debug, Error)]
+pub enum FollowError {
+    /// The job may go on.
+    #[error(transparent)]
+    Connection(ClusterError),
+    /// The scheduler was not reached for this long, last for this reason. The job may go on.
+    #[error("{why}, for {} s now", lasted.as_secs())]
+    Unreachable { lasted: Duration, why: String },
+    #[error("the job's scheduler has ended, and the job with it: it was killed, or the allocation is over")]
+    SchedulerEnded,
+    /// The scheduler refuses the request, or its records contradict each other.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Waits for an earlier decision to be on disk.
+#[derive(Debug)]
+enum Pending {
+    Record(u64, RecordBytes),
+    Report(u32, Box<FromStarter>),
+}
+
+/// Never blocks, except in [`Follower::wait`].
+pub struct Follower {
+    job: JobUuid,
+    link: Link,
+    /// The number of the last request to follow the job again.
+    attach_request: Option<u64>,
+    pending: VecDeque<Pending>,
+    /// The last decision that came, the last one on disk, and the last one that was given out.
+    received_seq: u64,
+    durable_seq: u64,
+    given_seq: u64,
+    clock: JobClock,
+    began: Instant,
+    updates: Vec<Update>,
+}
+
+impl Follower {
+    pub fn new(
+        connection: Connection,
+        target: Arc<Target>,
+        job: JobUuid,
+        attached: Attached,
+    ) -> Result<Self, ClusterError> {
+        let mut follower = Self {
+            job,
+            link: Link::new(connection, target)?,
+            attach_request: None,
+            pending: VecDeque::new(),
+            received_seq: 0,
+            durable_seq: 0,
+            given_seq: 0,
+            clock: JobClock::default(),
+            began: Instant::now(),
+            updates: Vec::new(),
+        };
+        follower.on_state(attached.seq, attached.state);
+        Ok(follower)
+    }
+
+    /// Sends and receives what is possible, and dials a lost scheduler when that is due.
+    pub fn turn(&mut self) -> Vec<Update> {
+        if self.link.redial(&mut self.updates) {
+            self.clock.on_connected();
+            self.pending.clear();
+            self.received_seq = self.given_seq;
+            let (job, after) = (WhichJob::Uuid(self.job), self.given_seq);
+            self.attach_request =
+                Some(self.link.send_first(|request| FromClient::Attach { request, job, after }));
+        }
+        let mut messages = Vec::new();
+        let failure = self.link.receive(&mut messages);
+        messages.into_iter().for_each(|message| self.on_message(message));
+        self.give_durable();
+        self.updates.extend(failure.map(Update::Failed));
+        std::mem::take(&mut self.updates)
+    }
+
+    /// Queues a message, which gets a new request number. It is sent on the next connection if this one is lost.
+    pub fn send(&mut self, message: impl FnOnce(u64) -> FromClient) {
+        self.link.send(message);
+    }
+
+    /// Sends queued messages, as far as possible.
+    pub fn flush(&mut self) {
+        self.updates.extend(self.link.flush().map(Update::Failed));
+    }
+
+    /// The descriptor to poll, and the longest time until the next [`Follower::turn`].
+    #[must_use]
+    pub fn interest(&self) -> (PollFd<'_>, Duration) {
+        (self.link.descriptor(), if self.updates.is_empty() { self.link.timeout() } else { Duration::ZERO })
+    }
+
+    /// Waits until a turn is due.
+    pub fn wait(&mut self) {
+        self.flush();
+        let (descriptor, timeout) = self.interest();
+        // Errors such as EINTR are ignored: the next turn checks what has come.
+        let _ = poll(&mut [descriptor], PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
+    }
+
+    /// The newest version of messages that the scheduler reads; `None` while it cannot be reached.
+    pub fn version(&mut self) -> Option<u16> {
+        self.link.version()
+    }
+
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.link.is_connected()
+    }
+
+    /// From here on a lost scheduler is dialled for a minute, and not without a limit.
+    pub fn limit_patience(&mut self) {
+        self.link.gives_up = true;
+    }
+
+    /// Closes the connection, and does not dial again.
+    pub fn close(&mut self) {
+        self.link.close();
+    }
+
+    fn on_message(&mut self, message: ToClient) {
+        let update = match message {
+            ToClient::Attached { seq, state, .. } => return self.on_state(seq, state),
+            ToClient::Records { job, first_seq, records, durable_seq, .. } if job == self.job => {
+                for (seq, record) in (first_seq..).zip(records) {
+                    if seq > self.received_seq {
+                        self.received_seq = seq;
+                        self.pending.push_back(Pending::Record(seq, record));
+                    }
+                }
+                self.durable_seq = self.durable_seq.max(durable_seq);
+                return;
+            }
+            ToClient::Report { job, node, frame, .. } if job == self.job => {
+                return self.pending.extend(report(&frame).map(|report| Pending::Report(node, report)));
+            }
+            ToClient::Merge { job } if job == self.job => {
+                self.give_durable();
+                Update::Merge
+            }
+            ToClient::Ended { job, status, .. } if job == self.job => {
+                self.give_durable();
+                Update::Ended(status)
+            }
+            ToClient::Progress { job, said, .. } if job == self.job => Update::Progress(said),
+            ToClient::Nodes { nodes, .. } => Update::Nodes(nodes),
+            ToClient::Jobs { jobs, .. } => {
+                return self
+                    .updates
+                    .extend(jobs.into_iter().find(|row| row.uuid == self.job).map(Update::Job));
+            }
+            ToClient::Subtasks { subtasks, .. } => Update::Subtasks(subtasks),
+            ToClient::Refused { request, text, .. } if Some(request) == self.attach_request => {
+                Update::Failed(FollowError::Refused(text))
+            }
+            ToClient::Refused { text, .. } => Update::Refused(text),
+            _ => return,
+        };
+        self.updates.push(update);
+    }
+
+    fn on_state(&mut self, seq: u64, state: Vec<u8>) {
+        if state.is_empty() || seq <= self.given_seq {
+            return;
+        }
+        self.give_durable();
+        self.pending.retain(|pending| !matches!(pending, Pending::Record(of, _) if *of <= seq));
+        (self.received_seq, self.durable_seq, self.given_seq) = (seq, seq, seq);
+        self.updates.push(Update::State(seq, state));
+    }
+
+    /// Gives out the decisions that are on disk and the reports between them, and acknowledges them.
+    fn give_durable(&mut self) {
+        let before = self.given_seq;
+        while let Some(next) = self.pending.front() {
+            if matches!(next, Pending::Record(seq, _) if *seq > self.durable_seq) {
+                break;
+            }
+            match self.pending.pop_front() {
+                Some(Pending::Record(seq, bytes)) => self.give_record(seq, &bytes),
+                Some(Pending::Report(node, report)) => self.updates.push(Update::Report(node, report)),
+                None => {}
+            }
+        }
+        let (job, seq) = (self.job, self.given_seq);
+        if seq > before {
+            self.send(|_| FromClient::Window { job, seq });
+        }
+    }
+
+    fn give_record(&mut self, seq: u64, bytes: &RecordBytes) {
+        let record = dc_spool::journal::from_payload(bytes.kind, &bytes.payload);
+        let Some(mut record) = record.ok().filter(|_| seq == self.given_seq + 1) else {
+            self.pending.clear();
+            return self.updates.push(Update::Failed(self.contradiction(seq)));
+        };
+        self.given_seq = seq;
+        let mut status = None;
+        match &mut record {
+            Record::Measured { ended_ns, ran_ns, .. } => {
+                let now_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
+                *ended_ns = self.clock.on_ended(*ended_ns, *ran_ns, now_ns);
+            }
+            Record::Ended { status: ended } => status = Some(*ended),
+            _ => {}
+        }
+        self.updates.push(Update::Record(seq, record));
+        self.updates.extend(status.map(Update::Ended));
+    }
+
+    /// The error for a decision that does not fit the job's state.
+    #[must_use]
+    pub fn contradiction(&self, seq: u64) -> FollowError {
+        FollowError::Refused(ClusterError::Contradiction { place: self.link.target.shown(), seq }.to_string())
+    }
+}
+
+fn report(frame: &[u8]) -> Option<Box<FromStarter>> {
+    let mut frames = FrameBuffer::default();
+    frames.push(frame);
+    let (kind, body) = frames.next_frame().ok()??;
+    Some(match FromStarter::decode(kind, body).ok()? {
+        FromStarter::Numbered { report, .. } => report,
+        report => Box::new(report),
+    })
+}

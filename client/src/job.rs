@@ -1,0 +1,111 @@
+//! Builds a job's record. Every command that makes a job does it here.
+
+use dc_model::job::{DomainIdentity, FileIdentity, JobOptions, JobRecord, RunInputs, Source, Subtasks};
+use dc_model::{JobUuid, Limits};
+use nix::unistd::{Uid, User, getuid};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// A job of one subtask with an empty environment and default options, until its methods set others.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct JobBuilder(JobRecord);
+
+impl JobBuilder {
+    /// `argv` begins with the kernel's own name; `cwd` is the ranks' absolute working directory.
+    pub fn new(uuid: JobUuid, kernel: FileIdentity, argv: Vec<Vec<u8>>, cwd: PathBuf) -> Self {
+        Self(JobRecord {
+            uuid,
+            name: job_name(&kernel.path),
+            kernel,
+            programs: Vec::new(),
+            argv,
+            cwd,
+            env: Vec::new(),
+            limits: None,
+            options: JobOptions::default(),
+            domain: None,
+            subtasks: Subtasks::plain(1, 1, 1).unwrap_or_default(),
+        })
+    }
+
+    /// `None` keeps the kernel's name.
+    pub fn name(self, name: Option<String>) -> Self {
+        Self(JobRecord { name: name.unwrap_or(self.0.name), ..self.0 })
+    }
+
+    /// What ranks run besides the kernel, such as an interpreter's script.
+    pub fn programs(self, programs: Vec<FileIdentity>) -> Self {
+        Self(JobRecord { programs, ..self.0 })
+    }
+
+    /// The variables and limits that ranks start with. See [`crate::environment::strip`] for inherited variables.
+    pub fn process(self, vars: &[(OsString, OsString)], limits: Limits) -> Self {
+        let env = vars.iter().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+        Self(JobRecord { env: env.collect(), limits: Some(limits), ..self.0 })
+    }
+
+    pub fn options(self, options: JobOptions) -> Self {
+        Self(JobRecord { options, ..self.0 })
+    }
+
+    /// The subtasks, and the domain that they were cut from.
+    pub fn work(self, subtasks: Subtasks, domain: Option<DomainIdentity>) -> Self {
+        Self(JobRecord { subtasks, domain, ..self.0 })
+    }
+
+    #[must_use]
+    pub fn build(self) -> JobRecord {
+        self.0
+    }
+}
+
+/// A random identity for a new job.
+pub fn new_uuid() -> io::Result<JobUuid> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
+    Ok(JobUuid(bytes))
+}
+
+/// The inputs of a run by this user, with this standard input.
+#[must_use]
+pub fn run_inputs(record: &JobRecord, stdin: Source) -> RunInputs {
+    // The lookup may be slow, and few jobs need it.
+    let user = if record.names_user(&stdin) { user_name(getuid()).into_bytes() } else { Vec::new() };
+    RunInputs { user, stdin, ..RunInputs::default() }
+}
+
+/// A user's name, or number where it has none.
+#[must_use]
+pub fn user_name(uid: Uid) -> String {
+    User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+}
+
+/// A job's name, made from its kernel's: characters that a name may not have become `_`.
+#[must_use]
+pub fn job_name(kernel: &Path) -> String {
+    let file = kernel.file_name().unwrap_or_default().to_string_lossy();
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let name: String = file.chars().map(|c| if plain(c) { c } else { '_' }).collect();
+    let name = name.trim_start_matches(['.', '-']);
+    let name = &name[..name.len().min(dc_lists::NAME_BYTES_MAX)];
+    if name.is_empty() { "job".to_owned() } else { name.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_safe() {
+        let names =
+            ["/a/ocean", "/a/my kernel\n", "/a/-.x", "/", "/a/ä"].map(|path| job_name(Path::new(path)));
+        assert_eq!(names, ["ocean", "my_kernel_", "x", "job", "_"]);
+        for name in names {
+            assert!(dc_lists::is_name(name.as_bytes()), "{name}");
+        }
+        assert_eq!(job_name(Path::new(&"k".repeat(100))).len(), 64);
+    }
+}

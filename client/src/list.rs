@@ -1,0 +1,204 @@
+//! Lists of nodes, jobs, subtasks, the books and recurring jobs; and requests that control jobs.
+
+use crate::{ClusterError, Connection, Interrupt};
+use dc_model::SubtaskId;
+use dc_model::cluster::books::{Entry, PAGE_JOBS, Query, Sum};
+use dc_model::cluster::client::{ALLOCATIONS_SINCE, WhichJob};
+use dc_model::cluster::cron::{self, NextRun};
+use dc_model::cluster::{
+    Cancelled, FromClient, Inquiry, JobRow, NodeRow, QueueRow, ShareRow, SubtaskRow, Ticket, ToClient,
+};
+use std::collections::BTreeSet;
+
+/// Subtasks in one request.
+const SUBTASKS_MAX: u32 = 16_384;
+
+impl Connection {
+    pub fn all_nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
+        self.node_rows(|request| FromClient::ListNodes { request }, signals)
+    }
+
+    /// The nodes that a job may get: in an allocation its nodes, with the cores that it holds.
+    pub fn nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
+        match self.allocation {
+            Some(allocation) => {
+                self.node_rows(|request| FromClient::ListHeld { request, allocation }, signals)
+            }
+            None => self.all_nodes(signals),
+        }
+    }
+
+    /// The nodes that a job is laid out for: those of its queue, and those that it names, which the scheduler
+    /// judges. All nodes while its queue has none.
+    pub fn queue_nodes(
+        &mut self,
+        ticket: &Ticket,
+        named: &[String],
+        signals: &impl Interrupt,
+    ) -> Result<Vec<NodeRow>, ClusterError> {
+        if self.version() < ALLOCATIONS_SINCE {
+            return self.all_nodes(signals);
+        }
+        let inquiry = Inquiry::Nodes(ticket.clone());
+        let own = self.node_rows(|request| FromClient::Inquire { request, inquiry }, signals)?;
+        if named.is_empty() && !own.is_empty() {
+            return Ok(own);
+        }
+        let names: BTreeSet<&String> = own.iter().map(|row| &row.name).chain(named).collect();
+        let mut all = self.all_nodes(signals)?;
+        all.retain(|row| own.is_empty() || names.contains(&row.name));
+        Ok(all)
+    }
+
+    fn node_rows(
+        &mut self,
+        question: impl FnOnce(u64) -> FromClient,
+        signals: &impl Interrupt,
+    ) -> Result<Vec<NodeRow>, ClusterError> {
+        match self.ask(question, signals)? {
+            ToClient::Nodes { nodes, .. } => Ok(nodes),
+            _ => self.unexpected(),
+        }
+    }
+
+    pub fn standing(&mut self) -> Result<(Vec<QueueRow>, Vec<ShareRow>), ClusterError> {
+        self.check_release()?;
+        match self.ask(|request| FromClient::Inquire { request, inquiry: Inquiry::Standing }, &())? {
+            ToClient::Standing { queues, shares, .. } => Ok((queues, shares)),
+            _ => self.unexpected(),
+        }
+    }
+
+    /// Queue and account of each job; empty names from a scheduler that has none.
+    pub fn labels(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
+        let (mut all, has_labels) = (Vec::new(), self.version() >= ALLOCATIONS_SINCE);
+        for rows in rows.chunks(Inquiry::JOBS_MAX).filter(|_| has_labels) {
+            let inquiry = Inquiry::Labels(rows.iter().map(|row| row.id).collect());
+            match self.ask(|request| FromClient::Inquire { request, inquiry }, &())? {
+                ToClient::Labels { jobs, .. } => all.extend(jobs),
+                _ => return self.unexpected(),
+            }
+        }
+        all.resize(rows.len(), Default::default());
+        Ok(all)
+    }
+
+    /// The jobs with these numbers, or all if there is none; `ended`: ended ones too.
+    pub fn jobs(
+        &mut self,
+        ids: Vec<u64>,
+        ended: bool,
+        signals: &impl Interrupt,
+    ) -> Result<Vec<JobRow>, ClusterError> {
+        let (request, mut all) = (self.next_request(), Vec::new());
+        self.send(&FromClient::ListJobs { request, ids, ended })?;
+        loop {
+            let ToClient::Jobs { jobs, last, .. } = self.answer(request, signals)? else {
+                return self.unexpected();
+            };
+            all.extend(jobs);
+            if last {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// All subtasks of a job.
+    pub fn subtasks(&mut self, job: WhichJob) -> Result<Vec<SubtaskRow>, ClusterError> {
+        let mut all: Vec<SubtaskRow> = Vec::new();
+        loop {
+            let from = all.last().map_or(0, |row| row.subtask.0 + 1);
+            let question = |request| FromClient::ListSubtasks { request, job, from, count_max: SUBTASKS_MAX };
+            let ToClient::Subtasks { subtasks, last, .. } = self.ask(question, &())? else {
+                return self.unexpected();
+            };
+            let is_over = last || subtasks.is_empty();
+            all.extend(subtasks);
+            if is_over {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Cancels jobs together, if they are in one of these states (none: in any); gives the user it is done
+    /// as, and each job's outcome.
+    pub fn cancel(
+        &mut self,
+        jobs: Vec<u64>,
+        states: Vec<String>,
+    ) -> Result<(u32, Vec<(u64, Cancelled)>), ClusterError> {
+        match self.ask(|request| FromClient::Cancel { request, jobs, states }, &())? {
+            ToClient::Cancelled { uid, jobs, .. } => Ok((uid, jobs)),
+            _ => self.unexpected(),
+        }
+    }
+
+    /// Sends a signal to a job's ranks, or to one subtask's; gives the scheduler's answer.
+    pub fn signal(
+        &mut self,
+        id: u64,
+        subtask: Option<SubtaskId>,
+        signal: u8,
+        leaders_only: bool,
+    ) -> Result<String, ClusterError> {
+        let job = WhichJob::Id(id);
+        self.order(|request| FromClient::Signal {
+            request,
+            job,
+            signal,
+            subtask,
+            leaders_only,
+            wants_checkpoint: false,
+        })
+    }
+
+    /// The jobs in the books that the query selects.
+    pub fn entries(&mut self, mut query: Query) -> Result<Vec<Entry>, ClusterError> {
+        let mut all = Vec::new();
+        loop {
+            let question = |request| FromClient::Books { request, query: Box::new(query.clone()) };
+            let ToClient::Entries { entries, .. } = self.ask(question, &())? else {
+                return self.unexpected();
+            };
+            let next = entries.get(PAGE_JOBS - 1).map(|last| [last.ended_ms, last.id, last.position + 1]);
+            all.extend(entries);
+            let Some(from) = next else { return Ok(all) };
+            query.from = from;
+        }
+    }
+
+    pub fn sums(&mut self, query: Query) -> Result<Vec<Sum>, ClusterError> {
+        let rows = |answer| if let ToClient::Sums { sums, .. } = answer { Some(sums) } else { None };
+        self.in_parts(|request| FromClient::Books { request, query: Box::new(query) }, rows)
+    }
+
+    pub fn next_runs(&mut self, uids: Vec<u32>, count_max: u32) -> Result<Vec<NextRun>, ClusterError> {
+        let rows = |answer| if let ToClient::NextRuns { runs, .. } = answer { Some(runs) } else { None };
+        self.in_parts(|request| FromClient::Cron { request, ask: cron::Ask::Runs { uids, count_max } }, rows)
+    }
+
+    /// Collects the rows of answers up to an empty one.
+    fn in_parts<R>(
+        &mut self,
+        question: impl FnOnce(u64) -> FromClient,
+        rows: fn(ToClient) -> Option<Vec<R>>,
+    ) -> Result<Vec<R>, ClusterError> {
+        let (request, mut all) = (self.next_request(), Vec::new());
+        self.send(&question(request))?;
+        loop {
+            match rows(self.answer(request, &())?) {
+                Some(part) if part.is_empty() => return Ok(all),
+                Some(part) => all.extend(part),
+                None => return self.unexpected(),
+            }
+        }
+    }
+
+    /// Sends a request that is answered by a text.
+    pub fn order(&mut self, question: impl FnOnce(u64) -> FromClient) -> Result<String, ClusterError> {
+        match self.ask(question, &())? {
+            ToClient::Text { text, .. } => Ok(text),
+            _ => self.unexpected(),
+        }
+    }
+}

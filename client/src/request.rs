@@ -1,0 +1,157 @@
+//! Requests that wait for their answer, and their repetition after a lost connection.
+
+use crate::{ClusterError, Connection, Target};
+use dc_model::cluster::{FromClient, ToClient};
+use dc_model::codec::DecodeError;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+/// The longest wait for an answer: a scheduler that has just started waits for its disk.
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+/// The time between two tries to reach the scheduler.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a request is repeated whose answer was lost.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Shorter before anything is submitted: the user should soon hear that no scheduler answers. A restarting
+/// one answers within this time.
+pub const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
+
+/// What may end the wait for an answer.
+pub trait Interrupt {
+    /// The signal that came, if any.
+    fn interrupted(&self) -> Option<u8>;
+
+    /// A descriptor that is readable once a signal came.
+    fn bell(&self) -> Option<BorrowedFd<'_>>;
+}
+
+/// For callers that leave signals their usual effect.
+impl Interrupt for () {
+    fn interrupted(&self) -> Option<u8> {
+        None
+    }
+
+    fn bell(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
+
+impl Connection {
+    /// Sends a request with a new number, and waits for its answer. Other messages are kept.
+    ///
+    /// # Errors
+    /// When there is no answer, it is a refusal, or a signal ends the wait.
+    pub(crate) fn ask(
+        &mut self,
+        question: impl FnOnce(u64) -> FromClient,
+        signals: &impl Interrupt,
+    ) -> Result<ToClient, ClusterError> {
+        let request = self.next_request();
+        self.send(&question(request))?;
+        self.answer(request, signals)
+    }
+
+    /// The error for an answer of the wrong kind.
+    pub(crate) fn unexpected<T>(&self) -> Result<T, ClusterError> {
+        Err(self.invalid(DecodeError::Unknown("answer")))
+    }
+
+    /// The error for a part of an answer that cannot be decoded.
+    #[must_use]
+    pub fn invalid(&self, source: DecodeError) -> ClusterError {
+        ClusterError::Foreign { place: self.place().to_owned(), source }
+    }
+
+    /// Waits for an answer with this number: the first, or a further one.
+    pub(crate) fn answer(
+        &mut self,
+        request: u64,
+        signals: &impl Interrupt,
+    ) -> Result<ToClient, ClusterError> {
+        let mut began = Instant::now();
+        let mut messages = Vec::new();
+        loop {
+            let turned = self.turn(&mut messages);
+            if let Some(at) = messages.iter().position(|message| number(message) == Some(request)) {
+                let answer = messages.remove(at);
+                self.early = messages;
+                return match answer {
+                    ToClient::Refused { status, text, .. } => Err(ClusterError::Refused { status, text }),
+                    answer => Ok(answer),
+                };
+            }
+            turned?;
+            if let Some(signal) = signals.interrupted() {
+                return Err(ClusterError::Signal(signal));
+            }
+            if self.flags().contains(PollFlags::POLLOUT) {
+                // A long request is still being sent.
+                began = Instant::now();
+            }
+            if began.elapsed() >= ANSWER_MAX {
+                return Err(ClusterError::Silent { place: self.place().to_owned() });
+            }
+            let mut fds = vec![PollFd::new(self.as_fd(), self.flags())];
+            fds.extend(signals.bell().map(|bell| PollFd::new(bell, PollFlags::POLLIN)));
+            // Errors such as EINTR are ignored: the loop checks what has come.
+            let _ = poll(&mut fds, PollTimeout::from(1000u16));
+        }
+    }
+
+    /// Asks until there is an answer, on this connection or a new one: a restarting scheduler is back soon.
+    pub fn until_answered<T>(
+        mut connection: Option<Self>,
+        target: &Target,
+        patience: Duration,
+        signals: &impl Interrupt,
+        ask: impl Fn(&mut Self) -> Result<T, ClusterError>,
+    ) -> Result<(Self, T), ClusterError> {
+        let began = Instant::now();
+        let mut first = None;
+        let patience = if target.is_in_job && !target.is_private { Duration::MAX } else { patience };
+        loop {
+            let dialled = connection.take().map_or_else(|| Self::dial(target), Ok);
+            match dialled.and_then(|mut connection| ask(&mut connection).map(|answer| (connection, answer))) {
+                Ok(all) => return Ok(all),
+                Err(error) if error.is_transient() && began.elapsed() < patience => {
+                    first = first.or(Some(error))
+                }
+                // The first error says more.
+                Err(error) => return Err(first.filter(|_| error.is_transient()).unwrap_or(error)),
+            }
+            if let Some(signal) = signals.interrupted() {
+                return Err(ClusterError::Signal(signal));
+            }
+            std::thread::park_timeout(PAUSE);
+        }
+    }
+}
+
+/// The number of the request that a message answers.
+fn number(message: &ToClient) -> Option<u64> {
+    match message {
+        ToClient::Accepted { request, .. }
+        | ToClient::Refused { request, .. }
+        | ToClient::Attached { request, .. }
+        | ToClient::Nodes { request, .. }
+        | ToClient::Labels { request, .. }
+        | ToClient::Standing { request, .. }
+        | ToClient::Jobs { request, .. }
+        | ToClient::Subtasks { request, .. }
+        | ToClient::Entries { request, .. }
+        | ToClient::Sums { request, .. }
+        | ToClient::NextRuns { request, .. }
+        | ToClient::Cancelled { request, .. }
+        | ToClient::Text { request, .. }
+        | ToClient::Enrolled { request, .. } => Some(*request),
+        ToClient::Records { .. }
+        | ToClient::Report { .. }
+        | ToClient::Merge { .. }
+        | ToClient::Progress { .. }
+        | ToClient::Ended { .. } => None,
+    }
+}

@@ -1,0 +1,91 @@
+//! The states of jobs and subtasks in the scheduler's lists.
+
+use dc_model::EndState;
+use dc_model::cluster::{JobRow, SubtaskRow};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum JobState {
+    Waiting,
+    Running,
+    Stopping,
+    Merging,
+    Ended(EndState),
+}
+
+impl JobState {
+    /// In the order of a job's life.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [Self::Waiting, Self::Running, Self::Stopping, Self::Merging]
+            .into_iter()
+            .chain(EndState::ALL.map(Self::Ended))
+    }
+
+    /// Schedulers before version 6 call every end "ended", and later ones may have more words: the status decides then.
+    #[must_use]
+    pub fn of(row: &JobRow) -> Self {
+        let by_status =
+            || row.status.map_or(Self::Running, |status| Self::Ended(EndState::of_status(status)));
+        Self::all().find(|state| state.word() == row.state).unwrap_or_else(by_status)
+    }
+
+    /// Its name in tables, JSON and options.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Stopping => "stopping",
+            Self::Merging => "merging",
+            Self::Ended(end) => end.word(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum SubtaskState {
+    /// It waits for cores.
+    Split,
+    Computing,
+    /// Its result waits for the merge.
+    Computed,
+    Merging,
+    Completed,
+    Failed,
+}
+
+impl SubtaskState {
+    pub const ALL: [Self; 6] =
+        [Self::Split, Self::Computing, Self::Computed, Self::Merging, Self::Completed, Self::Failed];
+
+    /// `None` for a word of a later release.
+    #[must_use]
+    pub fn of(row: &SubtaskRow) -> Option<Self> {
+        Self::ALL.into_iter().find(|state| state.word() == row.state)
+    }
+
+    /// Its name in tables, JSON and options.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Split => "split",
+            Self::Computing => "computing",
+            Self::Computed => "computed",
+            Self::Merging => "merging",
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dcsched_core::job::Phase;
+
+    #[test]
+    fn every_word_of_the_scheduler_is_a_state() {
+        let mut words: Vec<_> = Phase::ALL.map(Phase::shown).into();
+        words.dedup();
+        assert_eq!(words, SubtaskState::ALL.map(SubtaskState::word));
+    }
+}

@@ -1,0 +1,161 @@
+//! Which scheduler is used: the one of an option, else of `DC_SCHED`, else of dc.toml.
+
+use crate::ClusterError;
+use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings};
+use dc_spool::files::TMP_PREFIX;
+use dc_vouch::VOUCH_VARIABLE;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The number of the allocation that a batch script runs in.
+pub const ALLOCATION_VARIABLE: &str = "DC_ALLOCATION";
+
+/// What a command line says about the scheduler.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Named<'a> {
+    Option(&'a str),
+    /// Nothing: the variable and dc.toml decide.
+    Elsewhere,
+}
+
+/// A scheduler, and how it is reached.
+#[derive(Clone, Debug)]
+pub struct Target {
+    /// Its possible addresses, to be tried in this order; never empty.
+    pub places: Vec<Place>,
+    /// This side's key file, for TLS.
+    pub key: PathBuf,
+    /// The peers file, for TLS.
+    pub peers: PathBuf,
+    /// The socket of the service that vouches for the users of a login host.
+    pub vouches: PathBuf,
+    /// How long connecting may take.
+    pub timeout: Duration,
+    /// The relay for nodes that cannot be reached directly.
+    pub relay: Option<HostPort>,
+    /// Whether an option or a variable names it, and not dc.toml.
+    pub is_named: bool,
+    /// Whether dcrun has started it, so that it does not last.
+    pub is_private: bool,
+    /// Whether this process runs in a batch script, and so waits for an absent scheduler without a limit.
+    pub is_in_job: bool,
+    /// The allocation that jobs are submitted into.
+    pub allocation: Option<u64>,
+    /// The job that `key` is for, if the user has no key on this node.
+    pub key_of_job: Option<u64>,
+}
+
+/// The job that this process runs in, on a node that vouches for its user.
+struct InJob {
+    id: u64,
+    directory: PathBuf,
+    scheduler: Place,
+    socket: PathBuf,
+}
+
+impl InJob {
+    fn find(var: impl Fn(&str) -> Option<OsString>) -> Option<Self> {
+        let vouch = var(VOUCH_VARIABLE)?;
+        let (scheduler, socket) = vouch.to_str()?.split_once(' ')?;
+        Some(Self {
+            id: var("DC_JOB_ID")?.to_str()?.parse().ok()?,
+            directory: var("DC_SPOOL")?.into(),
+            scheduler: Place::parse(scheduler, Path::new("/")).ok()?,
+            socket: socket.into(),
+        })
+    }
+
+    fn apply(self, target: &mut Target) {
+        // A socket that dcbatch has used is not on this host.
+        let is_absent = |place: &Place| matches!(place, Place::Unix(path) if !path.exists());
+        if target.allocation.is_some() && target.places.iter().all(is_absent) {
+            target.places.push(self.scheduler);
+        }
+        if !target.key.exists() || !target.peers.exists() {
+            // With this prefix the files are removed with the job.
+            let file = |name| self.directory.join(format!("{TMP_PREFIX}{name}-{}", self.id));
+            (target.key, target.peers) = (file("key"), file("peers"));
+            (target.vouches, target.key_of_job) = (self.socket, Some(self.id));
+        }
+    }
+}
+
+impl Target {
+    /// The scheduler to ask; `None` if none is configured.
+    pub fn find(
+        named: Named<'_>,
+        surroundings: &Surroundings,
+        var: impl Fn(&str) -> Option<OsString>,
+        cwd: &Path,
+    ) -> Result<Option<Self>, ClusterError> {
+        let at = |what, given: &str| {
+            let place = Place::parse(given, cwd).map_err(|why| ClusterError::Address {
+                what,
+                given: given.to_owned(),
+                why,
+            })?;
+            // dc.toml may name the key; an invalid file is an error in any case.
+            let config = dc_config::load(surroundings)?;
+            Ok(Some(Self::of(config, Some(place))))
+        };
+        let job = InJob::find(&var);
+        let found: Result<Option<Self>, ClusterError> = match named {
+            Named::Option(given) => at("--sched", given),
+            Named::Elsewhere => match var(SCHEDULER_VARIABLE).filter(|value| !value.is_empty()) {
+                Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
+                None => {
+                    let config =
+                        dc_config::find(surroundings)?.map(|file| dc_config::read(&file, surroundings));
+                    let of_node = |job: &InJob| {
+                        Self::of(Config::default_for(surroundings), Some(job.scheduler.clone()))
+                    };
+                    Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
+                        Some(config) => Some(Self::of(config, None)),
+                        None => job.as_ref().map(of_node),
+                    })
+                }
+            },
+        };
+        let Some(mut target) = found? else { return Ok(None) };
+        let given = var(ALLOCATION_VARIABLE).filter(|value| !value.is_empty());
+        let number = |given: OsString| {
+            let number = given.to_str().and_then(|given| given.parse().ok());
+            number.ok_or_else(|| ClusterError::Allocation { given: given.to_string_lossy().into_owned() })
+        };
+        target.allocation = given.map(number).transpose()?;
+        target.is_in_job =
+            var("DC_JOB_ID").is_some() && (target.allocation.is_some() || var("DC_ARRAY_TASK_ID").is_some());
+        if let Some(job) = job {
+            job.apply(&mut target);
+        }
+        Ok(Some(target))
+    }
+
+    fn of(config: Config, place: Option<Place>) -> Self {
+        let is_named = place.is_some();
+        let client = config.client;
+        let relay = match config.streams.relay {
+            Relay::At(at) => Some(at),
+            Relay::None => None,
+        };
+        Self {
+            places: place.map_or(client.schedulers, |place| vec![place]),
+            key: client.key,
+            peers: client.peers,
+            vouches: config.submit.socket,
+            timeout: client.connect_timeout,
+            relay,
+            is_named,
+            is_private: false,
+            is_in_job: false,
+            allocation: None,
+            key_of_job: None,
+        }
+    }
+
+    #[must_use]
+    pub fn shown(&self) -> String {
+        self.places.first().map(Place::to_string).unwrap_or_default()
+    }
+}

@@ -1,0 +1,54 @@
+//! Measurements of a run, for its report and the next run's prediction. No decision depends on them.
+
+use super::Local;
+use dc_model::{Attempt, Outcome, SubtaskId};
+use dc_spool::layout;
+use dcsched_core::job::Event;
+
+impl Local {
+    /// An attempt has ended; its end is told to the core next.
+    pub(super) fn measure(
+        &mut self,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        outcome: Outcome,
+        ran_ns: u64,
+        stopped: bool,
+    ) {
+        if matches!(outcome, Outcome::NotLaunched { .. }) {
+            return;
+        }
+        let is_done = outcome.success() && !stopped;
+        let kept_ns = if is_done { 0 } else { self.kept_ns(subtask, attempt, ran_ns) };
+        self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns });
+    }
+
+    /// The starter is gone, and its ranks' run times are taken by dcrun's own clock.
+    pub(super) fn measure_lost(&mut self) {
+        let now_ns = self.front.now_ns();
+        for running in self.job.all_running() {
+            let Some(started_ns) = self.front.tally.started_ns(running.subtask) else { continue };
+            let (subtask, attempt) = (running.subtask, running.attempt);
+            let ran_ns = now_ns.saturating_sub(started_ns);
+            let kept_ns = self.kept_ns(subtask, attempt, ran_ns);
+            self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns });
+        }
+    }
+
+    /// How much of an attempt that has just ended its newest checkpoint keeps: all but the time since it was
+    /// written. Reads files, but only after something went wrong.
+    fn kept_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
+        let dir = self.dir.subdir(layout::CKPT).and_then(|dir| dir.subdir(layout::subtask_dir(subtask)));
+        let Ok((dir, entries)) = dir.and_then(|dir| dir.list().map(|entries| (dir, entries))) else {
+            return 0;
+        };
+        let ages_ns = entries.iter().filter_map(|entry| {
+            let at = layout::parse_checkpoint(&entry.name).filter(|at| at.attempt == attempt)?;
+            let written =
+                std::fs::symlink_metadata(dir.path_of(layout::checkpoint(at))).ok()?.modified().ok()?;
+            // A time in the future, after a clock was set back, counts as just now.
+            u64::try_from(written.elapsed().unwrap_or_default().as_nanos()).ok()
+        });
+        ages_ns.min().map_or(0, |age_ns| ran_ns.saturating_sub(age_ns))
+    }
+}

@@ -1,0 +1,192 @@
+//! Submits a job, and follows it unless the user wants to leave.
+
+use super::{Scheduler, follow, output_files, saved};
+use crate::error::Error;
+use crate::history::Log;
+use crate::request::{NewJob, RequestError, Verbosity, View};
+use crate::run::{Session, announce};
+use crate::setup::cluster::{self, ClusterJob};
+use crate::setup::{Offer, SetupError};
+use crate::words;
+use dc_client::nodes::Nodes;
+use dc_client::{
+    Accepted, ClusterError, Connection, Interrupt, PATIENCE_BEFORE, Submission, Target, broadcast,
+};
+use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::{NodeRow, NodeWants, Waits, Wants};
+use dc_model::exit;
+use dc_spool::files::shown;
+use dc_spool::spool::Spool;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long dcrun waits for the first node before it says so.
+const TOLD_AFTER: Duration = Duration::from_secs(2);
+
+impl Scheduler {
+    /// Dials; in a cluster that has just begun, waits for the first node.
+    pub(super) fn with_nodes(target: Target, session: &Session<'_>) -> Result<Self, ClusterError> {
+        let (mut scheduler, began, mut is_told) = (Self::dial(target, session)?, Instant::now(), false);
+        while scheduler.nodes.is_empty() {
+            if !is_told && began.elapsed() >= TOLD_AFTER && session.view.verbosity > Verbosity::Quiet {
+                is_told = true;
+                words::say(
+                    "no node has registered with the scheduler yet: waiting for the first one (start dcd on each node)",
+                );
+            }
+            if let Some(signal) = session.signals.next() {
+                return Err(ClusterError::Signal(signal));
+            }
+            std::thread::park_timeout(PAUSE);
+            let (asked, nodes) = scheduler.ask(PATIENCE_BEFORE, session, |it| it.nodes(&session.signals))?;
+            scheduler = Self { nodes, ..asked };
+        }
+        scheduler.enrolled()
+    }
+}
+
+/// The nodes that a job with these wants is laid out for.
+fn nodes_for(
+    connection: &mut Connection,
+    is_in_allocation: bool,
+    (wants, view): (&NodeWants, &View),
+    signals: &impl Interrupt,
+) -> Result<Vec<NodeRow>, ClusterError> {
+    match is_in_allocation {
+        true => connection.nodes(signals),
+        false => connection.queue_nodes(&view.ticket, &[&wants.only[..], &wants.except].concat(), signals),
+    }
+}
+
+/// What a scheduler's nodes offer a job now, for its plan.
+///
+/// # Errors
+/// When it cannot be asked, or has no nodes for the job.
+pub fn offer(target: &Target, wants: &NodeWants, view: &View) -> Result<Offer, Error> {
+    let mut connection = Connection::dial(target)?;
+    let nodes = nodes_for(&mut connection, target.allocation.is_some(), (wants, view), &())?;
+    connection.close();
+    if nodes.is_empty() {
+        return Err(SetupError::NoNodes.into());
+    }
+    Ok(Offer::of(&nodes, wants)?)
+}
+
+/// Submits a new job. `spool`: the directory that the user has named.
+///
+/// # Errors
+/// When it is not taken, or cannot be followed.
+pub fn submit(session: Session<'_>, target: Target, job: &NewJob, spool: Option<&Path>) -> Result<u8, Error> {
+    if session.view.continues && job.nodes.detach {
+        return Err(RequestError::ContinueDetached.into());
+    }
+    // With `--bcast`, there must be nodes to copy files to.
+    let mut scheduler = match !job.nodes.detach || !job.nodes.bcast.is_empty() {
+        true => Scheduler::with_nodes(target, &session)?,
+        false => Scheduler::dial(target, &session)?,
+    };
+    if scheduler.target.allocation.is_none() {
+        let of_queue =
+            |it: &mut Connection| nodes_for(it, false, (&job.nodes.wants, &session.view), &session.signals);
+        let (asked, nodes) = scheduler.ask(PATIENCE_BEFORE, &session, of_queue)?;
+        scheduler = Scheduler { nodes, ..asked };
+    }
+    let made = cluster::new(job, spool, &scheduler.nodes, &session.view, session.at)?;
+    deliver(session, scheduler, made, (job.nodes.detach, &job.nodes.waits), spool)
+}
+
+/// Submits a job that is made.
+pub(super) fn deliver(
+    session: Session<'_>,
+    scheduler: Scheduler,
+    mut job: ClusterJob,
+    (detach, waits): (bool, &Waits),
+    spool: Option<&Path>,
+) -> Result<u8, Error> {
+    job.prepared.inputs.notify =
+        session.view.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
+    job.prepared.inputs.saved_permille = saved::of(&job, &scheduler.nodes);
+    let (scheduler, Accepted { id, warning }) = match send(&session, scheduler, &job, (detach, waits)) {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            // A refused job leaves nothing. After a lost connection the scheduler may have it.
+            if job.state.is_empty() && !matches!(&error, Error::Cluster(error) if error.is_transient()) {
+                let own = job.home.take().map(|home| home.spool).or_else(|| of_piped_domain(&job));
+                own.into_iter().for_each(|spool| drop(spool.remove()));
+            }
+            return Err(error);
+        }
+    };
+    if session.view.verbosity > Verbosity::Quiet {
+        warning.iter().for_each(|text| words::say(text));
+    }
+    if detach {
+        scheduler.connection.close();
+        return detached(id, &job, &session);
+    }
+    let (scheduler, attached) = scheduler.attach(WhichJob::Uuid(job.prepared.record.uuid), &session)?;
+    follow(session, scheduler, (job, attached), spool, true)
+}
+
+/// The directory that was made for a domain from a pipe.
+fn of_piped_domain(job: &ClusterJob) -> Option<Spool> {
+    let record = &job.prepared.record;
+    let path = &record.domain.as_ref().filter(|it| job.files.last() == Some(&it.file.path))?.file.path;
+    Spool::resume(path.parent()?).ok().filter(|found| found.job.uuid == record.uuid).map(|found| found.spool)
+}
+
+/// Gives the nodes the job's files, and the scheduler the job.
+fn send(
+    session: &Session<'_>,
+    mut scheduler: Scheduler,
+    job: &ClusterJob,
+    (detached, waits): (bool, &Waits),
+) -> Result<(Scheduler, Accepted), Error> {
+    let (view, record) = (&session.view, &job.prepared.record);
+    if !job.files.is_empty() {
+        scheduler = scheduler.enrolled()?;
+        let reach = Nodes::of(&scheduler.target, |_| {})?;
+        for (path, file) in job.files.iter().zip(&record.options.node.broadcast) {
+            let failed = broadcast::send(path, file.hash, &scheduler.nodes, &job.wants, &reach);
+            for (node, why) in failed.map_err(|error| SetupError::Broadcast(error.to_string()))? {
+                words::say(&format!("--bcast {}: not on {node} yet: {why}", shown(&file.name)));
+            }
+        }
+    }
+    let wants = Wants {
+        nodes: job.wants.clone(),
+        time_limit_ns: view.time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
+        detached,
+        keep: view.keep,
+        ticket: view.ticket.clone(),
+        inputs: job.prepared.inputs.encode(),
+        allocation: scheduler.target.allocation,
+        state: job.state.clone(),
+        waits: waits.clone(),
+        ..Wants::default()
+    };
+    let Scheduler { target, connection, nodes } = scheduler;
+    let (connection, accepted) =
+        Submission::new(record, wants)?.send(connection, &target, &session.signals)?;
+    Ok((Scheduler { target, connection, nodes }, accepted))
+}
+
+fn detached(id: u64, job: &ClusterJob, session: &Session<'_>) -> Result<u8, Error> {
+    let record = &job.prepared.record;
+    announce(&job.prepared, &session.view);
+    let _ = Log::begin(record, Path::new(""), Some(id), session.at);
+    if session.view.verbosity > Verbosity::Quiet {
+        let merges = if record.options.merges.is_empty() { "" } else { ", and merges its results" };
+        let partial = if session.view.partial { " --partial" } else { "" };
+        words::say(&format!(
+            "submitted job {id} ({}): dcrun --attach {id}{partial} follows it{merges}",
+            record.uuid
+        ));
+        output_files(record, id).iter().for_each(|text| words::say(text));
+    }
+    match crate::console::write_stdout(format!("{id}\n").as_bytes()) {
+        Ok(()) => Ok(exit::OK),
+        Err(e) => Err(SetupError::system("write standard output")(e).into()),
+    }
+}

@@ -1,0 +1,69 @@
+//! Which scheduler is used: that of the command line, else of `DC_SCHED`, else of dc.toml. Without any of
+//! them, or inside of a rank, the job runs on this machine; in an allocation of several hosts, on all of them.
+
+use super::{allocation, hosts};
+use crate::request::Sched;
+use crate::setup::Surroundings;
+use crate::words;
+use dc_client::{ALLOCATION_VARIABLE, ClusterError, Named, Target};
+use dc_config::Surroundings as ConfigSurroundings;
+use std::ffi::OsStr;
+use std::path::Path;
+
+/// The scheduler to ask; `None`: the job runs on this machine.
+pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+    let var = |name: &str| at.var(name).map(OsStr::to_owned);
+    let look = |named: Named<'_>| Target::find(named, &ConfigSurroundings::of(var), var, &at.cwd);
+    // A scheduler of this user's jobs alone: this side's key for it is kept beside its socket, because the
+    // user's own files name the scheduler of a lasting cluster.
+    let own = |socket: &str| {
+        let client = Path::new(socket).with_file_name("client");
+        let files = |target| Target {
+            key: client.join("key"),
+            peers: client.join("peers"),
+            key_of_job: None,
+            is_private: true,
+            ..target
+        };
+        Ok(look(Named::Option(socket))?.map(files))
+    };
+    match sched {
+        Sched::Local => Ok(None),
+        Sched::At(given) => look(Named::Option(given)),
+        Sched::On(given) => own(&hosts::start(given, at).map_err(ClusterError::Hosts)?),
+        // A dcrun inside of a rank uses that rank's cores; one in a batch script uses the script's allocation.
+        _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
+        Sched::AsFound | Sched::Lasting => match look(Named::Elsewhere)? {
+            Some(target) => Ok(Some(target)),
+            None => match of_allocation(sched, at) {
+                Ok(Some(socket)) => own(&socket),
+                Ok(None) => Ok(None),
+                Err(why) => {
+                    words::say(&why);
+                    Ok(None)
+                }
+            },
+        },
+    }
+}
+
+/// The socket of a scheduler for the allocation that this process is in.
+fn of_allocation(sched: &Sched, at: &Surroundings) -> Result<Option<String>, String> {
+    match allocation::find(at)? {
+        // The daemons of a PBS job end with this dcrun.
+        None if *sched == Sched::AsFound => hosts::start_in_pbs(at),
+        found => Ok(found),
+    }
+}
+
+/// The scheduler for `--resume DIR`: one that the command line names, or that of the allocation that this process is in.
+/// Elsewhere nodes may not see the directory.
+pub fn find_for_directory(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+    if matches!(sched, Sched::At(_) | Sched::On(_)) {
+        return find(sched, at);
+    }
+    let is_in_allocation = crate::slurm::nodes().is_some()
+        || [ALLOCATION_VARIABLE, "PBS_NODEFILE"].iter().any(|name| at.var(name).is_some());
+    let found = if is_in_allocation { find(sched, at)? } else { None };
+    Ok(found.filter(|target| target.is_private || target.allocation.is_some()))
+}
