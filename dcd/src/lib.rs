@@ -2,10 +2,6 @@
 //! It only carries out orders: scheduling decisions are made elsewhere.
 
 pub mod daemon;
+pub mod data;
 pub mod doctor;
-pub mod peer;
-mod pmix;
-pub mod privileged;
-pub mod shim;
 pub mod starter;
-pub mod starters;

@@ -7,7 +7,7 @@ use dc_host::process::calls::signal_process;
 use dc_host::process::children;
 use dc_model::wire::{FromStarter, KnownPhase, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
-use dcd::starters::{self, Life, Lost};
+use dcd::starter::client::{self, Life, Lost};
 use harness::served::{LONG, Served};
 use harness::{DEADLINE, proc, shell};
 use nix::unistd::Pid;
@@ -181,7 +181,7 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
     ptrace::interrupt(loop_thread).unwrap();
     waitpid(loop_thread, Some(WaitPidFlag::__WALL)).unwrap();
     proc::within(LEASE + SMALL, "all of them to be dead", || !pids.iter().any(|pid| proc::runs(*pid)));
-    assert_eq!(starters::life(&job.dir).unwrap(), Life::Alive);
+    assert_eq!(client::life(&job.dir).unwrap(), Life::Alive);
     ptrace::detach(loop_thread, None).unwrap();
     // The event loop continues, and reports the ends of the killed ranks.
     for subtask in 0..5 {
@@ -210,7 +210,7 @@ fn the_story_is_kept_until_it_is_told_or_its_time_is_over() {
     // The starter measures the lease's length when it reads it.
     let (least, most) = (LEASE * 6, LEASE * 11 + SMALL);
     assert!((least..most).contains(&begin.elapsed()), "{:?}", begin.elapsed());
-    assert!(matches!(starters::Control::connect(&job.dir, None), Err(starters::ConnectError::Dead { .. })));
+    assert!(matches!(client::Control::connect(&job.dir, None), Err(client::ConnectError::Dead { .. })));
 }
 
 /// The first lease was already over when it arrived: there never was a valid lease.
@@ -233,7 +233,7 @@ fn who_ended_by_itself_before_was_not_killed_by_the_lease() {
     proc::until("its end", || !proc::runs(pid));
     job.lease(Duration::from_millis(1));
     let told = job.wait_for(|event| match event {
-        starters::Event::Report { report: FromStarter::Ended { outcome, stopped, .. }, .. } => {
+        client::Event::Report { report: FromStarter::Ended { outcome, stopped, .. }, .. } => {
             Some((*outcome, *stopped))
         }
         _ => None,

@@ -5,7 +5,7 @@ mod harness;
 
 use dc_model::wire::{FromStarter, KnownPhase, Output, OutputAt, Sink, ToStarter};
 use dc_model::{JobUuid, Outcome};
-use dcd::starters::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use harness::served::{EXE, Ends, LONG, Served, hello, job_dir, output_event};
 use harness::{DEADLINE, proc, shell};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -209,13 +209,13 @@ fn part_leads() {
     let whole = text.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
     let file = File::options().create(true).append(true).open(&log).unwrap();
     file.set_len(whole as u64).unwrap();
-    let found = starters::find(&top.join("jobs")).unwrap();
+    let found = client::find(&top.join("jobs")).unwrap();
     let kept = Kept::read(&log);
     if found[0].life == Life::Absent && kept.is_whole() {
         return; // The one before was shot behind its last word.
     }
     if found[0].life == Life::Absent {
-        starters::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
+        client::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
     }
     assert_ne!(found[0].life, Life::Dead, "nobody shoots the starter");
     Leader { dir, log: file, kept, next: 0, live: 0 }.lead(uuid);
@@ -322,7 +322,7 @@ impl Leader {
     }
 }
 
-fn connected<T>(mut connect: impl FnMut() -> Result<T, starters::ConnectError>) -> T {
+fn connected<T>(mut connect: impl FnMut() -> Result<T, client::ConnectError>) -> T {
     let mut made = None;
     proc::until("a connection", || {
         made = connect().ok();
@@ -367,8 +367,8 @@ fn kill_9_of_who_leads_changes_nothing() {
         assert_eq!(kept.ended[&subtask], [subtask % 7], "subtask {subtask} ends once, and as it did");
         assert_eq!(String::from_utf8_lossy(&kept.texts[&subtask]), expected(subtask), "subtask {subtask}");
     }
-    proc::until("the starter's end", || starters::life(&dir).unwrap() == Life::Absent);
-    assert_eq!(starters::bury(uuid, &dir).unwrap(), 0, "nothing was left");
+    proc::until("the starter's end", || client::life(&dir).unwrap() == Life::Absent);
+    assert_eq!(client::bury(uuid, &dir).unwrap(), 0, "nothing was left");
 }
 
 /// Its cores may have gone to later attempts, and a scheduler cannot adopt them all.

@@ -6,7 +6,7 @@ mod harness;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, KnownPhase, Opening, OutputAt, StreamPlan, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
-use dcd::starters::{self, ConnectError, Control, Event, Life, Lost, OutputEvent, OutputReader};
+use dcd::starter::client::{self, ConnectError, Control, Event, Life, Lost, OutputEvent, OutputReader};
 use harness::served::{CONTROL, EXE, Ends, LONG, Served, job_dir, output_event, output_frame};
 use harness::{DEADLINE, proc, shell};
 use std::io::{Read, Write};
@@ -182,7 +182,7 @@ fn the_job_is_told_again_in_the_same_words_or_refused() {
 
 /// Sends raw bytes; returns what the starter answers until it closes the connection.
 fn answer(job: &Served, bytes: &[u8]) -> Vec<u8> {
-    let mut socket = UnixStream::connect(job.path(starters::SOCKET)).unwrap();
+    let mut socket = UnixStream::connect(job.path(client::SOCKET)).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.write_all(bytes).unwrap();
     let mut all = Vec::new();
@@ -205,7 +205,7 @@ fn who_does_not_say_what_it_wants_is_turned_away() {
     ToStarter::KillAll.encode(&mut frame);
     assert!(!answer(&job, &frame).is_empty(), "no opening");
     // Silent connections are closed when there are too many of them; others are served.
-    let silent: Vec<_> = (0..40).map(|_| UnixStream::connect(job.path(starters::SOCKET)).unwrap()).collect();
+    let silent: Vec<_> = (0..40).map(|_| UnixStream::connect(job.path(client::SOCKET)).unwrap()).collect();
     job.run(1, "exit 2");
     assert_eq!(job.ended(1, 1).1, Outcome::Exited(2));
     job.join();
@@ -225,33 +225,33 @@ fn a_starter_that_is_killed_is_seen_as_such_and_buried() {
     job.kill_starter();
     assert_eq!(job.lost(), Lost::Ended);
     proc::until("the rank's end", || !proc::runs(rank));
-    assert_eq!(starters::life(&job.dir).unwrap(), Life::Dead);
+    assert_eq!(client::life(&job.dir).unwrap(), Life::Dead);
     assert!(matches!(Control::connect(&job.dir, None), Err(ConnectError::Dead { .. })));
-    let found = starters::find(&job.top.path().join("jobs")).unwrap();
+    let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Dead));
-    assert_eq!(starters::bury(job.uuid, &job.dir).unwrap(), 1);
+    assert_eq!(client::bury(job.uuid, &job.dir).unwrap(), 1);
     assert!(!proc::runs(escaped));
-    assert_eq!(starters::life(&job.dir).unwrap(), Life::Absent);
+    assert_eq!(client::life(&job.dir).unwrap(), Life::Absent);
 }
 
 #[test]
 fn the_living_are_found_and_not_buried() {
     let top = tempfile::tempdir().unwrap();
     let jobs = top.path().join("jobs");
-    assert_eq!(starters::find(&jobs).unwrap(), []);
+    assert_eq!(client::find(&jobs).unwrap(), []);
     let mut job = Served::start();
     job.run(0, "exec sleep 600");
     let rank = job.started(0);
-    let found = starters::find(&job.top.path().join("jobs")).unwrap();
+    let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Alive));
-    assert_eq!(starters::bury(job.uuid, &job.dir).unwrap(), 0);
+    assert_eq!(client::bury(job.uuid, &job.dir).unwrap(), 0);
     assert!(proc::runs(rank) && proc::runs(job.pid));
     // There is only one starter.
-    let second = starters::start(Path::new(EXE), job.uuid, &job.dir, LONG).unwrap().wait();
+    let second = client::start(Path::new(EXE), job.uuid, &job.dir, LONG).unwrap().wait();
     assert!(second.unwrap_err().to_string().contains("has a starter already"));
     assert!(proc::runs(rank));
-    assert_eq!(starters::life(&job.dir).unwrap(), Life::Alive);
+    assert_eq!(client::life(&job.dir).unwrap(), Life::Alive);
 }
 
 #[test]
@@ -260,11 +260,11 @@ fn a_directory_that_others_may_enter_is_not_served() {
     let (dir, uuid, _) = job_dir(top.path());
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o750)).unwrap();
-    let error = starters::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap_err();
+    let error = client::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap_err();
     assert!(error.to_string().contains("mode 0700"), "{error}");
-    let error = starters::start(Path::new("/nowhere/dc-starter"), uuid, &dir, LONG).unwrap_err();
+    let error = client::start(Path::new("/nowhere/dc-starter"), uuid, &dir, LONG).unwrap_err();
     assert!(error.to_string().contains("DC_STARTER"), "{error}");
-    assert_eq!(starters::life(&dir).unwrap(), Life::Absent);
+    assert_eq!(client::life(&dir).unwrap(), Life::Absent);
 }
 
 #[test]
@@ -273,10 +273,10 @@ fn a_long_path_is_served_too() {
     let deep = top.path().join("d".repeat(120)).join("e".repeat(120));
     let (dir, uuid, _) = job_dir(&deep);
     let _ends = Ends(dir.clone());
-    starters::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
+    client::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
     let mut control = Control::connect(&dir, None).unwrap();
     control.send(&ToStarter::Close);
-    proc::until("its end", || starters::life(&dir).unwrap() == Life::Absent);
+    proc::until("its end", || client::life(&dir).unwrap() == Life::Absent);
 }
 
 /// A connection made by another process, as dc-exec makes it for dcd.
@@ -285,7 +285,7 @@ fn a_connection_may_be_handed_over() {
     let mut job = Served::start();
     job.run(0, "echo said; exit 3");
     let end = job.ended(0, 1);
-    let dial = || UnixStream::connect(job.path(starters::SOCKET)).unwrap().into();
+    let dial = || UnixStream::connect(job.path(client::SOCKET)).unwrap().into();
     let (mut control, mut reader) = (Control::over(dial(), None), OutputReader::over(dial(), None));
     let frame = loop {
         let (frame, _) = output_frame(&mut reader);

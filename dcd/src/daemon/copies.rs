@@ -5,9 +5,9 @@
 
 use super::uplink::Identities;
 use super::{Answer, Daemon, Settings, StateDir, System};
-use crate::peer::copies::{Copies, Store};
-use crate::peer::reach::Reach;
-use crate::starters::Sites;
+use crate::data::copies::{Copies, Store};
+use crate::data::nodes::Reach;
+use crate::starter::client::Sites;
 use dc_config::{Keep, Partner};
 use dc_model::wire::{Launch, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};

@@ -32,7 +32,7 @@ pub enum DaemonError {
     #[error("{0}")]
     Exec(&'static str),
     #[error(transparent)]
-    Port(#[from] crate::peer::PortError),
+    Port(#[from] crate::data::PortError),
     #[error("cannot list the jobs in {path}: {source}")]
     Jobs {
         /// The jobs' directory, escaped.

@@ -3,10 +3,10 @@
 //! another user's directory the job's starter stores them.
 
 use super::System;
-use crate::peer::broadcast::{Blobs, JOB_FILES, have, job_files};
-use crate::peer::reach::Reach;
-use crate::peer::theirs::put_files;
-use crate::starters::Site;
+use crate::data::broadcast::{Blobs, JOB_FILES, have, job_files};
+use crate::data::nodes::Reach;
+use crate::starter::client::Site;
+use crate::starter::transfer::put_files;
 use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, read};
 use dc_model::wire::Hello;
 use dc_spool::files::Dir;

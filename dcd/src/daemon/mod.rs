@@ -4,16 +4,15 @@
 //!
 //! Starters keep running when dcd dies or is stopped, and the next dcd finds them.
 
-mod acts;
 pub mod agent;
 mod backoff;
+mod blocking;
 mod copies;
 mod error;
 mod facts;
 mod hook;
 mod hooks;
 mod job_files;
-mod mailbox;
 mod reload;
 mod settings;
 mod state_dir;
@@ -22,20 +21,19 @@ mod system;
 mod turn;
 mod uplink;
 mod vouch;
-mod works;
+mod workers;
 
 pub use copies::RESUMED_VARIABLE;
 pub use error::DaemonError;
-pub(crate) use mailbox::Mailbox;
 pub use settings::{PeerPort, SchedulerAt, Settings};
 pub use state_dir::{StateDir, StateError};
 pub(crate) use streams::PeerAsk;
 pub use streams::PeerAsks;
 pub use turn::Ending;
 
-use crate::peer::copies::Copies;
-use crate::privileged::Privileged;
-use crate::starters::{self, ConnectError, Life, Sites};
+use crate::data::copies::Copies;
+use crate::starter::client::privileged::Privileged;
+use crate::starter::client::{self, ConnectError, Life, Sites};
 use agent::{Agent, Inherited};
 use dc_data::clock;
 use dc_host::topology::Found;
@@ -49,7 +47,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use streams::Streams;
 use uplink::{Identities, Uplink};
-use works::Works;
+use workers::Works;
 
 /// Results and messages from other threads to the loop.
 #[derive(Debug)]
@@ -186,20 +184,20 @@ impl Daemon {
 
     fn find_starters(&mut self) -> Result<(), DaemonError> {
         let Self { agent, system, .. } = self;
-        let found = starters::find_with(system.state.jobs(), system.exec.as_ref())
-            .map_err(|source| DaemonError::Jobs { path: acts::escaped(system.state.jobs()), source })?;
-        acts::sweep_words(&system.state.words(), system.state.jobs());
+        let found = client::find_with(system.state.jobs(), system.exec.as_ref())
+            .map_err(|source| DaemonError::Jobs { path: blocking::escaped(system.state.jobs()), source })?;
+        blocking::sweep_words(&system.state.words(), system.state.jobs());
         let now = clock::boottime_ns();
-        for starters::Found { job, site, life } in found {
+        for client::Found { job, site, life } in found {
             let starter = match life {
                 Life::Absent => {
                     system.forget_reader(job);
-                    Inherited::Absent(starters::ends::load(&site))
+                    Inherited::Absent(client::ends::load(&site))
                 }
                 Life::Alive => {
                     system.copies.on_job(&site);
                     Inherited::Alive {
-                        number: acts::number(&site, &system.state.words()),
+                        number: blocking::number(&site, &system.state.words()),
                         had_reader: system.reader_note(job).exists(),
                     }
                 }

@@ -2,10 +2,10 @@
 //! from them. Output does not pass here.
 
 use super::clock;
-use super::mailbox::Mailbox;
-use super::works::Sends;
+use super::workers::Sends;
 use super::{Answer, Daemon, System};
-use crate::peer::{Listen, Port, PortError, Serving, ToStream};
+use crate::data::mailbox::Mailbox;
+use crate::data::{Listen, Port, PortError, Serving, ToStream};
 use dc_config::HostPort;
 use dc_link::LocalPolicy;
 use dc_model::JobUuid;

@@ -1,8 +1,8 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
 use super::agent::{Burial, Channel, Host, Refusal};
-use super::{Answer, System, acts, facts, job_files};
-use crate::starters::{self, ConnectError, Control, Event, Life, Lost, Site};
+use super::{Answer, System, blocking, facts, job_files};
+use crate::starter::client::{self, ConnectError, Control, Event, Life, Lost, Site};
 use dc_link::PeersChange;
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
@@ -113,7 +113,7 @@ impl Host for System {
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
         let site = Site::new(uuid, self.state.job(uuid), by);
-        let opening = acts::Opening {
+        let opening = blocking::Opening {
             site: site.clone(),
             words: self.state.words(),
             record: open.record,
@@ -128,7 +128,7 @@ impl Host for System {
         }
         let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
         self.after_prolog(uuid, open.id, open.uid, move || {
-            let opened = acts::open(&opening, &files);
+            let opened = blocking::open(&opening, &files);
             if opened.is_ok() && opening.site.is_others() {
                 copies.on_job(&opening.site);
             }
@@ -150,18 +150,18 @@ impl Host for System {
     }
 
     fn is_alive(&self, site: &Site) -> bool {
-        starters::life(site.dir()).is_ok_and(|life| life == Life::Alive)
+        client::life(site.dir()).is_ok_and(|life| life == Life::Alive)
     }
 
     fn bury(&mut self, burial: Burial) {
         let (words, shared) = (self.state.words(), self.shared_dir());
         self.works.start(move || {
             let (job, did_remove) = (burial.site.job(), burial.remove);
-            let buried = acts::bury(&burial, &words);
+            let buried = blocking::bury(&burial, &words);
             if let (Some(shared), true, true) = (shared, did_remove, buried.is_ok()) {
-                acts::remove_shared(&shared, job);
+                blocking::remove_shared(&shared, job);
             }
-            let ends = if did_remove { Vec::new() } else { starters::ends::load(&burial.site) };
+            let ends = if did_remove { Vec::new() } else { client::ends::load(&burial.site) };
             Answer::Buried { job, did_remove, buried, ends }
         });
     }

@@ -1,7 +1,7 @@
 //! The event loop: what it waits for, and how it handles each event.
 
 use super::uplink::{UpEvent, WantDial};
-use super::{Answer, Daemon, acts, clock, system};
+use super::{Answer, Daemon, blocking, clock, system};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
@@ -29,7 +29,7 @@ enum Who {
 impl Daemon {
     /// Serves until a signal asks for the end. Starters and ranks keep running.
     pub fn serve(mut self) -> Ending {
-        info!(node = %self.system.settings.name, state = %acts::escaped(self.system.state.path()), start = self.system.state.start(), "begins");
+        info!(node = %self.system.settings.name, state = %blocking::escaped(self.system.state.path()), start = self.system.state.start(), "begins");
         loop {
             if let Some(ending) = self.turn() {
                 let jobs = self.agent.jobs.len();

@@ -3,7 +3,7 @@
 
 use super::backoff::Backoff;
 use super::settings::{SchedulerAt, Settings};
-use crate::peer::Trust;
+use crate::data::Trust;
 use dc_link::{
     Admission, Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, PeersError,
     PeersFile, Role, Rule, Rules, Session, Socket, UnixSeconds, connect_tcp, dial_local,

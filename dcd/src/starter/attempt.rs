@@ -2,9 +2,9 @@
 //! docs/starter-states.md, and a test compares the two. Nothing here acts: the starter carries out the acts
 //! returned.
 
-use super::words::words;
+use super::named_enum::named_enum;
 
-words! {
+named_enum! {
     State {
         /// The attempt waits for the end of another, whose lane and cores it takes over.
         Following = "following",
@@ -30,7 +30,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// What happens to an attempt.
     Event {
         /// Its process was created ahead of time, and is held.
@@ -64,7 +64,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// What the starter has to do.
     Act {
         /// Pick the checkpoint to go on from.

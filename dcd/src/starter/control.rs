@@ -1,7 +1,7 @@
 //! The control socket: receives orders from dcrun or dcd, and sends reports, which are numbered and kept until
 //! they are acknowledged.
 
-use super::haste::Haste;
+use super::batching::Haste;
 use super::ledger::{Ledger, NeverTold};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, FromStarter, Known, StarterState, ToStarter};

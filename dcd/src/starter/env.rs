@@ -2,7 +2,7 @@
 //! list.
 
 use super::compat;
-use super::here::Here;
+use super::position::Here;
 use super::python;
 use dc_host::devices::selector;
 use dc_model::resources::GPU;

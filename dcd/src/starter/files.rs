@@ -2,8 +2,8 @@
 //! has ended. A file is truncated at most once in a job's life; after that it is appended to, after a line
 //! that says where the new output starts.
 
+use super::file_lock::Turns;
 use super::shared::SharedFile;
-use super::turns::Turns;
 use crate::starter::label::Cursor;
 use dc_model::SubtaskId;
 use dc_model::job::{Array, Source};

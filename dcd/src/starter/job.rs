@@ -2,8 +2,8 @@
 
 use super::env::Environment;
 use super::files::{Files, shows_all};
-use super::keeper::Keeper;
 use super::lookups::Answers;
+use super::pruner::Keeper;
 use super::python;
 use dc_host::launch::Refused;
 use dc_host::limits;

@@ -3,18 +3,18 @@
 use super::Starter;
 use super::control::Gone;
 use super::table::Entry;
-use crate::starter::words::words;
+use crate::starter::named_enum::named_enum;
 use dc_model::wire::{FrameBuffer, FromStarter, Known, KnownPhase, Launch, StarterState};
 use std::os::unix::net::UnixStream;
 
-words! {
+named_enum! {
     State {
         Alone = "alone",
         Joined = "joined",
     }
 }
 
-words! {
+named_enum! {
     Event {
         /// A new control connection was opened.
         Opened = "opened",
@@ -25,7 +25,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     Act {
         TellWhy = "tell why",
         /// Close the connection; received but unhandled messages are dropped.

@@ -5,7 +5,9 @@
 
 mod admit;
 mod attempt;
+mod batching;
 mod bindings;
+pub mod client;
 pub mod compat;
 mod confine;
 mod connect;
@@ -13,52 +15,54 @@ mod control;
 mod drains;
 mod end;
 mod env;
+mod fd_budget;
 mod feeds;
+mod file_lock;
 mod files;
 mod gang;
 mod grouping;
-mod haste;
 mod held;
-mod here;
 mod inherited;
 mod job;
-mod keeper;
 pub mod label;
-mod late;
 mod ledger;
-mod left;
 mod lines;
+mod lingering;
 mod link;
-mod locals;
+mod local_ranks;
 mod lookups;
 mod memory;
 mod messages;
+mod named_enum;
 mod orphans;
 mod output;
-mod passing;
+mod pmix;
+mod position;
 mod program;
+mod pruner;
 pub mod pty;
 mod python;
-mod room;
 mod script;
 mod serve;
 mod shared;
+mod shim;
+mod signals;
 mod slurm;
 pub mod spawn;
 mod streams;
 mod supervise;
 mod table;
+mod time_limit;
 mod timers;
-mod turns;
-mod words;
+pub(crate) mod transfer;
 
 use attempt::Event;
+use batching::Haste;
 use control::{Control, Gone};
 use dc_host::cgroup::group::Group;
 use dc_host::launch::Launcher;
 use drains::Drains;
 use feeds::Feeds;
-use haste::Haste;
 use inherited::Inherited;
 pub use inherited::{CONTROL, OUTPUT, PROGRESS};
 use job::Job;
@@ -143,7 +147,7 @@ struct Starter {
     /// Attempts whose forerunner has ended: launched once its leftover processes are killed.
     freed: Vec<AttemptKey>,
     /// Attempts that wait for room for open files.
-    waiting: room::Waiting,
+    waiting: fd_budget::Waiting,
     /// Formerly held attempts that are about to exec.
     executing: Vec<AttemptKey>,
     /// Set in a serving starter, which outlives its clients.
@@ -210,7 +214,7 @@ impl Starter {
             is_frozen: false,
             left_told: 0,
             freed: Vec::new(),
-            waiting: room::Waiting::default(),
+            waiting: fd_budget::Waiting::default(),
             executing: Vec::new(),
             serve: None,
         })

@@ -2,7 +2,7 @@
 //! unread, so that memory stays bounded and ranks block; nothing else waits for a reader. A serving starter
 //! keeps frames until they are acknowledged: after a reader is gone, the next one gets them again.
 
-use super::haste::Haste;
+use super::batching::Haste;
 use dc_model::wire::{FrameBuffer, FromStarter, Output, OutputAt, ToStarter};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv, send};

@@ -1,6 +1,6 @@
 //! The entry point of the starter's program: its first argument selects what it acts as.
 
-use crate::starters::{SERVE_WORD, SWEEP_WORD, errand};
+use crate::starter::client::{SERVE_WORD, SWEEP_WORD, helper};
 use std::process::ExitCode;
 
 /// The first argument that makes dcrun act as the starter's program; dc-starter ignores it.
@@ -13,11 +13,11 @@ pub const ROLE_WORD: &str = "--starter";
 pub fn main() -> ExitCode {
     let mut words = std::env::args_os().skip(1).skip_while(|word| word == ROLE_WORD);
     match words.next() {
-        Some(word) if word == crate::shim::words::SHIM_WORD => crate::shim::main(),
-        Some(word) if word == crate::pmix::words::PMIX_WORD => crate::pmix::main(),
+        Some(word) if word == crate::starter::shim::protocol::SHIM_WORD => crate::starter::shim::main(),
+        Some(word) if word == crate::starter::pmix::protocol::PMIX_WORD => crate::starter::pmix::main(),
         Some(word) if word == super::pty::WORD => super::pty::main(words),
         Some(word) if word == SERVE_WORD => super::serve(words),
-        Some(word) if word == SWEEP_WORD => errand::main(words),
+        Some(word) if word == SWEEP_WORD => helper::main(words),
         _ => super::serve_dcrun(),
     }
 }

@@ -3,7 +3,7 @@
 use super::Starter;
 use super::table::AttemptKey;
 use super::timers::Timer;
-use crate::starters::ends;
+use crate::starter::client::ends;
 use dc_model::SubtaskId;
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,8 +1,8 @@
 //! A file that several ranks write into, a whole line at a time. In a cluster they may be on several nodes: see
 //! `turns.rs`.
 
+use super::file_lock::Turns;
 use super::files::{FileTrouble, write_all};
-use super::turns::Turns;
 use crate::starter::label::Cursor;
 use dc_model::wire::Output;
 use std::os::fd::OwnedFd;

@@ -1,7 +1,7 @@
 //! Starts the starter process for dcrun: finds its program, starts it and connects its sockets.
 
+use crate::starter::client::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
 use crate::starter::{CONTROL, OUTPUT, PROGRESS, ROLE_WORD};
-use crate::starters::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
 use dc_host::process::calls::{End, Whose, peek, reap, reap_blocking, signal_process};
 use dc_host::process::tag;
 use dc_model::JobUuid;
@@ -149,7 +149,7 @@ fn c_string(text: &OsStr) -> nix::Result<CString> {
     CString::new(text.as_bytes()).map_err(|_| nix::errno::Errno::EINVAL)
 }
 
-/// Starts a starter that serves a directory (see [`crate::starters::start`]). What it prints before it serves
+/// Starts a starter that serves a directory (see [`crate::starter::client::start`]). What it prints before it serves
 /// goes to `said`.
 pub(crate) fn spawn_server(
     exe: &Path,

@@ -12,9 +12,9 @@ use std::time::Instant;
 
 use super::env::Origin;
 use super::files::OwnFile;
-use super::left::Left;
+use super::lingering::Left;
 use super::link::known;
-use super::locals::Locals;
+use super::local_ranks::Locals;
 use std::sync::Arc;
 
 new_key_type! {

@@ -539,7 +539,7 @@ impl Drop for Node {
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
                 let _ = dc_host::sweep::sweep_job_in(job, &entry.path());
-                let _ = dcd::starters::bury(job, &entry.path());
+                let _ = dcd::starter::client::bury(job, &entry.path());
             }
         }
     }

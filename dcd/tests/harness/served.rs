@@ -7,7 +7,7 @@ use dc_model::wire::{
     FromStarter, Hello, KnownPhase, Launch, OpenMp, Opening, Output, StarterState, StreamPlan, ToStarter,
 };
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
-use dcd::starters::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 use std::collections::VecDeque;
@@ -79,7 +79,7 @@ impl Served {
         let top = tempfile::tempdir().unwrap();
         let (dir, uuid, mut hello) = job_dir(top.path());
         change(&mut hello);
-        starters::start(Path::new(EXE), uuid, &dir, first_lease).unwrap().wait().unwrap();
+        client::start(Path::new(EXE), uuid, &dir, first_lease).unwrap().wait().unwrap();
         let mut it = Self {
             top,
             dir,
@@ -226,7 +226,7 @@ impl Served {
     /// Waits until the starter has ended and removed its files.
     pub fn wait_gone(&self) {
         proc::until("the starter's end", || !proc::runs(self.pid));
-        assert_eq!(starters::life(&self.dir).unwrap(), Life::Absent);
+        assert_eq!(client::life(&self.dir).unwrap(), Life::Absent);
     }
 
     pub fn kill_starter(&self) {
@@ -245,7 +245,7 @@ impl Drop for Ends {
         if let Ok(mut control) = Control::connect(&self.0, None) {
             control.send(&ToStarter::Close);
             let until = Instant::now() + DEADLINE;
-            while starters::life(&self.0).ok() == Some(Life::Alive) && Instant::now() < until {
+            while client::life(&self.0).ok() == Some(Life::Alive) && Instant::now() < until {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
@@ -254,7 +254,7 @@ impl Drop for Ends {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        if starters::life(&self.dir).ok() == Some(Life::Alive) {
+        if client::life(&self.dir).ok() == Some(Life::Alive) {
             if let Ok(mut control) = Control::connect(&self.dir, None) {
                 control.send(&ToStarter::Close);
             }
@@ -266,7 +266,7 @@ impl Drop for Served {
                 let _ = signal_process(Pid::from_raw(self.pid), 9);
             }
         }
-        let _ = starters::bury(self.uuid, &self.dir);
+        let _ = client::bury(self.uuid, &self.dir);
     }
 }
 

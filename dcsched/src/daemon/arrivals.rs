@@ -1,8 +1,8 @@
 //! The life of connections: accepted, authenticated, closed and cleaned up.
 
 use super::authority::Party;
-use super::doors::Door;
 use super::links::{LinkId, Side};
+use super::listeners::Door;
 use super::{Daemon, Failed, clock};
 use dc_link::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
 use dc_spool::files::shown;

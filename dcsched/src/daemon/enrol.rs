@@ -107,7 +107,7 @@ fn user_of(party: Party, named: &str) -> Result<User, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::doors::rules;
+    use super::super::listeners::rules;
     use dc_link::Party;
     use dc_model::cluster::client::{ENROL, FROM_CLIENT};
     use dc_model::cluster::node::FROM_NODE;

@@ -2,11 +2,11 @@
 //! accepted.
 
 use super::aside::Aside;
-use super::doors::Doors;
 use super::followers::Followers;
 use super::journal::Journal;
 use super::known::Known;
 use super::links::Links;
+use super::listeners::Doors;
 use super::noted::Noted;
 use super::poller::Poller;
 use super::records::Assembler;

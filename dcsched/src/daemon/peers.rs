@@ -72,7 +72,7 @@ impl Daemon {
 
     /// Reads the peers file again where it was changed.
     pub(super) fn look_at_peers_file(&mut self) {
-        if let Some(Err(why)) = self.doors.tls.as_mut().map(super::doors::TlsDoor::look_at_file) {
+        if let Some(Err(why)) = self.doors.tls.as_mut().map(super::listeners::TlsDoor::look_at_file) {
             warn!("{why}");
         }
     }
@@ -91,7 +91,7 @@ impl Daemon {
     /// Closes connections whose keys are not accepted any more or belong to another peer; tells nodes to do
     /// so too.
     pub(super) fn on_keys_changed(&mut self) {
-        let Some(peers) = self.doors.tls.as_mut().and_then(super::doors::TlsDoor::news) else { return };
+        let Some(peers) = self.doors.tls.as_mut().and_then(super::listeners::TlsDoor::news) else { return };
         info!("the peers file has {} keys", peers.iter().count());
         let today = UnixSeconds::now();
         for id in self.links.ids() {

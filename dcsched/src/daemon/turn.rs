@@ -1,8 +1,8 @@
 //! The event loop. A turn reads what is ready, lets the core decide, writes the decisions to the journal, and
 //! sends the messages whose decisions are on disk.
 
-use super::doors::{LOCAL, PORTS};
 use super::links::{LINKS_FROM, LinkId, Parked};
+use super::listeners::{LOCAL, PORTS};
 use super::poller::{Interest, Ready};
 use super::signals::Wish;
 use super::{Daemon, Failed, clock};

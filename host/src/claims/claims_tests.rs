@@ -1,4 +1,4 @@
-use super::says::{parse, show};
+use super::content::{parse, show};
 use super::*;
 use dc_model::{Core, CpuSet, JobUuid};
 use std::os::unix::fs::PermissionsExt;

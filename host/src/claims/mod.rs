@@ -2,10 +2,10 @@
 //! locked while its owner is alive. Claims are only hints: dcrun also runs if it cannot read or write them,
 //! and a false claim can at worst make it prefer other cores.
 
-mod says;
+mod content;
 mod view;
 
-pub use says::{NAME_BYTES_MAX, Says, WITHIN_MAX};
+pub use content::{NAME_BYTES_MAX, Says, WITHIN_MAX};
 pub use view::{Neighbour, crowd, overlapping};
 
 use dc_spool::files::Locked;
@@ -192,7 +192,7 @@ impl Claims {
             Err((file, Errno::EWOULDBLOCK)) if !is_begun => {
                 let mut bytes = Vec::new();
                 let read = file.take(BYTES_MAX).read_to_end(&mut bytes);
-                let says = read.ok().and_then(|_| says::parse(std::str::from_utf8(&bytes).ok()?));
+                let says = read.ok().and_then(|_| content::parse(std::str::from_utf8(&bytes).ok()?));
                 says.map_or(Entry::Foreign, |says| Entry::Alive(Neighbour { uid: stat.st_uid, says }))
             }
             Err(_) => Entry::Nothing,
@@ -208,7 +208,7 @@ impl Claims {
         let published = (|| {
             // Independent of the umask.
             fchmod(&file, Mode::from_bits_truncate(0o644))?;
-            (&file).write_all(says::show(says).as_bytes())?;
+            (&file).write_all(content::show(says).as_bytes())?;
             let file = Locked::alone(file).map_err(|(_, errno)| errno)?;
             nix::fcntl::renameat(&self.dir, &*hidden, &self.dir, &*name)?;
             Ok(file)

@@ -10,8 +10,8 @@ use crate::run::{LEASE, SECOND, SIGKILL};
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Known, KnownPhase, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId, Tick};
+use dcd::starter::client::Event;
 use dcd::starter::rules::{self, Act, Ledger, State};
-use dcd::starters::Event;
 use dcsched::sim::Random;
 use std::collections::BTreeMap;
 

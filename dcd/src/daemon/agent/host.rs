@@ -1,6 +1,6 @@
 //! All I/O that the agent needs. dcd implements it with the system, the cluster simulator with a model.
 
-use crate::starters::{ConnectError, Event, Lost, Site};
+use crate::starter::client::{ConnectError, Event, Lost, Site};
 use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, Hello, ToStarter};

@@ -2,7 +2,7 @@
 
 use super::job::{Job, Want};
 use super::{Agent, Host, Open, Refusal, Talk};
-use crate::starters::ConnectError;
+use crate::starter::client::ConnectError;
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use dc_model::shown::plain;
@@ -156,7 +156,7 @@ impl<H: Host> Agent<H> {
                     }
                 }
                 Want::Left(ends) => {
-                    let left = super::left::Left { ends, since_ns: now };
+                    let left = super::leftovers::Left { ends, since_ns: now };
                     if matches!(self.talk, Talk::Welcome { is_settled: true, .. }) {
                         left.messages(uuid, now).iter().for_each(|message| self.send(host, message, now));
                     }

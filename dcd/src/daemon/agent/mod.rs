@@ -5,19 +5,19 @@ mod host;
 mod job;
 mod jobs;
 mod lease;
-mod left;
+mod leftovers;
 mod orders;
-mod talk;
+mod protocol;
 
 pub use host::{Burial, Channel, Host, Refusal};
 
-use crate::starters::Site;
+use crate::starter::client::Site;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
 use dc_model::{CpuSet, JobUuid};
 use job::Job;
 use lease::Lease;
-use left::Left;
+use leftovers::Left;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 

@@ -1,7 +1,7 @@
 //! The launcher's command line and environment: one launcher process for all ranks on this host, with its own
 //! binding and its ways to other hosts switched off.
 
-use crate::shim::words::OF_PRTE;
+use crate::starter::shim::protocol::OF_PRTE;
 use dc_model::{JobUuid, MpiFamily};
 use nix::sys::statvfs::statvfs;
 use std::ffi::{CString, NulError};

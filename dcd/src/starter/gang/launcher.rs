@@ -2,9 +2,9 @@
 //! count for a rank's state, and everything it has to do has a deadline.
 
 use super::{Deadline, Stage, Starter, command, no_launcher, own_program, refused};
-use crate::shim::words::{GANG_VARIABLE, SHIM_WORD};
 use crate::starter::ROLE_WORD;
 use crate::starter::job::not_a_string;
+use crate::starter::shim::protocol::{GANG_VARIABLE, SHIM_WORD};
 use crate::starter::timers::Timer;
 use dc_host::launch::{Plan, Refused};
 use dc_host::process::calls::{End, Whose, reap, signal_group, signal_process};

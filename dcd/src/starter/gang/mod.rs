@@ -2,10 +2,10 @@
 //! launches them itself (`native`, with `pmi` and `pmix`), or their MPI's launcher does (`launcher`, `shims`).
 
 mod command;
-mod door;
 mod fences;
 mod launcher;
 mod list;
+mod listener;
 mod native;
 mod pmi;
 mod pmix;
@@ -22,8 +22,8 @@ use dc_host::launch::{Launched, Refused};
 use dc_host::process::calls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
-use door::{Came, Door};
 pub use fences::Parts;
+use listener::{Came, Door};
 use native::Native;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};

@@ -1,9 +1,9 @@
-//! The starter's side of the PMIx server (`crate::pmix`), by which ranks of Open MPI find each other.
+//! The starter's side of the PMIx server (`crate::starter::pmix`), by which ranks of Open MPI find each other.
 
 use super::pmi::Phase;
 use super::{Stage, Starter, command, no_launcher};
-use crate::pmix::words::{Begin, FromServer, PMIX_WORD, ToServer};
 use crate::starter::ROLE_WORD;
+use crate::starter::pmix::protocol::{Begin, FromServer, PMIX_WORD, ToServer};
 use dc_model::wire::FrameBuffer;
 use dc_model::{CpuSet, Outcome};
 use std::ffi::{CStr, CString};

@@ -2,8 +2,8 @@
 //! when all shims are connected.
 
 use super::{Stage, Starter, memory_file, refused};
-use crate::shim::words::{FromShim, GO, Orders, REAP};
 use crate::starter::attempt::Event;
+use crate::starter::shim::protocol::{FromShim, GO, Orders, REAP};
 use crate::starter::table::AttemptKey;
 use dc_host::launch::Refused;
 use dc_host::process::calls::End;

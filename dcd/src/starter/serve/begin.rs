@@ -5,11 +5,11 @@
 #![allow(unsafe_code)]
 
 use super::Serve;
-use super::door::{Door, DoorError, TIMER};
 use super::lease::Lease;
+use super::listener::{Door, DoorError, TIMER};
+use crate::starter::client::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
 use crate::starter::inherited::PROGRESS;
 use crate::starter::{Control, OutputSocket, Starter};
-use crate::starters::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
 use dc_host::process::calls::{End, Whose, close_from, reap, reap_blocking};
 use dc_model::exit;
 use dc_spool::layout;

@@ -4,8 +4,8 @@
 
 use super::freezer::Freezer;
 use super::suspension::Suspension;
-use super::watch::Watch;
-use crate::starter::words::words;
+use super::watchdog::Watch;
+use crate::starter::named_enum::named_enum;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
@@ -20,7 +20,7 @@ const STORY_MIN: Duration = Duration::from_secs(1);
 
 const INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
-words! {
+named_enum! {
     State {
         /// No lease was given yet.
         Awaited = "awaited",
@@ -34,7 +34,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     Event {
         /// A new end of the lease was received.
         Renewed = "renewed",
@@ -48,7 +48,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     Act {
         /// Set the timer to the new end of the lease.
         SetTimer = "set timer",

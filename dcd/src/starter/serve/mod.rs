@@ -2,24 +2,24 @@
 //! lease ends at a time. A private starter has one connection, and its lease is the life of that socket.
 
 mod begin;
-mod door;
 mod freezer;
 pub(super) mod lease;
+mod listener;
 mod pause;
 mod suspension;
-mod watch;
+mod watchdog;
 
 pub use begin::main as serve;
 
 use super::Starter;
 use super::attempt::State;
 use super::{Ending, link};
-use crate::peer::theirs;
+use crate::starter::transfer;
 use dc_host::sweep::strike_descendants;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_spool::progress::Slots;
-use door::{Came, Door};
 use lease::Lease;
+use listener::{Came, Door};
 use nix::fcntl::OFlag;
 use nix::libc::SIGKILL;
 use nix::unistd::dup3;
@@ -92,7 +92,7 @@ impl Starter {
                     self.on_link(link::Event::Opened);
                 }
                 Came::Output(socket, frames, have) => self.output.join(socket, frames, have),
-                Came::Data(socket) => theirs::serve(socket, &dir),
+                Came::Data(socket) => transfer::serve(socket, &dir),
             }
         }
     }

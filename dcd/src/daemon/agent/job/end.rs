@@ -1,8 +1,8 @@
 //! The end of a job on this node: requested, or detected.
 
 use super::{BURY_AGAIN_NS, Closing, Job, State, Want};
-use crate::daemon::acts::escaped;
 use crate::daemon::agent::{Burial, Channel};
+use crate::daemon::blocking::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 use std::path::PathBuf;

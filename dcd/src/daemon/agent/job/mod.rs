@@ -3,11 +3,11 @@
 
 mod end;
 mod progress;
-mod reach;
+mod reconnect;
 mod serve;
 
 use super::{Burial, Channel};
-use crate::starters::Site;
+use crate::starter::client::Site;
 use dc_model::cluster::node::FromNode;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};

@@ -2,7 +2,7 @@
 
 use super::{Closing, Job, ORDERS_MAX, State, WAITING_BYTES_MAX, Want};
 use crate::daemon::agent::{Channel, orders};
-use crate::starters::{Event, Site};
+use crate::starter::client::{Event, Site};
 use dc_model::cluster::node::{FromNode, Held};
 use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};

@@ -1,0 +1,161 @@
+//! Before a restarted attempt is launched: asks all nodes for newer checkpoints than the local ones, and
+//! stores them in the job's directory, where the starter finds them. Nodes that do not answer within seconds
+//! are skipped: resuming from an older checkpoint, or from none, is also correct.
+
+use super::super::nodes::Reach;
+use super::store::Store;
+use crate::starter::client::{Site, Sites};
+use crate::starter::transfer::location::{Own, copy};
+use dc_data::clock;
+use dc_data::line::LineError;
+use dc_link::Conn;
+use dc_model::cluster::data::NodeAddress;
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_spool::layout;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tracing::{debug, info};
+
+/// Number of nodes asked at the same time.
+const ASKED_AT_ONCE: usize = 16;
+/// Timeout for the job's directory or starter to appear, in ns; another thread creates it.
+const DIR_NS: u64 = 10_000_000_000;
+
+#[derive(Debug)]
+pub(crate) struct Bring {
+    pub reach: Reach,
+    pub nodes: Vec<NodeAddress>,
+    pub store: Store,
+    pub sites: Sites,
+}
+
+type Where = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
+
+impl Bring {
+    /// Fetches checkpoints newer than the local ones, from attempts before those in `launches`. `all`:
+    /// fetches the two newest of each subtask, as all ranks of a gang need the same step. Ends early when
+    /// `stop` is set.
+    pub fn bring(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
+        let mut found = self.ask(job, launches);
+        let kept = self.store.of(job).and_then(|kept| Own::Here(kept).newest(launches, || Ok(())).ok());
+        for (subtask, restart) in kept.unwrap_or_default() {
+            found.entry(subtask).or_default().entry(restart).or_default();
+        }
+        if found.is_empty() {
+            return;
+        }
+        let mut conn = None;
+        let Some(mut own) = self.own(job, &mut conn, stop) else { return };
+        let mut here: BTreeMap<SubtaskId, Restart> = BTreeMap::new();
+        for (subtask, restart) in own.newest(launches, || Ok(())).unwrap_or_default() {
+            let newest = here.entry(subtask).or_insert(restart);
+            *newest = restart.max(*newest);
+        }
+        for (subtask, below) in launches {
+            let newest_here = here.get(subtask).copied();
+            let from = found.get(subtask).into_iter().flatten().rev();
+            let newer = from.filter(|(restart, _)| Some(**restart) > newest_here).take(2);
+            for (restart, nodes) in newer {
+                if stop.load(Ordering::Relaxed) {
+                    return;
+                }
+                if restart.attempt < *below && self.get(&mut own, job, *subtask, *restart, nodes) && !all {
+                    break;
+                }
+            }
+        }
+        own.close();
+    }
+
+    /// The job's own checkpoints, once its directory or starter is there.
+    fn own<'a>(&self, job: JobUuid, conn: &'a mut Option<Conn>, stop: &AtomicBool) -> Option<Own<'a>> {
+        let is_there = |site: &Site| match site.is_others() {
+            true => site.connect().is_ok(),
+            false => site.dir().join(layout::JOB).exists(),
+        };
+        let end = clock::boottime_ns().saturating_add(DIR_NS);
+        loop {
+            if let Some(site) = self.sites.of(job).ok().filter(is_there) {
+                return Own::of(&site, conn).ok();
+            }
+            if clock::boottime_ns() >= end || stop.load(Ordering::Relaxed) {
+                return None;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn ask(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)]) -> Where {
+        let queue: Mutex<VecDeque<usize>> = Mutex::new((0..self.nodes.len()).collect());
+        let found: Mutex<Where> = Mutex::default();
+        let work = || {
+            while let Some(index) = {
+                let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+                queue.pop_front()
+            } {
+                let Some(node) = self.nodes.get(index) else { continue };
+                match self.list(node, job, launches) {
+                    Ok(list) => {
+                        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+                        for (subtask, restart) in list {
+                            found.entry(subtask).or_default().entry(restart).or_default().push(index);
+                        }
+                    }
+                    Err(error) => debug!(node = %node.name, "cannot ask the node for checkpoints: {error}"),
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..self.nodes.len().min(ASKED_AT_ONCE) {
+                // With fewer threads fewer nodes are asked at once; with none, no node is asked.
+                let _ = std::thread::Builder::new().name("copies".to_owned()).spawn_scoped(scope, work);
+            }
+        });
+        found.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn list(
+        &self,
+        node: &NodeAddress,
+        job: JobUuid,
+        launches: &[(SubtaskId, Attempt)],
+    ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
+        let mut conn = None;
+        let mut there = Own::of_node(&self.reach, node, job, &mut conn)?;
+        let all = there.newest(launches, || Ok(()))?;
+        there.close();
+        Ok(all)
+    }
+
+    /// Fetches one checkpoint, from the copies on this node or from a node that has it.
+    fn get(
+        &self,
+        own: &mut Own<'_>,
+        job: JobUuid,
+        subtask: SubtaskId,
+        restart: Restart,
+        nodes: &[usize],
+    ) -> bool {
+        if let Some(kept) = self.store.of(job)
+            && copy(&mut Own::Here(kept), own, subtask, restart).is_ok_and(|is_copied| is_copied)
+        {
+            info!(%job, %subtask, %restart, "resuming from a checkpoint copy on this node");
+            return true;
+        }
+        nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
+            let mut conn = None;
+            let came = Own::of_node(&self.reach, node, job, &mut conn)
+                .and_then(|mut there| copy(&mut there, own, subtask, restart));
+            match &came {
+                Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),
+                Ok(false) => debug!(%job, %subtask, %restart, node = %node.name, "the node no longer has the copy"),
+                Err(error) => {
+                    debug!(%job, %subtask, %restart, node = %node.name, "cannot fetch a checkpoint copy: {error}");
+                }
+            }
+            matches!(came, Ok(true))
+        })
+    }
+}

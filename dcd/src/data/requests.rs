@@ -1,0 +1,123 @@
+//! A connection for data transfers: handles one request after another until it is closed.
+
+use super::access::{is_node, may_have, owner_of_file};
+use super::broadcast;
+use super::results;
+use super::serve::{Over, Serving};
+use crate::starter::client::Site;
+use crate::starter::transfer::answers;
+use crate::starter::transfer::location::Own;
+use dc_data::line::{Line, LineError};
+use dc_link::{Conn, Identity};
+use dc_model::JobUuid;
+use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
+use dc_model::codec::DecodeError;
+
+/// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
+const REQUEST_NS: u64 = 600_000_000_000;
+
+/// Whether this message kind belongs to data transfers.
+pub(super) fn is_data(kind: u8) -> bool {
+    FROM_DATA.iter().any(|row| row.0 == kind)
+}
+
+pub(super) fn serve(
+    conn: &mut Conn,
+    who: &Identity,
+    first: (u8, Vec<u8>),
+    serving: &Serving,
+) -> Result<(), Over> {
+    let mut line = Line::accepted(conn, first);
+    loop {
+        let message = line.hear(REQUEST_NS).map_err(over)?;
+        answer(&mut line, who, message, serving).map_err(over)?;
+    }
+}
+
+fn answer(
+    line: &mut Line<'_>,
+    who: &Identity,
+    message: FromData,
+    serving: &Serving,
+) -> Result<(), LineError> {
+    match message {
+        FromData::FetchResults { job, wanted } => {
+            let dir = serving.jobs.join(job.to_string());
+            let site = Site::of(job, dir, serving.exec.as_ref()).ok();
+            if site.as_ref().is_some_and(|site| !may_have(who, site.dir(), serving.exec.is_some())) {
+                return line.say(&ToData::No(format!("job {job} belongs to another user")));
+            }
+            let shared =
+                serving.shared.as_ref().map(|shared| Site::new(job, shared.join(job.to_string()), None));
+            let sites: Vec<Site> = site.into_iter().chain(shared).collect();
+            results::serve(line, &sites, job, &wanted)
+        }
+        FromData::PutCopy { .. }
+        | FromData::ListCopies { .. }
+        | FromData::GetCopy { .. }
+        | FromData::Forget { .. }
+            if !is_node(who) =>
+        {
+            Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
+        }
+        FromData::PutCopy { job, subtask, restart, bytes } => {
+            answers::keep(line, &serving.copies, job, subtask, restart, bytes)
+        }
+        FromData::ListCopies { job, below } => {
+            serving.copies.touch(job);
+            let mut conn = None;
+            answers::list(line, &mut places(serving, job, &mut conn), &below)
+        }
+        FromData::GetCopy { job, subtask, restart } => {
+            let mut conn = None;
+            answers::send(line, &mut places(serving, job, &mut conn), subtask, restart)
+        }
+        FromData::Forget { job } => {
+            serving.copies.forget(job);
+            line.say(&ToData::Done)
+        }
+        FromData::PushFile { hash, bytes, uid, below } => {
+            let uid = whose(who, uid, serving)?;
+            broadcast::take(line, &serving.blobs.of(uid), &serving.reach, hash, bytes, &below)
+        }
+        FromData::GetFile { hash, uid } => {
+            broadcast::send(line, &serving.blobs.of(whose(who, uid, serving)?), &hash)
+        }
+        FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
+            Err(LineError::Refused("only a starter accepts this request".to_owned()))
+        }
+        FromData::Piece(_) => Err(DecodeError::Impossible("data chunk outside a transfer").into()),
+    }
+}
+
+/// All places on this node that may hold checkpoints of a job.
+fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Own<'a>> {
+    let site = Site::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
+    site.iter().filter(|site| site.is_others()).for_each(await_starter);
+    let own = site.ok().and_then(|site| Own::of(&site, conn).ok());
+    own.into_iter().chain(serving.copies.of(job).map(Own::Here)).collect()
+}
+
+/// Waits a moment for a job's starter: those of a resumed job are started on all its nodes at the same time.
+fn await_starter(site: &Site) {
+    const LOOKS_MAX: u32 = 30;
+    const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+    for _ in (0..LOOKS_MAX).take_while(|_| site.connect().is_err()) {
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// The owner of a file that is sent or requested.
+fn whose(who: &Identity, said: u32, serving: &Serving) -> Result<u32, LineError> {
+    owner_of_file(who, said, serving.exec.is_some())
+        .ok_or_else(|| LineError::Refused("this node does not know whose these files are".to_owned()))
+}
+
+fn over(error: LineError) -> Over {
+    match error {
+        LineError::Link(error) => Over::Link(error),
+        LineError::Message(error) => Over::Message(error),
+        LineError::Ended(_) => Over::Ended,
+        other => Over::Refused(other.to_string()),
+    }
+}

@@ -1,0 +1,161 @@
+//! Handles one authenticated connection: its first request decides its purpose.
+
+use super::access::counted_for;
+use super::broadcast::Blobs;
+use super::copies::Store;
+use super::nodes::Reach;
+use super::requests;
+use super::stream::{self, Attached};
+use crate::daemon::PeerAsks;
+use crate::starter::client::privileged::Privileged;
+use dc_data::{ALIVE_NS, clock};
+use dc_link::{Conn, Event, Identity, LinkError};
+use dc_model::cluster::peer::{FromPeer, ToPeer};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::PathBuf;
+use tracing::debug;
+
+/// What connections need from the daemon.
+#[derive(Clone, Debug)]
+pub struct Serving {
+    /// Where the jobs' directories are.
+    pub jobs: PathBuf,
+    /// The shared directory for checkpoints and results, if they are kept there.
+    pub shared: Option<PathBuf>,
+    pub(crate) copies: Store,
+    pub(crate) blobs: Blobs,
+    pub(crate) reach: Reach,
+    /// dc-exec, for access to other users' jobs.
+    pub exec: Option<Privileged>,
+    /// Sends messages to the daemon's loop.
+    pub asks: PeerAsks,
+}
+
+/// Why a connection has ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Over {
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    /// A message that is invalid or not allowed in this state.
+    #[error("it sent a message that {0}")]
+    Message(#[from] dc_model::codec::DecodeError),
+    /// A refusal, to be sent to the peer.
+    #[error("refused: {0}")]
+    Refused(String),
+    #[error("ended")]
+    Ended,
+}
+
+/// The main function of a connection's thread.
+pub(super) fn serve(mut conn: Conn, serving: &Serving) {
+    let over = match try_serve(&mut conn, serving) {
+        Ok(()) => return,
+        Err(over) => over,
+    };
+    debug!("a peer's connection has closed: {over}");
+    if let Over::Refused(text) = over {
+        let refused = ToPeer::Refused { text };
+        let _ = conn.send(refused.kind(), &refused.body());
+        conn.session().close("");
+        finish(&mut conn);
+    }
+}
+
+/// Sends what is queued, for at most a second.
+fn finish(conn: &mut Conn) {
+    let end = clock::boottime_ns().saturating_add(1_000_000_000);
+    while !conn.is_finished() && clock::boottime_ns() < end {
+        if conn.on_writable(clock::boottime_ns()).is_err() {
+            return;
+        }
+        let mut fds = [PollFd::new(conn.as_fd(), PollFlags::POLLOUT)];
+        let _ = poll(&mut fds, PollTimeout::from(100u8));
+    }
+}
+
+fn try_serve(conn: &mut Conn, serving: &Serving) -> Result<(), Over> {
+    let who = conn.session().identity().cloned().ok_or(Over::Ended)?;
+    if let Identity::Peer(peer) = &who {
+        conn.count_for(&counted_for(peer)).map_err(|why| Over::Refused(why.to_string()))?;
+    }
+    loop {
+        if let Some((kind, body)) = next_frame(conn)? {
+            if requests::is_data(kind) {
+                return requests::serve(conn, &who, (kind, body), serving);
+            }
+            return match FromPeer::decode(kind, &body)? {
+                FromPeer::Attach { job, have } => {
+                    let dir = serving.jobs.join(job.to_string());
+                    stream::serve(conn, Attached { job, dir, have, who }, serving)
+                }
+                FromPeer::Alive => continue,
+                FromPeer::Taken { .. } | FromPeer::Input(_) | FromPeer::JobEnded => {
+                    Err(Over::Refused("attach to a job first".to_owned()))
+                }
+            };
+        }
+        wait(conn, &mut [], None)?;
+    }
+}
+
+/// The next frame, of any kind.
+fn next_frame(conn: &mut Conn) -> Result<Option<(u8, Vec<u8>)>, Over> {
+    match conn.next_event()? {
+        None | Some(Event::Up(_)) => Ok(None),
+        Some(Event::Frame { kind, body }) => Ok(Some((kind, body.to_vec()))),
+        Some(Event::Ended { .. }) => Err(Over::Ended),
+        Some(Event::Join(_) | Event::Joined(_)) => {
+            Err(Over::Refused("joining works only at the scheduler".to_owned()))
+        }
+    }
+}
+
+/// The next message, if one has arrived.
+pub(super) fn next(conn: &mut Conn) -> Result<Option<FromPeer>, Over> {
+    match conn.next_event()? {
+        None | Some(Event::Up(_)) => Ok(None),
+        Some(Event::Frame { kind, body }) => Ok(Some(FromPeer::decode(kind, body)?)),
+        Some(Event::Ended { .. }) => Err(Over::Ended),
+        Some(Event::Join(_) | Event::Joined(_)) => {
+            Err(Over::Refused("joining works only at the scheduler".to_owned()))
+        }
+    }
+}
+
+/// Waits until the connection or one of `others` is ready, or until `until_ns`; then does the connection's
+/// I/O.
+pub(super) fn wait(
+    conn: &mut Conn,
+    others: &mut [(BorrowedFd<'_>, PollFlags)],
+    until_ns: Option<u64>,
+) -> Result<(), Over> {
+    let now = clock::boottime_ns();
+    let deadline = [conn.deadline_ns(), until_ns].into_iter().flatten().min();
+    let ms =
+        deadline.map_or(ALIVE_NS, |at| at.saturating_sub(now)).div_ceil(1_000_000).min(ALIVE_NS / 1_000_000);
+    let mut flags = PollFlags::empty();
+    flags.set(PollFlags::POLLIN, conn.want_read());
+    flags.set(PollFlags::POLLOUT, conn.want_write());
+    let ready = {
+        let mut fds = vec![PollFd::new(conn.as_fd(), flags)];
+        fds.extend(others.iter().map(|(fd, flags)| PollFd::new(*fd, *flags)));
+        let count = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)).unwrap_or(0);
+        let ready: Vec<PollFlags> =
+            fds.iter().map(|fd| fd.revents().filter(|_| count > 0).unwrap_or(PollFlags::empty())).collect();
+        ready
+    };
+    for ((_, flags), ready) in others.iter_mut().zip(ready.iter().skip(1)) {
+        *flags = *ready;
+    }
+    let now = clock::boottime_ns();
+    let own = ready.first().copied().unwrap_or(PollFlags::empty());
+    conn.on_tick(now)?;
+    if own.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
+        conn.on_writable(now)?;
+    }
+    if own.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
+        conn.on_readable(now)?;
+    }
+    Ok(())
+}

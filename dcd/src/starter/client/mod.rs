@@ -1,0 +1,52 @@
+//! dcd's side of the starters of its node. They are separate processes, which dcd starts, finds again after
+//! its own restart, and talks to. Nothing here blocks or uses threads: one event loop polls each connection
+//! for what it wants.
+//!
+//! A job's directory on this node (mode 0700) is also the starter's. It contains [`SOCKET`], which accepts
+//! connections, and [`LOCK`], which the starter keeps locked as long as it lives.
+//!
+//! - [`start`] starts one that outlives this process; [`find`] finds existing ones; [`life`] tells whether
+//!   one is alive.
+//! - [`Control`]: commands and reports. On each connection the starter sends its state, then repeats
+//!   unacknowledged reports; those that the owner has seen already ([`Told`]) are left out.
+//! - [`OutputReader`]: output frames with their offsets; unacknowledged ones are sent again on the next
+//!   connection.
+//! - [`bury`] kills what a dead starter may have left.
+//!
+//! Both connections are used alike: poll [`Control::as_fd`] for `want_read` and `want_write`, call
+//! `on_readable` or `on_writable`, then call `next_event` until it returns none. An error ends only that
+//! connection.
+
+mod cleanup;
+mod connect;
+mod control;
+pub mod ends;
+mod find;
+pub mod helper;
+mod job_dir;
+pub(crate) mod lock;
+mod output;
+pub mod privileged;
+mod start;
+
+pub use cleanup::bury;
+pub use connect::{ConnectError, Lost};
+pub use control::{Control, Event, Told};
+pub use find::{Found, Life, find, find_with, life};
+pub use job_dir::{Site, Sites};
+pub use lock::{HeldElsewhere, Lock};
+pub use output::{OutputEvent, OutputReader};
+pub use start::{StartError, Starting, start, start_with};
+
+/// The name of a starter's socket in its job's directory.
+pub const SOCKET: &str = "starter.sock";
+/// The name of the file that a starter keeps locked.
+pub const LOCK: &str = "starter.lock";
+/// The argument that makes the starter's program run an [`errand`].
+pub const SWEEP_WORD: &str = "sweep";
+/// The argument that makes the starter's program serve a directory.
+pub const SERVE_WORD: &str = "serve";
+/// The argument before the time that a starter lives without a lease, in ms.
+pub const FIRST_LEASE_WORD: &str = "--first-lease-ms";
+/// The argument for CPUs that are not this machine's: ranks are told them, but not bound to them.
+pub const RECORD_BINDINGS_WORD: &str = "--record-bindings";

@@ -1,0 +1,23 @@
+//! Enums with the names that docs/starter-states.md uses for their variants.
+
+/// Defines an enum with the names its variants have in the tables.
+macro_rules! named_enum {
+    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum $name { $($(#[$vdoc])* $variant,)* }
+
+        #[cfg(test)] // For the table's sake alone.
+        impl $name {
+            /// All variants, in the table's order.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
+
+            #[must_use]
+            pub fn word(self) -> &'static str {
+                match self { $(Self::$variant => $text,)* }
+            }
+        }
+    };
+}
+
+pub(super) use named_enum;

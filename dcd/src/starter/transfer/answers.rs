@@ -1,0 +1,109 @@
+//! Serves other nodes' requests for checkpoint copies: list, send, store.
+
+use super::location::{Own, Taker};
+use crate::data::copies::store::{KEPT, Store};
+use dc_data::clock;
+use dc_data::line::{Line, LineError};
+use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_spool::checkpoint::Incoming;
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::warn;
+
+/// Timeout for the next piece of a file, in ns.
+const PIECE_NS: u64 = 60_000_000_000;
+
+/// Lists the newest checkpoints of several places. An unreachable place counts as empty.
+pub(crate) fn list(
+    line: &mut Line<'_>,
+    places: &mut [Own<'_>],
+    below: &[(SubtaskId, Attempt)],
+) -> Result<(), LineError> {
+    let mut found: BTreeMap<SubtaskId, BTreeSet<Restart>> = BTreeMap::new();
+    for place in places {
+        let newest = place.newest(below, || line.maybe_say_alive(clock::boottime_ns()));
+        for (subtask, restart) in newest.unwrap_or_default() {
+            found.entry(subtask).or_default().insert(restart);
+        }
+    }
+    let newest = found.into_iter().flat_map(|(subtask, all)| {
+        all.into_iter().rev().take(KEPT).map(move |restart| (subtask, restart)).collect::<Vec<_>>()
+    });
+    // What does not fit is asked for again.
+    line.say(&ToData::Copies(newest.take(COPIES_MAX).collect()))
+}
+
+/// Sends a checkpoint from the first place that has it.
+pub(crate) fn send(
+    line: &mut Line<'_>,
+    places: &mut [Own<'_>],
+    subtask: SubtaskId,
+    restart: Restart,
+) -> Result<(), LineError> {
+    for place in places {
+        let mut is_announced = false;
+        let sent = place.read(subtask, restart, |bytes, give| {
+            is_announced = true;
+            line.say(&ToData::Length(Some(bytes)))?;
+            give(&mut |piece| line.say(&ToData::Piece(piece)))
+        });
+        match sent {
+            Ok(true) => return Ok(()),
+            // The announced data cannot be sent, so the connection has to end.
+            Err(error) if is_announced => return Err(error),
+            Ok(false) | Err(_) => {}
+        }
+    }
+    line.say(&ToData::Length(None))
+}
+
+pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: Taker<'_>) -> Result<(), LineError> {
+    let (mut at, end) = (0, file.len_bytes());
+    while at < end {
+        let left = usize::try_from(end - at).unwrap_or(usize::MAX);
+        let mut piece = vec![0; left.min(PIECE_BYTES_MAX)];
+        file.read_exact_at(&mut piece, at).map_err(|error| LineError::Refused(error.to_string()))?;
+        at += piece.len() as u64;
+        take(piece)?;
+    }
+    Ok(())
+}
+
+/// Stores a checkpoint copy for another node.
+pub(crate) fn keep(
+    line: &mut Line<'_>,
+    store: &Store,
+    job: JobUuid,
+    subtask: SubtaskId,
+    restart: Restart,
+    bytes: u64,
+) -> Result<(), LineError> {
+    if store.has(job, subtask, restart) {
+        store.touch(job);
+        return line.say(&ToData::Length(None));
+    }
+    match store.take(job, subtask, restart, bytes) {
+        Ok((copies, incoming)) => {
+            take(line, incoming, bytes)?;
+            // Damaged checkpoints are not counted, so at least this many valid ones stay.
+            let _ = copies.prune(subtask, KEPT, false);
+            Ok(())
+        }
+        Err(error) => {
+            warn!(%job, "cannot store a checkpoint copy: {error}");
+            line.say(&ToData::No(error.to_string()))
+        }
+    }
+}
+
+/// Receives a checkpoint.
+pub(crate) fn take(line: &mut Line<'_>, mut incoming: Incoming, bytes: u64) -> Result<(), LineError> {
+    line.say(&ToData::Length(Some(bytes)))?;
+    line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| {
+        incoming.append(&piece).map_err(|error| LineError::Refused(error.to_string()))
+    })?;
+    match incoming.finish() {
+        Ok(()) => line.say(&ToData::Done),
+        Err(error) => line.say(&ToData::No(error.to_string())),
+    }
+}

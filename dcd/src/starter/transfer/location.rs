@@ -1,0 +1,191 @@
+//! A job's checkpoints in one place: a local directory of this user, another node, or the starter of another
+//! user's job. All support the same operations, and checkpoints can be copied between any two.
+
+use super::answers::pieces;
+use crate::data::copies::store::KEPT;
+use crate::data::nodes::Reach;
+use crate::starter::client::Site;
+use dc_data::clock;
+use dc_data::dial::dial;
+use dc_data::line::{Line, LineError};
+use dc_link::Conn;
+use dc_model::cluster::data::{COPIES_MAX, FromData, NodeAddress, ToData};
+use dc_model::codec::DecodeError;
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_spool::checkpoint::Checkpoints;
+use dc_spool::files::Dir;
+use std::path::Path;
+
+const UP_NS: u64 = 2_000_000_000;
+/// Timeout for a list, in ns: the peer verifies its checkpoints first.
+const LIST_NS: u64 = 5_000_000_000;
+/// Timeout for the next piece of a file, in ns.
+const PIECE_NS: u64 = 5_000_000_000;
+/// Timeout for storing a checkpoint, in ns: the peer writes it to disk before answering.
+const DONE_NS: u64 = 60_000_000_000;
+
+/// Receives the pieces of a file.
+pub(crate) type Taker<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), LineError>;
+/// Sends all pieces of a file.
+pub(crate) type Giver<'a> = &'a mut dyn FnMut(Taker<'_>) -> Result<(), LineError>;
+
+pub(crate) enum Own<'a> {
+    Here(Checkpoints),
+    /// The checkpoints of this job on the peer.
+    There(JobUuid, Line<'a>),
+}
+
+fn refused(error: impl ToString) -> LineError {
+    LineError::Refused(error.to_string())
+}
+
+/// Copies a checkpoint; `false` if `from` does not have it.
+pub(crate) fn copy(
+    from: &mut Own<'_>,
+    to: &mut Own<'_>,
+    subtask: SubtaskId,
+    restart: Restart,
+) -> Result<bool, LineError> {
+    from.read(subtask, restart, |bytes, give| to.write(subtask, restart, bytes, give))
+}
+
+impl<'a> Own<'a> {
+    /// A job's own checkpoints on this node; `conn` holds the connection if one is needed.
+    pub fn of(site: &Site, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
+        if !site.is_others() {
+            return Own::here(site.dir(), site.job());
+        }
+        let line = Line::dialled(conn.insert(super::dial(site)?), UP_NS)?;
+        Ok(Self::There(site.job(), line))
+    }
+
+    /// A job's checkpoints on another node.
+    pub fn of_node(
+        reach: &Reach,
+        node: &NodeAddress,
+        job: JobUuid,
+        conn: &'a mut Option<Conn>,
+    ) -> Result<Self, LineError> {
+        let at = reach.at(node).ok_or_else(|| refused("its address or key is not known"))?;
+        let conn = conn.insert(dial(&at).map_err(refused)?);
+        Ok(Self::There(job, Line::dialled(conn, UP_NS)?))
+    }
+
+    /// Switches to another job on the same connection.
+    pub fn turn_to(&mut self, job: JobUuid) {
+        if let Self::There(of, _) = self {
+            *of = job;
+        }
+    }
+
+    pub fn maybe_say_alive(&mut self) -> Result<(), LineError> {
+        match self {
+            Self::Here(_) => Ok(()),
+            Self::There(_, line) => line.maybe_say_alive(clock::boottime_ns()),
+        }
+    }
+
+    /// Closes the connection cleanly, if there is one.
+    pub fn close(self) {
+        if let Self::There(_, line) = self {
+            line.close();
+        }
+    }
+}
+
+impl Own<'_> {
+    /// The checkpoints in a job's directory.
+    pub fn here(dir: &Path, job: JobUuid) -> Result<Self, LineError> {
+        Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Here).map_err(refused)
+    }
+
+    /// The newest valid checkpoints of each subtask from attempts before the given one; at most [`KEPT`] for
+    /// each.
+    pub fn newest(
+        &mut self,
+        below: &[(SubtaskId, Attempt)],
+        mut alive: impl FnMut() -> Result<(), LineError>,
+    ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
+        let mut found = Vec::new();
+        match self {
+            Self::Here(own) => {
+                for (subtask, attempt) in below {
+                    let newest = own.newest(*subtask, *attempt, KEPT).unwrap_or_default();
+                    found.extend(newest.into_iter().map(|restart| (*subtask, restart)));
+                    alive()?;
+                }
+            }
+            Self::There(job, line) => {
+                for below in below.chunks(COPIES_MAX / KEPT) {
+                    line.say(&FromData::ListCopies { job: *job, below: below.to_vec() })?;
+                    match line.hear(LIST_NS)? {
+                        ToData::Copies(list) => found.extend(list),
+                        ToData::No(why) => return Err(LineError::Refused(why)),
+                        _ => return Err(DecodeError::Impossible("answer").into()),
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads a checkpoint: `to` gets its length and a function that sends its pieces. `false` if it does not
+    /// exist.
+    pub fn read(
+        &mut self,
+        subtask: SubtaskId,
+        restart: Restart,
+        to: impl FnOnce(u64, Giver<'_>) -> Result<(), LineError>,
+    ) -> Result<bool, LineError> {
+        match self {
+            Self::Here(own) => {
+                let Ok(file) = own.raw(subtask, restart) else { return Ok(false) };
+                to(file.len_bytes(), &mut |take| pieces(&file, take))?;
+            }
+            Self::There(job, line) => {
+                line.say(&FromData::GetCopy { job: *job, subtask, restart })?;
+                let bytes = match line.hear(LIST_NS)? {
+                    ToData::Length(Some(bytes)) => bytes,
+                    ToData::Length(None) => return Ok(false),
+                    ToData::No(why) => return Err(LineError::Refused(why)),
+                    _ => return Err(DecodeError::Impossible("answer").into()),
+                };
+                to(bytes, &mut |take| line.hear_pieces::<ToData>(bytes, PIECE_NS, take))?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Stores a checkpoint of this length; it is on disk when this returns. If the peer already has it,
+    /// `give` is not called.
+    pub fn write(
+        &mut self,
+        subtask: SubtaskId,
+        restart: Restart,
+        bytes: u64,
+        give: Giver<'_>,
+    ) -> Result<(), LineError> {
+        match self {
+            Self::Here(own) => {
+                let mut incoming = own.take(subtask, restart, bytes).map_err(refused)?;
+                give(&mut |piece| incoming.append(&piece).map_err(refused))?;
+                incoming.finish().map_err(refused)
+            }
+            Self::There(job, line) => {
+                line.say(&FromData::PutCopy { job: *job, subtask, restart, bytes })?;
+                match line.hear(DONE_NS)? {
+                    ToData::Length(None) => return Ok(()),
+                    ToData::Length(Some(_)) => {}
+                    ToData::No(why) => return Err(LineError::Refused(why)),
+                    _ => return Err(DecodeError::Impossible("answer").into()),
+                }
+                give(&mut |piece| line.say(&FromData::Piece(piece)))?;
+                match line.hear(DONE_NS)? {
+                    ToData::Done => Ok(()),
+                    ToData::No(why) => Err(LineError::Refused(why)),
+                    _ => Err(DecodeError::Impossible("answer").into()),
+                }
+            }
+        }
+    }
+}
