@@ -1,5 +1,6 @@
-//! The node's part of dc: the starter that launches and supervises ranks, and the daemon of a cluster.
-//! It only carries out orders: scheduling decisions are made elsewhere.
+//! The node's part of dc. It only carries out orders: scheduling decisions are made elsewhere.
+//!
+//! Imports point one way: [`daemon`] → [`data`] → [`starter`]. [`doctor`] stands alone.
 
 pub mod daemon;
 pub mod data;

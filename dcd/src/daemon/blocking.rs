@@ -241,7 +241,7 @@ pub fn bury(what: &Burial, words: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 fn remove(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    crate::data::broadcast::remove_job_files(dir);
+    crate::starter::transfer::job_files::remove_job_files(dir);
     let also = [NUMBER, client::SOCKET, client::LOCK, client::ends::NAME];
     Spool::remove_at(dir, &also).map(|removed| removed.left).map_err(|error| error.to_string())
 }

@@ -3,9 +3,10 @@
 //! another user's directory the job's starter stores them.
 
 use super::System;
-use crate::data::broadcast::{Blobs, JOB_FILES, have, job_files};
+use crate::data::broadcast::{Blobs, have};
 use crate::data::nodes::Reach;
 use crate::starter::client::Site;
+use crate::starter::transfer::job_files::{JOB_FILES, job_files};
 use crate::starter::transfer::put_files;
 use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, read};
 use dc_model::wire::Hello;

@@ -27,10 +27,9 @@ pub use copies::RESUMED_VARIABLE;
 pub use error::DaemonError;
 pub use settings::{PeerPort, SchedulerAt, Settings};
 pub use state_dir::{StateDir, StateError};
-pub(crate) use streams::PeerAsk;
-pub use streams::PeerAsks;
 pub use turn::Ending;
 
+use crate::data::PeerAsk;
 use crate::data::copies::Copies;
 use crate::starter::client::privileged::Privileged;
 use crate::starter::client::{self, ConnectError, Life, Sites};

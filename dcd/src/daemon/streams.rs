@@ -2,14 +2,13 @@
 //! from them. Output does not pass here.
 
 use super::clock;
-use super::workers::Sends;
 use super::{Answer, Daemon, System};
 use crate::data::mailbox::Mailbox;
-use crate::data::{Listen, Port, PortError, Serving, ToStream};
+use crate::data::{Listen, PeerAsk, PeerAsks, Port, PortError, Serving, ToStream};
 use dc_config::HostPort;
 use dc_link::LocalPolicy;
 use dc_model::JobUuid;
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::FromStarter;
 use dc_spool::layout::FILE_MODE;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,35 +18,6 @@ use tracing::warn;
 
 /// Socket name of the peer port in the state directory, used without a key.
 const SOCKET: &str = "peer.sock";
-
-/// A message from a connection's thread to the loop.
-#[derive(Debug)]
-pub(crate) enum PeerAsk {
-    /// The connection has attached to this job; `to` receives the input requests.
-    Attach {
-        job: JobUuid,
-        number: u64,
-        to: Mailbox<ToStream>,
-    },
-    Detach {
-        job: JobUuid,
-        number: u64,
-    },
-    Input {
-        job: JobUuid,
-        input: Box<ToStarter>,
-    },
-}
-
-/// Sends messages to the loop.
-#[derive(Clone, Debug)]
-pub struct PeerAsks(pub(super) Sends<Answer>);
-
-impl PeerAsks {
-    pub(crate) fn send(&self, ask: PeerAsk) {
-        self.0.send(Answer::Peer(ask));
-    }
-}
 
 /// The commands attached to each job. The last one gets the streams; the others wait until it disconnects.
 #[derive(Debug, Default)]
@@ -130,6 +100,7 @@ impl System {
 
     /// Opens the peer port and returns its address for others; empty if there is none.
     pub(super) fn open_port(&self) -> Result<String, PortError> {
+        let answers = self.works.sends();
         let serving = Serving {
             jobs: self.state.jobs().to_owned(),
             exec: self.exec.clone(),
@@ -137,7 +108,7 @@ impl System {
             copies: self.copy_store(),
             blobs: self.blobs(),
             reach: self.copies.reach().clone(),
-            asks: PeerAsks(self.works.sends()),
+            asks: PeerAsks::new(move |ask| answers.send(Answer::Peer(ask))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {
             let path = self.state.path().join(SOCKET);

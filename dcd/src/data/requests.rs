@@ -2,16 +2,19 @@
 
 use super::access::{is_node, may_have, owner_of_file};
 use super::broadcast;
+use super::copies::Store;
 use super::results;
 use super::serve::{Over, Serving};
 use crate::starter::client::Site;
 use crate::starter::transfer::answers;
-use crate::starter::transfer::location::Own;
+use crate::starter::transfer::location::{KEPT, Own};
 use dc_data::line::{Line, LineError};
 use dc_link::{Conn, Identity};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
 use dc_model::codec::DecodeError;
+use dc_model::{Restart, SubtaskId};
+use tracing::warn;
 
 /// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
 const REQUEST_NS: u64 = 600_000_000_000;
@@ -61,7 +64,7 @@ fn answer(
             Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
         }
         FromData::PutCopy { job, subtask, restart, bytes } => {
-            answers::keep(line, &serving.copies, job, subtask, restart, bytes)
+            keep(line, &serving.copies, job, subtask, restart, bytes)
         }
         FromData::ListCopies { job, below } => {
             serving.copies.touch(job);
@@ -119,5 +122,32 @@ fn over(error: LineError) -> Over {
         LineError::Message(error) => Over::Message(error),
         LineError::Ended(_) => Over::Ended,
         other => Over::Refused(other.to_string()),
+    }
+}
+
+/// Stores a checkpoint copy for another node.
+fn keep(
+    line: &mut Line<'_>,
+    store: &Store,
+    job: JobUuid,
+    subtask: SubtaskId,
+    restart: Restart,
+    bytes: u64,
+) -> Result<(), LineError> {
+    if store.has(job, subtask, restart) {
+        store.touch(job);
+        return line.say(&ToData::Length(None));
+    }
+    match store.take(job, subtask, restart, bytes) {
+        Ok((copies, incoming)) => {
+            answers::take(line, incoming, bytes)?;
+            // Damaged checkpoints are not counted, so at least this many valid ones stay.
+            let _ = copies.prune(subtask, KEPT, false);
+            Ok(())
+        }
+        Err(error) => {
+            warn!(%job, "cannot store a checkpoint copy: {error}");
+            line.say(&ToData::No(error.to_string()))
+        }
     }
 }

@@ -3,10 +3,10 @@
 use super::access::counted_for;
 use super::broadcast::Blobs;
 use super::copies::Store;
+use super::events::PeerAsks;
 use super::nodes::Reach;
 use super::requests;
 use super::stream::{self, Attached};
-use crate::daemon::PeerAsks;
 use crate::starter::client::privileged::Privileged;
 use dc_data::{ALIVE_NS, clock};
 use dc_link::{Conn, Event, Identity, LinkError};

@@ -4,9 +4,9 @@
 //! too much.
 
 use super::access::may_have;
+use super::events::PeerAsk;
 use super::mailbox::Mailbox;
 use super::serve::{Over, Serving, next, wait};
-use crate::daemon::PeerAsk;
 use crate::starter::client::privileged::Privileged;
 use crate::starter::client::{ConnectError, Life, OutputEvent, OutputReader, Site};
 use dc_data::{ALIVE_NS, clock};

@@ -2,17 +2,14 @@
 //! to several users. Files are verified on arrival; the least recently used are evicted when space runs out.
 //! Jobs get hard links or copies, so eviction does not affect them.
 
+use crate::starter::transfer::job_files::JOB_FILE_MODE;
 use dc_model::cluster::files::hex;
 use dc_spool::Spool;
 use dc_spool::files::{Dir, FileError, NewFile, ReadFile};
-use dc_spool::layout;
 use nix::unistd::geteuid;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-
-/// Read and execute: the same content may be a kernel for one job and data for another.
-pub(crate) const JOB_FILE_MODE: u32 = 0o500;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Blobs {
@@ -118,29 +115,6 @@ impl Blobs {
         }
         copy.commit_hint(name)
     }
-}
-
-/// Name of the directory for these files in a job's directory.
-pub(crate) const JOB_FILES: &str = "bcast";
-
-pub(crate) fn job_files(job: &Dir) -> Result<Dir, FileError> {
-    match job.make_subdir(JOB_FILES, layout::DIR_MODE) {
-        Err(error) if error.is_exists() => job.subdir(JOB_FILES),
-        made => made,
-    }
-}
-
-pub(crate) fn remove_job_files(job: &Path) {
-    let remove = || -> Result<(), FileError> {
-        let job = Dir::open(job)?;
-        let dir = job.subdir(JOB_FILES)?;
-        for entry in dir.list()? {
-            dir.remove(&entry.name)?;
-        }
-        job.remove_subdir(JOB_FILES).map(drop)
-    };
-    // What cannot be removed is reported with the rest of the job's directory.
-    let _ = remove();
 }
 
 #[cfg(test)]

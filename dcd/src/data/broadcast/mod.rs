@@ -3,7 +3,7 @@
 
 mod blobs;
 
-pub(crate) use blobs::{Blobs, JOB_FILE_MODE, JOB_FILES, job_files, remove_job_files};
+pub(crate) use blobs::Blobs;
 
 use super::nodes::Reach;
 use dc_data::clock;

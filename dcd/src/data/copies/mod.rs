@@ -7,7 +7,7 @@
 
 mod reported;
 pub(crate) mod restore;
-pub(crate) mod store;
+mod store;
 mod watch;
 
 pub(crate) use store::Store;

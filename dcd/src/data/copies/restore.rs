@@ -123,7 +123,7 @@ impl Bring {
         launches: &[(SubtaskId, Attempt)],
     ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
         let mut conn = None;
-        let mut there = Own::of_node(&self.reach, node, job, &mut conn)?;
+        let mut there = Own::of_node(self.reach.at(node), job, &mut conn)?;
         let all = there.newest(launches, || Ok(()))?;
         there.close();
         Ok(all)
@@ -146,7 +146,7 @@ impl Bring {
         }
         nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
             let mut conn = None;
-            let came = Own::of_node(&self.reach, node, job, &mut conn)
+            let came = Own::of_node(self.reach.at(node), job, &mut conn)
                 .and_then(|mut there| copy(&mut there, own, subtask, restart));
             match &came {
                 Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),

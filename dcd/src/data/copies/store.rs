@@ -11,7 +11,6 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-pub(crate) const KEPT: usize = 2;
 /// A job's copies are removed after this time without a request for them.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 

@@ -166,7 +166,7 @@ impl Watch {
     fn push_to(&mut self, node: &NodeAddress) -> Result<(), LineError> {
         let mut conn = None;
         // A placeholder: each checkpoint sets its own job.
-        let mut there = Own::of_node(&self.reach, node, JobUuid([0; 16]), &mut conn)?;
+        let mut there = Own::of_node(self.reach.at(node), JobUuid([0; 16]), &mut conn)?;
         while let Some(key) = self.dirty.first().copied() {
             // Removed first: if a newer checkpoint is written meanwhile, the subtask is marked again.
             self.dirty.remove(&key);

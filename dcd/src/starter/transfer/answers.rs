@@ -1,14 +1,12 @@
-//! Serves other nodes' requests for checkpoint copies: list, send, store.
+//! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
-use super::location::{Own, Taker};
-use crate::data::copies::store::{KEPT, Store};
+use super::location::{KEPT, Own, Taker};
 use dc_data::clock;
 use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
-use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_model::{Attempt, Restart, SubtaskId};
 use dc_spool::checkpoint::Incoming;
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::warn;
 
 /// Timeout for the next piece of a file, in ns.
 const PIECE_NS: u64 = 60_000_000_000;
@@ -67,33 +65,6 @@ pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: Taker<'_>) -> Resul
         take(piece)?;
     }
     Ok(())
-}
-
-/// Stores a checkpoint copy for another node.
-pub(crate) fn keep(
-    line: &mut Line<'_>,
-    store: &Store,
-    job: JobUuid,
-    subtask: SubtaskId,
-    restart: Restart,
-    bytes: u64,
-) -> Result<(), LineError> {
-    if store.has(job, subtask, restart) {
-        store.touch(job);
-        return line.say(&ToData::Length(None));
-    }
-    match store.take(job, subtask, restart, bytes) {
-        Ok((copies, incoming)) => {
-            take(line, incoming, bytes)?;
-            // Damaged checkpoints are not counted, so at least this many valid ones stay.
-            let _ = copies.prune(subtask, KEPT, false);
-            Ok(())
-        }
-        Err(error) => {
-            warn!(%job, "cannot store a checkpoint copy: {error}");
-            line.say(&ToData::No(error.to_string()))
-        }
-    }
 }
 
 /// Receives a checkpoint.

@@ -2,20 +2,21 @@
 //! user's job. All support the same operations, and checkpoints can be copied between any two.
 
 use super::answers::pieces;
-use crate::data::copies::store::KEPT;
-use crate::data::nodes::Reach;
 use crate::starter::client::Site;
+use dc_data::client::NodeAt;
 use dc_data::clock;
 use dc_data::dial::dial;
 use dc_data::line::{Line, LineError};
 use dc_link::Conn;
-use dc_model::cluster::data::{COPIES_MAX, FromData, NodeAddress, ToData};
+use dc_model::cluster::data::{COPIES_MAX, FromData, ToData};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::Checkpoints;
 use dc_spool::files::Dir;
 use std::path::Path;
 
+/// How many checkpoints of a subtask are listed, and kept as copies.
+pub(crate) const KEPT: usize = 2;
 const UP_NS: u64 = 2_000_000_000;
 /// Timeout for a list, in ns: the peer verifies its checkpoints first.
 const LIST_NS: u64 = 5_000_000_000;
@@ -59,14 +60,9 @@ impl<'a> Own<'a> {
         Ok(Self::There(site.job(), line))
     }
 
-    /// A job's checkpoints on another node.
-    pub fn of_node(
-        reach: &Reach,
-        node: &NodeAddress,
-        job: JobUuid,
-        conn: &'a mut Option<Conn>,
-    ) -> Result<Self, LineError> {
-        let at = reach.at(node).ok_or_else(|| refused("its address or key is not known"))?;
+    /// A job's checkpoints on another node; `at` is `None` if the node is unknown.
+    pub fn of_node(at: Option<NodeAt>, job: JobUuid, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
+        let at = at.ok_or_else(|| refused("its address or key is not known"))?;
         let conn = conn.insert(dial(&at).map_err(refused)?);
         Ok(Self::There(job, Line::dialled(conn, UP_NS)?))
     }

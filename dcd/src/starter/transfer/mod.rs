@@ -6,9 +6,9 @@
 
 pub(crate) mod answers;
 pub(crate) mod changes;
+pub(crate) mod job_files;
 pub(crate) mod location;
 
-use crate::data::broadcast::{JOB_FILE_MODE, job_files};
 use crate::starter::client::Site;
 use changes::Changes;
 use dc_data::line::{Line, LineError};
@@ -21,6 +21,7 @@ use dc_model::codec::DecodeError;
 use dc_model::wire::{Opening, ToStarter};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::files::{Dir, FileError, ReadFile};
+use job_files::{JOB_FILE_MODE, job_files};
 use location::Own;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
