@@ -368,7 +368,7 @@ fn kill_9_of_who_leads_changes_nothing() {
         assert_eq!(String::from_utf8_lossy(&kept.texts[&subtask]), expected(subtask), "subtask {subtask}");
     }
     proc::until("the starter's end", || client::life(&dir).unwrap() == Life::Absent);
-    assert_eq!(client::bury(uuid, &dir).unwrap(), 0, "nothing was left");
+    assert_eq!(client::clean_up(uuid, &dir).unwrap(), 0, "nothing was left");
 }
 
 /// Its cores may have gone to later attempts, and a scheduler cannot adopt them all.

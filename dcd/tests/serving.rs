@@ -214,7 +214,7 @@ fn who_does_not_say_what_it_wants_is_turned_away() {
 }
 
 #[test]
-fn a_starter_that_is_killed_is_seen_as_such_and_buried() {
+fn a_killed_starter_is_noticed_and_cleaned_up() {
     let mut job = Served::start();
     job.run(
         0,
@@ -230,13 +230,13 @@ fn a_starter_that_is_killed_is_seen_as_such_and_buried() {
     let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Dead));
-    assert_eq!(client::bury(job.uuid, &job.dir).unwrap(), 1);
+    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 1);
     assert!(!proc::runs(escaped));
     assert_eq!(client::life(&job.dir).unwrap(), Life::Absent);
 }
 
 #[test]
-fn the_living_are_found_and_not_buried() {
+fn living_starters_are_found_and_left_alone() {
     let top = tempfile::tempdir().unwrap();
     let jobs = top.path().join("jobs");
     assert_eq!(client::find(&jobs).unwrap(), []);
@@ -245,7 +245,7 @@ fn the_living_are_found_and_not_buried() {
     let rank = job.started(0);
     let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Alive));
-    assert_eq!(client::bury(job.uuid, &job.dir).unwrap(), 0);
+    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 0);
     assert!(proc::runs(rank) && proc::runs(job.pid));
     // There is only one starter.
     let second = client::start(Path::new(EXE), job.uuid, &job.dir, LONG).unwrap().wait();

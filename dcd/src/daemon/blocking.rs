@@ -1,10 +1,10 @@
 //! Opens jobs' directories and cleans up after dead starters. These functions may wait for the disk or for
 //! processes to die, so they run outside the loop.
 
-use super::agent::{Burial, Refusal};
+use super::agent::{Cleanup, Refusal};
 use super::job_files::Files;
 use crate::starter::client::privileged::PrivilegedError;
-use crate::starter::client::{self, Life, Site, StartError};
+use crate::starter::client::{self, JobDir, Life, StartError};
 use dc_exec::Stage;
 use dc_model::JobUuid;
 use dc_model::job::JobRecord;
@@ -40,9 +40,9 @@ impl From<StartError> for Refusal {
 #[derive(Clone, Debug)]
 pub struct Opening {
     /// The job's directory on this node.
-    pub site: Site,
+    pub job_dir: JobDir,
     /// Directory of dcd's own notes on other users' starters.
-    pub words: PathBuf,
+    pub numbers_dir: PathBuf,
     /// The encoded job record.
     pub record: Vec<u8>,
     /// The number for a new starter.
@@ -61,11 +61,11 @@ pub struct Opening {
 pub fn open(what: &Opening, files: &Files) -> Result<u64, Refusal> {
     let record =
         job::decode(&what.record).map_err(|error| format!("its job record cannot be used: {error}"))?;
-    if record.uuid != what.site.job() {
+    if record.uuid != what.job_dir.job() {
         return Err("its job record is another job's".to_owned().into());
     }
     let bytes = files.fetch()?;
-    if what.site.is_others() {
+    if what.job_dir.is_other_users() {
         return begin_others(what, files, bytes);
     }
     if let Some(named) = &what.named {
@@ -76,26 +76,26 @@ pub fn open(what: &Opening, files: &Files) -> Result<u64, Refusal> {
     }
     let fresh = make(what, &record)?;
     if let Some(shared) = &what.shared {
-        make_shared(&shared.join(what.site.job().to_string())).map_err(|error| error.to_string())?;
+        make_shared(&shared.join(what.job_dir.job().to_string())).map_err(|error| error.to_string())?;
     }
-    let begun = files.place(&what.site).and_then(|()| begin(what));
+    let begun = files.place(&what.job_dir).and_then(|()| begin(what));
     if begun.is_err() && fresh {
         // The first error is the one reported.
-        let _ = remove(what.site.dir());
+        let _ = remove(what.job_dir.dir());
     }
     Ok(begun?)
 }
 
 /// Creates the job's directory if missing; returns whether it was created.
 fn make(what: &Opening, record: &JobRecord) -> Result<bool, String> {
-    let path = what.site.dir();
+    let path = what.job_dir.dir();
     if let Ok(dir) = Dir::open(path) {
         match job::load(&dir) {
             Ok(found) if found.uuid == record.uuid => return Ok(false),
             Ok(_) => return Err(format!("{} has another job's record", escaped(path))),
             Err(job::JobError::NoJob { .. }) => {
                 // Left by an interrupted removal.
-                client::bury(what.site.job(), path).map_err(|error| error.to_string())?;
+                client::clean_up(what.job_dir.job(), path).map_err(|error| error.to_string())?;
                 remove(path)?;
             }
             Err(error) => return Err(error.to_string()),
@@ -123,11 +123,11 @@ pub fn remove_shared(shared: &Path, job: JobUuid) {
 }
 
 fn begin(what: &Opening) -> Result<u64, String> {
-    let (job, path) = (what.site.job(), what.site.dir());
+    let (job, path) = (what.job_dir.job(), what.job_dir.dir());
     let said = |error: std::io::Error| format!("{}: {error}", escaped(path));
     match client::life(path).map_err(said)? {
-        Life::Alive => return Ok(number(&what.site, &what.words).unwrap_or(what.number)),
-        Life::Dead => drop(client::bury(job, path).map_err(said)?),
+        Life::Alive => return Ok(number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number)),
+        Life::Dead => drop(client::clean_up(job, path).map_err(said)?),
         Life::Absent => {}
     }
     let dir = Dir::open(path).map_err(|error| error.to_string())?;
@@ -140,7 +140,7 @@ fn begin(what: &Opening) -> Result<u64, String> {
 /// A starter that an earlier dcd spawned just before it died may win the lock. It has no job yet, and serves as well.
 fn or_rival(what: &Opening, started: Result<(), StartError>) -> Result<(), StartError> {
     match started {
-        Err(StartError::Ended { .. }) if what.site.life().is_ok_and(|life| life == Life::Alive) => Ok(()),
+        Err(StartError::Ended { .. }) if what.job_dir.life().is_ok_and(|life| life == Life::Alive) => Ok(()),
         started => started,
     }
 }
@@ -148,29 +148,29 @@ fn or_rival(what: &Opening, started: Result<(), StartError>) -> Result<(), Start
 /// Like `begin`, for another user's job: the starter creates the directory's content. The job's record stays
 /// with dcsched, as nothing on the node needs it.
 fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusal> {
-    let said = |error: std::io::Error| format!("{}: {error}", escaped(what.site.dir()));
-    let name = what.site.job().to_string();
-    let was_there = std::fs::symlink_metadata(what.site.dir()).is_ok();
+    let said = |error: std::io::Error| format!("{}: {error}", escaped(what.job_dir.dir()));
+    let name = what.job_dir.job().to_string();
+    let was_there = std::fs::symlink_metadata(what.job_dir.dir()).is_ok();
     if was_there {
-        match what.site.bury(false).map_err(said)? {
-            Life::Alive => return Ok(number(&what.site, &what.words).unwrap_or(what.number)),
+        match what.job_dir.clean_up(false).map_err(said)? {
+            Life::Alive => return Ok(number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number)),
             Life::Dead | Life::Absent => {}
         }
     }
-    let words = Dir::open(&what.words).map_err(|error| error.to_string())?;
-    note(&words, &name, what.number)?;
+    let numbers_dir = Dir::open(&what.numbers_dir).map_err(|error| error.to_string())?;
+    note(&numbers_dir, &name, what.number)?;
     let first_lease = FIRST_LEASE + Duration::from_secs(bytes / FILE_BYTES_A_SECOND);
-    let begun = match what.site.start_as_user(first_lease).map(|started| or_rival(what, started)) {
+    let begun = match what.job_dir.start_as_user(first_lease).map(|started| or_rival(what, started)) {
         Some(Ok(())) => {
-            let placed = files.place(&what.site).inspect_err(|_| drop(what.site.bury(true)));
+            let placed = files.place(&what.job_dir).inspect_err(|_| drop(what.job_dir.clean_up(true)));
             placed.map_err(Refusal::from)
         }
         Some(Err(error)) => Err(error.into()),
         None => Err("internal error: the job has no other user to run as".to_owned().into()),
     };
     if begun.is_err() && !was_there {
-        let _ = what.site.remove_as_user();
-        let _ = std::fs::remove_file(what.words.join(&name));
+        let _ = what.job_dir.remove_as_user();
+        let _ = std::fs::remove_file(what.numbers_dir.join(&name));
     }
     begun.map(|()| what.number)
 }
@@ -184,16 +184,19 @@ fn note(dir: &Dir, name: &str, number: u64) -> Result<(), String> {
 
 /// The number of the last starter started for a job.
 #[must_use]
-pub fn number(site: &Site, words: &Path) -> Option<u64> {
-    let (dir, name) =
-        if site.is_others() { (words, site.job().to_string()) } else { (site.dir(), NUMBER.to_owned()) };
+pub fn number(job_dir: &JobDir, numbers_dir: &Path) -> Option<u64> {
+    let (dir, name) = if job_dir.is_other_users() {
+        (numbers_dir, job_dir.job().to_string())
+    } else {
+        (job_dir.dir(), NUMBER.to_owned())
+    };
     let bytes = Dir::open(dir).ok()?.read(name.as_str(), NUMBER_BYTES_MAX).ok()?;
     std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
 /// Removes notes on starters of jobs without a directory: left if dcd was killed between the two removals.
-pub fn sweep_words(words: &Path, jobs: &Path) {
-    for entry in std::fs::read_dir(words).into_iter().flatten().flatten() {
+pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
+    for entry in std::fs::read_dir(numbers_dir).into_iter().flatten().flatten() {
         if std::fs::symlink_metadata(jobs.join(entry.file_name()).with_extension(""))
             .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
         {
@@ -207,20 +210,20 @@ pub fn sweep_words(words: &Path, jobs: &Path) {
 ///
 /// # Errors
 /// One line for the log; retry later.
-pub fn bury(what: &Burial, words: &Path) -> Result<Vec<PathBuf>, String> {
-    let path = what.site.dir();
+pub fn clean_up(what: &Cleanup, numbers_dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let path = what.job_dir.dir();
     let is_there =
         || !std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
     if is_there() {
         let said = |error: std::io::Error| format!("{}: {error}", escaped(path));
-        let mut life = what.site.bury(what.by_force).map_err(said)?;
+        let mut life = what.job_dir.clean_up(what.by_force).map_err(said)?;
         // A starter that was told to end has closed its connection, and ends soon.
         for _ in 0..ENDING_LOOKS_MAX {
-            if life != Life::Alive || !what.site.is_others() {
+            if life != Life::Alive || !what.job_dir.is_other_users() {
                 break;
             }
             std::thread::sleep(ENDING_LOOK);
-            life = what.site.bury(what.by_force).map_err(said)?;
+            life = what.job_dir.clean_up(what.by_force).map_err(said)?;
         }
         if life == Life::Alive {
             return Err(format!("{}: its starter does not exit", escaped(path)));
@@ -229,12 +232,12 @@ pub fn bury(what: &Burial, words: &Path) -> Result<Vec<PathBuf>, String> {
     if !what.remove {
         return Ok(Vec::new());
     }
-    match what.site.remove_as_user() {
+    match what.job_dir.remove_as_user() {
         None if is_there() => remove(path),
         None => Ok(Vec::new()),
         Some(removed) => {
             removed.map_err(|error| error.to_string())?;
-            let _ = std::fs::remove_file(words.join(what.site.job().to_string()));
+            let _ = std::fs::remove_file(numbers_dir.join(what.job_dir.job().to_string()));
             Ok(Vec::new())
         }
     }

@@ -6,8 +6,8 @@
 use super::uplink::Identities;
 use super::{Answer, Daemon, Settings, StateDir, System};
 use crate::data::copies::{Copies, Store};
-use crate::data::nodes::Reach;
-use crate::starter::client::Sites;
+use crate::data::nodes::Nodes;
+use crate::starter::client::JobDirs;
 use dc_config::{Keep, Partner};
 use dc_model::wire::{Launch, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
@@ -65,14 +65,19 @@ fn again(order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
 }
 
 /// Starts the thread that copies checkpoints to other nodes.
-pub(super) fn begin(settings: &Settings, state: &StateDir, sites: Sites, own: Option<&Identities>) -> Copies {
+pub(super) fn begin(
+    settings: &Settings,
+    state: &StateDir,
+    job_dirs: JobDirs,
+    own: Option<&Identities>,
+) -> Copies {
     let partner = match (settings.keep, &settings.partner) {
         (Keep::Partner, Partner::Auto) => Some(None),
         (Keep::Partner, Partner::Named(name)) => Some(Some(name.as_str().to_owned())),
         _ => None,
     };
     let tls = own.map(|own| (own.endpoint.clone(), own.trust.clone()));
-    Copies::begin(Reach::new(&settings.name, tls), state.path(), sites, partner)
+    Copies::begin(Nodes::new(&settings.name, tls), state.path(), job_dirs, partner)
 }
 
 impl Daemon {
@@ -134,7 +139,7 @@ impl System {
         let all = orders.iter().any(|order| matches!(order, ToStarter::Gang(_)));
         let queue = Queue { number, first: orders.len(), orders: orders.into(), hurry: Arc::clone(&hurry) };
         self.waiting.by_job.insert(job, queue);
-        self.works.start(move || {
+        self.workers.start(move || {
             bring.bring(job, &launches, all, &hurry);
             Answer::Brought { job, number }
         });

@@ -94,9 +94,9 @@ impl System {
         let prolog = self.hook(format!("prolog of job {id}"), self.settings.hooks.prolog.as_ref());
         let state = self.settings.hooks.epilog.is_some().then(|| self.state.path().to_owned());
         if prolog.is_none() && state.is_none() {
-            return self.works.start(open);
+            return self.workers.start(open);
         }
-        self.works.start_long(move || {
+        self.workers.start_long(move || {
             let env = variables(id, uid);
             let noted = state.map_or(Ok(()), |state| note_epilog(&state, job, &env));
             let noted = noted.map_err(|error| format!("epilog of job {id}: {error}"));
@@ -117,7 +117,7 @@ impl System {
             return;
         }
         let note = self.state.path().join(EPILOGS).join(job.to_string());
-        self.works.start_long(move || {
+        self.workers.start_long(move || {
             let ended = fs::read_to_string(&note).map_or(Ok(()), |env| {
                 epilog.name.extend(env.lines().find_map(|line| line.strip_prefix("DC_JOB_ID=")));
                 run_with(epilog, &env)
@@ -138,7 +138,7 @@ impl System {
             && let Some(check) = self.hook("health check".to_owned(), self.settings.hooks.health.as_ref())
         {
             self.hooks.is_checking = true;
-            self.works.start_long(move || Answer::Hooked(Purpose::Health, check.run()));
+            self.workers.start_long(move || Answer::Hooked(Purpose::Health, check.run()));
         }
     }
 }

@@ -4,8 +4,8 @@
 
 use super::System;
 use crate::data::broadcast::{Blobs, have};
-use crate::data::nodes::Reach;
-use crate::starter::client::Site;
+use crate::data::nodes::Nodes;
+use crate::starter::client::JobDir;
 use crate::starter::transfer::job_files::{JOB_FILES, job_files};
 use crate::starter::transfer::put_files;
 use dc_model::cluster::files::{DIR_VARIABLE, JobFile, VARIABLE, read};
@@ -42,7 +42,7 @@ pub(super) fn take(hello: &mut Hello, job: &Path) -> Result<Vec<JobFile>, String
 pub(super) struct Files {
     list: Vec<JobFile>,
     blobs: Blobs,
-    reach: Reach,
+    known_nodes: Nodes,
 }
 
 impl Files {
@@ -52,28 +52,29 @@ impl Files {
         for file in &self.list {
             let end = Instant::now() + NODES_WAIT;
             while self.blobs.open(&file.hash).is_none()
-                && self.reach.ring().is_empty()
+                && self.known_nodes.ring().is_empty()
                 && Instant::now() < end
             {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            have(&self.blobs, &self.reach, &file.hash)?;
+            have(&self.blobs, &self.known_nodes, &file.hash)?;
             bytes += self.blobs.open(&file.hash).map_or(0, |file| file.len_bytes());
         }
         Ok(bytes)
     }
 
     /// Puts the files into the job's directory. If that is another user's, its starter must be running.
-    pub fn place(&self, site: &Site) -> Result<(), String> {
+    pub fn place(&self, job_dir: &JobDir) -> Result<(), String> {
         if self.list.is_empty() {
             return Ok(());
         }
-        if site.is_others() {
+        if job_dir.is_other_users() {
             let files = self.list.iter().map(|file| (file.name.as_str(), self.blobs.open(&file.hash)));
-            return put_files(site, files)
+            return put_files(job_dir, files)
                 .map_err(|error| format!("its starter does not take a file: {error}"));
         }
-        let dir = Dir::open(site.dir()).and_then(|job| job_files(&job)).map_err(|error| error.to_string())?;
+        let dir =
+            Dir::open(job_dir.dir()).and_then(|job| job_files(&job)).map_err(|error| error.to_string())?;
         for file in &self.list {
             self.blobs.link(&file.hash, &dir, &file.name).map_err(|error| error.to_string())?;
         }
@@ -88,6 +89,6 @@ impl System {
     }
 
     pub(super) fn files_of(&self, list: Vec<JobFile>, uid: u32) -> Files {
-        Files { list, blobs: self.blobs().of(uid), reach: self.copies.reach().clone() }
+        Files { list, blobs: self.blobs().of(uid), known_nodes: self.copies.known_nodes().clone() }
     }
 }

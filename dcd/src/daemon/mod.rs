@@ -29,10 +29,10 @@ pub use settings::{PeerPort, SchedulerAt, Settings};
 pub use state_dir::{StateDir, StateError};
 pub use turn::Ending;
 
-use crate::data::PeerAsk;
+use crate::data::PortEvent;
 use crate::data::copies::Copies;
 use crate::starter::client::privileged::Privileged;
-use crate::starter::client::{self, ConnectError, Life, Sites};
+use crate::starter::client::{self, ConnectError, JobDirs, Life};
 use agent::{Agent, Inherited};
 use dc_data::clock;
 use dc_host::topology::Found;
@@ -46,7 +46,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use streams::Streams;
 use uplink::{Identities, Uplink};
-use workers::Works;
+use workers::Workers;
 
 /// Results and messages from other threads to the loop.
 #[derive(Debug)]
@@ -57,10 +57,10 @@ enum Answer {
         opened: Result<u64, agent::Refusal>,
     },
     /// Cleaning up after a starter has succeeded or failed.
-    Buried {
+    CleanedUp {
         job: JobUuid,
         did_remove: bool,
-        buried: Result<Vec<PathBuf>, String>,
+        cleaned: Result<Vec<PathBuf>, String>,
         /// The ends that the starter has saved.
         ends: Vec<dc_model::wire::FromStarter>,
     },
@@ -69,7 +69,7 @@ enum Answer {
         job: JobUuid,
         reached: Result<OwnedFd, ConnectError>,
     },
-    Peer(PeerAsk),
+    Peer(PortEvent),
     /// A hook has ended; an error is the reason to drain the node.
     Hooked(hooks::Purpose, Result<(), String>),
     /// The search for checkpoints on other nodes has finished.
@@ -99,7 +99,7 @@ struct System {
     exec: Option<Privileged>,
     identities: Option<Identities>,
     uplink: Uplink,
-    works: Works<Answer>,
+    workers: Workers<Answer>,
     hooks: hooks::State,
     streams: Streams,
     copies: Copies,
@@ -152,9 +152,9 @@ impl Daemon {
                 ^ u64::from(std::process::id()) << 32
                 ^ clock::boottime_ns();
         let uplink = Uplink::new(&settings, seed)?;
-        let works = Works::new().map_err(os("create an eventfd"))?;
-        let sites = Sites::new(state.jobs(), exec.as_ref());
-        let copies = copies::begin(&settings, &state, sites, identities.as_ref());
+        let workers = Workers::new().map_err(os("create an eventfd"))?;
+        let job_dirs = JobDirs::new(state.jobs(), exec.as_ref());
+        let copies = copies::begin(&settings, &state, job_dirs, identities.as_ref());
         let vouch = vouch::start(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = Agent::new(state.start(), facts.allowed(), close_wait_ns);
@@ -166,7 +166,7 @@ impl Daemon {
             exec,
             identities,
             uplink,
-            works,
+            workers,
             hooks: hooks::State::default(),
             streams: Streams::default(),
             copies,
@@ -185,24 +185,24 @@ impl Daemon {
         let Self { agent, system, .. } = self;
         let found = client::find_with(system.state.jobs(), system.exec.as_ref())
             .map_err(|source| DaemonError::Jobs { path: blocking::escaped(system.state.jobs()), source })?;
-        blocking::sweep_words(&system.state.words(), system.state.jobs());
+        blocking::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs());
         let now = clock::boottime_ns();
-        for client::Found { job, site, life } in found {
+        for client::Found { job, job_dir, life } in found {
             let starter = match life {
                 Life::Absent => {
                     system.forget_reader(job);
-                    Inherited::Absent(client::ends::load(&site))
+                    Inherited::Absent(client::ends::load(&job_dir))
                 }
                 Life::Alive => {
-                    system.copies.on_job(&site);
+                    system.copies.on_job(&job_dir);
                     Inherited::Alive {
-                        number: blocking::number(&site, &system.state.words()),
+                        number: blocking::number(&job_dir, &system.state.numbers_dir()),
                         had_reader: system.reader_note(job).exists(),
                     }
                 }
                 Life::Dead => Inherited::Dead,
             };
-            agent.inherit(system, site, starter, now);
+            agent.inherit(system, job_dir, starter, now);
         }
         Ok(())
     }

@@ -153,7 +153,7 @@ impl StateDir {
 
     /// The directory with the numbers of other users' starters, one file for each job.
     #[must_use]
-    pub fn words(&self) -> PathBuf {
+    pub fn numbers_dir(&self) -> PathBuf {
         self.path().join(WORDS)
     }
 

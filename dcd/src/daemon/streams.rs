@@ -4,7 +4,7 @@
 use super::clock;
 use super::{Answer, Daemon, System};
 use crate::data::mailbox::Mailbox;
-use crate::data::{Listen, PeerAsk, PeerAsks, Port, PortError, Serving, ToStream};
+use crate::data::{EventSender, Listen, Port, PortError, PortEvent, Serving, ToStream};
 use dc_config::HostPort;
 use dc_link::LocalPolicy;
 use dc_model::JobUuid;
@@ -38,9 +38,9 @@ impl Streams {
 }
 
 impl Daemon {
-    pub(super) fn on_peer(&mut self, ask: PeerAsk) {
+    pub(super) fn on_peer(&mut self, ask: PortEvent) {
         match ask {
-            PeerAsk::Attach { job, number, to } => {
+            PortEvent::Attach { job, number, to } => {
                 let attached = self.system.streams.0.entry(job).or_default();
                 if let Some((_, before)) = attached.last() {
                     before.send(ToStream::Replaced);
@@ -51,7 +51,7 @@ impl Daemon {
                 }
                 self.ask_again(job);
             }
-            PeerAsk::Detach { job, number } => {
+            PortEvent::Detach { job, number } => {
                 let Some(attached) = self.system.streams.0.get_mut(&job) else { return };
                 let had_streams = attached.last().is_some_and(|(last, _)| *last == number);
                 attached.retain(|(of, _)| *of != number);
@@ -67,7 +67,7 @@ impl Daemon {
                     Some(_) => {}
                 }
             }
-            PeerAsk::Input { job, input } => {
+            PortEvent::Input { job, input } => {
                 if let Some(job) = self.agent.jobs.get_mut(&job) {
                     job.on_input(&input);
                 }
@@ -86,7 +86,7 @@ impl Daemon {
 impl System {
     /// The file that tells the next dcd that a command has attached to a job.
     pub(super) fn reader_note(&self, job: JobUuid) -> PathBuf {
-        self.state.words().join(format!("{job}.read"))
+        self.state.numbers_dir().join(format!("{job}.read"))
     }
 
     /// Without the note, the next dcd only keeps the job's last output for longer.
@@ -100,15 +100,15 @@ impl System {
 
     /// Opens the peer port and returns its address for others; empty if there is none.
     pub(super) fn open_port(&self) -> Result<String, PortError> {
-        let answers = self.works.sends();
+        let answers = self.workers.sender();
         let serving = Serving {
             jobs: self.state.jobs().to_owned(),
             exec: self.exec.clone(),
             shared: self.shared_dir(),
             copies: self.copy_store(),
             blobs: self.blobs(),
-            reach: self.copies.reach().clone(),
-            asks: PeerAsks::new(move |ask| answers.send(Answer::Peer(ask))),
+            known_nodes: self.copies.known_nodes().clone(),
+            events: EventSender::new(move |ask| answers.send(Answer::Peer(ask))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {
             let path = self.state.path().join(SOCKET);

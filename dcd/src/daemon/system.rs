@@ -1,8 +1,8 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
-use super::agent::{Burial, Channel, Host, Refusal};
+use super::agent::{Channel, Cleanup, Host, Refusal};
 use super::{Answer, System, blocking, facts, job_files};
-use crate::starter::client::{self, ConnectError, Control, Event, Life, Lost, Site};
+use crate::starter::client::{self, ConnectError, Control, Event, JobDir, Life, Lost};
 use dc_link::PeersChange;
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
@@ -106,16 +106,16 @@ impl Host for System {
         Ok(Prepared { id, uid, record, named, files })
     }
 
-    fn open(&mut self, uuid: JobUuid, open: Prepared, number: u64) -> Site {
+    fn open(&mut self, uuid: JobUuid, open: Prepared, number: u64) -> JobDir {
         if self.streams.has(uuid) {
             self.note_reader(uuid);
         }
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
-        let site = Site::new(uuid, self.state.job(uuid), by);
+        let job_dir = JobDir::new(uuid, self.state.job(uuid), by);
         let opening = blocking::Opening {
-            site: site.clone(),
-            words: self.state.words(),
+            job_dir: job_dir.clone(),
+            numbers_dir: self.state.numbers_dir(),
             record: open.record,
             number,
             exe,
@@ -123,46 +123,46 @@ impl Host for System {
             shared: self.shared_dir().filter(|_| open.named.is_none()),
             named: open.named,
         };
-        if !site.is_others() {
-            self.copies.on_job(&site);
+        if !job_dir.is_other_users() {
+            self.copies.on_job(&job_dir);
         }
         let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
         self.after_prolog(uuid, open.id, open.uid, move || {
             let opened = blocking::open(&opening, &files);
-            if opened.is_ok() && opening.site.is_others() {
-                copies.on_job(&opening.site);
+            if opened.is_ok() && opening.job_dir.is_other_users() {
+                copies.on_job(&opening.job_dir);
             }
             Answer::Opened { job: uuid, opened }
         });
-        site
+        job_dir
     }
 
-    fn site(&self, job: JobUuid) -> Option<Site> {
-        Site::of(job, self.state.job(job), self.exec.as_ref()).ok()
+    fn job_dir(&self, job: JobUuid) -> Option<JobDir> {
+        JobDir::of(job, self.state.job(job), self.exec.as_ref()).ok()
     }
 
-    fn reach(&mut self, site: Site) -> Option<Result<Control, ConnectError>> {
-        if !site.is_others() {
-            return Some(site.connect().map(control));
+    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Control, ConnectError>> {
+        if !job_dir.is_other_users() {
+            return Some(job_dir.connect().map(control));
         }
-        self.works.start(move || Answer::Reached { job: site.job(), reached: site.connect() });
+        self.workers.start(move || Answer::Reached { job: job_dir.job(), reached: job_dir.connect() });
         None
     }
 
-    fn is_alive(&self, site: &Site) -> bool {
-        client::life(site.dir()).is_ok_and(|life| life == Life::Alive)
+    fn is_alive(&self, job_dir: &JobDir) -> bool {
+        client::life(job_dir.dir()).is_ok_and(|life| life == Life::Alive)
     }
 
-    fn bury(&mut self, burial: Burial) {
-        let (words, shared) = (self.state.words(), self.shared_dir());
-        self.works.start(move || {
-            let (job, did_remove) = (burial.site.job(), burial.remove);
-            let buried = blocking::bury(&burial, &words);
-            if let (Some(shared), true, true) = (shared, did_remove, buried.is_ok()) {
+    fn clean_up(&mut self, cleanup: Cleanup) {
+        let (numbers_dir, shared) = (self.state.numbers_dir(), self.shared_dir());
+        self.workers.start(move || {
+            let (job, did_remove) = (cleanup.job_dir.job(), cleanup.remove);
+            let cleaned = blocking::clean_up(&cleanup, &numbers_dir);
+            if let (Some(shared), true, true) = (shared, did_remove, cleaned.is_ok()) {
                 blocking::remove_shared(&shared, job);
             }
-            let ends = if did_remove { Vec::new() } else { client::ends::load(&burial.site) };
-            Answer::Buried { job, did_remove, buried, ends }
+            let ends = if did_remove { Vec::new() } else { client::ends::load(&cleanup.job_dir) };
+            Answer::CleanedUp { job, did_remove, cleaned, ends }
         });
     }
 

@@ -82,7 +82,7 @@ impl Daemon {
         let mut who = vec![Who::Signals, Who::Bell];
         let mut fds = vec![
             PollFd::new(std::os::fd::AsFd::as_fd(&self.signals), PollFlags::POLLIN),
-            PollFd::new(self.system.works.bell(), PollFlags::POLLIN),
+            PollFd::new(self.system.workers.bell(), PollFlags::POLLIN),
         ];
         if let Some((fd, flags)) = self.system.uplink.wants() {
             who.push(Who::Uplink);
@@ -107,7 +107,7 @@ impl Daemon {
     /// Kills all starters and their ranks.
     fn kill_all(&self) {
         for (uuid, job) in &self.agent.jobs {
-            if let Err(error) = job.site().bury(true) {
+            if let Err(error) = job.job_dir().clean_up(true) {
                 warn!(job = %uuid, "cannot kill the job's processes: {error}");
             }
         }
@@ -152,7 +152,7 @@ impl Daemon {
         if let Some(WantDial::LookUp(host, port)) =
             self.system.uplink.on_time(self.system.identities.as_ref(), now, &mut events)
         {
-            self.system.works.start(move || {
+            self.system.workers.start(move || {
                 let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
                 let name = host.escape_debug();
                 Answer::LookedUp(found.map_err(|error| format!("cannot resolve {name}: {error}")))
@@ -176,12 +176,12 @@ impl Daemon {
     }
 
     fn on_answers(&mut self, now: u64) {
-        self.system.works.on_bell();
-        while let Some(answer) = self.system.works.next() {
+        self.system.workers.on_bell();
+        while let Some(answer) = self.system.workers.next() {
             match answer {
                 Answer::Opened { job, opened } => self.agent.on_opened(&mut self.system, job, opened, now),
-                Answer::Buried { job, did_remove, buried, ends } => {
-                    self.agent.on_buried(&mut self.system, job, buried, did_remove, ends, now);
+                Answer::CleanedUp { job, did_remove, cleaned, ends } => {
+                    self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
                 Answer::Reached { job, reached } => {

@@ -13,18 +13,18 @@ const THREADS_MAX: usize = 8;
 
 /// Sends results to the loop, from any thread.
 #[derive(Debug)]
-pub struct Sends<T> {
+pub struct ResultSender<T> {
     queue: Sender<T>,
     bell: Arc<EventFd>,
 }
 
-impl<T> Clone for Sends<T> {
+impl<T> Clone for ResultSender<T> {
     fn clone(&self) -> Self {
         Self { queue: self.queue.clone(), bell: Arc::clone(&self.bell) }
     }
 }
 
-impl<T> Sends<T> {
+impl<T> ResultSender<T> {
     /// Queues a result for the loop. If the loop has ended, nobody needs it.
     pub fn send(&self, item: T) {
         let _ = self.queue.send(item);
@@ -64,34 +64,34 @@ impl<T> Shared<T> {
 }
 
 #[derive(Debug)]
-pub struct Works<T> {
+pub struct Workers<T> {
     shared: Arc<Shared<T>>,
-    sends: Sends<T>,
+    sender: ResultSender<T>,
     answers: Receiver<T>,
 }
 
-impl<T: Send + 'static> Works<T> {
+impl<T: Send + 'static> Workers<T> {
     pub fn new() -> io::Result<Self> {
         let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         let (queue, answers) = channel();
         let waiting = Waiting { acts: VecDeque::new(), idle: 0, threads: 0 };
         let shared = Shared { waiting: Mutex::new(waiting), more: Condvar::new() };
-        Ok(Self { shared: Arc::new(shared), sends: Sends { queue, bell: Arc::new(bell) }, answers })
+        Ok(Self { shared: Arc::new(shared), sender: ResultSender { queue, bell: Arc::new(bell) }, answers })
     }
 
     /// A sender for other threads.
     #[must_use]
-    pub fn sends(&self) -> Sends<T> {
-        self.sends.clone()
+    pub fn sender(&self) -> ResultSender<T> {
+        self.sender.clone()
     }
 
     /// The eventfd, to be polled for reading.
     #[must_use]
     pub fn bell(&self) -> BorrowedFd<'_> {
-        self.sends.bell.as_fd()
+        self.sender.bell.as_fd()
     }
 
-    /// Runs this on a worker thread; [`Works::next`] returns its result.
+    /// Runs this on a worker thread; [`Workers::next`] returns its result.
     pub fn start(&self, act: impl FnOnce() -> T + Send + 'static) {
         let mut waiting = self.shared.waiting();
         waiting.acts.push_back(ActOf(Box::new(act)));
@@ -99,8 +99,8 @@ impl<T: Send + 'static> Works<T> {
             self.shared.more.notify_one();
             return;
         }
-        let (shared, sends) = (Arc::clone(&self.shared), self.sends.clone());
-        match std::thread::Builder::new().name("work".to_owned()).spawn(move || serve(&shared, &sends)) {
+        let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
+        match std::thread::Builder::new().name("work".to_owned()).spawn(move || serve(&shared, &sender)) {
             Ok(_) => waiting.threads += 1,
             // The existing threads will take it; if there are none it runs here, late rather than never.
             Err(_) if waiting.threads > 0 => self.shared.more.notify_one(),
@@ -108,26 +108,26 @@ impl<T: Send + 'static> Works<T> {
                 let act = waiting.acts.pop_back();
                 drop(waiting);
                 if let Some(ActOf(act)) = act {
-                    self.sends.send(act());
+                    self.sender.send(act());
                 }
             }
         }
     }
 
-    /// Like [`Works::start`], for a task that may take minutes: it gets a thread outside of the pool.
+    /// Like [`Workers::start`], for a task that may take minutes: it gets a thread outside of the pool.
     pub fn start_long(&self, act: impl FnOnce() -> T + Send + 'static) {
         let (give, take) = channel::<Act<T>>();
-        let sends = self.sends();
-        let run = move || take.into_iter().for_each(|act| sends.send(act()));
+        let sender = self.sender();
+        let run = move || take.into_iter().for_each(|act| sender.send(act()));
         match std::thread::Builder::new().name("long work".to_owned()).spawn(run) {
             Ok(_) => drop(give.send(Box::new(act))),
             Err(_) => self.start(act),
         }
     }
 
-    /// Clears the eventfd; then take all results with [`Works::next`].
+    /// Clears the eventfd; then take all results with [`Workers::next`].
     pub fn on_bell(&self) {
-        let _ = self.sends.bell.read();
+        let _ = self.sender.bell.read();
     }
 
     /// The next result, if one is ready.
@@ -137,7 +137,7 @@ impl<T: Send + 'static> Works<T> {
     }
 }
 
-fn serve<T>(shared: &Shared<T>, sends: &Sends<T>) {
+fn serve<T>(shared: &Shared<T>, sender: &ResultSender<T>) {
     loop {
         let act = {
             let mut waiting = shared.waiting();
@@ -150,7 +150,7 @@ fn serve<T>(shared: &Shared<T>, sends: &Sends<T>) {
                 waiting.idle -= 1;
             }
         };
-        sends.send(act.0());
+        sender.send(act.0());
     }
 }
 
@@ -161,21 +161,21 @@ mod tests {
 
     #[test]
     fn answers_wake_the_loop_and_a_slow_act_holds_up_nobody() {
-        let works = Works::new().unwrap();
+        let workers = Workers::new().unwrap();
         let (go, wait) = channel::<()>();
-        works.start(move || {
+        workers.start(move || {
             wait.recv().unwrap();
             0
         });
         for i in 1..=20 {
-            works.start(move || i);
+            workers.start(move || i);
         }
         let mut got = Vec::new();
         while got.len() < 20 {
-            let mut fds = [PollFd::new(works.bell(), PollFlags::POLLIN)];
+            let mut fds = [PollFd::new(workers.bell(), PollFlags::POLLIN)];
             assert_eq!(poll(&mut fds, PollTimeout::from(20_000u16)), Ok(1), "an answer in time");
-            works.on_bell();
-            got.extend(std::iter::from_fn(|| works.next()));
+            workers.on_bell();
+            got.extend(std::iter::from_fn(|| workers.next()));
         }
         got.sort_unstable();
         assert_eq!(got, (1..=20).collect::<Vec<_>>());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// A message from a connection's thread to the daemon's loop.
 #[derive(Debug)]
-pub(crate) enum PeerAsk {
+pub(crate) enum PortEvent {
     /// The connection has attached to this job; `to` receives the input requests.
     Attach {
         job: JobUuid,
@@ -27,19 +27,19 @@ pub(crate) enum PeerAsk {
 
 /// Sends messages to the daemon's loop.
 #[derive(Clone)]
-pub struct PeerAsks(Arc<dyn Fn(PeerAsk) + Send + Sync>);
+pub struct EventSender(Arc<dyn Fn(PortEvent) + Send + Sync>);
 
-impl PeerAsks {
-    pub(crate) fn new(send: impl Fn(PeerAsk) + Send + Sync + 'static) -> Self {
+impl EventSender {
+    pub(crate) fn new(send: impl Fn(PortEvent) + Send + Sync + 'static) -> Self {
         Self(Arc::new(send))
     }
 
-    pub(super) fn send(&self, ask: PeerAsk) {
+    pub(super) fn send(&self, ask: PortEvent) {
         (self.0)(ask);
     }
 }
 
-impl std::fmt::Debug for PeerAsks {
+impl std::fmt::Debug for EventSender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EventSender").finish_non_exhaustive()
     }

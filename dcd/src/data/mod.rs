@@ -20,8 +20,8 @@ mod serve;
 mod stream;
 mod trust;
 
-pub(crate) use events::PeerAsk;
-pub use events::PeerAsks;
+pub use events::EventSender;
+pub(crate) use events::PortEvent;
 pub use port::{Listen, Port, PortError};
 pub use serve::Serving;
 pub(crate) use stream::ToStream;

@@ -14,7 +14,7 @@ const TOLD_SOON: Duration = Duration::from_secs(1);
 
 /// Shared by everything that dials nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct Reach(Arc<Inner>);
+pub(crate) struct Nodes(Arc<Inner>);
 
 struct Inner {
     name: String,
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Inner {
     }
 }
 
-impl Reach {
+impl Nodes {
     /// `name` is this node's. Without a key only Unix sockets are dialled.
     pub fn new(name: &str, tls: Option<(Endpoint, Trust)>) -> Self {
         Self(Arc::new(Inner { name: name.to_owned(), tls, nodes: Mutex::default(), news: Condvar::new() }))

@@ -50,7 +50,7 @@ pub enum Listen {
     Local(PathBuf, LocalPolicy),
 }
 
-enum Door {
+enum Listener {
     Tls { acceptor: Acceptor, endpoint: Endpoint, trust: Trust },
     Local(LocalListener),
 }
@@ -67,7 +67,7 @@ impl Port {
     pub fn open(listen: Listen, serving: Serving) -> Result<Self, PortError> {
         let kinds: Vec<Kind> = FROM_PEER.iter().chain(FROM_DATA).copied().collect();
         let settings = settings(DIALLERS, &kinds)?;
-        let (door, at) = match listen {
+        let (listener, at) = match listen {
             Listen::Tls { at, endpoint, trust } => {
                 let failed = |source| {
                     let at = at.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
@@ -82,26 +82,28 @@ impl Port {
                 };
                 let acceptor = Acceptor::new(listener, Gate::new(caps)).map_err(failed)?;
                 let bound = acceptor.local_addr().map_err(failed)?;
-                (Door::Tls { acceptor, endpoint, trust }, Some(bound))
+                (Listener::Tls { acceptor, endpoint, trust }, Some(bound))
             }
-            Listen::Local(path, policy) => (Door::Local(LocalListener::bind(&path, policy)?), None),
+            Listen::Local(path, policy) => (Listener::Local(LocalListener::bind(&path, policy)?), None),
         };
-        let keeper = Keeper { door, settings, unproved: Vec::new(), serving, threads: Arc::default() };
-        let spawned = std::thread::Builder::new().name("peer port".to_owned()).spawn(move || keeper.keep());
+        let accept_loop =
+            AcceptLoop { listener, settings, unproved: Vec::new(), serving, threads: Arc::default() };
+        let spawned =
+            std::thread::Builder::new().name("peer port".to_owned()).spawn(move || accept_loop.run());
         spawned.map_err(PortError::Thread)?;
         Ok(Self { at })
     }
 }
 
-struct Keeper {
-    door: Door,
+struct AcceptLoop {
+    listener: Listener,
     settings: Settings,
     unproved: Vec<Conn>,
     serving: Serving,
     threads: Arc<AtomicUsize>,
 }
 
-impl Door {
+impl Listener {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tls { acceptor, .. } => acceptor.as_fd(),
@@ -110,19 +112,19 @@ impl Door {
     }
 }
 
-impl Keeper {
-    fn keep(mut self) {
+impl AcceptLoop {
+    fn run(mut self) {
         let mut look_ns = 0;
         loop {
             let now = clock::boottime_ns();
             let may_accept = self.threads.load(Ordering::Relaxed) + self.unproved.len() < CONNECTIONS_MAX
-                && match &self.door {
-                    Door::Tls { acceptor, .. } => acceptor.want_accept(now),
-                    Door::Local(_) => true,
+                && match &self.listener {
+                    Listener::Tls { acceptor, .. } => acceptor.want_accept(now),
+                    Listener::Local(_) => true,
                 };
-            let mut door = PollFlags::empty();
-            door.set(PollFlags::POLLIN, may_accept);
-            let mut fds = vec![PollFd::new(self.door.as_fd(), door)];
+            let mut flags = PollFlags::empty();
+            flags.set(PollFlags::POLLIN, may_accept);
+            let mut fds = vec![PollFd::new(self.listener.as_fd(), flags)];
             for conn in &self.unproved {
                 let mut flags = PollFlags::empty();
                 flags.set(PollFlags::POLLIN, conn.want_read());
@@ -136,7 +138,7 @@ impl Keeper {
                 Err(_) => vec![PollFlags::empty(); fds.len()],
             };
             let now = clock::boottime_ns();
-            if let Door::Tls { trust, .. } = &self.door
+            if let Listener::Tls { trust, .. } = &self.listener
                 && now >= look_ns
             {
                 look_ns = now.saturating_add(u64::from(LOOK_AGAIN_MS) * 1_000_000);
@@ -150,8 +152,8 @@ impl Keeper {
     }
 
     fn accept(&mut self, now: u64) {
-        match &mut self.door {
-            Door::Tls { acceptor, endpoint, trust } => {
+        match &mut self.listener {
+            Listener::Tls { acceptor, endpoint, trust } => {
                 let admission = Admission::of(trust.peers(), &[Role::Client, Role::Submit, Role::Node]);
                 match acceptor.accept(endpoint, &admission, &self.settings, now, UnixSeconds::now()) {
                     Ok(Some((conn, _))) => self.unproved.push(conn),
@@ -160,7 +162,7 @@ impl Keeper {
                     Err(error) => warn!("peer port: {error}"),
                 }
             }
-            Door::Local(listener) => match listener.accept() {
+            Listener::Local(listener) => match listener.accept() {
                 Ok(Some((stream, who))) => {
                     let session = Session::local(who, self.settings.clone(), now);
                     self.unproved.push(Conn::new(Socket::Unix(stream), session));
@@ -188,9 +190,9 @@ impl Keeper {
         let (serving, threads) = (self.serving.clone(), Arc::clone(&self.threads));
         threads.fetch_add(1, Ordering::Relaxed);
         let count = Counted(threads);
-        let served = match &self.door {
-            Door::Tls { trust, .. } => trust.serve(&mut conn),
-            Door::Local(_) => None,
+        let served = match &self.listener {
+            Listener::Tls { trust, .. } => trust.serve(&mut conn),
+            Listener::Local(_) => None,
         };
         let spawned = std::thread::Builder::new().name("peer".to_owned()).spawn(move || {
             let _held = (count, served);

@@ -5,9 +5,9 @@ use super::broadcast;
 use super::copies::Store;
 use super::results;
 use super::serve::{Over, Serving};
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use crate::starter::transfer::answers;
-use crate::starter::transfer::location::{KEPT, Own};
+use crate::starter::transfer::location::{KEPT, Location};
 use dc_data::line::{Line, LineError};
 use dc_link::{Conn, Identity};
 use dc_model::JobUuid;
@@ -46,14 +46,14 @@ fn answer(
     match message {
         FromData::FetchResults { job, wanted } => {
             let dir = serving.jobs.join(job.to_string());
-            let site = Site::of(job, dir, serving.exec.as_ref()).ok();
-            if site.as_ref().is_some_and(|site| !may_have(who, site.dir(), serving.exec.is_some())) {
+            let job_dir = JobDir::of(job, dir, serving.exec.as_ref()).ok();
+            if job_dir.as_ref().is_some_and(|job_dir| !may_have(who, job_dir.dir(), serving.exec.is_some())) {
                 return line.say(&ToData::No(format!("job {job} belongs to another user")));
             }
             let shared =
-                serving.shared.as_ref().map(|shared| Site::new(job, shared.join(job.to_string()), None));
-            let sites: Vec<Site> = site.into_iter().chain(shared).collect();
-            results::serve(line, &sites, job, &wanted)
+                serving.shared.as_ref().map(|shared| JobDir::new(job, shared.join(job.to_string()), None));
+            let job_dirs: Vec<JobDir> = job_dir.into_iter().chain(shared).collect();
+            results::serve(line, &job_dirs, job, &wanted)
         }
         FromData::PutCopy { .. }
         | FromData::ListCopies { .. }
@@ -81,7 +81,7 @@ fn answer(
         }
         FromData::PushFile { hash, bytes, uid, below } => {
             let uid = whose(who, uid, serving)?;
-            broadcast::take(line, &serving.blobs.of(uid), &serving.reach, hash, bytes, &below)
+            broadcast::take(line, &serving.blobs.of(uid), &serving.known_nodes, hash, bytes, &below)
         }
         FromData::GetFile { hash, uid } => {
             broadcast::send(line, &serving.blobs.of(whose(who, uid, serving)?), &hash)
@@ -94,18 +94,18 @@ fn answer(
 }
 
 /// All places on this node that may hold checkpoints of a job.
-fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Own<'a>> {
-    let site = Site::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
-    site.iter().filter(|site| site.is_others()).for_each(await_starter);
-    let own = site.ok().and_then(|site| Own::of(&site, conn).ok());
-    own.into_iter().chain(serving.copies.of(job).map(Own::Here)).collect()
+fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Location<'a>> {
+    let job_dir = JobDir::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
+    job_dir.iter().filter(|job_dir| job_dir.is_other_users()).for_each(await_starter);
+    let own = job_dir.ok().and_then(|job_dir| Location::of(&job_dir, conn).ok());
+    own.into_iter().chain(serving.copies.of(job).map(Location::Local)).collect()
 }
 
 /// Waits a moment for a job's starter: those of a resumed job are started on all its nodes at the same time.
-fn await_starter(site: &Site) {
+fn await_starter(job_dir: &JobDir) {
     const LOOKS_MAX: u32 = 30;
     const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
-    for _ in (0..LOOKS_MAX).take_while(|_| site.connect().is_err()) {
+    for _ in (0..LOOKS_MAX).take_while(|_| job_dir.connect().is_err()) {
         std::thread::sleep(LOOK);
     }
 }

@@ -2,7 +2,7 @@
 //! the job's directory and without following links; names are built from numbers. A result whose header
 //! differs from the journal's entry counts as missing.
 
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use dc_data::line::{Line, LineError};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{PIECE_BYTES_MAX, ToData, WantedResult};
@@ -14,44 +14,45 @@ use std::path::Path;
 /// Sends these results, one after another.
 pub(super) fn serve(
     line: &mut Line<'_>,
-    sites: &[Site],
+    job_dirs: &[JobDir],
     job: JobUuid,
     wanted: &[WantedResult],
 ) -> Result<(), LineError> {
     let why_not = "the job is not on this node";
     let mut piece = vec![0; PIECE_BYTES_MAX];
     for (index, one) in (0u32..).zip(wanted) {
-        send(line, (job, sites), index, one, &mut piece, why_not)?;
+        send(line, (job, job_dirs), index, one, &mut piece, why_not)?;
     }
     line.say(&ToData::Done)
 }
 
 fn send(
     line: &mut Line<'_>,
-    (job, sites): (JobUuid, &[Site]),
+    (job, job_dirs): (JobUuid, &[JobDir]),
     index: u32,
     one: &WantedResult,
     piece: &mut [u8],
     why_not: &str,
 ) -> Result<(), LineError> {
     let mut why = why_not.to_owned();
-    for site in sites {
+    for job_dir in job_dirs {
         let name = format!("{}/{}", layout::RESULT, layout::result(one.subtask, one.attempt));
-        let named = site.dir().join(&name);
-        let reader = match site.open_in_job(&name).map_err(|error| no_file(&named, &error)).and_then(|file| {
-            let reader = Reader::of_file(file, &named, job, one.subtask, one.attempt);
-            reader.map_err(|error| error.to_string())
-        }) {
-            Ok(reader) if reader.meta() == one.meta && one.at <= one.meta.len => reader,
-            Ok(_) => {
-                why = "the result does not match the journal".to_owned();
-                continue;
-            }
-            Err(error) => {
-                why = error;
-                continue;
-            }
-        };
+        let named = job_dir.dir().join(&name);
+        let reader =
+            match job_dir.open_in_job(&name).map_err(|error| no_file(&named, &error)).and_then(|file| {
+                let reader = Reader::of_file(file, &named, job, one.subtask, one.attempt);
+                reader.map_err(|error| error.to_string())
+            }) {
+                Ok(reader) if reader.meta() == one.meta && one.at <= one.meta.len => reader,
+                Ok(_) => {
+                    why = "the result does not match the journal".to_owned();
+                    continue;
+                }
+                Err(error) => {
+                    why = error;
+                    continue;
+                }
+            };
         let (head, mut at) = (reader.head(), one.at);
         let mut is_first = true;
         while is_first || at < one.meta.len {

@@ -3,8 +3,8 @@
 use super::access::counted_for;
 use super::broadcast::Blobs;
 use super::copies::Store;
-use super::events::PeerAsks;
-use super::nodes::Reach;
+use super::events::EventSender;
+use super::nodes::Nodes;
 use super::requests;
 use super::stream::{self, Attached};
 use crate::starter::client::privileged::Privileged;
@@ -25,11 +25,11 @@ pub struct Serving {
     pub shared: Option<PathBuf>,
     pub(crate) copies: Store,
     pub(crate) blobs: Blobs,
-    pub(crate) reach: Reach,
+    pub(crate) known_nodes: Nodes,
     /// dc-exec, for access to other users' jobs.
     pub exec: Option<Privileged>,
     /// Sends messages to the daemon's loop.
-    pub asks: PeerAsks,
+    pub events: EventSender,
 }
 
 /// Why a connection has ended.

@@ -4,11 +4,11 @@
 //! too much.
 
 use super::access::may_have;
-use super::events::PeerAsk;
+use super::events::PortEvent;
 use super::mailbox::Mailbox;
 use super::serve::{Over, Serving, next, wait};
 use crate::starter::client::privileged::Privileged;
-use crate::starter::client::{ConnectError, Life, OutputEvent, OutputReader, Site};
+use crate::starter::client::{ConnectError, JobDir, Life, OutputEvent, OutputReader};
 use dc_data::{ALIVE_NS, clock};
 use dc_link::{Conn, Identity};
 use dc_model::cluster::peer::{FromPeer, ToPeer};
@@ -54,7 +54,7 @@ struct Registered<'a> {
 
 impl Drop for Registered<'_> {
     fn drop(&mut self) {
-        self.serving.asks.send(PeerAsk::Detach { job: self.job, number: self.number });
+        self.serving.events.send(PortEvent::Detach { job: self.job, number: self.number });
     }
 }
 
@@ -102,7 +102,7 @@ pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<
         if stream.is_allowed && registered.is_none() {
             let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
             registered = Some(Registered { serving, job, number });
-            serving.asks.send(PeerAsk::Attach { job, number, to: mailbox.clone() });
+            serving.events.send(PortEvent::Attach { job, number, to: mailbox.clone() });
         }
         stream.pass_output()?;
         for came in mailbox.take() {
@@ -120,7 +120,7 @@ pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<
                 FromPeer::Taken { at } => stream.on_taken(at),
                 FromPeer::Input(input) => {
                     if stream.is_wanted(&input) {
-                        serving.asks.send(PeerAsk::Input { job, input });
+                        serving.events.send(PortEvent::Input { job, input });
                     }
                 }
                 FromPeer::JobEnded => {
@@ -196,8 +196,8 @@ impl Stream<'_> {
             self.look_at_ns = now;
             return Ok(());
         }
-        let Some(site) = self.site() else { return self.on_nothing() };
-        match site.connect() {
+        let Some(job_dir) = self.job_dir() else { return self.on_nothing() };
+        match job_dir.connect() {
             Ok(socket) => {
                 self.output = Some(OutputReader::over(socket, self.at.have));
                 self.look_ns = LOOK_NS[0];
@@ -205,7 +205,7 @@ impl Stream<'_> {
             }
             // A starter closes its connections a moment before it ends.
             Err(ConnectError::Dead { .. } | ConnectError::NotYet { .. }) if self.job_ended => {
-                match site.life() {
+                match job_dir.life() {
                     Ok(Life::Dead | Life::Absent) => self.on_nothing(),
                     Ok(Life::Alive) | Err(_) => Ok(()),
                 }
@@ -215,8 +215,8 @@ impl Stream<'_> {
         }
     }
 
-    fn site(&self) -> Option<Site> {
-        Site::of(self.at.job, self.at.dir.clone(), self.exec.as_ref()).ok()
+    fn job_dir(&self) -> Option<JobDir> {
+        JobDir::of(self.at.job, self.at.dir.clone(), self.exec.as_ref()).ok()
     }
 
     /// The job has no starter here. Until the job has ended one may still appear.

@@ -26,9 +26,9 @@ pub(super) fn spool(facts: &Facts) -> Finding {
     let Some(space) = disk.space else {
         return Finding::weak(CHECK, format!("{place}: its free space cannot be read"), "look at it with df");
     };
-    let works = if disk.exec.is_some() { "dc-exec works" } else { "sync and rename work" };
+    let workers = if disk.exec.is_some() { "dc-exec works" } else { "sync and rename work" };
     let says =
-        format!("{place}, {} free of {}; {works}", memory(space.free_bytes), memory(space.total_bytes));
+        format!("{place}, {} free of {}; {workers}", memory(space.free_bytes), memory(space.total_bytes));
     if space.free_bytes < SPOOL_FREE_BYTES {
         return Finding::weak(
             CHECK,

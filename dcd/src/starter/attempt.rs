@@ -90,7 +90,7 @@ named_enum! {
         /// Tell the user which processes it left behind; the attempt has failed.
         TellOverdue = "tell overdue",
         /// Reap its process, if that is not done, and kill the processes it left behind.
-        Bury = "bury",
+        CleanUp = "clean up",
         /// Look up its result or checkpoint.
         LookUp = "look up",
         /// Kill its held process, so that it does not continue.
@@ -129,17 +129,17 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
         (S::Stopping, E::GraceOver) => (S::Killing, &[A::KillGroup]),
         // The group is killed before its leader is reaped: until then the group's number cannot be reused.
         (S::Held | S::Launching | S::Running | S::Stopping | S::Killing, E::Exited) => {
-            (S::Looking, &[A::KillGroup, A::Bury, A::LookUp])
+            (S::Looking, &[A::KillGroup, A::CleanUp, A::LookUp])
         }
         (S::Launching | S::Running, E::Left) => (S::Lingering, &[A::Reap, A::Watch]),
         (S::Stopping, E::Left) => (S::Leaving, &[A::Reap]),
         (S::Lingering, E::Stop) => (S::Leaving, &[A::Signal, A::StartGrace]),
-        (S::Lingering, E::Idle) => (S::Looking, &[A::TellIdle, A::Bury, A::LookUp]),
-        (S::Lingering, E::Overdue) => (S::Looking, &[A::TellOverdue, A::Bury, A::LookUp]),
+        (S::Lingering, E::Idle) => (S::Looking, &[A::TellIdle, A::CleanUp, A::LookUp]),
+        (S::Lingering, E::Overdue) => (S::Looking, &[A::TellOverdue, A::CleanUp, A::LookUp]),
         (S::Leaving, E::Stop) => (S::Leaving, &[A::Signal]),
         (S::Leaving, E::HalfGraceOver) => (S::Leaving, &[A::Insist]),
         (S::Lingering | S::Leaving, E::Kill | E::Exited) | (S::Leaving, E::GraceOver) => {
-            (S::Looking, &[A::Bury, A::LookUp])
+            (S::Looking, &[A::CleanUp, A::LookUp])
         }
         (S::Looking, E::Found) => (S::Over, &[A::TellEnded]),
         (S::Lingering, E::GraceOver)

@@ -60,8 +60,8 @@ fn every_life_ends_and_is_told_once() {
 fn a_group_is_killed_before_its_leader_is_reaped() {
     for state in State::ALL.iter().filter(|state| !state.is_left()) {
         let (_, acts) = next(*state, Event::Exited);
-        if let Some(bury) = acts.iter().position(|act| *act == Act::Bury) {
-            assert_eq!(acts[..bury], [Act::KillGroup], "{}", state.word());
+        if let Some(clean_up) = acts.iter().position(|act| *act == Act::CleanUp) {
+            assert_eq!(acts[..clean_up], [Act::KillGroup], "{}", state.word());
         }
     }
 }

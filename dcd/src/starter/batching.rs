@@ -5,16 +5,16 @@
 use std::time::{Duration, Instant};
 
 /// How long a message may wait to be sent together with others.
-const COMPANY_MAX: Duration = Duration::from_millis(2);
+const DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// How urgent the queued bytes of one socket are.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Haste {
+pub struct Batching {
     urgent: bool,
     since: Option<Instant>,
 }
 
-impl Haste {
+impl Batching {
     pub fn add(&mut self, urgent: bool) {
         self.urgent |= urgent;
         if !self.urgent && self.since.is_none() {
@@ -25,13 +25,13 @@ impl Haste {
     /// Whether the queued bytes must be sent at once. Those that could not be sent are tried again.
     #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
-        self.urgent || self.since.is_none_or(|since| now.saturating_duration_since(since) >= COMPANY_MAX)
+        self.urgent || self.since.is_none_or(|since| now.saturating_duration_since(since) >= DELAY_MAX)
     }
 
     /// How long they may still wait, if nothing is added.
     #[must_use]
     pub fn wait(&self, now: Instant) -> Option<Duration> {
-        self.since.map(|since| (since + COMPANY_MAX).saturating_duration_since(now))
+        self.since.map(|since| (since + DELAY_MAX).saturating_duration_since(now))
     }
 
     /// The queue was sent, or is stuck until the socket takes more.
@@ -46,15 +46,15 @@ mod tests {
 
     #[test]
     fn urgent_goes_at_once_and_the_rest_in_a_moment() {
-        let mut haste = Haste::default();
+        let mut batching = Batching::default();
         let now = Instant::now();
-        assert!(haste.wait(now).is_none());
-        haste.add(false);
-        assert!(!haste.is_due(now) && haste.wait(now).is_some());
-        assert!(haste.is_due(now + 2 * COMPANY_MAX));
-        haste.add(true);
-        assert!(haste.is_due(now));
-        haste.clear();
-        assert!(haste.is_due(now) && haste.wait(now).is_none(), "what is left is stuck");
+        assert!(batching.wait(now).is_none());
+        batching.add(false);
+        assert!(!batching.is_due(now) && batching.wait(now).is_some());
+        assert!(batching.is_due(now + 2 * DELAY_MAX));
+        batching.add(true);
+        assert!(batching.is_due(now));
+        batching.clear();
+        assert!(batching.is_due(now) && batching.wait(now).is_none(), "what is left is stuck");
     }
 }

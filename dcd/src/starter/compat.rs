@@ -42,10 +42,10 @@ pub(super) fn shared(ranks: u32, place: &Place) -> Vec<Var> {
 /// The variables of one rank.
 pub(super) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<Var> {
     let ranks = RANK.into_iter().map(|name| (name, rank));
-    let locals = LOCAL.into_iter().map(|name| (name, local));
+    let local_ranks = LOCAL.into_iter().map(|name| (name, local));
     // Nodes may join while the job runs.
     let nodes = NODES.into_iter().map(|name| (name, nodes));
-    ranks.chain(locals).chain(nodes).chain([(CORES, cores.max(1))]).collect()
+    ranks.chain(local_ranks).chain(nodes).chain([(CORES, cores.max(1))]).collect()
 }
 
 /// The ranks of each node as Slurm writes them, such as `2(x3),1`.

@@ -1,7 +1,7 @@
 //! The control socket: receives orders from dcrun or dcd, and sends reports, which are numbered and kept until
 //! they are acknowledged.
 
-use super::batching::Haste;
+use super::batching::Batching;
 use super::ledger::{Ledger, NeverTold};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, FromStarter, Known, StarterState, ToStarter};
@@ -20,7 +20,7 @@ pub struct Control {
     socket: Option<UnixStream>,
     frames: FrameBuffer,
     waiting: Vec<u8>,
-    haste: Haste,
+    batching: Batching,
     scratch: Box<[u8]>,
     ledger: Ledger,
     /// A descriptor to pass along with the next bytes sent.
@@ -38,7 +38,7 @@ impl Control {
             socket,
             frames: FrameBuffer::default(),
             waiting: Vec::new(),
-            haste: Haste::default(),
+            batching: Batching::default(),
             scratch: vec![0; READ_BYTES].into_boxed_slice(),
             ledger: Ledger::default(),
             owed: None,
@@ -86,7 +86,7 @@ impl Control {
             Some(frame) => self.waiting.extend_from_slice(frame.unwrap_or_default()),
             None => message.encode(&mut self.waiting),
         }
-        self.haste.add(!matches!(message, FromStarter::Started { .. }));
+        self.batching.add(!matches!(message, FromStarter::Started { .. }));
     }
 
     /// Queues a line for the user.
@@ -96,8 +96,8 @@ impl Control {
 
     /// How urgent the queued bytes are.
     #[must_use]
-    pub fn haste(&self) -> Haste {
-        self.haste
+    pub fn batching(&self) -> Batching {
+        self.batching
     }
 
     /// Whether bytes are queued.
@@ -131,7 +131,7 @@ impl Control {
             }
         }
         self.waiting.drain(..sent);
-        self.haste.clear();
+        self.batching.clear();
     }
 
     /// The socket, for polling; `None` while there is no connection.
@@ -156,7 +156,7 @@ impl Control {
         (state.acked_seq, state.next_seq) = (self.ledger.acked_seq(), self.ledger.next_seq());
         state.attempts.sort_by_key(|known| (known.subtask, known.attempt));
         FromStarter::State(Box::new(state)).encode(&mut self.waiting);
-        self.haste.add(true);
+        self.batching.add(true);
     }
 
     /// Sends all kept reports again.
@@ -164,14 +164,14 @@ impl Control {
         for frame in self.ledger.frames() {
             self.waiting.extend(frame);
         }
-        self.haste.add(true);
+        self.batching.add(true);
     }
 
     /// Sends the end of this attempt again, if it is kept.
     pub fn repeat_end(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if let Some(frame) = self.ledger.end_of(subtask, attempt) {
             self.waiting.extend_from_slice(frame);
-            self.haste.add(true);
+            self.batching.add(true);
         }
     }
 
@@ -181,7 +181,7 @@ impl Control {
         self.frames = FrameBuffer::default();
         self.waiting = Vec::new();
         self.owed = None;
-        self.haste.clear();
+        self.batching.clear();
     }
 
     /// Passes this descriptor along with the next bytes sent.

@@ -2,7 +2,7 @@
 //! list.
 
 use super::compat;
-use super::position::Here;
+use super::position::Position;
 use super::python;
 use dc_host::devices::selector;
 use dc_model::resources::GPU;
@@ -53,7 +53,7 @@ pub struct Origin {
 #[derive(Debug)]
 pub struct Environment {
     shared: Vec<CString>,
-    here: Here,
+    here: Position,
     allowed: CpuSet,
     openmp: OpenMp,
     /// Whether other launchers' variables are set too.
@@ -85,7 +85,7 @@ impl Environment {
             .collect::<Result<_, _>>()?;
         let is_users = hello.env.iter().any(|var| sets_openmp(var));
         let openmp = if is_users { OpenMp::Untold } else { hello.openmp };
-        let here = Here::new(hello, host);
+        let here = Position::new(hello, host);
         let place = here.place();
         for text in [
             format!("DC_JOB_ID={}", place.job),

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// This node's state of a file that other nodes write too.
 #[derive(Debug)]
-pub struct Turns {
+pub struct FileLock {
     /// The same file, for reading its last byte; `None` if it may not be read.
     reader: Option<File>,
     /// If the file was last written before this, it is an earlier job's and is truncated; 0: already checked.
@@ -28,7 +28,7 @@ pub struct Turns {
     is_told: Arc<AtomicBool>,
 }
 
-impl Turns {
+impl FileLock {
     #[must_use]
     pub fn new(reader: Option<File>, since_ns: u64, is_told: Arc<AtomicBool>) -> Self {
         Self { reader, since_ns, len: None, lockless: None, is_told }
@@ -100,13 +100,13 @@ mod tests {
 
     /// Like another node: a separate open file. Without O_APPEND (as over NFS) only the lock separates
     /// writers.
-    fn open(path: &Path, since_ns: u64) -> (Turns, OwnedFd) {
+    fn open(path: &Path, since_ns: u64) -> (FileLock, OwnedFd) {
         let file = File::options().read(true).write(true).open(path).unwrap();
-        let turns = Turns::new(Some(File::open(path).unwrap()), since_ns, Arc::default());
+        let turns = FileLock::new(Some(File::open(path).unwrap()), since_ns, Arc::default());
         (turns, file.into())
     }
 
-    fn append(turns: &mut Turns, fd: &OwnedFd, text: &str) {
+    fn append(turns: &mut FileLock, fd: &OwnedFd, text: &str) {
         let mut cursor = Cursor::Start;
         let written = turns.take(fd, &mut cursor, |cursor| {
             let mut line = Vec::new();

@@ -2,7 +2,7 @@
 //! has ended. A file is truncated at most once in a job's life; after that it is appended to, after a line
 //! that says where the new output starts.
 
-use super::file_lock::Turns;
+use super::file_lock::FileLock;
 use super::shared::SharedFile;
 use crate::starter::label::Cursor;
 use dc_model::SubtaskId;
@@ -221,7 +221,7 @@ impl Files {
         let is_regular = fstat(&fd).is_ok_and(|stat| kind(stat.st_mode) == SFlag::S_IFREG);
         let turns = (!is_nodes && is_regular).then(|| {
             let since_ns = if let Old::GoesBefore(since_ns) = old { since_ns } else { 0 };
-            Turns::new(reader(&fd, name), since_ns, Arc::clone(&self.is_lockless_told))
+            FileLock::new(reader(&fd, name), since_ns, Arc::clone(&self.is_lockless_told))
         });
         let cursor = if turns.is_some() { Cursor::Start } else { cursor(&fd, name) };
         let label = self.plan.label.then_some(self.width);

@@ -113,7 +113,7 @@ impl Starter {
                     true => Event::Unmade,
                     false => Event::Refused,
                 };
-                self.bury_unlaunched(key, pid);
+                self.reap_unlaunched(key, pid);
                 if let Some(entry) = self.table.get_mut(key).filter(|_| event == Event::Refused) {
                     let Refused { stage, errno } = refused;
                     entry.report = Some(Report::bare(Outcome::NotLaunched { stage, errno }));
@@ -135,7 +135,7 @@ impl Starter {
         }
     }
 
-    fn bury_unlaunched(&mut self, key: AttemptKey, pid: Pid) {
+    fn reap_unlaunched(&mut self, key: AttemptKey, pid: Pid) {
         let _ = reap(Whose::Pid(pid));
         self.table.forget_pid(pid);
         self.launcher.forget(pid);

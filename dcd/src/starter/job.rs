@@ -3,7 +3,7 @@
 use super::env::Environment;
 use super::files::{Files, shows_all};
 use super::lookups::Answers;
-use super::pruner::Keeper;
+use super::pruner::Pruner;
 use super::python;
 use dc_host::launch::Refused;
 use dc_host::limits;
@@ -50,7 +50,7 @@ pub struct Job {
     pub files: Files,
     /// The subtasks of a gang.
     pub gang: Vec<SubtaskId>,
-    pub keeper: Keeper,
+    pub pruner: Pruner,
 }
 
 impl Job {
@@ -91,7 +91,7 @@ impl Job {
             slots: slots.ok(),
             results: try_results(&spool, hello.job, missing),
             gang: Vec::new(),
-            keeper: Keeper::Asleep,
+            pruner: Pruner::Asleep,
             spool,
         })
     }
@@ -123,7 +123,7 @@ impl Job {
 
     /// There are checkpoints, or may soon be: starts to prune them.
     pub fn wake_keeper(&mut self, answers: Answers) {
-        self.keeper.wake(&self.spool, self.uuid, &self.gang, answers);
+        self.pruner.wake(&self.spool, self.uuid, &self.gang, answers);
     }
 }
 

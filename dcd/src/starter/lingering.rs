@@ -143,13 +143,14 @@ impl Starter {
         let work = Work::of(&self.left_by(key));
         let (is_frozen, grace) = (self.is_frozen, self.grace());
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.left.as_mut()) else { return };
-        let (stirs, works) = (work.has_changed(&left.work), work.is_more_than(&left.work, now - left.looked));
+        let (stirs, workers) =
+            (work.has_changed(&left.work), work.is_more_than(&left.work, now - left.looked));
         (left.looked, left.work) = (now, work);
         if is_frozen {
             // Frozen processes cannot work: their time starts again.
             left.since = now;
         } else if !stirs || now >= left.since + grace {
-            return self.on_event(key, if works { Event::Overdue } else { Event::Idle });
+            return self.on_event(key, if workers { Event::Overdue } else { Event::Idle });
         }
         self.look_later(key, now);
     }

@@ -5,14 +5,14 @@ use std::collections::{BTreeSet, HashMap};
 
 /// The numbers that are taken.
 #[derive(Default, Debug)]
-pub struct Locals {
+pub struct LocalRanks {
     /// Each lane's number, and how many of its attempts are not over: one may wait for another.
     lanes: HashMap<Rank, (u32, u32)>,
     free: BTreeSet<u32>,
     next: u32,
 }
 
-impl Locals {
+impl LocalRanks {
     /// A new attempt in this lane; returns the lane's number.
     pub fn take(&mut self, rank: Rank) -> u32 {
         if let Some((number, attempts)) = self.lanes.get_mut(&rank) {
@@ -43,14 +43,14 @@ mod tests {
 
     #[test]
     fn a_lane_keeps_its_number_and_the_lowest_free_one_is_the_next() {
-        let mut locals = Locals::default();
-        assert_eq!([7, 3, 9].map(|rank| locals.take(Rank(rank))), [0, 1, 2]);
+        let mut local_ranks = LocalRanks::default();
+        assert_eq!([7, 3, 9].map(|rank| local_ranks.take(Rank(rank))), [0, 1, 2]);
         // A second attempt that waits for another of its lane.
-        assert_eq!(locals.take(Rank(3)), 1);
-        locals.give_back(Rank(3));
-        locals.give_back(Rank(7));
-        assert_eq!([5, 3, 8].map(|rank| locals.take(Rank(rank))), [0, 1, 3]);
-        [3, 3, 9, 9].into_iter().for_each(|rank| locals.give_back(Rank(rank)));
-        assert_eq!([1, 2].map(|rank| locals.take(Rank(rank))), [1, 2]);
+        assert_eq!(local_ranks.take(Rank(3)), 1);
+        local_ranks.give_back(Rank(3));
+        local_ranks.give_back(Rank(7));
+        assert_eq!([5, 3, 8].map(|rank| local_ranks.take(Rank(rank))), [0, 1, 3]);
+        [3, 3, 9, 9].into_iter().for_each(|rank| local_ranks.give_back(Rank(rank)));
+        assert_eq!([1, 2].map(|rank| local_ranks.take(Rank(rank))), [1, 2]);
     }
 }

@@ -91,8 +91,8 @@ impl Memory {
             None => false,
         };
         // A log that names only others is evidence against it; one that names none may have lost its lines.
-        let is_others = died.is_some() && at.is_none() && !self.named.is_empty();
-        if at.is_none() && (!in_group || is_others) {
+        let is_other_users = died.is_some() && at.is_none() && !self.named.is_empty();
+        if at.is_none() && (!in_group || is_other_users) {
             return if self.node.is_some() { Evidence::Somebody } else { Evidence::Nothing };
         }
         // An exit status of a shell is taken to be about the process that the log named last.

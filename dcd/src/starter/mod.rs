@@ -57,7 +57,7 @@ mod timers;
 pub(crate) mod transfer;
 
 use attempt::Event;
-use batching::Haste;
+use batching::Batching;
 use control::{Control, Gone};
 use dc_host::cgroup::group::Group;
 use dc_host::launch::Launcher;
@@ -240,7 +240,7 @@ impl Starter {
         match ending {
             Ending::Served => {
                 if let Some(job) = self.job.take() {
-                    job.keeper.finish();
+                    job.pruner.finish();
                 }
                 if self.is_serving() {
                     self.leave_group();
@@ -282,7 +282,7 @@ impl Starter {
         self.launch_waiting();
         self.look_at_executing();
         let now = Instant::now();
-        let (control, output) = (self.control.haste(), self.output.haste());
+        let (control, output) = (self.control.batching(), self.output.batching());
         if self.control.is_waiting() && (control.is_due(now) || self.bye) {
             self.control.flush();
         }
@@ -306,8 +306,8 @@ impl Starter {
         }
         let waits = [
             self.timers.wait(now),
-            self.control.haste().wait(now),
-            self.output.haste().wait(now),
+            self.control.batching().wait(now),
+            self.output.batching().wait(now),
             (!self.executing.is_empty() && !self.is_frozen).then_some(EXEC_LOOK),
         ];
         let timeout = if more { Some(Duration::ZERO) } else { waits.into_iter().flatten().min() };
@@ -350,10 +350,10 @@ impl Starter {
         let mut control = PollFlags::empty();
         // poll(2) reports a hangup whatever events are requested.
         control.set(PollFlags::POLLIN, timeout != Some(Duration::ZERO));
-        let is_stuck = |waits: bool, haste: Haste| waits && haste.wait(Instant::now()).is_none();
-        control.set(PollFlags::POLLOUT, is_stuck(self.control.is_waiting(), self.control.haste()));
+        let is_stuck = |waits: bool, batching: Batching| waits && batching.wait(Instant::now()).is_none();
+        control.set(PollFlags::POLLOUT, is_stuck(self.control.is_waiting(), self.control.batching()));
         let mut output = PollFlags::empty();
-        output.set(PollFlags::POLLOUT, is_stuck(self.output.is_waiting(), self.output.haste()));
+        output.set(PollFlags::POLLOUT, is_stuck(self.output.is_waiting(), self.output.batching()));
         output.set(PollFlags::POLLIN, self.output.is_resumable());
         let mut pipes = PollFlags::empty();
         pipes.set(PollFlags::POLLIN, !self.output.is_full());
@@ -368,7 +368,7 @@ impl Starter {
             PollFd::new(self.signals.as_fd(), readable),
             PollFd::new(bell, readable),
             PollFd::new(self.streams.epoll().0.as_fd(), pipes),
-            maybe(self.gang.as_ref().map(|gang| gang.door().0.as_fd()), readable),
+            maybe(self.gang.as_ref().map(|gang| gang.listener().0.as_fd()), readable),
             maybe(self.output.socket().map(AsFd::as_fd), output),
             maybe(self.serve.as_ref().map(|serve| serve.bell().0.as_fd()), readable),
         ];

@@ -2,7 +2,7 @@
 //! unread, so that memory stays bounded and ranks block; nothing else waits for a reader. A serving starter
 //! keeps frames until they are acknowledged: after a reader is gone, the next one gets them again.
 
-use super::batching::Haste;
+use super::batching::Batching;
 use dc_model::wire::{FrameBuffer, FromStarter, Output, OutputAt, ToStarter};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv, send};
@@ -23,7 +23,7 @@ pub struct OutputSocket {
     /// Bytes before this index are done with: sent or, in a serving starter, acknowledged.
     taken: usize,
     sent: usize,
-    haste: Haste,
+    batching: Batching,
     /// Whether another reader may connect, so that frames are kept until they are acknowledged.
     is_resumable: bool,
     starter_inc: u64,
@@ -58,7 +58,7 @@ impl OutputSocket {
     pub fn push(&mut self, frame: &Output) {
         if self.socket.is_some() {
             // The mere end of a stream is not urgent.
-            self.haste.add(!frame.bytes.is_empty());
+            self.batching.add(!frame.bytes.is_empty());
         } else if !self.is_resumable {
             return;
         }
@@ -97,13 +97,13 @@ impl OutputSocket {
 
     /// How urgent the queued bytes are.
     #[must_use]
-    pub fn haste(&self) -> Haste {
-        self.haste
+    pub fn batching(&self) -> Batching {
+        self.batching
     }
 
     /// Sends what the socket takes, without blocking.
     pub fn flush(&mut self) {
-        self.haste.clear();
+        self.batching.clear();
         while self.is_waiting() {
             let Some(socket) = &self.socket else { return };
             let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
@@ -142,7 +142,7 @@ impl OutputSocket {
         self.socket = None;
         self.head.clear();
         self.frames = FrameBuffer::default();
-        self.haste.clear();
+        self.batching.clear();
         if !self.is_resumable {
             *self = Self::default();
         }
@@ -174,7 +174,7 @@ impl OutputSocket {
         self.frames = frames;
         let offset = self.base + self.taken as u64;
         FromStarter::OutputFrom(OutputAt { starter_inc: self.starter_inc, offset }).encode(&mut self.head);
-        self.haste.add(true);
+        self.batching.add(true);
         self.on_words();
     }
 

@@ -9,7 +9,7 @@ use std::ffi::CString;
 const LIST_BYTES_MAX: usize = 120_000;
 
 #[derive(Debug)]
-pub struct Here {
+pub struct Position {
     place: Place,
     is_in_cluster: bool,
     nodes: Vec<Vec<u8>>,
@@ -17,7 +17,7 @@ pub struct Here {
     list: Option<CString>,
 }
 
-impl Here {
+impl Position {
     /// From dcrun's Hello; `host` is the name of this host.
     #[must_use]
     pub fn new(hello: &Hello, host: &str) -> Self {

@@ -29,7 +29,7 @@ const LAST_ROUND_MAX: Duration = Duration::from_secs(2);
 
 /// The loop's handle of the thread.
 #[derive(Debug)]
-pub enum Keeper {
+pub enum Pruner {
     Asleep,
     Awake {
         /// Subtasks without a live attempt.
@@ -39,7 +39,7 @@ pub enum Keeper {
     },
 }
 
-impl Keeper {
+impl Pruner {
     /// Starts the thread unless it runs: there are checkpoints, or may soon be.
     pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: &[SubtaskId], answers: Answers) {
         let Self::Asleep = self else { return };

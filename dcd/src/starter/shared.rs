@@ -1,7 +1,7 @@
 //! A file that several ranks write into, a whole line at a time. In a cluster they may be on several nodes: see
 //! `turns.rs`.
 
-use super::file_lock::Turns;
+use super::file_lock::FileLock;
 use super::files::{FileTrouble, write_all};
 use crate::starter::label::Cursor;
 use dc_model::wire::Output;
@@ -22,13 +22,19 @@ struct Inner {
     fd: OwnedFd,
     cursor: Cursor,
     buffer: Vec<u8>,
-    turns: Option<Turns>,
+    turns: Option<FileLock>,
 }
 
 impl SharedFile {
     /// Wraps an open file. `cursor` tells how its last line ends; `turns` is set if other nodes write it too.
     #[must_use]
-    pub fn new(name: &[u8], label: Option<usize>, fd: OwnedFd, cursor: Cursor, turns: Option<Turns>) -> Self {
+    pub fn new(
+        name: &[u8],
+        label: Option<usize>,
+        fd: OwnedFd,
+        cursor: Cursor,
+        turns: Option<FileLock>,
+    ) -> Self {
         let inner = Inner { fd, cursor, buffer: Vec::new(), turns };
         Self { name: name.to_vec(), label, inner: Mutex::new(inner) }
     }
@@ -36,7 +42,7 @@ impl SharedFile {
     /// Called before a stream's first output: removes the content of an earlier job, even if no rank ever
     /// writes. Then writes a line of dc's own, after terminating any unfinished line.
     pub fn begin(&self, mark: Option<&str>) -> Result<(), FileTrouble> {
-        if mark.is_none() && !self.inner().turns.as_ref().is_some_and(Turns::is_first) {
+        if mark.is_none() && !self.inner().turns.as_ref().is_some_and(FileLock::is_first) {
             return Ok(());
         }
         self.write(|cursor, out, _| {
@@ -59,7 +65,7 @@ impl SharedFile {
     /// A notice about failed locks, once.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        let errno = self.inner().turns.as_ref().and_then(Turns::trouble)?;
+        let errno = self.inner().turns.as_ref().and_then(FileLock::trouble)?;
         let trouble = FileTrouble::new("lock", &self.name, errno);
         Some(format!(
             "{}; where several nodes write it at once, lines may be lost: %N in its name gives each a file of its own",

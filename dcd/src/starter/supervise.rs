@@ -86,7 +86,7 @@ impl Starter {
             Act::Watch => self.watch_left(key),
             Act::TellIdle => self.tell_idle(key),
             Act::TellOverdue => self.tell_overdue(key),
-            Act::Bury => self.bury(key),
+            Act::CleanUp => self.clean_up(key),
             Act::LookUp => return self.look_up(key),
             Act::Revoke => self.revoke(key),
             Act::NoteUnlaunched => {
@@ -277,7 +277,7 @@ impl Starter {
         }
     }
 
-    fn bury(&mut self, key: AttemptKey) {
+    fn clean_up(&mut self, key: AttemptKey) {
         let Some(process) = self.table.get(key).and_then(|entry| entry.process) else { return };
         // Once the process is reaped its pid may belong to another process.
         if self.table.of_pid(process.pid) == Some(key) {
@@ -346,7 +346,7 @@ impl Starter {
             Ok(result) => report.result = result,
             Err(e) => self.control.notice(format!("subtask {subtask}: its result cannot be used: {e}")),
         }
-        job.keeper.on_at_rest(subtask);
+        job.pruner.on_at_rest(subtask);
         Some(Event::Found)
     }
 

@@ -14,7 +14,7 @@ use super::env::Origin;
 use super::files::OwnFile;
 use super::lingering::Left;
 use super::link::known;
-use super::local_ranks::Locals;
+use super::local_ranks::LocalRanks;
 use std::sync::Arc;
 
 new_key_type! {
@@ -153,7 +153,7 @@ pub struct Table {
     /// By process group, for attempts whose process is reaped while others of its group are left.
     by_left_group: HashMap<Pid, AttemptKey>,
     by_subtask: HashMap<SubtaskId, AttemptKey>,
-    locals: Locals,
+    local_ranks: LocalRanks,
     serial: u64,
 }
 
@@ -165,7 +165,7 @@ impl Table {
         }
         self.serial += 1;
         let subtask = launch.subtask;
-        let local = self.locals.take(launch.rank);
+        let local = self.local_ranks.take(launch.rank);
         let key = self.entries.insert(Entry {
             launch,
             local,
@@ -318,7 +318,7 @@ impl Table {
     pub fn remove(&mut self, key: AttemptKey) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
         self.by_subtask.remove(&entry.launch.subtask);
-        self.locals.give_back(entry.launch.rank);
+        self.local_ranks.give_back(entry.launch.rank);
         Some(entry)
     }
 
@@ -335,7 +335,7 @@ impl Table {
         self.by_pid.clear();
         self.by_left_group.clear();
         self.by_subtask.clear();
-        self.locals = Locals::default();
+        self.local_ranks = LocalRanks::default();
         self.entries.drain().map(|(_, entry)| entry).collect()
     }
 

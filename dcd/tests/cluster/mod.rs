@@ -48,13 +48,13 @@ pub struct Talk {
     over: Option<String>,
 }
 
-enum Door {
+enum Listener {
     Local(LocalListener),
     Tls { acceptor: Acceptor, endpoint: Endpoint, peers: PeersFile },
 }
 
 pub struct Sched {
-    door: Door,
+    listener: Listener,
     pub dir: TempDir,
     began: Instant,
 }
@@ -80,7 +80,7 @@ impl Sched {
     pub fn local() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listener = LocalListener::bind(&dir.path().join("sched.sock"), LocalPolicy::Own).unwrap();
-        Self { door: Door::Local(listener), dir, began: Instant::now() }
+        Self { listener: Listener::Local(listener), dir, began: Instant::now() }
     }
 
     /// On loopback with TLS; the directory has keys for `node` and `client`.
@@ -95,15 +95,15 @@ impl Sched {
         client.write_new(&dir.path().join("client.key")).unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let acceptor = Acceptor::new(listener, Gate::new(Caps::default())).unwrap();
-        let door = Door::Tls { acceptor, endpoint: Endpoint::new(&sched).unwrap(), peers };
-        Self { door, dir, began: Instant::now() }
+        let listener = Listener::Tls { acceptor, endpoint: Endpoint::new(&sched).unwrap(), peers };
+        Self { listener, dir, began: Instant::now() }
     }
 
     /// The scheduler's address as a node's dc.toml has it.
     pub fn address(&self) -> String {
-        match &self.door {
-            Door::Local(listener) => listener.path().to_str().unwrap().to_owned(),
-            Door::Tls { acceptor, .. } => acceptor.local_addr().unwrap().to_string(),
+        match &self.listener {
+            Listener::Local(listener) => listener.path().to_str().unwrap().to_owned(),
+            Listener::Tls { acceptor, .. } => acceptor.local_addr().unwrap().to_string(),
         }
     }
 
@@ -122,18 +122,18 @@ impl Sched {
         loop {
             let left = end.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "waited for a node to dial in vain");
-            let fd = match &self.door {
-                Door::Local(listener) => listener.as_fd(),
-                Door::Tls { acceptor, .. } => acceptor.as_fd(),
+            let fd = match &self.listener {
+                Listener::Local(listener) => listener.as_fd(),
+                Listener::Tls { acceptor, .. } => acceptor.as_fd(),
             };
             let mut fds = [PollFd::new(fd, PollFlags::POLLIN)];
             poll(&mut fds, PollTimeout::try_from(left).unwrap()).unwrap();
             let now = self.now_ns();
-            let conn = match &mut self.door {
-                Door::Local(listener) => listener.accept().unwrap().map(|(stream, who)| {
+            let conn = match &mut self.listener {
+                Listener::Local(listener) => listener.accept().unwrap().map(|(stream, who)| {
                     Conn::new(Socket::Unix(stream), Session::local(who, settings(), now))
                 }),
-                Door::Tls { acceptor, endpoint, peers } => {
+                Listener::Tls { acceptor, endpoint, peers } => {
                     let admission = Admission::of(peers.peers(), &[Role::Node]);
                     acceptor
                         .accept(endpoint, &admission, &settings(), now, UnixSeconds::now())
@@ -457,7 +457,7 @@ impl Node {
         let state = dir.join(format!("node-{name}"));
         let config = dir.join(format!("{name}.toml"));
         let mut text = format!("[node]\nscheduler = {:?}\nstate = {state:?}\n{more}\n", sched.address());
-        if matches!(sched.door, Door::Tls { .. }) {
+        if matches!(sched.listener, Listener::Tls { .. }) {
             let at = |file: &str| sched.dir.path().join(file);
             text +=
                 &format!("listen = \"127.0.0.1:0\"\nkey = {:?}\npeers = {:?}\n", at("node.key"), at("peers"));
@@ -539,7 +539,7 @@ impl Drop for Node {
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
                 let _ = dc_host::sweep::sweep_job_in(job, &entry.path());
-                let _ = dcd::starter::client::bury(job, &entry.path());
+                let _ = dcd::starter::client::clean_up(job, &entry.path());
             }
         }
     }

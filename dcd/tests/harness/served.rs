@@ -266,7 +266,7 @@ impl Drop for Served {
                 let _ = signal_process(Pid::from_raw(self.pid), 9);
             }
         }
-        let _ = client::bury(self.uuid, &self.dir);
+        let _ = client::clean_up(self.uuid, &self.dir);
     }
 }
 

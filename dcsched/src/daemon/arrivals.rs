@@ -2,7 +2,7 @@
 
 use super::authority::Party;
 use super::links::{LinkId, Side};
-use super::listeners::Door;
+use super::listeners::ListenerKind;
 use super::{Daemon, Failed, clock};
 use dc_link::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
 use dc_spool::files::shown;
@@ -11,7 +11,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
-/// The most connections accepted at one door in a turn.
+/// The most connections accepted at one listener in a turn.
 const ACCEPTS_MAX: usize = 64;
 /// Local connections beyond a user's limit that wait for their refusal.
 const TOLD_MAX: usize = 4;
@@ -103,7 +103,7 @@ impl Daemon {
     }
 
     pub(super) fn on_join(&mut self, link: LinkId, request: &JoinRequest) {
-        let Some(tls) = &mut self.doors.tls else { return };
+        let Some(tls) = &mut self.listeners.tls else { return };
         let answer = tls.try_join(request);
         let Some(it) = self.links.get_mut(link) else { return };
         match &answer {
@@ -160,7 +160,7 @@ impl Daemon {
 
     pub(super) fn accept_local(&mut self) {
         for _ in 0..ACCEPTS_MAX {
-            let (stream, credentials) = match self.doors.local.accept() {
+            let (stream, credentials) = match self.listeners.local.accept() {
                 Ok(Some(taken)) => taken,
                 Ok(None) => return,
                 Err(error @ LocalError::User { .. }) => {
@@ -169,7 +169,7 @@ impl Daemon {
                 }
                 Err(error) => {
                     warn!("{error}");
-                    self.doors.pause(&self.poller, Door::Local, clock::now());
+                    self.listeners.pause(&self.poller, ListenerKind::Local, clock::now());
                     return;
                 }
             };
@@ -183,11 +183,11 @@ impl Daemon {
                 self.tell_turned_away(&format!("process {pid} of user {uid}"), &why);
                 continue;
             }
-            let session = Session::local(credentials, self.doors.session.clone(), clock::now());
+            let session = Session::local(credentials, self.listeners.session.clone(), clock::now());
             let from = format!("process {pid} of user {uid}");
             let conn = Conn::new(Socket::Unix(stream), session);
             if self.links.add(&self.poller, conn, from, Some(uid)).is_none() {
-                self.doors.pause(&self.poller, Door::Local, clock::now());
+                self.listeners.pause(&self.poller, ListenerKind::Local, clock::now());
                 return;
             }
         }
@@ -198,14 +198,14 @@ impl Daemon {
         for _ in 0..ACCEPTS_MAX {
             // A key trusted a moment ago must count already.
             self.look_at_peers_file();
-            let Some(tls) = &mut self.doors.tls else { return };
-            let (conn, from) = match tls.accept(port, &self.doors.session, clock::now()) {
+            let Some(tls) = &mut self.listeners.tls else { return };
+            let (conn, from) = match tls.accept(port, &self.listeners.session, clock::now()) {
                 Ok(Some(taken)) => taken,
                 Ok(None) => {
                     let has_room = tls.acceptors.get(port).is_none_or(|it| it.want_accept(clock::now()));
                     if !has_room {
                         // Waiting peers stay in the kernel's queue; the Unix socket stays open.
-                        self.doors.pause(&self.poller, Door::Tls, now);
+                        self.listeners.pause(&self.poller, ListenerKind::Tls, now);
                     }
                     return;
                 }
@@ -215,13 +215,13 @@ impl Daemon {
                 }
                 Err(error) => {
                     warn!("{error}");
-                    self.doors.pause(&self.poller, Door::Tls, now);
+                    self.listeners.pause(&self.poller, ListenerKind::Tls, now);
                     return;
                 }
             };
             keep_alive(&conn);
             if self.links.add(&self.poller, conn, from.to_string(), None).is_none() {
-                self.doors.pause(&self.poller, Door::Tls, now);
+                self.listeners.pause(&self.poller, ListenerKind::Tls, now);
                 return;
             }
         }

@@ -41,7 +41,7 @@ impl Daemon {
     /// Removes the keys of jobs that have ended. Each removal waits for the disk, so a call makes only a few.
     pub(super) fn remove_job_keys(&mut self) {
         const AT_ONCE_MAX: usize = 32;
-        let Some(tls) = &mut self.doors.tls else { return };
+        let Some(tls) = &mut self.listeners.tls else { return };
         let has_ended = |job| self.core.job(job).is_none_or(|view| view.status().is_some());
         for peer in
             tls.peers.peers().iter().filter(|peer| peer.job().is_some_and(has_ended)).take(AT_ONCE_MAX)
@@ -71,7 +71,8 @@ impl Daemon {
         let name = Name::parse(&user.name).map_err(|bad| {
             format!("user {} cannot have a key in the peers file: the name is {bad}", shown(&user.name))
         })?;
-        let tls = self.doors.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
+        let tls =
+            self.listeners.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
         let cluster = tls.peers.peers().cluster().0;
         let claim = Claim { public: asked.public, signature: asked.signature };
         let is_new = match asked.job.zip(node) {

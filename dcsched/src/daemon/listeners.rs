@@ -51,12 +51,12 @@ const PAUSE_NS: u64 = 100_000_000;
 const ROLES: [Role; 3] = [Role::Node, Role::Client, Role::Submit];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Door {
+pub enum ListenerKind {
     Local,
     Tls,
 }
 
-pub struct TlsDoor {
+pub struct TlsListener {
     endpoint: Endpoint,
     pub peers: PeersFile,
     tokens: TokensFile,
@@ -68,24 +68,24 @@ pub struct TlsDoor {
     trouble: Option<String>,
 }
 
-pub struct Doors {
+pub struct Listeners {
     pub local: LocalListener,
     /// TLS, where it is wanted.
-    pub tls: Option<TlsDoor>,
+    pub tls: Option<TlsListener>,
     /// The settings of every session.
     pub session: dc_link::Settings,
     /// Until when accepting is paused, at the socket and at the ports.
     paused: [Option<u64>; 2],
 }
 
-impl Doors {
+impl Listeners {
     pub fn open(settings: &Settings, cluster: ClusterId) -> Result<Self, String> {
         let session = dc_link::Settings {
             idle_ns: IDLE_NS,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
             ..dc_link::Settings::new(dc_model::VERSIONS, Arc::new(rules()?))
         };
-        let tls = if settings.listen.is_empty() { None } else { Some(TlsDoor::open(settings, cluster)?) };
+        let tls = if settings.listen.is_empty() { None } else { Some(TlsListener::open(settings, cluster)?) };
         if let Some(dir) = settings.socket.parent()
             && settings.one_user
         {
@@ -97,10 +97,10 @@ impl Doors {
         Ok(Self { local, tls, session, paused: [None; 2] })
     }
 
-    fn fds(&self, door: Door) -> Vec<(BorrowedFd<'_>, u64)> {
-        match door {
-            Door::Local => vec![(self.local.as_fd(), LOCAL)],
-            Door::Tls => {
+    fn fds(&self, kind: ListenerKind) -> Vec<(BorrowedFd<'_>, u64)> {
+        match kind {
+            ListenerKind::Local => vec![(self.local.as_fd(), LOCAL)],
+            ListenerKind::Tls => {
                 let ports = self.tls.iter().flat_map(|tls| &tls.acceptors).enumerate();
                 ports.map(|(i, acceptor)| (acceptor.as_fd(), PORTS + i as u64)).collect()
             }
@@ -109,39 +109,39 @@ impl Doors {
 
     /// Registers the listeners with the poller.
     pub fn wait_for(&self, poller: &Poller) -> Result<(), Errno> {
-        let all = [self.fds(Door::Local), self.fds(Door::Tls)].concat();
+        let all = [self.fds(ListenerKind::Local), self.fds(ListenerKind::Tls)].concat();
         all.into_iter().try_for_each(|(fd, token)| poller.add(fd, token, Interest::READ))
     }
 
-    fn set(&self, poller: &Poller, door: Door, interest: Interest) -> bool {
-        self.fds(door).into_iter().all(|(fd, token)| poller.change(fd, token, interest).is_ok())
+    fn set(&self, poller: &Poller, kind: ListenerKind, interest: Interest) -> bool {
+        self.fds(kind).into_iter().all(|(fd, token)| poller.change(fd, token, interest).is_ok())
     }
 
     /// Stops accepting for a moment.
-    pub fn pause(&mut self, poller: &Poller, door: Door, now_ns: u64) {
-        if self.set(poller, door, Interest::default()) {
-            self.paused[door as usize] = Some(now_ns.saturating_add(PAUSE_NS));
+    pub fn pause(&mut self, poller: &Poller, kind: ListenerKind, now_ns: u64) {
+        if self.set(poller, kind, Interest::default()) {
+            self.paused[kind as usize] = Some(now_ns.saturating_add(PAUSE_NS));
         }
     }
 
     /// Resumes accepting where the pause is over.
     pub fn open_paused(&mut self, poller: &Poller, now_ns: u64) {
-        for door in [Door::Local, Door::Tls] {
-            let is_over = self.paused[door as usize].is_some_and(|until| now_ns >= until);
-            if is_over && self.set(poller, door, Interest::READ) {
-                self.paused[door as usize] = None;
+        for kind in [ListenerKind::Local, ListenerKind::Tls] {
+            let is_over = self.paused[kind as usize].is_some_and(|until| now_ns >= until);
+            if is_over && self.set(poller, kind, Interest::READ) {
+                self.paused[kind as usize] = None;
             }
         }
     }
 
-    /// When [`Doors::open_paused`] is to be called.
+    /// When [`Listeners::open_paused`] is to be called.
     #[must_use]
     pub fn due(&self) -> Option<u64> {
         self.paused.into_iter().flatten().min()
     }
 }
 
-impl TlsDoor {
+impl TlsListener {
     fn open(settings: &Settings, cluster: ClusterId) -> Result<Self, String> {
         let pair = KeyPair::read_or_make(&settings.key).map_err(|error| error.to_string())?;
         let endpoint = Endpoint::new(&pair).map_err(|error| error.to_string())?;

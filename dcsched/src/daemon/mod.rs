@@ -73,7 +73,7 @@ use followers::Followers;
 use journal::Journal;
 use known::Known;
 use links::{LinkId, Links};
-use listeners::Doors;
+use listeners::Listeners;
 use nodes::NodeFacts;
 use places::Places;
 use progress::Progress;
@@ -145,7 +145,7 @@ pub struct Daemon {
     journal: Journal,
     poller: Poller,
     signals: Signals,
-    doors: Doors,
+    listeners: Listeners,
     links: Links,
     /// When the nodes are next told each other's addresses.
     peers_due: Option<u64>,

@@ -6,7 +6,7 @@ use super::followers::Followers;
 use super::journal::Journal;
 use super::known::Known;
 use super::links::Links;
-use super::listeners::Doors;
+use super::listeners::Listeners;
 use super::noted::Noted;
 use super::poller::Poller;
 use super::records::Assembler;
@@ -136,7 +136,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
     let epoch = recovered.epoch;
     drop(recovered);
     let journal = Journal::new(store, last_record, snapshot_bytes);
-    let doors = Doors::open(&settings, settings::cluster_id(cluster)).map_err(Failed::Begin)?;
+    let listeners = Listeners::open(&settings, settings::cluster_id(cluster)).map_err(Failed::Begin)?;
     let providers = super::providers::Providers::new(&config.providers, &cluster.to_string(), &mut core);
     let poller = Poller::new().map_err(system)?;
     let mut daemon = Daemon {
@@ -146,7 +146,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         journal,
         poller,
         signals,
-        doors,
+        listeners,
         links: Links::default(),
         by_node: BTreeMap::new(),
         peers_due: None,
@@ -205,6 +205,6 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         daemon.settings.state.display()
     );
     daemon.begin_waiting()?;
-    daemon.tell_doors();
+    daemon.log_listeners();
     Ok(daemon)
 }

@@ -67,12 +67,12 @@ impl Daemon {
 
     /// When the peers file is to be checked again.
     pub(super) fn keys_due(&self) -> Option<u64> {
-        self.doors.tls.as_ref().map(|_| self.keys.look_ns)
+        self.listeners.tls.as_ref().map(|_| self.keys.look_ns)
     }
 
     /// Reads the peers file again where it was changed.
     pub(super) fn look_at_peers_file(&mut self) {
-        if let Some(Err(why)) = self.doors.tls.as_mut().map(super::listeners::TlsDoor::look_at_file) {
+        if let Some(Err(why)) = self.listeners.tls.as_mut().map(super::listeners::TlsListener::look_at_file) {
             warn!("{why}");
         }
     }
@@ -91,7 +91,9 @@ impl Daemon {
     /// Closes connections whose keys are not accepted any more or belong to another peer; tells nodes to do
     /// so too.
     pub(super) fn on_keys_changed(&mut self) {
-        let Some(peers) = self.doors.tls.as_mut().and_then(super::listeners::TlsDoor::news) else { return };
+        let Some(peers) = self.listeners.tls.as_mut().and_then(super::listeners::TlsListener::news) else {
+            return;
+        };
         info!("the peers file has {} keys", peers.iter().count());
         let today = UnixSeconds::now();
         for id in self.links.ids() {
@@ -117,7 +119,7 @@ impl Daemon {
     /// Tells a registered node which keys count, unless `digest`, of the keys it was told last, is up to
     /// date.
     pub(super) fn tell_keys(&mut self, node: NodeId, digest: [u8; 32]) {
-        let Some(tls) = &self.doors.tls else { return };
+        let Some(tls) = &self.listeners.tls else { return };
         let told = self.keys.told.take().unwrap_or_else(|| Told::new(&tls.peers.peers()));
         if told.digest != digest {
             self.send_node(node, &told.all);
@@ -129,7 +131,7 @@ impl Daemon {
     /// Unix socket the one that the peers file has for its name; empty if that is not trusted any more.
     pub(super) fn key_of_node(&self, name: &str, facts: &NodeFacts) -> String {
         let find = || {
-            let peers = self.doors.tls.as_ref()?.peers.peers();
+            let peers = self.listeners.tls.as_ref()?.peers.peers();
             let key = match facts.fingerprint.as_str() {
                 "" => peers.named(Role::Node, &Name::parse(name).ok()?)?.fingerprint,
                 proved => Fingerprint::parse(proved).ok()?,

@@ -66,7 +66,7 @@ impl Daemon {
         lines.extend(self.unknown_users());
         lines.extend(self.unknown_nodes());
         self.core.set_config(self.settings.core);
-        if let Some(tls) = &self.doors.tls {
+        if let Some(tls) = &self.listeners.tls {
             tls.set_caps(self.settings.caps);
         }
         // Settings that need a restart are reported at each reload until they are in force.
@@ -87,7 +87,7 @@ impl Daemon {
     }
 
     fn reload_peers(&mut self, lines: &mut Vec<String>) -> bool {
-        let Some(tls) = &mut self.doors.tls else { return true };
+        let Some(tls) = &mut self.listeners.tls else { return true };
         match tls.peers.maybe_reload() {
             Err(error) => {
                 lines.push(format!("the peers file was not reloaded: {error}"));

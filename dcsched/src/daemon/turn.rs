@@ -13,7 +13,7 @@ use tracing::{debug, info};
 
 const JOURNAL: u64 = 0;
 const SIGNALS: u64 = 1;
-/// Above the tokens of the doors.
+/// Above the tokens of the listeners.
 const ASIDE: u64 = LINKS_FROM - 1;
 const BOOKS: u64 = LINKS_FROM - 2;
 const METRICS: u64 = LINKS_FROM - 3;
@@ -84,7 +84,7 @@ impl Daemon {
             self.providers.due(),
             self.books.due(),
             self.own_jobs_due(),
-            self.doors.due(),
+            self.listeners.due(),
             life,
             self.keys_due(),
             self.peers_due,
@@ -156,7 +156,7 @@ impl Daemon {
         self.close_doomed()?;
         self.journal.sync();
         self.keep_books();
-        self.doors.open_paused(&self.poller, now);
+        self.listeners.open_paused(&self.poller, now);
         if std::mem::take(&mut self.has_freed) {
             super::heap::give_back();
         }
@@ -317,7 +317,7 @@ impl Daemon {
         }
     }
 
-    /// Registers the journal, signals, the checking thread and the doors with the poller.
+    /// Registers the journal, signals, the checking thread and the listeners with the poller.
     pub(super) fn begin_waiting(&mut self) -> Result<(), Failed> {
         let system = |errno: nix::errno::Errno| Failed::System(format!("epoll: {}", errno.desc()));
         self.poller.add(self.journal.ready_fd(), JOURNAL, Interest::READ).map_err(system)?;
@@ -327,13 +327,13 @@ impl Daemon {
         if let Some(fd) = self.metrics.ready_fd() {
             self.poller.add(fd, METRICS, Interest::READ).map_err(system)?;
         }
-        self.doors.wait_for(&self.poller).map_err(system)
+        self.listeners.wait_for(&self.poller).map_err(system)
     }
 
     /// Logs the addresses it listens at.
-    pub(super) fn tell_doors(&self) {
-        info!("listens at {}", self.doors.local.path().display());
-        if let Some(tls) = &self.doors.tls {
+    pub(super) fn log_listeners(&self) {
+        info!("listens at {}", self.listeners.local.path().display());
+        if let Some(tls) = &self.listeners.tls {
             let ports = tls.acceptors.iter().filter_map(|acceptor| acceptor.local_addr().ok());
             ports.for_each(|address| info!(key = %tls.fingerprint(), "listens at {address}"));
         }

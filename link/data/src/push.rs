@@ -4,7 +4,7 @@
 use crate::client::NodeAt;
 use crate::dial::dial;
 use crate::line::Line;
-use crate::tree::{Given, Progress, give_over};
+use crate::tree::{Progress, Upload, give_over};
 use dc_link::Sha256;
 use dc_model::cluster::data::NodeAddress;
 use dc_spool::files::{Dir, FileError, Linux, ReadFile};
@@ -69,7 +69,7 @@ pub fn broadcast(
 ) -> Result<Vec<(String, String)>, BroadcastError> {
     let Content { hash, bytes } = content;
     let (file, uid) = (Arc::new(open(path)?), geteuid().as_raw());
-    let given = Given { hash, bytes, uid, file, progress: Progress::whole(bytes) };
+    let upload = Upload { hash, bytes, uid, file, progress: Progress::whole(bytes) };
     let mut failed = Vec::new();
     let mut rest = nodes;
     while let Some((head, below)) = rest.split_first() {
@@ -77,7 +77,7 @@ pub fn broadcast(
             let at = at(head).ok_or("its address is not known")?;
             let mut conn = dial(&at).map_err(|error| error.to_string())?;
             let mut line = Line::dialled(&mut conn, UP_NS).map_err(|error| error.to_string())?;
-            let failed = give_over(&mut line, &given, below).map_err(|error| error.to_string())?;
+            let failed = give_over(&mut line, &upload, below).map_err(|error| error.to_string())?;
             line.close();
             Ok(failed)
         };

@@ -60,7 +60,7 @@ impl Progress {
 
 /// A file being forwarded.
 #[derive(Clone, Debug)]
-pub struct Given {
+pub struct Upload {
     pub hash: [u8; 32],
     pub bytes: u64,
     pub uid: u32,
@@ -76,14 +76,14 @@ pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
 
 /// Sends the file to a branch; returns the nodes that failed, with reasons. `at` tells how to dial a node.
 pub fn give(
-    given: &Given,
+    upload: &Upload,
     at: impl Fn(&NodeAddress) -> Option<NodeAt>,
     branch: &[NodeAddress],
 ) -> Vec<(String, String)> {
     let mut failed = Vec::new();
     let mut rest = branch;
     while let Some((head, below)) = rest.split_first() {
-        match give_to(given, at(head), below) {
+        match give_to(upload, at(head), below) {
             Ok(more) => {
                 failed.extend(more);
                 return failed;
@@ -96,7 +96,7 @@ pub fn give(
 }
 
 fn give_to(
-    given: &Given,
+    upload: &Upload,
     head: Option<NodeAt>,
     below: &[NodeAddress],
 ) -> Result<Vec<(String, String)>, LineError> {
@@ -104,7 +104,7 @@ fn give_to(
     let at = head.ok_or_else(|| away("its address or key is not known".to_owned()))?;
     let mut conn = dial(&at).map_err(|error| away(error.to_string()))?;
     let mut line = Line::dialled(&mut conn, UP_NS)?;
-    let failed = give_over(&mut line, given, below)?;
+    let failed = give_over(&mut line, upload, below)?;
     line.close();
     Ok(failed)
 }
@@ -112,14 +112,14 @@ fn give_to(
 /// Sends the file over a connection.
 pub fn give_over(
     line: &mut Line<'_>,
-    given: &Given,
+    upload: &Upload,
     below: &[NodeAddress],
 ) -> Result<Vec<(String, String)>, LineError> {
-    let Given { hash, bytes, uid, .. } = *given;
+    let Upload { hash, bytes, uid, .. } = *upload;
     line.say(&FromData::PushFile { hash, bytes, uid, below: below.to_vec() })?;
     match line.hear(UP_NS * 6)? {
         ToData::Length(None) => {}
-        ToData::Length(Some(_)) => send(line, given)?,
+        ToData::Length(Some(_)) => send(line, upload)?,
         ToData::No(why) => return Err(LineError::Refused(why)),
         _ => return Err(DecodeError::Impossible("answer").into()),
     }
@@ -130,17 +130,17 @@ pub fn give_over(
     }
 }
 
-fn send(line: &mut Line<'_>, given: &Given) -> Result<(), LineError> {
+fn send(line: &mut Line<'_>, upload: &Upload) -> Result<(), LineError> {
     let mut at = 0;
-    while at < given.bytes {
-        let Some(here) = given.progress.more_than(at) else {
+    while at < upload.bytes {
+        let Some(here) = upload.progress.more_than(at) else {
             return Err(LineError::Refused("the file transfer was interrupted".to_owned()));
         };
         line.maybe_say_alive(clock::boottime_ns())?;
-        while at < here.min(given.bytes) {
-            let left = usize::try_from(here.min(given.bytes) - at).unwrap_or(usize::MAX);
+        while at < here.min(upload.bytes) {
+            let left = usize::try_from(here.min(upload.bytes) - at).unwrap_or(usize::MAX);
             let mut piece = vec![0; left.min(PIECE_BYTES_MAX)];
-            given
+            upload
                 .file
                 .read_exact_at(&mut piece, at)
                 .map_err(|error| LineError::Refused(error.to_string()))?;

@@ -4,9 +4,9 @@ use crate::starter::Starter;
 use dc_model::JobUuid;
 use dc_model::cluster::FromNode;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
-use dcd::daemon::agent::{Burial, Channel, Host, Refusal};
+use dcd::daemon::agent::{Channel, Cleanup, Host, Refusal};
 use dcd::starter::client::privileged::Privileged;
-use dcd::starter::client::{ConnectError, Event, Lost, Site};
+use dcd::starter::client::{ConnectError, Event, JobDir, Lost};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -68,8 +68,8 @@ impl Directory {
 #[derive(Clone, Debug)]
 pub enum Task {
     Open(JobUuid, u64),
-    Reach(JobUuid),
-    Bury(Burial),
+    Nodes(JobUuid),
+    CleanUp(Cleanup),
 }
 
 #[derive(Debug)]
@@ -92,9 +92,9 @@ pub struct Machine {
 
 impl Machine {
     /// Only a name: nothing is opened or executed.
-    pub fn site_of(&self, job: JobUuid) -> Site {
+    pub fn site_of(&self, job: JobUuid) -> JobDir {
         let exec = Privileged::new(Path::new(""));
-        Site::new(job, PathBuf::new(), self.has_exec.then_some((&exec, 1000)))
+        JobDir::new(job, PathBuf::new(), self.has_exec.then_some((&exec, 1000)))
     }
 
     pub fn connect(&mut self, job: JobUuid) -> Result<Socket, ConnectError> {
@@ -131,28 +131,28 @@ impl Host for Machine {
         Ok(())
     }
 
-    fn open(&mut self, job: JobUuid, (): (), number: u64) -> Site {
+    fn open(&mut self, job: JobUuid, (): (), number: u64) -> JobDir {
         self.requests.push(Request::Work(Task::Open(job, number)));
         self.site_of(job)
     }
 
-    fn site(&self, job: JobUuid) -> Option<Site> {
+    fn job_dir(&self, job: JobUuid) -> Option<JobDir> {
         self.directories.contains_key(&job).then(|| self.site_of(job))
     }
 
-    fn reach(&mut self, site: Site) -> Option<Result<Socket, ConnectError>> {
+    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Socket, ConnectError>> {
         if !self.has_exec {
-            return Some(self.connect(site.job()));
+            return Some(self.connect(job_dir.job()));
         }
-        self.requests.push(Request::Work(Task::Reach(site.job())));
+        self.requests.push(Request::Work(Task::Nodes(job_dir.job())));
         None
     }
 
-    fn is_alive(&self, site: &Site) -> bool {
-        self.starters.contains_key(&site.job())
+    fn is_alive(&self, job_dir: &JobDir) -> bool {
+        self.starters.contains_key(&job_dir.job())
     }
 
-    fn bury(&mut self, burial: Burial) {
-        self.requests.push(Request::Work(Task::Bury(burial)));
+    fn clean_up(&mut self, cleanup: Cleanup) {
+        self.requests.push(Request::Work(Task::CleanUp(cleanup)));
     }
 }

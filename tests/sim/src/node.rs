@@ -174,13 +174,13 @@ impl World {
         let mut agent = Agent::new(node.start, node.topology.cpus(), 3600 * SECOND);
         let (clock, machine) = (node.clock(self.queue.now), &mut node.machine);
         for job in machine.directories.keys().copied().collect::<Vec<_>>() {
-            let (site, directory) = (machine.site_of(job), &machine.directories[&job]);
+            let (job_dir, directory) = (machine.site_of(job), &machine.directories[&job]);
             let starter = match machine.starters.contains_key(&job) {
                 true => Inherited::Alive { number: Some(directory.number), had_reader: false },
                 false if directory.has_remains => Inherited::Dead,
                 false => Inherited::Absent(directory.load_ends(clock)),
             };
-            agent.inherit(machine, site, starter, clock);
+            agent.inherit(machine, job_dir, starter, clock);
         }
         node.agent = Some(agent);
     }
@@ -209,10 +209,10 @@ impl World {
     }
 
     fn work(&mut self, at: usize, task: Task) {
-        if let Task::Bury(burial) = &task
-            && burial.by_force
+        if let Task::CleanUp(cleanup) = &task
+            && cleanup.by_force
         {
-            self.remove_starter(at, burial.site.job());
+            self.remove_starter(at, cleanup.job_dir.job());
         }
         let clock = self.nodes[at].clock(self.queue.now);
         let Node { agent: Some(agent), machine, defect, .. } = &mut self.nodes[at] else { return };
@@ -233,30 +233,30 @@ impl World {
                 let number = directory.number;
                 agent.on_opened(machine, job, Ok(number), clock);
             }
-            Task::Reach(job) => {
+            Task::Nodes(job) => {
                 let reached = machine.connect(job);
                 agent.on_reached(machine, job, reached, clock);
             }
-            Task::Bury(burial) => {
-                let job = burial.site.job();
+            Task::CleanUp(cleanup) => {
+                let job = cleanup.job_dir.job();
                 if machine.starters.contains_key(&job) {
-                    return agent.on_buried(
+                    return agent.on_cleaned_up(
                         machine,
                         job,
                         Err("it lives".to_owned()),
-                        burial.remove,
+                        cleanup.remove,
                         Vec::new(),
                         clock,
                     );
                 }
-                if burial.remove {
+                if cleanup.remove {
                     machine.directories.remove(&job);
                 }
                 let ends = machine.directories.get_mut(&job).map_or_else(Vec::new, |directory| {
                     directory.has_remains = false;
                     directory.load_ends(clock)
                 });
-                agent.on_buried(machine, job, Ok(Vec::new()), burial.remove, ends, clock);
+                agent.on_cleaned_up(machine, job, Ok(Vec::new()), cleanup.remove, ends, clock);
             }
         }
     }

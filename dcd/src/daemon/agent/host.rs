@@ -1,6 +1,6 @@
 //! All I/O that the agent needs. dcd implements it with the system, the cluster simulator with a model.
 
-use crate::starter::client::{ConnectError, Event, Lost, Site};
+use crate::starter::client::{ConnectError, Event, JobDir, Lost};
 use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, Hello, ToStarter};
@@ -40,15 +40,15 @@ pub trait Host {
         hello: &mut Hello,
     ) -> Result<Self::Opening, Refusal>;
     /// Begins to create the job's directory and a starter with this number; `Agent::on_opened` follows.
-    fn open(&mut self, job: JobUuid, opening: Self::Opening, number: u64) -> Site;
+    fn open(&mut self, job: JobUuid, opening: Self::Opening, number: u64) -> JobDir;
     /// The job's directory, if it exists.
-    fn site(&self, job: JobUuid) -> Option<Site>;
+    fn job_dir(&self, job: JobUuid) -> Option<JobDir>;
     /// Connects to a starter. `None`: `Agent::on_reached` follows.
-    fn reach(&mut self, site: Site) -> Option<Result<Self::Channel, ConnectError>>;
+    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Self::Channel, ConnectError>>;
     /// Whether a starter of dcd's own user holds its lock.
-    fn is_alive(&self, site: &Site) -> bool;
-    /// Begins to clean up after a starter; `Agent::on_buried` follows.
-    fn bury(&mut self, burial: Burial);
+    fn is_alive(&self, job_dir: &JobDir) -> bool;
+    /// Begins to clean up after a starter; `Agent::on_cleaned_up` follows.
+    fn clean_up(&mut self, cleanup: Cleanup);
 
     /// Whether dcsched accepts no more data at the moment.
     fn is_congested(&mut self) -> bool {
@@ -103,9 +103,9 @@ impl From<String> for Refusal {
 
 /// Cleaning up after a job's starter.
 #[derive(Clone, Debug)]
-pub struct Burial {
+pub struct Cleanup {
     /// The job's directory on this node.
-    pub site: Site,
+    pub job_dir: JobDir,
     /// Kill the starter if it is alive.
     pub by_force: bool,
     pub remove: bool,

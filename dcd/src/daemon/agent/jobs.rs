@@ -44,8 +44,8 @@ impl<H: Host> Agent<H> {
         }
         self.left.remove(&uuid);
         let number = self.next_number();
-        let site = host.open(uuid, open.opening, number);
-        self.jobs.insert(uuid, Job::opening(site, number, open.hello, self.terms));
+        let job_dir = host.open(uuid, open.opening, number);
+        self.jobs.insert(uuid, Job::opening(job_dir, number, open.hello, self.terms));
         self.on_ordered(host, uuid, open.orders, now);
     }
 
@@ -79,21 +79,21 @@ impl<H: Host> Agent<H> {
     pub fn on_received(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
         let Some(job) = self.jobs.get_mut(&uuid) else { return };
         let mut wants = Vec::new();
-        job.on_received(|site| host.is_alive(site), now, &mut wants);
+        job.on_received(|job_dir| host.is_alive(job_dir), now, &mut wants);
         self.perform(host, uuid, &mut wants, now);
     }
 
-    /// [`Host::bury`] has finished, with the files that are not dc's, and the ends that the starter has saved.
-    pub fn on_buried(
+    /// [`Host::clean_up`] has finished, with the files that are not dc's, and the ends that the starter has saved.
+    pub fn on_cleaned_up(
         &mut self,
         host: &mut H,
         uuid: JobUuid,
-        buried: Result<Vec<PathBuf>, String>,
+        cleaned: Result<Vec<PathBuf>, String>,
         did_remove: bool,
         ends: Vec<FromStarter>,
         now: u64,
     ) {
-        self.with_job(host, uuid, now, |job, wants| job.on_buried(buried, did_remove, ends, now, wants));
+        self.with_job(host, uuid, now, |job, wants| job.on_cleaned_up(cleaned, did_remove, ends, now, wants));
     }
 
     /// Orders from dcsched, which the host may delay.
@@ -122,11 +122,11 @@ impl<H: Host> Agent<H> {
             return;
         }
         let mut wants = Vec::new();
-        let Some(site) = host.site(uuid) else {
+        let Some(job_dir) = host.job_dir(uuid) else {
             // The job has no directory here, or only an empty one that a crash left.
             return self.send(host, &FromNode::Closed { job: uuid, asked: true }, now);
         };
-        let dead = Job::dead(site, Some(remove), &mut wants);
+        let dead = Job::dead(job_dir, Some(remove), &mut wants);
         self.jobs.insert(uuid, dead);
         self.perform(host, uuid, &mut wants, now);
     }
@@ -155,16 +155,16 @@ impl<H: Host> Agent<H> {
                         self.send(host, &message, now);
                     }
                 }
-                Want::Left(ends) => {
-                    let left = super::leftovers::Left { ends, since_ns: now };
+                Want::Leftovers(ends) => {
+                    let left = super::leftovers::Leftovers { ends, since_ns: now };
                     if matches!(self.talk, Talk::Welcome { is_settled: true, .. }) {
                         left.messages(uuid, now).iter().for_each(|message| self.send(host, message, now));
                     }
                     self.left.insert(uuid, left);
                 }
-                Want::Bury(burial) => host.bury(burial),
-                Want::Reach(site) => {
-                    if let Some(reached) = host.reach(site) {
+                Want::CleanUp(cleanup) => host.clean_up(cleanup),
+                Want::Nodes(job_dir) => {
+                    if let Some(reached) = host.reach(job_dir) {
                         self.on_reached(host, uuid, reached, now);
                     }
                 }

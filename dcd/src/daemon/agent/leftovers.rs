@@ -7,13 +7,13 @@ use dc_model::wire::FromStarter;
 use dc_model::{CpuSet, JobUuid, Rank};
 
 #[derive(Debug)]
-pub struct Left {
+pub struct Leftovers {
     pub ends: Vec<FromStarter>,
     /// When the ends were read.
     pub since_ns: u64,
 }
 
-impl Left {
+impl Leftovers {
     pub fn messages(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
         let (mut held, mut reports) = (Vec::new(), Vec::new());
         for end in &self.ends {

@@ -9,15 +9,15 @@ mod leftovers;
 mod orders;
 mod protocol;
 
-pub use host::{Burial, Channel, Host, Refusal};
+pub use host::{Channel, Cleanup, Host, Refusal};
 
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
 use dc_model::{CpuSet, JobUuid};
 use job::Job;
 use lease::Lease;
-use leftovers::Left;
+use leftovers::Leftovers;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 
@@ -69,7 +69,7 @@ pub struct Agent<H: Host> {
     pub(super) jobs: BTreeMap<JobUuid, Job<H::Channel>>,
     /// Jobs to open again once their previous starter here is cleaned up.
     reopen: BTreeMap<JobUuid, Open<H::Opening>>,
-    left: BTreeMap<JobUuid, Left>,
+    left: BTreeMap<JobUuid, Leftovers>,
     /// The last starter's number: rises over all starts of dcd with one state directory.
     number: u64,
     /// Number of subtasks that have succeeded since dcd started.
@@ -101,19 +101,19 @@ impl<H: Host> Agent<H> {
     }
 
     /// Takes over a job's directory from an earlier dcd.
-    pub fn inherit(&mut self, host: &mut H, site: Site, starter: Inherited, now: u64) {
-        let job = site.job();
+    pub fn inherit(&mut self, host: &mut H, job_dir: JobDir, starter: Inherited, now: u64) {
+        let job = job_dir.job();
         match starter {
-            Inherited::Absent(ends) => drop(self.left.insert(job, Left { ends, since_ns: now })),
+            Inherited::Absent(ends) => drop(self.left.insert(job, Leftovers { ends, since_ns: now })),
             Inherited::Alive { number, had_reader } => {
                 info!(%job, "found its starter");
                 let number = number.unwrap_or_else(|| self.next_number());
-                self.jobs.insert(job, Job::found(site, number, had_reader, now));
+                self.jobs.insert(job, Job::found(job_dir, number, had_reader, now));
             }
             Inherited::Dead => {
                 warn!(%job, "its starter is dead: killing the remaining processes");
                 let mut wants = Vec::new();
-                self.jobs.insert(job, Job::dead(site, None, &mut wants));
+                self.jobs.insert(job, Job::dead(job_dir, None, &mut wants));
                 self.perform(host, job, &mut wants, now);
             }
         }

@@ -5,11 +5,11 @@ mod blobs;
 
 pub(crate) use blobs::Blobs;
 
-use super::nodes::Reach;
+use super::nodes::Nodes;
 use dc_data::clock;
 use dc_data::dial::dial;
 use dc_data::line::{Line, LineError};
-use dc_data::tree::{Given, Progress, branches, cut, give};
+use dc_data::tree::{Progress, Upload, branches, cut, give};
 use dc_link::Sha256;
 use dc_model::cluster::data::{FromData, NodeAddress, ToData};
 use dc_model::codec::DecodeError;
@@ -24,7 +24,7 @@ const UP_NS: u64 = 5_000_000_000;
 pub(super) fn take(
     line: &mut Line<'_>,
     blobs: &Blobs,
-    reach: &Reach,
+    known_nodes: &Nodes,
     hash: [u8; 32],
     bytes: u64,
     below: &[NodeAddress],
@@ -32,9 +32,9 @@ pub(super) fn take(
     let refused = |error: dc_spool::files::FileError| cut(error.to_string());
     if let Some(file) = blobs.open(&hash).filter(|file| file.len_bytes() == bytes) {
         line.say(&ToData::Length(None))?;
-        let given =
-            Given { hash, bytes, uid: blobs.uid(), file: Arc::new(file), progress: Progress::whole(bytes) };
-        let failed = pass_on(line, &given, reach, below, |_, _| Ok(()))?;
+        let upload =
+            Upload { hash, bytes, uid: blobs.uid(), file: Arc::new(file), progress: Progress::whole(bytes) };
+        let failed = pass_on(line, &upload, known_nodes, below, |_, _| Ok(()))?;
         return line.say(&ToData::PassedOn { failed });
     }
     if bytes > blobs.bytes_max() {
@@ -50,9 +50,10 @@ pub(super) fn take(
         Err(error) => return line.say(&ToData::No(refused(error))),
     };
     line.say(&ToData::Length(Some(bytes)))?;
-    let given = Given { hash, bytes, uid: blobs.uid(), file: Arc::new(begun), progress: Progress::default() };
+    let upload =
+        Upload { hash, bytes, uid: blobs.uid(), file: Arc::new(begun), progress: Progress::default() };
     let mut wrong = None;
-    let failed = pass_on(line, &given, reach, below, |line, progress| {
+    let failed = pass_on(line, &upload, known_nodes, below, |line, progress| {
         let mut digest = Sha256::default();
         let mut taken = 0;
         line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| {
@@ -78,8 +79,8 @@ pub(super) fn take(
 /// Forwards the file to all branches while `take` receives it.
 fn pass_on<'a>(
     line: &mut Line<'a>,
-    given: &Given,
-    reach: &Reach,
+    upload: &Upload,
+    known_nodes: &Nodes,
     below: &[NodeAddress],
     take: impl FnOnce(&mut Line<'a>, &Progress) -> Result<(), LineError>,
 ) -> Result<Vec<(String, String)>, LineError> {
@@ -90,15 +91,15 @@ fn pass_on<'a>(
             let names: Vec<String> = branch.iter().map(|node| node.name.clone()).collect();
             let spawned = std::thread::Builder::new()
                 .name("pass on".to_owned())
-                .spawn_scoped(scope, move || give(given, |node| reach.at(node), &branch));
+                .spawn_scoped(scope, move || give(upload, |node| known_nodes.at(node), &branch));
             match spawned {
                 Ok(thread) => threads.push(thread),
                 Err(error) => failed.extend(names.into_iter().map(|name| (name, error.to_string()))),
             }
         }
-        let taken = take(line, &given.progress);
+        let taken = take(line, &upload.progress);
         if taken.is_err() {
-            given.progress.fail();
+            upload.progress.fail();
         }
         for thread in threads {
             while taken.is_ok() && !thread.is_finished() {
@@ -119,13 +120,13 @@ pub(super) fn send(line: &mut Line<'_>, blobs: &Blobs, hash: &[u8; 32]) -> Resul
 }
 
 /// Makes sure that a file is on this node: if it is missing, the other nodes are asked one after another.
-pub(crate) fn have(blobs: &Blobs, reach: &Reach, hash: &[u8; 32]) -> Result<(), String> {
+pub(crate) fn have(blobs: &Blobs, known_nodes: &Nodes, hash: &[u8; 32]) -> Result<(), String> {
     if blobs.open(hash).is_some() {
         return Ok(());
     }
     let mut why = "no other node is known".to_owned();
-    for node in reach.ring() {
-        match get(blobs, reach, &node, hash) {
+    for node in known_nodes.ring() {
+        match get(blobs, known_nodes, &node, hash) {
             Ok(()) => return Ok(()),
             Err(error) => why = format!("{}: {error}", node.name),
         }
@@ -133,9 +134,9 @@ pub(crate) fn have(blobs: &Blobs, reach: &Reach, hash: &[u8; 32]) -> Result<(), 
     Err(format!("a --bcast file is missing on this node, and cannot be fetched from another: {why}"))
 }
 
-fn get(blobs: &Blobs, reach: &Reach, node: &NodeAddress, hash: &[u8; 32]) -> Result<(), LineError> {
+fn get(blobs: &Blobs, known_nodes: &Nodes, node: &NodeAddress, hash: &[u8; 32]) -> Result<(), LineError> {
     let other = |text: String| LineError::Refused(text);
-    let at = reach.at(node).ok_or_else(|| other("it is not known".to_owned()))?;
+    let at = known_nodes.at(node).ok_or_else(|| other("it is not known".to_owned()))?;
     let mut conn = dial(&at).map_err(|error| other(error.to_string()))?;
     let mut line = Line::dialled(&mut conn, UP_NS)?;
     line.say(&FromData::GetFile { hash: *hash, uid: blobs.uid() })?;

@@ -12,9 +12,9 @@ mod watch;
 
 pub(crate) use store::Store;
 
-use super::nodes::Reach;
+use super::nodes::Nodes;
 use crate::data::mailbox::Mailbox;
-use crate::starter::client::{Life, Site, Sites};
+use crate::starter::client::{JobDir, JobDirs, Life};
 use crate::starter::transfer::hear_changes;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::{JobUuid, Restart, SubtaskId};
@@ -42,28 +42,38 @@ pub(crate) enum ToWatch {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Copies {
-    reach: Reach,
+    known_nodes: Nodes,
     store: Store,
-    sites: Sites,
+    job_dirs: JobDirs,
     watch: Option<Mailbox<ToWatch>>,
 }
 
 impl Copies {
     /// Starts the copying thread if there is a `partner`: `Some(None)` is the next node by name.
-    pub fn begin(reach: Reach, state: &Path, sites: Sites, partner: Option<Option<String>>) -> Self {
+    pub fn begin(
+        known_nodes: Nodes,
+        state: &Path,
+        job_dirs: JobDirs,
+        partner: Option<Option<String>>,
+    ) -> Self {
         let store = Store::new(state);
         let watch = partner.and_then(|named| {
             let mailbox = Mailbox::new().ok()?;
-            let thread =
-                watch::Watch::new(reach.clone(), store.clone(), sites.clone(), named, mailbox.clone());
+            let thread = watch::Watch::new(
+                known_nodes.clone(),
+                store.clone(),
+                job_dirs.clone(),
+                named,
+                mailbox.clone(),
+            );
             std::thread::Builder::new().name("copies".to_owned()).spawn(move || thread.serve()).ok()?;
             Some(mailbox)
         });
-        Self { reach, store, sites, watch }
+        Self { known_nodes, store, job_dirs, watch }
     }
 
-    pub fn reach(&self) -> &Reach {
-        &self.reach
+    pub fn known_nodes(&self) -> &Nodes {
+        &self.known_nodes
     }
 
     fn tell(&self, what: ToWatch) {
@@ -74,27 +84,27 @@ impl Copies {
 
     /// The nodes of the cluster.
     pub fn set_peers(&self, nodes: Vec<NodeAddress>) {
-        self.reach.set(nodes);
+        self.known_nodes.set(nodes);
         self.tell(ToWatch::Peers);
     }
 
     /// A job has a starter here or is getting one. If it is another user's job, the starter must be running.
-    pub fn on_job(&self, site: &Site) {
+    pub fn on_job(&self, job_dir: &JobDir) {
         let Some(watch) = self.watch.clone() else { return };
-        if !site.is_others() {
-            return watch.send(ToWatch::Job(site.job(), site.dir().to_owned()));
+        if !job_dir.is_other_users() {
+            return watch.send(ToWatch::Job(job_dir.job(), job_dir.dir().to_owned()));
         }
-        let site = site.clone();
+        let job_dir = job_dir.clone();
         let hear = move || {
             loop {
-                let over = hear_changes(&site, |subtask, restart| {
+                let over = hear_changes(&job_dir, |subtask, restart| {
                     while watch.waiting() >= TOLD_MAX {
                         std::thread::sleep(Duration::from_millis(10));
                     }
-                    watch.send(ToWatch::New(site.job(), subtask, restart));
+                    watch.send(ToWatch::New(job_dir.job(), subtask, restart));
                 });
-                debug!(job = %site.job(), "the starter has stopped reporting checkpoints: {over}");
-                if !matches!(site.life(), Ok(Life::Alive)) {
+                debug!(job = %job_dir.job(), "the starter has stopped reporting checkpoints: {over}");
+                if !matches!(job_dir.life(), Ok(Life::Alive)) {
                     return;
                 }
                 std::thread::sleep(HEAR_AGAIN);
@@ -110,9 +120,10 @@ impl Copies {
     }
 
     /// What fetches checkpoints from other nodes before a launch; `None` if copies are disabled, unless `always`.
-    pub fn bring(&self, always: bool) -> Option<restore::Bring> {
-        let nodes = (always || self.watch.is_some()).then(|| self.reach.ring())?;
-        let (reach, store, sites) = (self.reach.clone(), self.store.clone(), self.sites.clone());
-        Some(restore::Bring { reach, nodes, store, sites })
+    pub fn bring(&self, always: bool) -> Option<restore::Restore> {
+        let nodes = (always || self.watch.is_some()).then(|| self.known_nodes.ring())?;
+        let (known_nodes, store, job_dirs) =
+            (self.known_nodes.clone(), self.store.clone(), self.job_dirs.clone());
+        Some(restore::Restore { known_nodes, nodes, store, job_dirs })
     }
 }

@@ -2,9 +2,9 @@
 //! and change the files at any time: so reports are bounded, nothing here waits for the user's processes, and
 //! the partner verifies what it receives.
 
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use crate::starter::transfer::changes::Key;
-use crate::starter::transfer::location::Own;
+use crate::starter::transfer::location::Location;
 use dc_data::line::LineError;
 use dc_model::cluster::data::PIECE_BYTES_MAX;
 use dc_model::{JobUuid, Restart, SubtaskId};
@@ -18,9 +18,9 @@ const KNOWN_MAX: usize = 1 << 18;
 
 /// The newest reported checkpoint of each subtask.
 #[derive(Debug, Default)]
-pub(super) struct Others(BTreeMap<Key, Restart>);
+pub(super) struct Reported(BTreeMap<Key, Restart>);
 
-impl Others {
+impl Reported {
     /// Records a reported checkpoint; returns whether it is newer.
     pub fn on_told(&mut self, key: Key, restart: Restart) -> bool {
         let is_news = self.0.get(&key).map_or(self.0.len() < KNOWN_MAX, |known| *known < restart);
@@ -46,15 +46,15 @@ impl Others {
 
 /// Sends a checkpoint to a partner; `false` if it no longer exists or the partner rejects it.
 pub(super) fn give(
-    site: &Site,
-    there: &mut Own<'_>,
+    job_dir: &JobDir,
+    there: &mut Location<'_>,
     subtask: SubtaskId,
     restart: Restart,
 ) -> Result<bool, LineError> {
     let name = format!("{}/{}/{}", layout::CKPT, layout::subtask_dir(subtask), layout::checkpoint(restart));
-    let opened = site.open_in_job(&name).and_then(|file| Ok((file.metadata()?.len(), file)));
+    let opened = job_dir.open_in_job(&name).and_then(|file| Ok((file.metadata()?.len(), file)));
     let Ok((bytes, file)) = opened else { return Ok(false) };
-    let given = there.write(subtask, restart, bytes, &mut |take| {
+    let upload = there.write(subtask, restart, bytes, &mut |take| {
         let mut at = 0;
         while at < bytes {
             let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);
@@ -64,10 +64,10 @@ pub(super) fn give(
         }
         Ok(())
     });
-    match given {
+    match upload {
         Ok(()) => Ok(true),
         Err(LineError::Refused(why)) => {
-            tracing::debug!(job = %site.job(), %subtask, %restart, "a checkpoint is not copied: {}", why.escape_debug());
+            tracing::debug!(job = %job_dir.job(), %subtask, %restart, "a checkpoint is not copied: {}", why.escape_debug());
             Ok(false)
         }
         Err(error) => Err(error),
@@ -98,7 +98,7 @@ mod tests {
     fn only_news_count_and_not_without_end() {
         let (one, two) = (Restart { attempt: Attempt(1), step: 1 }, Restart { attempt: Attempt(1), step: 2 });
         let (ann, bob) = (JobUuid([1; 16]), JobUuid([2; 16]));
-        let mut others = Others::default();
+        let mut others = Reported::default();
         let told = [two, one, two].map(|restart| others.on_told((ann, SubtaskId(7)), restart));
         assert_eq!((told, others.newest((ann, SubtaskId(7)))), ([true, false, false], Some(two)));
         let taken = (0..=KNOWN_MAX as u32).filter(|i| others.on_told((bob, SubtaskId(*i)), one)).count();

@@ -2,10 +2,10 @@
 //! stores them in the job's directory, where the starter finds them. Nodes that do not answer within seconds
 //! are skipped: resuming from an older checkpoint, or from none, is also correct.
 
-use super::super::nodes::Reach;
+use super::super::nodes::Nodes;
 use super::store::Store;
-use crate::starter::client::{Site, Sites};
-use crate::starter::transfer::location::{Own, copy};
+use crate::starter::client::{JobDir, JobDirs};
+use crate::starter::transfer::location::{Location, copy};
 use dc_data::clock;
 use dc_data::line::LineError;
 use dc_link::Conn;
@@ -24,22 +24,22 @@ const ASKED_AT_ONCE: usize = 16;
 const DIR_NS: u64 = 10_000_000_000;
 
 #[derive(Debug)]
-pub(crate) struct Bring {
-    pub reach: Reach,
+pub(crate) struct Restore {
+    pub known_nodes: Nodes,
     pub nodes: Vec<NodeAddress>,
     pub store: Store,
-    pub sites: Sites,
+    pub job_dirs: JobDirs,
 }
 
 type Where = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
 
-impl Bring {
+impl Restore {
     /// Fetches checkpoints newer than the local ones, from attempts before those in `launches`. `all`:
     /// fetches the two newest of each subtask, as all ranks of a gang need the same step. Ends early when
     /// `stop` is set.
     pub fn bring(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
         let mut found = self.ask(job, launches);
-        let kept = self.store.of(job).and_then(|kept| Own::Here(kept).newest(launches, || Ok(())).ok());
+        let kept = self.store.of(job).and_then(|kept| Location::Local(kept).newest(launches, || Ok(())).ok());
         for (subtask, restart) in kept.unwrap_or_default() {
             found.entry(subtask).or_default().entry(restart).or_default();
         }
@@ -70,15 +70,15 @@ impl Bring {
     }
 
     /// The job's own checkpoints, once its directory or starter is there.
-    fn own<'a>(&self, job: JobUuid, conn: &'a mut Option<Conn>, stop: &AtomicBool) -> Option<Own<'a>> {
-        let is_there = |site: &Site| match site.is_others() {
-            true => site.connect().is_ok(),
-            false => site.dir().join(layout::JOB).exists(),
+    fn own<'a>(&self, job: JobUuid, conn: &'a mut Option<Conn>, stop: &AtomicBool) -> Option<Location<'a>> {
+        let is_there = |job_dir: &JobDir| match job_dir.is_other_users() {
+            true => job_dir.connect().is_ok(),
+            false => job_dir.dir().join(layout::JOB).exists(),
         };
         let end = clock::boottime_ns().saturating_add(DIR_NS);
         loop {
-            if let Some(site) = self.sites.of(job).ok().filter(is_there) {
-                return Own::of(&site, conn).ok();
+            if let Some(job_dir) = self.job_dirs.of(job).ok().filter(is_there) {
+                return Location::of(&job_dir, conn).ok();
             }
             if clock::boottime_ns() >= end || stop.load(Ordering::Relaxed) {
                 return None;
@@ -123,7 +123,7 @@ impl Bring {
         launches: &[(SubtaskId, Attempt)],
     ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
         let mut conn = None;
-        let mut there = Own::of_node(self.reach.at(node), job, &mut conn)?;
+        let mut there = Location::of_node(self.known_nodes.at(node), job, &mut conn)?;
         let all = there.newest(launches, || Ok(()))?;
         there.close();
         Ok(all)
@@ -132,21 +132,21 @@ impl Bring {
     /// Fetches one checkpoint, from the copies on this node or from a node that has it.
     fn get(
         &self,
-        own: &mut Own<'_>,
+        own: &mut Location<'_>,
         job: JobUuid,
         subtask: SubtaskId,
         restart: Restart,
         nodes: &[usize],
     ) -> bool {
         if let Some(kept) = self.store.of(job)
-            && copy(&mut Own::Here(kept), own, subtask, restart).is_ok_and(|is_copied| is_copied)
+            && copy(&mut Location::Local(kept), own, subtask, restart).is_ok_and(|is_copied| is_copied)
         {
             info!(%job, %subtask, %restart, "resuming from a checkpoint copy on this node");
             return true;
         }
         nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
             let mut conn = None;
-            let came = Own::of_node(self.reach.at(node), job, &mut conn)
+            let came = Location::of_node(self.known_nodes.at(node), job, &mut conn)
                 .and_then(|mut there| copy(&mut there, own, subtask, restart));
             match &came {
                 Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),

@@ -2,13 +2,13 @@
 //! sends only the newest of a subtask, and never blocks other threads. If the partner is unreachable the next
 //! node takes its place.
 
-use super::super::nodes::Reach;
-use super::reported::{Others, give};
+use super::super::nodes::Nodes;
+use super::reported::{Reported, give};
 use super::{Store, ToWatch};
 use crate::data::mailbox::Mailbox;
-use crate::starter::client::Sites;
+use crate::starter::client::JobDirs;
 use crate::starter::transfer::changes::{Changes, Key};
-use crate::starter::transfer::location::{Own, copy};
+use crate::starter::transfer::location::{Location, copy};
 use dc_data::clock;
 use dc_data::dial::dial;
 use dc_data::line::{Line, LineError};
@@ -25,15 +25,15 @@ const AGAIN_NS: [u64; 2] = [200_000_000, 10_000_000_000];
 const REFRESH_NS: u64 = 3_600_000_000_000;
 
 pub(super) struct Watch {
-    reach: Reach,
+    known_nodes: Nodes,
     store: Store,
-    sites: Sites,
+    job_dirs: JobDirs,
     named: Option<String>,
     mailbox: Mailbox<ToWatch>,
     /// New checkpoints of this user's jobs.
     changes: Changes,
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
-    others: Others,
+    others: Reported,
     dirty: BTreeSet<Key>,
     sent: BTreeMap<Key, (String, Restart)>,
     again_at_ns: u64,
@@ -44,20 +44,20 @@ pub(super) struct Watch {
 
 impl Watch {
     pub fn new(
-        reach: Reach,
+        known_nodes: Nodes,
         store: Store,
-        sites: Sites,
+        job_dirs: JobDirs,
         named: Option<String>,
         mailbox: Mailbox<ToWatch>,
     ) -> Self {
         Self {
-            reach,
+            known_nodes,
             store,
-            sites,
+            job_dirs,
             named,
             mailbox,
             changes: Changes::default(),
-            others: Others::default(),
+            others: Reported::default(),
             dirty: BTreeSet::new(),
             sent: BTreeMap::new(),
             again_at_ns: 0,
@@ -133,7 +133,7 @@ impl Watch {
 
     /// The partner, followed by its substitutes.
     fn partners(&self) -> Vec<NodeAddress> {
-        let mut ring = self.reach.ring();
+        let mut ring = self.known_nodes.ring();
         if let Some(named) = &self.named
             && let Some(at) = ring.iter().position(|node| node.name == *named)
         {
@@ -166,7 +166,7 @@ impl Watch {
     fn push_to(&mut self, node: &NodeAddress) -> Result<(), LineError> {
         let mut conn = None;
         // A placeholder: each checkpoint sets its own job.
-        let mut there = Own::of_node(self.reach.at(node), JobUuid([0; 16]), &mut conn)?;
+        let mut there = Location::of_node(self.known_nodes.at(node), JobUuid([0; 16]), &mut conn)?;
         while let Some(key) = self.dirty.first().copied() {
             // Removed first: if a newer checkpoint is written meanwhile, the subtask is marked again.
             self.dirty.remove(&key);
@@ -180,11 +180,11 @@ impl Watch {
         Ok(())
     }
 
-    fn give(&mut self, there: &mut Own<'_>, node: &NodeAddress, key: Key) -> Result<(), LineError> {
+    fn give(&mut self, there: &mut Location<'_>, node: &NodeAddress, key: Key) -> Result<(), LineError> {
         let (job, subtask) = key;
         // The job is no longer here, so there is nothing to copy.
-        let Ok(site) = self.sites.of(job) else { return Ok(()) };
-        let mut own = Own::here(site.dir(), job).ok().filter(|_| !site.is_others());
+        let Ok(job_dir) = self.job_dirs.of(job) else { return Ok(()) };
+        let mut own = Location::here(job_dir.dir(), job).ok().filter(|_| !job_dir.is_other_users());
         let newest = match &mut own {
             Some(own) => own.newest(&[(subtask, Attempt(u32::MAX))], || Ok(())).unwrap_or_default(),
             None => self.others.newest(key).map(|restart| (subtask, restart)).into_iter().collect(),
@@ -197,7 +197,7 @@ impl Watch {
         // `false` if the checkpoint was removed meanwhile: a newer one exists and will be reported.
         let is_copied = match &mut own {
             Some(own) => copy(own, there, subtask, restart)?,
-            None => give(&site, there, subtask, restart)?,
+            None => give(&job_dir, there, subtask, restart)?,
         };
         if is_copied {
             debug!(%job, %subtask, %restart, node = %node.name, "a checkpoint is copied");
@@ -217,9 +217,9 @@ impl Watch {
 
     /// Sends a message to these nodes, ignoring errors.
     fn say_to(&self, names: &BTreeSet<String>, message: &FromData) {
-        for node in self.reach.ring().iter().filter(|node| names.contains(&node.name)) {
+        for node in self.known_nodes.ring().iter().filter(|node| names.contains(&node.name)) {
             let said = || -> Option<()> {
-                let mut conn = dial(&self.reach.at(node)?).ok()?;
+                let mut conn = dial(&self.known_nodes.at(node)?).ok()?;
                 let mut line = Line::dialled(&mut conn, UP_NS).ok()?;
                 line.say(message).ok()?;
                 let _: ToData = line.hear(UP_NS).ok()?;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// When the processes cannot be looked for, or some are stuck in the kernel (ETIMEDOUT).
-pub fn bury(job: JobUuid, dir: &Path) -> io::Result<usize> {
+pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
     if life(dir)? == Life::Absent {
         return Ok(0);
     }

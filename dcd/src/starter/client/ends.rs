@@ -1,7 +1,7 @@
 //! The file in which a starter saves the unacknowledged ends of scripts, so that they outlive it and a reboot.
 //! docs/node-states.md has the format.
 
-use super::Site;
+use super::JobDir;
 use dc_model::wire::{FrameBuffer, FromStarter};
 use dc_spool::files::{Dir, FileError};
 use std::io::Read;
@@ -20,8 +20,8 @@ pub fn save(dir: &Path, ends: impl Iterator<Item = FromStarter>) -> Result<(), F
 
 /// The saved ends, aged by the time since they were written. The file is the user's: anything else in it is ignored.
 #[must_use]
-pub fn load(site: &Site) -> Vec<FromStarter> {
-    let Ok(file) = site.open_in_job(NAME) else { return Vec::new() };
+pub fn load(job_dir: &JobDir) -> Vec<FromStarter> {
+    let Ok(file) = job_dir.open_in_job(NAME) else { return Vec::new() };
     let age = file.metadata().ok().and_then(|it| it.modified().ok()?.elapsed().ok()).unwrap_or_default();
     let (mut bytes, mut frames, mut ends) = (Vec::new(), FrameBuffer::default(), Vec::new());
     // After an error, the complete frames before it count.

@@ -1,7 +1,7 @@
 //! Finds the starters of this node: every job's directory is checked once, when dcd starts.
 
 use super::lock::{is_held, open_dir};
-use super::{LOCK, SOCKET, Site};
+use super::{JobDir, LOCK, SOCKET};
 use crate::starter::client::privileged::Privileged;
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -25,7 +25,7 @@ pub enum Life {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub job: JobUuid,
-    pub site: Site,
+    pub job_dir: JobDir,
     /// Whether it has a starter.
     pub life: Life,
 }
@@ -52,9 +52,9 @@ pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found
         if !entry.file_type()?.is_dir() {
             continue;
         }
-        let looked = Site::of(job, entry.path(), exec).and_then(|site| Ok((site.life()?, site)));
+        let looked = JobDir::of(job, entry.path(), exec).and_then(|job_dir| Ok((job_dir.life()?, job_dir)));
         match looked {
-            Ok((life, site)) => found.push(Found { job, site, life }),
+            Ok((life, job_dir)) => found.push(Found { job, job_dir, life }),
             // Removed since it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) if exec.is_some() => {
@@ -63,7 +63,7 @@ pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found
             Err(error) => return Err(error),
         }
     }
-    found.sort_by(|a, b| a.site.dir().cmp(b.site.dir()));
+    found.sort_by(|a, b| a.job_dir.dir().cmp(b.job_dir.dir()));
     Ok(found)
 }
 

@@ -1,8 +1,8 @@
-//! An errand is work on a job of another user, done by the starter's program as that user; for a job of its
-//! own user dcd does it itself. It checks whether a starter lives, or kills what a dead one left; the exit
+//! A helper process for a job of another user: the starter's program, run as that user. For a job of its
+//! own user dcd does this work itself. It checks whether a starter lives, or kills what a dead one left; the exit
 //! status tells the result.
 
-use super::{Life, bury, life};
+use super::{Life, clean_up, life};
 use dc_host::sweep::sweep_job_in;
 use dc_model::{JobUuid, exit};
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ const KILL_WORD: &str = "kill";
 /// The exit status for each result; dc's own errors have another.
 const STATUS: [(u8, Life); 3] = [(0, Life::Absent), (3, Life::Alive), (4, Life::Dead)];
 
-/// The result that an errand's exit status stands for; `None`: the errand failed.
+/// The result that a helper's exit status stands for; `None`: the helper failed.
 #[must_use]
 pub(crate) fn found(status: u8) -> Option<Life> {
     STATUS.iter().find(|row| row.0 == status).map(|row| row.1)
@@ -49,7 +49,7 @@ fn look(dir: &Path, job: JobUuid, does_kill: bool) -> io::Result<Life> {
         if life(dir)? == Life::Alive {
             sweep_job_in(job, dir)?;
         }
-        bury(job, dir)?;
+        clean_up(job, dir)?;
     }
     life(dir)
 }

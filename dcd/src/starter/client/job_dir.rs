@@ -1,11 +1,11 @@
 //! A job's directory on this node, and the operations on it: done by this process if the job belongs to its
 //! own user, or by `dc-exec` if dcd runs as a user of its own. Both ways behave the same. Everything except
-//! [`Site::new`] may block.
+//! [`JobDir::new`] may block.
 
 use super::connect::{ConnectError, socket_of};
 use super::helper;
 use super::start::{StartError, Starting};
-use super::{Life, bury, life};
+use super::{Life, clean_up, life};
 use crate::starter::client::privileged::{Owned, Privileged, PrivilegedError};
 use dc_exec::Stage;
 use dc_host::sweep::sweep_job_in;
@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Starting or checking takes some ms; killing everything of a job some seconds.
-const ERRAND_MS_MAX: u16 = 30_000;
+const HELPER_MS_MAX: u16 = 30_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Site {
+pub struct JobDir {
     job: JobUuid,
     dir: PathBuf,
     by: Option<(Privileged, Owned)>,
@@ -31,12 +31,12 @@ pub struct Site {
 
 /// The jobs' directories of this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sites {
+pub struct JobDirs {
     jobs: PathBuf,
     exec: Option<Privileged>,
 }
 
-impl Sites {
+impl JobDirs {
     /// `jobs` is their parent directory; `exec` is set if dc-exec is needed.
     #[must_use]
     pub fn new(jobs: &Path, exec: Option<&Privileged>) -> Self {
@@ -44,12 +44,12 @@ impl Sites {
     }
 
     /// The existing directory of a job.
-    pub fn of(&self, job: JobUuid) -> io::Result<Site> {
-        Site::of(job, self.jobs.join(job.to_string()), self.exec.as_ref())
+    pub fn of(&self, job: JobUuid) -> io::Result<JobDir> {
+        JobDir::of(job, self.jobs.join(job.to_string()), self.exec.as_ref())
     }
 }
 
-impl Site {
+impl JobDir {
     /// The directory of a job; `exec`, with the job's user, is set if dc-exec is needed.
     #[must_use]
     pub fn new(job: JobUuid, dir: PathBuf, exec: Option<(&Privileged, u32)>) -> Self {
@@ -82,7 +82,7 @@ impl Site {
 
     /// Whether dc-exec is needed, so that each operation takes some milliseconds.
     #[must_use]
-    pub fn is_others(&self) -> bool {
+    pub fn is_other_users(&self) -> bool {
         self.by.is_some()
     }
 
@@ -123,30 +123,30 @@ impl Site {
     pub fn life(&self) -> io::Result<Life> {
         match &self.by {
             None => life(&self.dir),
-            Some((exec, of)) => self.errand(exec, *of, false),
+            Some((exec, of)) => self.run_helper(exec, *of, false),
         }
     }
 
     /// Kills what a dead starter left; with `by_force` also a living one. Returns whether one still lives.
-    pub fn bury(&self, by_force: bool) -> io::Result<Life> {
+    pub fn clean_up(&self, by_force: bool) -> io::Result<Life> {
         let Some((exec, of)) = &self.by else {
             if by_force && life(&self.dir)? == Life::Alive {
                 sweep_job_in(self.job, &self.dir)?;
             }
-            bury(self.job, &self.dir)?;
+            clean_up(self.job, &self.dir)?;
             return life(&self.dir);
         };
-        let found = self.errand(exec, *of, false)?;
+        let found = self.run_helper(exec, *of, false)?;
         if found == Life::Absent || found == Life::Alive && !by_force {
             return Ok(found);
         }
         // Processes that have cleared their environment are found by the control group, if there is one;
         // fails if there is none.
         let _ = exec.kill(*of, nix::libc::SIGKILL, None);
-        self.errand(exec, *of, true)
+        self.run_helper(exec, *of, true)
     }
 
-    fn errand(&self, exec: &Privileged, of: Owned, does_kill: bool) -> io::Result<Life> {
+    fn run_helper(&self, exec: &Privileged, of: Owned, does_kill: bool) -> io::Result<Life> {
         let other = |error: StartError| io::Error::other(error.to_string());
         let mut is_there = true;
         let begun = Starting::through(|said| match exec.sweep(of, does_kill, said)? {
@@ -165,7 +165,7 @@ impl Site {
 
     /// The process runs as the user, who may have stopped it. SIGKILL would also hit the job's control group.
     fn in_time(&self, exec: &Privileged, of: Owned, starting: Starting) -> Starting {
-        starting.or_ended_by(ERRAND_MS_MAX, |process| {
+        starting.or_ended_by(HELPER_MS_MAX, |process| {
             tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
             for signal in [nix::libc::SIGTERM, nix::libc::SIGCONT] {
                 let _ = exec.kill(of, signal, Some(process));

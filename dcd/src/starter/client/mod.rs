@@ -11,7 +11,7 @@
 //!   unacknowledged reports; those that the owner has seen already ([`Told`]) are left out.
 //! - [`OutputReader`]: output frames with their offsets; unacknowledged ones are sent again on the next
 //!   connection.
-//! - [`bury`] kills what a dead starter may have left.
+//! - [`clean_up`] kills what a dead starter may have left.
 //!
 //! Both connections are used alike: poll [`Control::as_fd`] for `want_read` and `want_write`, call
 //! `on_readable` or `on_writable`, then call `next_event` until it returns none. An error ends only that
@@ -29,11 +29,11 @@ mod output;
 pub mod privileged;
 mod start;
 
-pub use cleanup::bury;
+pub use cleanup::clean_up;
 pub use connect::{ConnectError, Lost};
 pub use control::{Control, Event, Told};
 pub use find::{Found, Life, find, find_with, life};
-pub use job_dir::{Site, Sites};
+pub use job_dir::{JobDir, JobDirs};
 pub use lock::{HeldElsewhere, Lock};
 pub use output::{OutputEvent, OutputReader};
 pub use start::{StartError, Starting, start, start_with};
@@ -42,7 +42,7 @@ pub use start::{StartError, Starting, start, start_with};
 pub const SOCKET: &str = "starter.sock";
 /// The name of the file that a starter keeps locked.
 pub const LOCK: &str = "starter.lock";
-/// The argument that makes the starter's program run an [`errand`].
+/// The argument that makes the starter's program act as the [`helper`].
 pub const SWEEP_WORD: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
 pub const SERVE_WORD: &str = "serve";

@@ -43,13 +43,13 @@ impl Starter {
         let shared = job.env.shared();
         let has = |name: &str| command::is_set(shared, name);
         let mut env = command::variables(gang.what.family, gang.directory.as_deref(), has);
-        env.push(format!("{GANG_VARIABLE}={}", gang.door.address()));
+        env.push(format!("{GANG_VARIABLE}={}", gang.listener.address()));
         let env: Vec<CString> =
             env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
         let program = CString::new(&gang.what.launcher[..]).map_err(of_string)?;
         let (pipe, said) = pipe2(OFlag::O_CLOEXEC).map_err(no_launcher)?;
         fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(no_launcher)?;
-        gang.door.add_chatter(&pipe).map_err(no_launcher)?;
+        gang.listener.add_chatter(&pipe).map_err(no_launcher)?;
         gang.chatter_pipe = Some(pipe);
         self.spawn_launcher(&program, &argv, &env, said.as_fd(), None)
     }
@@ -139,7 +139,7 @@ impl Starter {
                 _ => break,
             }
         }
-        gang.door.remove_chatter(pipe);
+        gang.listener.remove_chatter(pipe);
         gang.chatter_pipe = None;
     }
 }

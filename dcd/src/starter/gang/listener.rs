@@ -21,7 +21,7 @@ const SERVER: u64 = u64::MAX - 2;
 const RANK: u64 = 1 << 32;
 
 #[derive(Debug)]
-pub enum Came {
+pub enum Incoming {
     /// A shim's message; `None` if the connection was closed, or sent something invalid.
     Word(usize, Option<FromShim>),
     /// The launcher has written output, or closed it.
@@ -34,7 +34,7 @@ pub enum Came {
 
 /// The listening socket and its connections.
 #[derive(Debug)]
-pub struct Door {
+pub struct Listener {
     epoll: Epoll,
     /// `None` if there are no shims.
     listener: Option<OwnedFd>,
@@ -43,7 +43,7 @@ pub struct Door {
     name: String,
 }
 
-impl Door {
+impl Listener {
     /// Listens for this many shims.
     pub fn open(ranks: usize) -> nix::Result<Self> {
         let mut random = [0; 2 * TOKEN_BYTES];
@@ -97,23 +97,23 @@ impl Door {
         let _ = self.epoll.delete(pipe);
     }
 
-    /// Readable when [`Door::take`] has something.
+    /// Readable when [`Listener::take`] has something.
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
     }
 
     /// What is ready; of each connection the next message.
-    pub fn take(&mut self) -> Vec<Came> {
+    pub fn take(&mut self) -> Vec<Incoming> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         let mut came = Vec::new();
         for event in &events[..ready] {
             match event.data() {
                 LISTENER => self.accept(),
-                CHATTER => came.push(Came::Chatter),
-                SERVER => came.push(Came::Server),
-                seat if seat & RANK != 0 => came.push(Came::Rank((seat & !RANK) as usize)),
+                CHATTER => came.push(Incoming::Chatter),
+                SERVER => came.push(Incoming::Server),
+                seat if seat & RANK != 0 => came.push(Incoming::Rank((seat & !RANK) as usize)),
                 index => came.extend(self.receive(index as usize)),
             }
         }
@@ -136,13 +136,13 @@ impl Door {
         }
     }
 
-    fn receive(&mut self, index: usize) -> Option<Came> {
+    fn receive(&mut self, index: usize) -> Option<Incoming> {
         let connection = self.connections.get(index)?.as_ref()?;
         let mut bytes = [0; WORD_BYTES_MAX];
         match recv(connection.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Err(Errno::EAGAIN | Errno::EINTR) => None,
-            Ok(len) if len > 0 => Some(Came::Word(index, FromShim::decode(&bytes[..len]).ok())),
-            _ => Some(Came::Word(index, None)),
+            Ok(len) if len > 0 => Some(Incoming::Word(index, FromShim::decode(&bytes[..len]).ok())),
+            _ => Some(Incoming::Word(index, None)),
         }
     }
 

@@ -23,7 +23,7 @@ use dc_host::process::calls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
 pub use fences::Parts;
-use listener::{Came, Door};
+use listener::{Incoming, Listener};
 use native::Native;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -84,7 +84,7 @@ pub struct Gang {
     seats: Vec<Seat>,
     /// The number of each rank's program.
     programs: Vec<u32>,
-    door: Door,
+    listener: Listener,
     /// Set if dc launches the ranks itself, without a launcher.
     native: Option<Native>,
     launcher: Option<Pid>,
@@ -101,8 +101,8 @@ pub struct Gang {
 impl Gang {
     /// Readable when there are messages.
     #[must_use]
-    pub fn door(&self) -> &nix::sys::epoll::Epoll {
-        self.door.epoll()
+    pub fn listener(&self) -> &nix::sys::epoll::Epoll {
+        self.listener.epoll()
     }
 
     #[must_use]
@@ -137,8 +137,8 @@ impl Starter {
         let programs: Vec<u32> = lists.iter().map(|list| program(list)).collect();
         let uuid = self.job.as_ref().map_or(dc_model::JobUuid([0; 16]), |job| job.uuid);
         let native = is_native.then(|| Native::new(uuid, &what, &lists, &programs));
-        let door = match if is_native { Door::of_ranks() } else { Door::open(lists.len()) } {
-            Ok(door) => door,
+        let listener = match if is_native { Listener::of_ranks() } else { Listener::open(lists.len()) } {
+            Ok(listener) => listener,
             Err(errno) => return self.refuse_gang(&lists, errno),
         };
         let subtasks: Vec<_> = lists.iter().flatten().map(|launch| launch.subtask).collect();
@@ -159,7 +159,7 @@ impl Starter {
             stage: Stage::Picking,
             seats,
             programs,
-            door,
+            listener,
             native,
             launcher: None,
             chatter_pipe: None,
@@ -229,13 +229,13 @@ impl Starter {
     /// Handles messages from shims, ranks, launcher and PMIx server.
     pub(super) fn on_gang_ready(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        for came in gang.door.take() {
+        for came in gang.listener.take() {
             match came {
-                Came::Chatter => self.on_chatter(),
-                Came::Rank(seat) => self.on_rank_said(seat),
-                Came::Server => self.on_pmix_said(),
-                Came::Word(connection, Some(word)) => self.on_shim(connection, word),
-                Came::Word(connection, None) => self.on_shim_gone(connection),
+                Incoming::Chatter => self.on_chatter(),
+                Incoming::Rank(seat) => self.on_rank_said(seat),
+                Incoming::Server => self.on_pmix_said(),
+                Incoming::Word(connection, Some(word)) => self.on_shim(connection, word),
+                Incoming::Word(connection, None) => self.on_shim_gone(connection),
             }
         }
         self.maybe_gang_over();

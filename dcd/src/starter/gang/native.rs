@@ -96,7 +96,7 @@ impl Starter {
             .map_err(refused)?;
         let Some(gang) = &mut self.gang else { return Err(refused(Errno::ECHILD)) };
         let Some(native) = &mut gang.native else { return Err(refused(Errno::ECHILD)) };
-        gang.door.add_rank(seat, &ours).map_err(refused)?;
+        gang.listener.add_rank(seat, &ours).map_err(refused)?;
         let compat = match &self.job {
             Some(job) if job.env.is_compat() => compat::of_gang(native.node, seat as u32, &gang.what.nodes),
             _ => Vec::new(),

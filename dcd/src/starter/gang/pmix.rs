@@ -39,7 +39,7 @@ impl Starter {
             command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_launcher)?;
         let (ours, theirs) = UnixStream::pair().map_err(no_launcher)?;
         ours.set_nonblocking(true).map_err(no_launcher)?;
-        gang.door.add_server(&ours).map_err(no_launcher)?;
+        gang.listener.add_server(&ours).map_err(no_launcher)?;
         let begin = Begin {
             nspace: format!("dc-{}-{}", job.uuid, native.attempt),
             hosts: (0..native.nodes).map(|node| format!("node{node}").into_bytes()).collect(),

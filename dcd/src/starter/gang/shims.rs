@@ -19,11 +19,11 @@ impl Starter {
         match (word, gang.seat_of(connection)) {
             (FromShim::Hello { token, rank, size }, None) => {
                 let count = gang.seats.len();
-                let is_ours = token == gang.door.token && gang.stage == Stage::Assembling;
+                let is_ours = token == gang.listener.token && gang.stage == Stage::Assembling;
                 let free = gang.seats.get_mut(rank as usize).filter(|seat| seat.shim.is_none());
                 match free.filter(|_| is_ours && (size == 0 || size as usize == count)) {
                     Some(seat) => seat.shim = Some(connection),
-                    None => return gang.door.close(connection),
+                    None => return gang.listener.close(connection),
                 }
                 if gang.seats.iter().all(|seat| seat.shim.is_some()) {
                     gang.stage = Stage::Running;
@@ -38,7 +38,7 @@ impl Starter {
             (FromShim::Ended(end, usage), Some(seat)) => {
                 self.on_kernel_ended(seat, end, usage);
                 if let Some(gang) = &self.gang {
-                    let _ = gang.door.send(connection, REAP, &[]);
+                    let _ = gang.listener.send(connection, REAP, &[]);
                 }
             }
             _ => self.on_shim_gone(connection),
@@ -47,7 +47,7 @@ impl Starter {
 
     fn close_shim(&mut self, connection: usize) {
         if let Some(gang) = &mut self.gang {
-            gang.door.close(connection);
+            gang.listener.close(connection);
         }
     }
 
@@ -93,7 +93,7 @@ impl Starter {
         let sent = memory_file(&orders.unwrap_or_default().encode()).and_then(|file| {
             let mut fds = vec![file.as_fd()];
             fds.extend(files.iter().map(AsFd::as_fd));
-            self.gang.as_ref().ok_or(Errno::ECHILD)?.door.send(connection, GO, &fds)
+            self.gang.as_ref().ok_or(Errno::ECHILD)?.listener.send(connection, GO, &fds)
         });
         match sent {
             Ok(()) => {
@@ -124,7 +124,7 @@ impl Starter {
     /// A shim has disconnected without reporting an end: it was killed, and its kernel with it.
     pub(super) fn on_shim_gone(&mut self, connection: usize) {
         let Some(gang) = &mut self.gang else { return };
-        gang.door.close(connection);
+        gang.listener.close(connection);
         let Some(seat) = gang.seat_of(connection) else { return };
         if gang.seats[seat].is_over {
             return;

@@ -6,7 +6,7 @@
 
 use super::Serve;
 use super::lease::Lease;
-use super::listener::{Door, DoorError, TIMER};
+use super::listener::{ListenError, Listener, TIMER};
 use crate::starter::client::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
 use crate::starter::inherited::PROGRESS;
 use crate::starter::{Control, OutputSocket, Starter};
@@ -37,7 +37,7 @@ enum BeginError {
     )]
     Usage,
     #[error(transparent)]
-    Door(#[from] DoorError),
+    Listener(#[from] ListenError),
     #[error("{0} failed: {1}")]
     Os(&'static str, #[source] io::Error),
 }
@@ -141,7 +141,7 @@ fn progress_place() -> nix::Result<OwnedFd> {
 
 fn make(request: &Request, progress: OwnedFd) -> Result<Starter, BeginError> {
     let dir = std::path::absolute(&request.dir).map_err(|e| BeginError::Os("finding its directory", e))?;
-    let door = Door::open(&dir)?;
+    let listener = Listener::open(&dir)?;
     make_layout(&dir)?;
     // The working directory must not keep a file system from being unmounted.
     let _ = std::env::set_current_dir("/");
@@ -151,9 +151,9 @@ fn make(request: &Request, progress: OwnedFd) -> Result<Starter, BeginError> {
         Starter::new(control, output, progress).map_err(|e| BeginError::Os("the beginning", e))?;
     // Behind that: its thread must be no other's to be signalled.
     let lease = Lease::await_first(request.first_lease).map_err(os("timerfd"))?;
-    door.watch(lease.timer(), TIMER).map_err(os("epoll"))?;
+    listener.watch(lease.timer(), TIMER).map_err(os("epoll"))?;
     starter.binds = request.binds;
-    starter.serve = Some(Box::new(Serve::new(dir, door, lease, starter_inc)));
+    starter.serve = Some(Box::new(Serve::new(dir, listener, lease, starter_inc)));
     Ok(starter)
 }
 

@@ -4,7 +4,7 @@
 
 use super::freezer::Freezer;
 use super::suspension::Suspension;
-use super::watchdog::Watch;
+use super::watchdog::Watchdog;
 use crate::starter::named_enum::named_enum;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use nix::sys::time::{TimeSpec, TimeValLike};
@@ -102,7 +102,7 @@ pub struct Lease {
     ends_ns: u64,
     length: Duration,
     terms: LeaseTerms,
-    watch: Watch,
+    watch: Watchdog,
     suspension: Suspension,
 }
 
@@ -116,7 +116,7 @@ impl Lease {
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
         let ends_ns = boottime_ns().saturating_add(nanoseconds(first));
         let suspension = Suspension::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
-        let (state, watch) = (State::Awaited, Watch::start(suspension.clone())?);
+        let (state, watch) = (State::Awaited, Watchdog::start(suspension.clone())?);
         let lease = Self {
             state,
             timer,

@@ -32,7 +32,7 @@ pub const TIMER: u64 = u64::MAX - 1;
 
 /// Why a directory cannot be served.
 #[derive(Debug, Error)]
-pub enum DoorError {
+pub enum ListenError {
     /// The directory is not private to this user.
     #[error("{dir} cannot be used: it must be a directory of this user, with mode 0700")]
     NotPrivate {
@@ -55,7 +55,7 @@ pub enum DoorError {
 
 /// A connection whose first message has said what it is for.
 #[derive(Debug)]
-pub enum Came {
+pub enum Incoming {
     /// Commands and reports; with the bytes that followed the first message.
     Control(UnixStream, FrameBuffer),
     Output(UnixStream, FrameBuffer, Option<OutputAt>),
@@ -71,7 +71,7 @@ struct Silent {
 }
 
 #[derive(Debug)]
-pub struct Door {
+pub struct Listener {
     epoll: Epoll,
     listener: OwnedFd,
     silent: VecDeque<Silent>,
@@ -82,21 +82,21 @@ pub struct Door {
     spare: Option<File>,
 }
 
-impl Door {
+impl Listener {
     /// Takes the lock of this directory, and listens in it.
-    pub fn open(path: &Path) -> Result<Self, DoorError> {
+    pub fn open(path: &Path) -> Result<Self, ListenError> {
         let name = || path.to_string_lossy().escape_debug().to_string();
-        let os = |what| move |source: io::Error| DoorError::Os { dir: name(), what, source };
-        let errno = |what| move |errno: Errno| DoorError::Os { dir: name(), what, source: errno.into() };
+        let os = |what| move |source: io::Error| ListenError::Os { dir: name(), what, source };
+        let errno = |what| move |errno: Errno| ListenError::Os { dir: name(), what, source: errno.into() };
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_RDONLY;
         let dir = open(path, flags, Mode::empty()).map_err(errno("open"))?;
         let stat = fstat(&dir).map_err(errno("stat"))?;
         if stat.st_uid != geteuid().as_raw() || stat.st_mode & 0o077 != 0 {
-            return Err(DoorError::NotPrivate { dir: name() });
+            return Err(ListenError::NotPrivate { dir: name() });
         }
         let lock = match Lock::take(&dir).map_err(os("lock"))? {
             Ok(lock) => lock,
-            Err(HeldElsewhere) => return Err(DoorError::Taken { dir: name() }),
+            Err(HeldElsewhere) => return Err(ListenError::Taken { dir: name() }),
         };
         let listener = listen_in(&dir).map_err(errno("listen"))?;
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(errno("epoll"))?;
@@ -105,7 +105,7 @@ impl Door {
         Ok(Self { epoll, listener, silent: VecDeque::new(), tokens: 0, dir, lock, spare })
     }
 
-    /// The descriptor that is readable when [`Door::take`] has something.
+    /// The descriptor that is readable when [`Listener::take`] has something.
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
@@ -117,7 +117,7 @@ impl Door {
     }
 
     /// The connections that have sent their first message since the last call.
-    pub fn take(&mut self) -> Vec<Came> {
+    pub fn take(&mut self) -> Vec<Incoming> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let count = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         let mut came = Vec::new();
@@ -161,7 +161,7 @@ impl Door {
         self.silent.push_back(Silent { token, socket, frames: FrameBuffer::default() });
     }
 
-    fn listen_to(&mut self, token: u64) -> Option<Came> {
+    fn listen_to(&mut self, token: u64) -> Option<Incoming> {
         let at = self.silent.iter().position(|silent| silent.token == token)?;
         let silent = &mut self.silent[at];
         let mut bytes = [0; READ_BYTES];
@@ -181,15 +181,15 @@ impl Door {
         let Silent { socket, frames, .. } = self.silent.remove(at)?;
         let _ = self.epoll.delete(&socket);
         match first {
-            Ok(ToStarter::Open(Opening::Control)) => Some(Came::Control(socket, frames)),
-            Ok(ToStarter::Open(Opening::Output { have })) => Some(Came::Output(socket, frames, have)),
-            Ok(ToStarter::Open(Opening::Data)) if !frames.is_partial() => Some(Came::Data(socket)),
+            Ok(ToStarter::Open(Opening::Control)) => Some(Incoming::Control(socket, frames)),
+            Ok(ToStarter::Open(Opening::Output { have })) => Some(Incoming::Output(socket, frames, have)),
+            Ok(ToStarter::Open(Opening::Data)) if !frames.is_partial() => Some(Incoming::Data(socket)),
             Ok(_) => refuse(&socket, "the first message must say what the connection is for"),
             Err(e) => refuse(&socket, &format!("the first message {e}")),
         }
     }
 
-    /// Makes the door's descriptor readable when this one is.
+    /// Makes the listener's descriptor readable when this one is.
     pub fn watch(&self, other: impl AsFd, token: u64) -> nix::Result<()> {
         self.epoll.add(other, EpollEvent::new(EpollFlags::EPOLLIN, token))
     }
@@ -202,7 +202,7 @@ impl Door {
     }
 }
 
-fn refuse(socket: &UnixStream, text: &str) -> Option<Came> {
+fn refuse(socket: &UnixStream, text: &str) -> Option<Incoming> {
     let mut bytes = Vec::new();
     FromStarter::Refused { text: text.to_owned() }.encode(&mut bytes);
     let _ = send(socket.as_raw_fd(), &bytes, MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);

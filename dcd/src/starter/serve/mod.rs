@@ -19,7 +19,7 @@ use dc_host::sweep::strike_descendants;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_spool::progress::Slots;
 use lease::Lease;
-use listener::{Came, Door};
+use listener::{Incoming, Listener};
 use nix::fcntl::OFlag;
 use nix::libc::SIGKILL;
 use nix::unistd::dup3;
@@ -30,7 +30,7 @@ use std::path::PathBuf;
 #[derive(Debug)]
 pub(super) struct Serve {
     pub(super) dir: PathBuf,
-    door: Door,
+    listener: Listener,
     lease: Lease,
     pub(super) starter_inc: u64,
     /// The starter is to exit.
@@ -43,10 +43,10 @@ pub(super) struct Serve {
 }
 
 impl Serve {
-    fn new(dir: PathBuf, door: Door, lease: Lease, starter_inc: u64) -> Self {
+    fn new(dir: PathBuf, listener: Listener, lease: Lease, starter_inc: u64) -> Self {
         Self {
             dir,
-            door,
+            listener,
             lease,
             starter_inc,
             is_ended: false,
@@ -58,16 +58,16 @@ impl Serve {
 
     /// The descriptor that is readable when there are new connections, or the lease has run out.
     pub(super) fn bell(&self) -> &nix::sys::epoll::Epoll {
-        self.door.epoll()
+        self.listener.epoll()
     }
 
     /// Records the control group for those who find a dead starter.
     pub(super) fn note_group(&self, dir: &[u8]) {
-        self.door.note(dir);
+        self.listener.note(dir);
     }
 
     pub(super) fn close(self) {
-        self.door.close();
+        self.listener.close();
     }
 }
 
@@ -80,19 +80,19 @@ impl Starter {
     /// Handles new connections and the lease's timer.
     pub(super) fn on_serve_ready(&mut self) {
         let Some(serve) = &mut self.serve else { return };
-        let (came, dir) = (serve.door.take(), serve.dir.clone());
+        let (came, dir) = (serve.listener.take(), serve.dir.clone());
         if serve.lease.has_run_out() {
             let keeps_ranks = serve.lease.terms().keeps_ranks();
             self.on_lease(if keeps_ranks { lease::Event::Expired } else { lease::Event::RanOut });
         }
         for came in came {
             match came {
-                Came::Control(socket, frames) => {
+                Incoming::Control(socket, frames) => {
                     self.link.came = Some((socket, frames));
                     self.on_link(link::Event::Opened);
                 }
-                Came::Output(socket, frames, have) => self.output.join(socket, frames, have),
-                Came::Data(socket) => transfer::serve(socket, &dir),
+                Incoming::Output(socket, frames, have) => self.output.join(socket, frames, have),
+                Incoming::Data(socket) => transfer::serve(socket, &dir),
             }
         }
     }

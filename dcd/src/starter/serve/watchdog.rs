@@ -31,11 +31,11 @@ struct Shared {
 
 /// The loop's handle of the thread.
 #[derive(Debug)]
-pub struct Watch {
+pub struct Watchdog {
     shared: Arc<Shared>,
 }
 
-impl Watch {
+impl Watchdog {
     /// Starts the thread, without a deadline.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
-use super::location::{KEPT, Own, Taker};
+use super::location::{KEPT, Location, PieceSink};
 use dc_data::clock;
 use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
@@ -14,7 +14,7 @@ const PIECE_NS: u64 = 60_000_000_000;
 /// Lists the newest checkpoints of several places. An unreachable place counts as empty.
 pub(crate) fn list(
     line: &mut Line<'_>,
-    places: &mut [Own<'_>],
+    places: &mut [Location<'_>],
     below: &[(SubtaskId, Attempt)],
 ) -> Result<(), LineError> {
     let mut found: BTreeMap<SubtaskId, BTreeSet<Restart>> = BTreeMap::new();
@@ -34,7 +34,7 @@ pub(crate) fn list(
 /// Sends a checkpoint from the first place that has it.
 pub(crate) fn send(
     line: &mut Line<'_>,
-    places: &mut [Own<'_>],
+    places: &mut [Location<'_>],
     subtask: SubtaskId,
     restart: Restart,
 ) -> Result<(), LineError> {
@@ -55,7 +55,7 @@ pub(crate) fn send(
     line.say(&ToData::Length(None))
 }
 
-pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: Taker<'_>) -> Result<(), LineError> {
+pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: PieceSink<'_>) -> Result<(), LineError> {
     let (mut at, end) = (0, file.len_bytes());
     while at < end {
         let left = usize::try_from(end - at).unwrap_or(usize::MAX);

@@ -2,7 +2,7 @@
 //! user's job. All support the same operations, and checkpoints can be copied between any two.
 
 use super::answers::pieces;
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use dc_data::client::NodeAt;
 use dc_data::clock;
 use dc_data::dial::dial;
@@ -26,14 +26,14 @@ const PIECE_NS: u64 = 5_000_000_000;
 const DONE_NS: u64 = 60_000_000_000;
 
 /// Receives the pieces of a file.
-pub(crate) type Taker<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), LineError>;
+pub(crate) type PieceSink<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), LineError>;
 /// Sends all pieces of a file.
-pub(crate) type Giver<'a> = &'a mut dyn FnMut(Taker<'_>) -> Result<(), LineError>;
+pub(crate) type PieceSource<'a> = &'a mut dyn FnMut(PieceSink<'_>) -> Result<(), LineError>;
 
-pub(crate) enum Own<'a> {
-    Here(Checkpoints),
+pub(crate) enum Location<'a> {
+    Local(Checkpoints),
     /// The checkpoints of this job on the peer.
-    There(JobUuid, Line<'a>),
+    Remote(JobUuid, Line<'a>),
 }
 
 fn refused(error: impl ToString) -> LineError {
@@ -42,57 +42,57 @@ fn refused(error: impl ToString) -> LineError {
 
 /// Copies a checkpoint; `false` if `from` does not have it.
 pub(crate) fn copy(
-    from: &mut Own<'_>,
-    to: &mut Own<'_>,
+    from: &mut Location<'_>,
+    to: &mut Location<'_>,
     subtask: SubtaskId,
     restart: Restart,
 ) -> Result<bool, LineError> {
     from.read(subtask, restart, |bytes, give| to.write(subtask, restart, bytes, give))
 }
 
-impl<'a> Own<'a> {
+impl<'a> Location<'a> {
     /// A job's own checkpoints on this node; `conn` holds the connection if one is needed.
-    pub fn of(site: &Site, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
-        if !site.is_others() {
-            return Own::here(site.dir(), site.job());
+    pub fn of(job_dir: &JobDir, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
+        if !job_dir.is_other_users() {
+            return Location::here(job_dir.dir(), job_dir.job());
         }
-        let line = Line::dialled(conn.insert(super::dial(site)?), UP_NS)?;
-        Ok(Self::There(site.job(), line))
+        let line = Line::dialled(conn.insert(super::dial(job_dir)?), UP_NS)?;
+        Ok(Self::Remote(job_dir.job(), line))
     }
 
     /// A job's checkpoints on another node; `at` is `None` if the node is unknown.
     pub fn of_node(at: Option<NodeAt>, job: JobUuid, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
         let at = at.ok_or_else(|| refused("its address or key is not known"))?;
         let conn = conn.insert(dial(&at).map_err(refused)?);
-        Ok(Self::There(job, Line::dialled(conn, UP_NS)?))
+        Ok(Self::Remote(job, Line::dialled(conn, UP_NS)?))
     }
 
     /// Switches to another job on the same connection.
     pub fn turn_to(&mut self, job: JobUuid) {
-        if let Self::There(of, _) = self {
+        if let Self::Remote(of, _) = self {
             *of = job;
         }
     }
 
     pub fn maybe_say_alive(&mut self) -> Result<(), LineError> {
         match self {
-            Self::Here(_) => Ok(()),
-            Self::There(_, line) => line.maybe_say_alive(clock::boottime_ns()),
+            Self::Local(_) => Ok(()),
+            Self::Remote(_, line) => line.maybe_say_alive(clock::boottime_ns()),
         }
     }
 
     /// Closes the connection cleanly, if there is one.
     pub fn close(self) {
-        if let Self::There(_, line) = self {
+        if let Self::Remote(_, line) = self {
             line.close();
         }
     }
 }
 
-impl Own<'_> {
+impl Location<'_> {
     /// The checkpoints in a job's directory.
     pub fn here(dir: &Path, job: JobUuid) -> Result<Self, LineError> {
-        Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Here).map_err(refused)
+        Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
     /// The newest valid checkpoints of each subtask from attempts before the given one; at most [`KEPT`] for
@@ -104,14 +104,14 @@ impl Own<'_> {
     ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
         let mut found = Vec::new();
         match self {
-            Self::Here(own) => {
+            Self::Local(own) => {
                 for (subtask, attempt) in below {
                     let newest = own.newest(*subtask, *attempt, KEPT).unwrap_or_default();
                     found.extend(newest.into_iter().map(|restart| (*subtask, restart)));
                     alive()?;
                 }
             }
-            Self::There(job, line) => {
+            Self::Remote(job, line) => {
                 for below in below.chunks(COPIES_MAX / KEPT) {
                     line.say(&FromData::ListCopies { job: *job, below: below.to_vec() })?;
                     match line.hear(LIST_NS)? {
@@ -131,14 +131,14 @@ impl Own<'_> {
         &mut self,
         subtask: SubtaskId,
         restart: Restart,
-        to: impl FnOnce(u64, Giver<'_>) -> Result<(), LineError>,
+        to: impl FnOnce(u64, PieceSource<'_>) -> Result<(), LineError>,
     ) -> Result<bool, LineError> {
         match self {
-            Self::Here(own) => {
+            Self::Local(own) => {
                 let Ok(file) = own.raw(subtask, restart) else { return Ok(false) };
                 to(file.len_bytes(), &mut |take| pieces(&file, take))?;
             }
-            Self::There(job, line) => {
+            Self::Remote(job, line) => {
                 line.say(&FromData::GetCopy { job: *job, subtask, restart })?;
                 let bytes = match line.hear(LIST_NS)? {
                     ToData::Length(Some(bytes)) => bytes,
@@ -159,15 +159,15 @@ impl Own<'_> {
         subtask: SubtaskId,
         restart: Restart,
         bytes: u64,
-        give: Giver<'_>,
+        give: PieceSource<'_>,
     ) -> Result<(), LineError> {
         match self {
-            Self::Here(own) => {
+            Self::Local(own) => {
                 let mut incoming = own.take(subtask, restart, bytes).map_err(refused)?;
                 give(&mut |piece| incoming.append(&piece).map_err(refused))?;
                 incoming.finish().map_err(refused)
             }
-            Self::There(job, line) => {
+            Self::Remote(job, line) => {
                 line.say(&FromData::PutCopy { job: *job, subtask, restart, bytes })?;
                 match line.hear(DONE_NS)? {
                     ToData::Length(None) => return Ok(()),

@@ -9,7 +9,7 @@ pub(crate) mod changes;
 pub(crate) mod job_files;
 pub(crate) mod location;
 
-use crate::starter::client::Site;
+use crate::starter::client::JobDir;
 use changes::Changes;
 use dc_data::line::{Line, LineError};
 use dc_data::{DIALLED, DIALLERS, clock, settings};
@@ -22,7 +22,7 @@ use dc_model::wire::{Opening, ToStarter};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::files::{Dir, FileError, ReadFile};
 use job_files::{JOB_FILE_MODE, job_files};
-use location::Own;
+use location::Location;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use std::convert::Infallible;
@@ -51,8 +51,8 @@ fn over(socket: UnixStream, from: dc_link::Parties, kinds: [&[Kind]; 2]) -> Resu
 }
 
 /// Connects to the starter of another user's job.
-pub(crate) fn dial(site: &Site) -> Result<Conn, LineError> {
-    let mut socket = UnixStream::from(site.connect().map_err(away)?);
+pub(crate) fn dial(job_dir: &JobDir) -> Result<Conn, LineError> {
+    let mut socket = UnixStream::from(job_dir.connect().map_err(away)?);
     let mut first = Vec::new();
     ToStarter::Open(Opening::Data).encode(&mut first);
     socket.write_all(&first).map_err(away)?;
@@ -90,12 +90,12 @@ fn try_serve(socket: UnixStream, dir: &Path) -> Result<(), LineError> {
 
 fn answer(line: &mut Line<'_>, dir: &Path, message: FromData) -> Result<(), LineError> {
     match message {
-        FromData::ListCopies { job, below } => answers::list(line, &mut [Own::here(dir, job)?], &below),
+        FromData::ListCopies { job, below } => answers::list(line, &mut [Location::here(dir, job)?], &below),
         FromData::GetCopy { job, subtask, restart } => {
-            answers::send(line, &mut [Own::here(dir, job)?], subtask, restart)
+            answers::send(line, &mut [Location::here(dir, job)?], subtask, restart)
         }
         FromData::PutCopy { job, subtask, restart, bytes } => {
-            let Own::Here(own) = Own::here(dir, job)? else { return Ok(()) };
+            let Location::Local(own) = Location::here(dir, job)? else { return Ok(()) };
             match own.take(subtask, restart, bytes) {
                 Ok(incoming) => answers::take(line, incoming, bytes),
                 Err(error) => line.say(&ToData::No(error.to_string())),
@@ -124,10 +124,10 @@ fn take_file(line: &mut Line<'_>, dir: &Path, name: &str, bytes: u64) -> Result<
 /// # Errors
 /// When a file is missing or the starter refuses it.
 pub(crate) fn put_files<'a>(
-    site: &Site,
+    job_dir: &JobDir,
     files: impl Iterator<Item = (&'a str, Option<ReadFile>)>,
 ) -> Result<(), LineError> {
-    let mut conn = dial(site)?;
+    let mut conn = dial(job_dir)?;
     let mut line = Line::dialled(&mut conn, UP_NS)?;
     for (name, file) in files {
         // The file was evicted from the store in the meantime.
@@ -157,7 +157,7 @@ fn tell_changes(line: &mut Line<'_>, dir: &Path, job: JobUuid) -> Result<(), Lin
         let below: Vec<(SubtaskId, Attempt)> =
             changes.take().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
         for below in below.chunks(dc_model::cluster::data::COPIES_MAX / 2) {
-            answers::list(line, &mut [Own::here(dir, job)?], below)?;
+            answers::list(line, &mut [Location::here(dir, job)?], below)?;
         }
         line.wait(changes.as_fd(), changes.look_again_ns())?;
     }
@@ -165,20 +165,20 @@ fn tell_changes(line: &mut Line<'_>, dir: &Path, job: JobUuid) -> Result<(), Lin
 
 /// Receives reports of new checkpoints from the starter of another user's job until the connection ends;
 /// returns the reason.
-pub(crate) fn hear_changes(site: &Site, on_news: impl FnMut(SubtaskId, Restart)) -> LineError {
-    match try_hear_changes(site, on_news) {
+pub(crate) fn hear_changes(job_dir: &JobDir, on_news: impl FnMut(SubtaskId, Restart)) -> LineError {
+    match try_hear_changes(job_dir, on_news) {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
 fn try_hear_changes(
-    site: &Site,
+    job_dir: &JobDir,
     mut on_news: impl FnMut(SubtaskId, Restart),
 ) -> Result<Infallible, LineError> {
-    let mut conn = dial(site)?;
+    let mut conn = dial(job_dir)?;
     let mut line = Line::dialled(&mut conn, UP_NS)?;
-    line.say(&FromData::WatchCopies { job: site.job() })?;
+    line.say(&FromData::WatchCopies { job: job_dir.job() })?;
     loop {
         match line.hear(u64::MAX)? {
             ToData::Copies(list) => list.into_iter().for_each(|(subtask, restart)| on_news(subtask, restart)),

@@ -22,7 +22,7 @@ impl Daemon {
         index: usize,
         nodes: u32,
     ) -> Result<(String, Vec<Fingerprint>), String> {
-        let (Some(tls), Place::Tcp(at)) = (&self.doors.tls, &self.config.scheduler.address) else {
+        let (Some(tls), Place::Tcp(at)) = (&self.listeners.tls, &self.config.scheduler.address) else {
             return Err("the scheduler has no address for other hosts".to_owned());
         };
         let peers = tls.peers.peers();
@@ -54,7 +54,7 @@ impl Daemon {
         job: u64,
         keys: Vec<Fingerprint>,
     ) -> Result<(), String> {
-        let Some(tls) = &mut self.doors.tls else { return Ok(()) };
+        let Some(tls) = &mut self.listeners.tls else { return Ok(()) };
         for (node, fingerprint) in (0..).zip(keys) {
             let name = slurm::node_name(&self.providers.sources[index].config.name, job, node);
             let name = Name::parse(&name).map_err(|error| format!("{name} is {error}"))?;
@@ -66,7 +66,7 @@ impl Daemon {
 
     /// A node without a scheduler ends by itself, even if its job could not be cancelled.
     pub(super) fn untrust_retired(&mut self) {
-        let Some(tls) = &mut self.doors.tls else { return };
+        let Some(tls) = &mut self.listeners.tls else { return };
         let peers = tls.peers.peers();
         for peer in
             peers.iter().filter(|peer| peer.role == Role::Node && self.providers.is_over(peer.name.as_str()))

@@ -1,7 +1,7 @@
 //! The end of a job on this node: requested, or detected.
 
-use super::{BURY_AGAIN_NS, Closing, Job, State, Want};
-use crate::daemon::agent::{Burial, Channel};
+use super::{CLEANUP_RETRY_NS, Closing, Job, State, Want};
+use crate::daemon::agent::{Channel, Cleanup};
 use crate::daemon::blocking::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
@@ -32,24 +32,24 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    pub(super) fn bury(&mut self, by_force: bool, wants: &mut Vec<Want>) {
-        self.state = State::Burying;
+    pub(super) fn clean_up(&mut self, by_force: bool, wants: &mut Vec<Want>) {
+        self.state = State::Cleaning;
         self.wants.clear();
         let remove = self.closing.is_some_and(|closing| closing.remove);
-        wants.push(Want::Bury(Burial { site: self.site.clone(), by_force, remove }));
+        wants.push(Want::CleanUp(Cleanup { job_dir: self.job_dir.clone(), by_force, remove }));
     }
 
     /// Cleaning up after the starter has finished: its processes are killed, and the directory is removed if
     /// requested.
-    pub fn on_buried(
+    pub fn on_cleaned_up(
         &mut self,
-        buried: Result<Vec<PathBuf>, String>,
+        cleaned: Result<Vec<PathBuf>, String>,
         did_remove: bool,
         ends: Vec<dc_model::wire::FromStarter>,
         now_ns: u64,
         wants: &mut Vec<Want>,
     ) {
-        match buried {
+        match cleaned {
             Ok(left) => {
                 for path in left {
                     wants.push(Want::Log(format!("did not remove {}: dc did not create it", escaped(&path))));
@@ -58,18 +58,18 @@ impl<C: Channel> Job<C> {
                 self.seen.clear();
                 // The removal was requested in the meantime.
                 if self.closing.is_some_and(|closing| closing.remove) && !did_remove {
-                    return self.bury(false, wants);
+                    return self.clean_up(false, wants);
                 }
                 self.state = State::Gone;
                 match self.closing {
-                    None => wants.push(Want::Left(ends)),
+                    None => wants.push(Want::Leftovers(ends)),
                     Some(Closing { is_silent: true, .. }) => {}
                     Some(_) => wants.push(Want::Tell(FromNode::Closed { job: self.uuid, asked: true })),
                 }
             }
             Err(why) => {
                 wants.push(Want::Log(format!("cannot clean up after the job's starter: {why}")));
-                self.state = State::Unburied { again_ns: now_ns.saturating_add(BURY_AGAIN_NS) };
+                self.state = State::CleanupFailed { again_ns: now_ns.saturating_add(CLEANUP_RETRY_NS) };
             }
         }
     }

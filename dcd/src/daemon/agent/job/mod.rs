@@ -6,8 +6,8 @@ mod progress;
 mod reconnect;
 mod serve;
 
-use super::{Burial, Channel};
-use crate::starter::client::Site;
+use super::{Channel, Cleanup};
+use crate::starter::client::JobDir;
 use dc_model::cluster::node::FromNode;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
@@ -19,7 +19,7 @@ const AGAIN_NS: u64 = 20_000_000;
 /// A starter that does not answer for this long is killed with all its ranks, in ns.
 const MUTE_NS: u64 = 20_000_000_000;
 /// Delay before retrying a failed cleanup, in ns.
-const BURY_AGAIN_NS: u64 = 1_000_000_000;
+const CLEANUP_RETRY_NS: u64 = 1_000_000_000;
 /// Limit of the send queue to a starter, in bytes: above what a working starter leaves unread.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Limit of orders queued for a starter that is not connected yet; further ones are dropped.
@@ -30,11 +30,11 @@ const ORDERS_MAX: usize = 1 << 16;
 pub enum Want {
     Tell(FromNode),
     /// The starter has died unasked, and has saved these ends.
-    Left(Vec<FromStarter>),
-    /// Clean up after the starter outside the loop; then call [`Job::on_buried`].
-    Bury(Burial),
+    Leftovers(Vec<FromStarter>),
+    /// Clean up after the starter outside the loop; then call [`Job::on_cleaned_up`].
+    CleanUp(Cleanup),
     /// Connect to the starter; then call [`Job::on_reached`].
-    Reach(Site),
+    Nodes(JobDir),
     /// A rank wants input: tell the attached command.
     Input(FromStarter),
     /// A line for the log.
@@ -56,9 +56,9 @@ enum State<C> {
     /// The starter's state is known, and it has the job.
     Serving { control: C },
     /// The starter has ended: a worker thread kills what it left.
-    Burying,
+    Cleaning,
     /// The cleanup failed and will be retried.
-    Unburied { again_ns: u64 },
+    CleanupFailed { again_ns: u64 },
     /// Nothing of the job is left on this node.
     Gone,
 }
@@ -89,7 +89,7 @@ struct Closing {
 #[derive(Debug)]
 pub struct Job<C> {
     uuid: JobUuid,
-    site: Site,
+    job_dir: JobDir,
     /// A worker thread is connecting to the starter.
     is_dialling: bool,
     /// Orders may have been lost: ask for [`Want::Renew`] once the starter is connected.
@@ -121,9 +121,9 @@ pub struct Job<C> {
 impl<C: Channel> Job<C> {
     /// A new job: a worker thread creates its directory and starter. The starter then gets `hello`.
     #[must_use]
-    pub fn opening(site: Site, number: u64, hello: Box<Hello>, terms: LeaseTerms) -> Self {
+    pub fn opening(job_dir: JobDir, number: u64, hello: Box<Hello>, terms: LeaseTerms) -> Self {
         let pending = Pending { hello: Some(hello), orders: Vec::new() };
-        let mut job = Self::new(site, number, State::Opening(pending));
+        let mut job = Self::new(job_dir, number, State::Opening(pending));
         // dcsched has just ordered the job and knows that nothing runs yet.
         job.is_untold = false;
         job.terms = Some(terms);
@@ -132,25 +132,25 @@ impl<C: Channel> Job<C> {
 
     /// A job whose starter was found running.
     #[must_use]
-    pub fn found(site: Site, number: u64, had_reader: bool, now_ns: u64) -> Self {
+    pub fn found(job_dir: JobDir, number: u64, had_reader: bool, now_ns: u64) -> Self {
         let state = State::Reaching { pending: Pending::default(), again_ns: now_ns, since_ns: now_ns };
-        Self { had_reader, ..Self::new(site, number, state) }
+        Self { had_reader, ..Self::new(job_dir, number, state) }
     }
 
     /// A job without a starter, only to be cleaned up.
     #[must_use]
-    pub fn dead(site: Site, remove: Option<bool>, wants: &mut Vec<Want>) -> Self {
-        let mut job = Self::new(site, 0, State::Gone);
+    pub fn dead(job_dir: JobDir, remove: Option<bool>, wants: &mut Vec<Want>) -> Self {
+        let mut job = Self::new(job_dir, 0, State::Gone);
         job.closing =
             remove.map(|remove| Closing { remove, idle_since_ns: None, is_forced: true, is_silent: false });
-        job.bury(false, wants);
+        job.clean_up(false, wants);
         job
     }
 
-    fn new(site: Site, number: u64, state: State<C>) -> Self {
+    fn new(job_dir: JobDir, number: u64, state: State<C>) -> Self {
         Self {
-            uuid: site.job(),
-            site,
+            uuid: job_dir.job(),
+            job_dir,
             is_dialling: false,
             renews: false,
             number,
@@ -192,8 +192,8 @@ impl<C: Channel> Job<C> {
         self.is_untold && !matches!(self.state, State::Gone)
     }
 
-    pub fn site(&self) -> &Site {
-        &self.site
+    pub fn job_dir(&self) -> &JobDir {
+        &self.job_dir
     }
 
     pub fn control_mut(&mut self) -> Option<&mut C> {
@@ -229,13 +229,13 @@ impl<C: Channel> Job<C> {
     pub fn deadline_ns(&self, close_wait_ns: u64) -> Option<u64> {
         match &self.state {
             State::Reaching { .. } if self.is_dialling => None,
-            State::Reaching { again_ns, .. } | State::Unburied { again_ns } => Some(*again_ns),
+            State::Reaching { again_ns, .. } | State::CleanupFailed { again_ns } => Some(*again_ns),
             State::Asking { since_ns, .. } => Some(since_ns.saturating_add(MUTE_NS)),
             State::Serving { .. } => {
                 let closing = self.closing.filter(|closing| !closing.is_forced)?;
                 closing.idle_since_ns.map(|since| since.saturating_add(self.close_wait_ns(close_wait_ns)))
             }
-            State::Opening(_) | State::Burying | State::Gone => None,
+            State::Opening(_) | State::Cleaning | State::Gone => None,
         }
     }
 
@@ -244,13 +244,13 @@ impl<C: Channel> Job<C> {
         match &mut self.state {
             State::Reaching { again_ns, .. } if *again_ns <= now_ns && !self.is_dialling => {
                 self.is_dialling = true;
-                wants.push(Want::Reach(self.site.clone()));
+                wants.push(Want::Nodes(self.job_dir.clone()));
             }
             State::Asking { since_ns, .. } if since_ns.saturating_add(MUTE_NS) <= now_ns => {
                 wants.push(Want::Log("its starter does not answer: killing it and its ranks".to_owned()));
-                self.bury(true, wants);
+                self.clean_up(true, wants);
             }
-            State::Unburied { again_ns } if *again_ns <= now_ns => self.bury(true, wants),
+            State::CleanupFailed { again_ns } if *again_ns <= now_ns => self.clean_up(true, wants),
             State::Serving { control } => {
                 let Some(closing) = self.closing.as_mut().filter(|closing| !closing.is_forced) else {
                     return;

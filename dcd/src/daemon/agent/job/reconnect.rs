@@ -2,7 +2,7 @@
 
 use super::{AGAIN_NS, Job, MUTE_NS, Pending, State, Want};
 use crate::daemon::agent::{Channel, Refusal};
-use crate::starter::client::{ConnectError, Lost, Site};
+use crate::starter::client::{ConnectError, JobDir, Lost};
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 
@@ -16,7 +16,7 @@ impl<C: Channel> Job<C> {
                 let pending = std::mem::take(pending);
                 self.state = State::Reaching { pending, again_ns: now_ns, since_ns: now_ns };
             }
-            Err(_) if self.closing.is_some() => self.bury(false, wants),
+            Err(_) if self.closing.is_some() => self.clean_up(false, wants),
             Err(Refusal { why, of_user }) => {
                 self.state = State::Gone;
                 wants.push(Want::Log(format!("cannot set up the job: {why}")));
@@ -48,11 +48,11 @@ impl<C: Channel> Job<C> {
             }
             Err(error @ ConnectError::NotYet { .. }) => {
                 wants.push(Want::Log(format!("{error}: killing the starter and its ranks")));
-                self.bury(true, wants);
+                self.clean_up(true, wants);
             }
             Err(error) => {
                 wants.push(Want::Log(format!("{error}")));
-                self.bury(false, wants);
+                self.clean_up(false, wants);
             }
         }
     }
@@ -92,16 +92,16 @@ impl<C: Channel> Job<C> {
     pub(super) fn on_lost(
         &mut self,
         lost: &Lost,
-        is_alive: impl FnOnce(&Site) -> bool,
+        is_alive: impl FnOnce(&JobDir) -> bool,
         now_ns: u64,
         wants: &mut Vec<Want>,
     ) {
         if matches!((&self.state, lost), (State::Asking { .. }, Lost::Refused(_))) {
             // It is of another release and will never accept this dcd.
             wants.push(Want::Log(format!("{lost}: killing the starter and its ranks")));
-            return self.bury(true, wants);
+            return self.clean_up(true, wants);
         }
-        if self.site.is_others() && self.closing.is_none() {
+        if self.job_dir.is_other_users() && self.closing.is_none() {
             // Whether it is alive is found out outside the loop, by reconnecting.
             wants.push(Want::Log(format!("{lost}")));
             let (pending, since_ns) = match std::mem::replace(&mut self.state, State::Gone) {
@@ -114,7 +114,7 @@ impl<C: Channel> Job<C> {
             self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns };
             return;
         }
-        let is_alive = !self.site.is_others() && is_alive(&self.site);
+        let is_alive = !self.job_dir.is_other_users() && is_alive(&self.job_dir);
         if self.closing.is_none() || is_alive {
             wants.push(Want::Log(format!("{lost}")));
         }
@@ -128,7 +128,7 @@ impl<C: Channel> Job<C> {
                 self.state = State::Reaching { pending, again_ns: now_ns + AGAIN_NS, since_ns: now_ns };
                 self.renews = true;
             }
-            _ => self.bury(false, wants),
+            _ => self.clean_up(false, wants),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Closing, Job, ORDERS_MAX, State, WAITING_BYTES_MAX, Want};
 use crate::daemon::agent::{Channel, orders};
-use crate::starter::client::{Event, Site};
+use crate::starter::client::{Event, JobDir};
 use dc_model::cluster::node::{FromNode, Held};
 use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};
@@ -30,7 +30,7 @@ impl<C: Channel> Job<C> {
                     }
                 }
                 State::Serving { control } => control.send(&order),
-                State::Burying | State::Unburied { .. } | State::Gone => {}
+                State::Cleaning | State::CleanupFailed { .. } | State::Gone => {}
             }
         }
         if let State::Serving { control } = &self.state
@@ -38,7 +38,7 @@ impl<C: Channel> Job<C> {
         {
             wants
                 .push(Want::Log("its starter does not accept messages: killing it and its ranks".to_owned()));
-            self.bury(true, wants);
+            self.clean_up(true, wants);
         }
     }
 
@@ -99,7 +99,12 @@ impl<C: Channel> Job<C> {
     }
 
     /// Handles the messages that have come from the starter.
-    pub fn on_received(&mut self, is_alive: impl FnOnce(&Site) -> bool, now_ns: u64, wants: &mut Vec<Want>) {
+    pub fn on_received(
+        &mut self,
+        is_alive: impl FnOnce(&JobDir) -> bool,
+        now_ns: u64,
+        wants: &mut Vec<Want>,
+    ) {
         while let Some(control) = self.control_mut() {
             match control.next_event() {
                 Ok(Some(Event::State(state))) => self.on_state(&state, now_ns, wants),
@@ -121,7 +126,7 @@ impl<C: Channel> Job<C> {
         (self.state, self.replaced) = (State::Serving { control }, None);
         if state.job.is_some_and(|job| job != self.uuid) {
             wants.push(Want::Log("its starter has another job".to_owned()));
-            return self.bury(true, wants);
+            return self.clean_up(true, wants);
         }
         // Only an answer shows that the starter lives: the socket of a dying one still accepts connections.
         if std::mem::take(&mut self.renews) {
