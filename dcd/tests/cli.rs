@@ -1,6 +1,7 @@
 //! dcd's commands for operators: show the topology, check the host, check the configuration.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
+use dc_kit::text;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,10 +18,6 @@ fn run(home: &Path, args: &[&str]) -> Output {
         .stdin(Stdio::null())
         .output()
         .unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn json(home: &Path, args: &[&str]) -> (Value, Option<i32>) {

@@ -5,6 +5,7 @@
 mod cluster;
 
 use cluster::*;
+use dc_kit::process::lives;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::node::ToNode;
 use dc_model::wire::ToStarter;
@@ -80,7 +81,7 @@ fn lose(node: &mut Node, job: JobUuid) {
     let starter = starter_of(&node.job(job));
     node.kill();
     kill(Pid::from_raw(starter), Signal::SIGKILL).unwrap();
-    until("the starter's end", || !runs(starter));
+    until("the starter's end", || !lives(starter));
 }
 
 struct Three {

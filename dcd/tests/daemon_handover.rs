@@ -5,6 +5,7 @@ mod cluster;
 
 use cluster::*;
 use dc_data::client::{NodeAt, Stream, StreamEvent};
+use dc_kit::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::ToNode;
 use std::process::Command;
@@ -35,8 +36,8 @@ fn only_output_that_no_command_has_seen_keeps_a_starter() {
     let starters = [unread, read].map(|job| starter_of(&node.job(job)));
     talk.send(&ToNode::Close { job: unread, remove: true });
     talk.close(read, true);
-    until("the starter and the note are gone", || !runs(starters[1]) && !note.exists());
-    assert!(runs(starters[0]));
+    until("the starter and the note are gone", || !lives(starters[1]) && !note.exists());
+    assert!(lives(starters[0]));
 }
 
 #[test]

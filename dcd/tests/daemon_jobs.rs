@@ -4,6 +4,7 @@
 mod cluster;
 
 use cluster::*;
+use dc_kit::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
@@ -38,7 +39,7 @@ fn a_job_from_its_opening_to_its_closing() {
     let starter = starter_of(&dir);
     talk.close(job.uuid, true);
     assert!(!dir.exists());
-    until("the starter's end", || !runs(starter));
+    until("the starter's end", || !lives(starter));
     // Closing it again changes nothing.
     talk.close(job.uuid, true);
 }
@@ -170,7 +171,7 @@ impl Drop for Mounted {
 #[test]
 fn a_full_disk_is_told_and_leaves_nothing() {
     if !nix::unistd::geteuid().is_root() {
-        dc_skip::skip!("only root can mount a small file system for it");
+        dc_kit::skip!("only root can mount a small file system for it");
         return;
     }
     let mut sched = Sched::local();
@@ -180,7 +181,7 @@ fn a_full_disk_is_told_and_leaves_nothing() {
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), &jobs, Some("tmpfs"), flags, Some("size=8m,mode=0700"));
     if let Err(errno) = mounted {
-        dc_skip::skip!("nothing can be mounted here: {errno}");
+        dc_kit::skip!("nothing can be mounted here: {errno}");
         return;
     }
     let _mounted = Mounted(jobs.clone());

@@ -4,6 +4,8 @@
 mod cluster;
 
 use cluster::*;
+use dc_kit::process::lives;
+use dc_kit::sample::new_job;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::FromStarter;
@@ -54,7 +56,7 @@ fn a_killed_dcd_loses_nothing() {
     let starter = starter_of(&node.job(job.uuid));
     until("the ends of two ranks", || {
         let children = std::fs::read_to_string(format!("/proc/{starter}/task/{starter}/children")).unwrap();
-        children.split_whitespace().filter(|pid| runs(pid.parse().unwrap())).count() <= 1
+        children.split_whitespace().filter(|pid| lives(pid.parse().unwrap())).count() <= 1
     });
     node.again();
     let (mut talk, register, told) = sched.settle(1);
@@ -87,11 +89,11 @@ fn a_dcd_that_is_asked_to_end_leaves_its_ranks() {
     node.signal(Signal::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
     node.says("ranks keep running");
-    assert!(runs(pid));
+    assert!(lives(pid));
     node.again();
     let (mut talk, _, told) = sched.settle(1);
     assert_eq!(held(&told, job.uuid).unwrap().1.len(), 1);
-    assert!(runs(pid));
+    assert!(lives(pid));
     let (subtask, attempt) = (dc_model::SubtaskId(0), dc_model::Attempt(1));
     talk.order(job.uuid, &[dc_model::wire::ToStarter::Stop { subtask, attempt, signal: 15 }]);
     assert_eq!(talk.ended(job.uuid, 0, 1).2, Outcome::Signalled(15));
@@ -157,14 +159,14 @@ fn ranks_end_with_the_lease_while_dcd_is_dead() {
     let starter = starter_of(&node.job(job.uuid));
     // Heartbeats are answered: the rank lives well beyond one lease.
     talk.idle(Duration::from_millis(2500));
-    assert!(runs(pid));
+    assert!(lives(pid));
     node.kill();
     drop(talk);
     let dead = Instant::now();
-    until("the rank's end", || !runs(pid));
+    until("the rank's end", || !lives(pid));
     assert!(dead.elapsed() < Duration::from_millis(1500 + 1000), "{:?}", dead.elapsed());
     // Killed attempts are run again elsewhere, so the starter has nothing left to report and ends.
-    until("the starter's end", || !runs(starter));
+    until("the starter's end", || !lives(starter));
     node.again();
     let (mut talk, _, told) = sched.settle_with(2, 1500);
     assert_eq!(held(&told, job.uuid), None, "nothing is said to run");
@@ -213,7 +215,7 @@ fn a_killed_starter_takes_its_ranks_with_it_and_is_replaced() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(!runs(pid) && !runs(escaped), "nothing runs when that is told");
+    assert!(!lives(pid) && !lives(escaped), "nothing runs when that is told");
     talk.open(&job);
     talk.order(job.uuid, &[shell(0, 2, "exit 4")]);
     assert_eq!(talk.ended(job.uuid, 0, 2).2, Outcome::Exited(4));
@@ -242,7 +244,7 @@ fn starter_and_dcd_killed_together() {
     node.again();
     let (mut talk, _, told) = sched.settle(1);
     assert_eq!(held(&told, job.uuid), None, "nothing is said to run");
-    assert!(!runs(pid) && !runs(escaped), "and nothing runs when the node is settled");
+    assert!(!lives(pid) && !lives(escaped), "and nothing runs when the node is settled");
     talk.open(&job);
     talk.order(job.uuid, &[shell(0, 2, "exit 4")]);
     let (starter, _, outcome) = talk.ended(job.uuid, 0, 2);

@@ -6,8 +6,9 @@ mod cluster;
 use cluster::*;
 use dc_data::client::NodeAt;
 use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
-use dc_link::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Parties, Party};
-use dc_link::{Rule, Rules, Session, Settings, Socket};
+use dc_kit::sample::new_job;
+use dc_link::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Party};
+use dc_link::{Session, Socket};
 use dc_model::cluster::data::{FROM_DATA, FromData, PIECE_BYTES_MAX, ToData, WantedResult};
 use dc_model::cluster::peer::FROM_PEER;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
@@ -18,7 +19,6 @@ use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PATIENCE: Patience = Patience(Duration::from_secs(20));
@@ -187,15 +187,7 @@ impl Fake {
                         break taken;
                     }
                 };
-                let from = Parties::of(&[Party::Local]);
-                let rules: Vec<Rule> = FROM_DATA
-                    .iter()
-                    .chain(FROM_PEER)
-                    .map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes })
-                    .collect();
-                let rules = Arc::new(Rules::new(&rules).unwrap());
-                let mut settings = Settings::new(dc_model::VERSIONS, rules);
-                settings.outbox_bytes_max = 16 << 20;
+                let settings = dc_kit::link::settings(&[Party::Local], &[FROM_DATA, FROM_PEER]);
                 let mut conn = Conn::new(Socket::Unix(stream), Session::local(who, settings, 1));
                 serve(&mut conn, |wanted| answer(number, wanted));
             }

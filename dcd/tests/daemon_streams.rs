@@ -5,6 +5,8 @@ mod cluster;
 
 use cluster::*;
 use dc_data::client::{NodeAt, Stream, StreamError, StreamEvent};
+use dc_kit::process::lives;
+use dc_kit::sample::new_job;
 use dc_link::{Endpoint, KeyPair, LinkError, PeersFile, Role};
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
@@ -219,16 +221,12 @@ fn who_does_not_take_holds_up_its_own_job_alone() {
             slow.taken(at).unwrap();
         }
     }
-    let rss_kib = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.trim().strip_suffix(" kB").unwrap().trim().parse::<u64>().unwrap()
-    };
+    let rss_kib = || dc_kit::process::resident_kib(node.pid().as_raw()).unwrap();
     // Heartbeats continue for longer than a lease, and so do another job's streams.
     let before = talk.heartbeats;
     talk.idle(Duration::from_millis(2500));
     assert!(talk.heartbeats > before + 5);
-    assert!(runs(pid));
+    assert!(lives(pid));
     let other = printing(&mut talk, tmp.path(), 100);
     let mut stream = Stream::dial(&local(&register.address), other.uuid, None).unwrap();
     assert_eq!(collect(&mut stream, 2)[&(0, false)].lines().count(), 100);

@@ -3,6 +3,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use dc_model::Outcome;
 use dc_model::wire::ToStarter;
 use harness::{Job, proc, shell};
@@ -18,10 +19,6 @@ fn built(job: &Job, source: &str) -> PathBuf {
         std::process::Command::new("cc").arg("-O1").arg("-o").arg(&program).arg(&c).status().unwrap();
     assert!(status.success());
     program
-}
-
-fn entry(job: &Job) -> String {
-    format!("DC_JOB_UUID={}", job.uuid)
 }
 
 /// Starts an orphan in another session, and writes its process id to a file.
@@ -45,7 +42,7 @@ fn a_stopped_process_is_continued_to_take_its_signal() {
     let mut job = Job::shell();
     job.run(0, "trap 'exit 6' TERM; kill -STOP $$; while :; do sleep 0.01; done");
     let pid = job.started(0) as i32;
-    proc::until("the rank to be stopped", || proc::state(pid) == Some('T'));
+    proc::until("the rank to be stopped", || process::state(pid) == Some('T'));
     job.stop(0, 1, 15);
     assert_eq!(job.ended_fully(0), (Outcome::Exited(6), true));
 }
@@ -82,7 +79,7 @@ fn who_ended_by_himself_was_not_stopped() {
     let mut job = Job::shell();
     job.run(0, "exit 9");
     let pid = job.started(0) as i32;
-    proc::until("its end", || !proc::runs(pid));
+    proc::until("its end", || !process::lives(pid));
     job.stop(0, 1, 15);
     assert_eq!(job.ended_fully(0), (Outcome::Exited(9), false));
 }
@@ -92,7 +89,7 @@ fn the_whole_group_goes_with_its_leader() {
     let mut job = Job::shell();
     job.run(0, "sleep 600 & sleep 600 | cat & exit 0");
     assert_eq!(job.ended(0), Outcome::Exited(0));
-    proc::until("no process of the job but its starter", || proc::with_entry(&entry(&job)).len() == 1);
+    proc::until("no process of the job but its starter", || proc::of_job(job.uuid).len() == 1);
     // No process holds the pipes open any more: the streams end at once.
     assert_eq!(job.text(0, false), "");
 }
@@ -107,10 +104,10 @@ fn escapees_live_while_their_rank_does_and_no_longer() {
     // The end of another rank does not kill it.
     job.run(1, "true");
     assert_eq!(job.ended(1), Outcome::Exited(0));
-    assert!(proc::runs(escaped));
+    assert!(process::lives(escaped));
     job.stop(0, 1, 15);
     job.ended(0);
-    proc::until("the escapee's end", || !proc::runs(escaped));
+    proc::until("the escapee's end", || !process::lives(escaped));
 }
 
 #[test]
@@ -121,7 +118,7 @@ fn an_escapee_without_a_tag_goes_too() {
     job.run(0, script);
     assert_eq!(job.ended(0), Outcome::Exited(3));
     let bare = proc::number_in(&job.dir.path().join("bare"));
-    proc::until("the escapee's end", || !proc::runs(bare));
+    proc::until("the escapee's end", || !process::lives(bare));
 }
 
 #[test]
@@ -143,8 +140,8 @@ fn dcruns_end_is_the_end_of_all() {
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
     assert!(begin.elapsed() < Duration::from_secs(5), "about a second, on a loaded machine too");
-    assert!(escaped.iter().all(|pid| !proc::runs(*pid)));
-    assert_eq!(proc::with_entry(&entry(&job)), [0; 0]);
+    assert!(escaped.iter().all(|pid| !process::lives(*pid)));
+    assert_eq!(proc::of_job(job.uuid), [0; 0]);
 }
 
 /// Forks in a loop, each child in a session of its own and each parent ending at once, so that no pid lives
@@ -176,7 +173,7 @@ fn hoppers_lose_when_dcrun_is_gone() {
     assert_eq!(job.said(), "hopping\n");
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
-    assert_eq!(proc::with_entry(&entry(&job)), [0; 0]);
+    assert_eq!(proc::of_job(job.uuid), [0; 0]);
 }
 
 #[test]
@@ -187,7 +184,7 @@ fn hoppers_lose_when_their_rank_ends() {
     assert_eq!(job.said(), "hopping\n");
     job.stop(0, 1, 9);
     assert_eq!(job.ended_fully(0), (Outcome::Signalled(9), true));
-    proc::until("the hoppers' end", || proc::with_entry(&entry(&job)).len() == 1);
+    proc::until("the hoppers' end", || proc::of_job(job.uuid).len() == 1);
     // The starter still works.
     job.run(1, "exit 4");
     assert_eq!(job.ended(1), Outcome::Exited(4));
@@ -220,7 +217,7 @@ fn a_tree_that_grows_while_it_is_felled() {
     assert_eq!(job.said(), "growing\n");
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
-    assert_eq!(proc::with_entry(&entry(&job)), [0; 0]);
+    assert_eq!(proc::of_job(job.uuid), [0; 0]);
 }
 
 #[test]
@@ -246,7 +243,7 @@ fn the_starter_shot_dead_takes_its_ranks_along() {
     }
     let pids: Vec<i32> = (0..4).map(|subtask| job.started(subtask) as i32).collect();
     job.starter.kill().unwrap();
-    proc::until("the ranks' end", || pids.iter().all(|pid| !proc::runs(*pid)));
+    proc::until("the ranks' end", || pids.iter().all(|pid| !process::lives(*pid)));
 }
 
 #[test]
@@ -283,5 +280,5 @@ fn garbage_ends_it_without_harm() {
     let pid = job.started(0) as i32;
     job.starter.control.write_all(&[1, 0, 0, 0, 99]).unwrap();
     job.wait_end();
-    assert!(!proc::runs(pid));
+    assert!(!process::lives(pid));
 }

@@ -7,6 +7,7 @@ mod harness;
 
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
+use dc_kit::process;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use harness::{Job, proc, shell};
@@ -137,7 +138,7 @@ fn one_that_is_killed_on_its_way_to_its_exec_has_ended() {
     let pid = held(&job, first);
     proc::until("the held one to be stopped", || {
         let _ = signal_process(pid, nix::libc::SIGSTOP as u8);
-        proc::state(pid.as_raw()) == Some('T')
+        process::state(pid.as_raw()) == Some('T')
     });
     release(&job);
     assert_eq!(job.ended(0), Outcome::Exited(0));

@@ -1,6 +1,8 @@
 //! dcd's commands for keys and membership: keygen, and join against a fake scheduler.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
+use dc_kit::text;
+use dc_kit::wait::DEADLINE;
 use dc_link::{
     Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, Name, PeersFile, Role, Rules,
     Settings, TokensFile, UnixSeconds, found,
@@ -12,9 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
-
-const DEADLINE: Duration = Duration::from_secs(60);
+use std::time::Instant;
 
 /// A fake scheduler that only handles joining.
 struct Scheduler {
@@ -128,10 +128,6 @@ fn dcd(home: &Path, args: &[&str]) -> Command {
 
 fn run(home: &Path, args: &[&str]) -> Output {
     dcd(home, args).output().unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[test]

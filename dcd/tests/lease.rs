@@ -5,6 +5,8 @@ mod harness;
 
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
+use dc_kit::process;
+use dc_kit::wait::holds_within;
 use dc_model::wire::{FromStarter, KnownPhase, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dcd::starter::client::{self, Life, Lost};
@@ -35,15 +37,15 @@ fn stubborn(job: &mut Served) -> Vec<i32> {
     let mut pids: Vec<i32> = (0..4).map(|n| job.started(n)).collect();
     pids.push(proc::number_in(&job.path("escaped")));
     pids.push(proc::number_in(&job.path("deep")));
-    proc::until("one to be stopped", || proc::state(pids[3]) == Some('T'));
+    proc::until("one to be stopped", || process::state(pids[3]) == Some('T'));
     pids
 }
 
 fn all_dead_within(job: &Served, pids: &[i32], limit: Duration) {
-    proc::within(limit, "all of them to be dead", || !pids.iter().any(|pid| proc::runs(*pid)));
+    holds_within(limit, "all of them to be dead", || !pids.iter().any(|pid| process::lives(*pid)));
     let starter = Pid::from_raw(job.pid);
-    proc::within(limit, "nothing below the starter", || {
-        !children::of(starter).unwrap().iter().any(|pid| proc::runs(pid.as_raw()))
+    holds_within(limit, "nothing below the starter", || {
+        !children::of(starter).unwrap().iter().any(|pid| process::lives(pid.as_raw()))
     });
 }
 
@@ -98,7 +100,7 @@ fn one_that_nobody_needs_ends_with_its_lease() {
     job.greet();
     job.leave();
     job.wait_gone();
-    assert!(!proc::runs(pid));
+    assert!(!process::lives(pid));
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn without_a_first_one_it_ends_too() {
     let pid = job.started(0);
     let (_, outcome, stopped) = job.ended(0, 1);
     assert_eq!((outcome, stopped), (Outcome::Signalled(9), true));
-    assert!(!proc::runs(pid));
+    assert!(!process::lives(pid));
     // Nobody acknowledges: the starter gives up its reports after ten leases, and removes its files.
     assert_eq!(lost(&mut job), Lost::Ended);
     job.wait_gone();
@@ -173,14 +175,14 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
     let pids = stubborn(&mut job);
     let loop_thread = Pid::from_raw(job.pid);
     if let Err(errno) = ptrace::seize(loop_thread, ptrace::Options::empty()) {
-        dc_skip::skip!("no process can be traced here: {errno}");
+        dc_kit::skip!("no process can be traced here: {errno}");
         return;
     }
     job.lease(LEASE);
     job.greet();
     ptrace::interrupt(loop_thread).unwrap();
     waitpid(loop_thread, Some(WaitPidFlag::__WALL)).unwrap();
-    proc::within(LEASE + SMALL, "all of them to be dead", || !pids.iter().any(|pid| proc::runs(*pid)));
+    holds_within(LEASE + SMALL, "all of them to be dead", || !pids.iter().any(|pid| process::lives(*pid)));
     assert_eq!(client::life(&job.dir).unwrap(), Life::Alive);
     ptrace::detach(loop_thread, None).unwrap();
     // The event loop continues, and reports the ends of the killed ranks.
@@ -221,7 +223,7 @@ fn a_first_one_that_is_over_already_is_none() {
     let pid = job.started(0);
     job.send(&ToStarter::Lease { until_boottime_ns: 1 });
     assert_eq!(job.ended(0, 1).1, Outcome::Signalled(9));
-    assert!(!proc::runs(pid));
+    assert!(!process::lives(pid));
 }
 
 /// An end reported together with the lease's end is the starter's own knowledge, not a guess of the reader.
@@ -230,7 +232,7 @@ fn who_ended_by_itself_before_was_not_killed_by_the_lease() {
     let mut job = Served::start();
     job.run(0, "exit 6");
     let pid = job.started(0);
-    proc::until("its end", || !proc::runs(pid));
+    proc::until("its end", || !process::lives(pid));
     job.lease(Duration::from_millis(1));
     let told = job.wait_for(|event| match event {
         client::Event::Report { report: FromStarter::Ended { outcome, stopped, .. }, .. } => {

@@ -3,6 +3,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use dc_model::wire::{FromStarter, Sink, StreamPlan};
 use dc_model::{LaunchStage, Outcome};
 use harness::{Job, proc};
@@ -40,7 +41,7 @@ fn what_works_is_waited_for_and_its_output_counts() {
     let mut job = Job::shell();
     job.run(0, &format!("{WORK} echo begun"));
     let pid = job.started(0) as i32;
-    proc::until("the end of the script", || !proc::runs(pid));
+    proc::until("the end of the script", || !process::lives(pid));
     assert_eq!(job.said(), "begun\n");
     // Other ranks are served meanwhile.
     job.run(1, "exit 4");
@@ -58,7 +59,7 @@ fn a_result_has_the_end_that_is_written_behind_the_script() {
     });
     job.run(0, &format!("{WORK} echo begun"));
     let pid = job.started(0) as i32;
-    proc::until("the end of the script", || !proc::runs(pid));
+    proc::until("the end of the script", || !process::lives(pid));
     std::fs::write(job.dir.path().join("go"), "").unwrap();
     assert_eq!(result_len(&mut job, 0), (Outcome::Exited(0), Some("begun\nend\n".len() as u64)));
 }
@@ -93,7 +94,7 @@ fn what_still_works_after_the_grace_is_killed_named_and_a_failure() {
     let told = notice(&mut job);
     assert!(told.starts_with("subtask 0 (rank 0) left 1 process behind"), "{told}");
     assert!(told.contains(&format!("sh (pid {left})")) && told.contains("failed"), "{told}");
-    proc::until("its end", || !proc::runs(left));
+    proc::until("its end", || !process::lives(left));
 }
 
 #[test]
@@ -104,7 +105,7 @@ fn what_is_idle_is_killed_soon_and_named() {
     let left = proc::number_in(&job.dir.path().join("left"));
     let told = notice(&mut job);
     assert!(told.contains(&format!("sleep (pid {left})")) && told.contains("`wait`"), "{told}");
-    proc::until("its end", || !proc::runs(left));
+    proc::until("its end", || !process::lives(left));
 }
 
 #[test]
@@ -132,7 +133,7 @@ fn the_grace_is_the_whole_groups() {
     let pid = job.started(0) as i32;
     assert_eq!(job.said(), "ready\n");
     job.stop(0, 1, 15);
-    proc::until("the shell's end", || !proc::runs(pid));
+    proc::until("the shell's end", || !process::lives(pid));
     std::fs::write(job.dir.path().join("save"), "\n").unwrap();
     assert_eq!(job.ended_fully(0), (Outcome::Signalled(15), true));
     assert_eq!(std::fs::read_to_string(job.dir.path().join("state")).unwrap(), "saved\n");
@@ -148,7 +149,7 @@ fn background_processes_that_ignore_an_interrupt_are_terminated() {
     let left = proc::number_in(&job.dir.path().join("left"));
     job.stop(0, 1, 2);
     assert_eq!(job.ended_fully(0), (Outcome::Signalled(2), true));
-    proc::until("its end", || !proc::runs(left));
+    proc::until("its end", || !process::lives(left));
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn who_is_left_after_a_stop_is_killed_when_the_grace_is_over() {
     job.run(1, "(trap 'echo stopped; exit' TERM; echo ready; while :; do :; done) & exit 0");
     assert_eq!(job.said(), "ready\n");
     let leader = job.started(1) as i32;
-    proc::until("the scripts' ends", || !proc::runs(leader) && !proc::runs(pid));
+    proc::until("the scripts' ends", || !process::lives(leader) && !process::lives(pid));
     job.stop(1, 1, 15);
     assert_eq!(job.said(), "stopped\n");
     assert_eq!(job.ended_fully(1), (Outcome::Exited(0), true));

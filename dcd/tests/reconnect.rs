@@ -3,6 +3,8 @@
 
 mod harness;
 
+use dc_kit::process;
+use dc_kit::random::Random;
 use dc_model::wire::{FromStarter, KnownPhase, Output, OutputAt, Sink, ToStarter};
 use dc_model::{JobUuid, Outcome};
 use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
@@ -16,24 +18,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-struct Random(u64);
-
-impl Random {
-    fn new() -> Self {
-        let seed = std::env::var("DC_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| {
-            std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64
-        });
-        println!("seed {seed} (DC_SEED)");
-        Self(seed)
-    }
-
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % n
-    }
-}
-
 /// What a subtask writes, and its exit status.
 const SCRIPT: &str = "i=0; while [ $i -lt 300 ]; do echo \"$1 line $i of output\"; i=$((i+1)); \
                       [ $((i % 100)) = 0 ] && sleep 0.0$(($1 % 5)); done; exit $(($1 % 7))";
@@ -45,7 +29,7 @@ fn expected(subtask: u32) -> String {
 /// An output reader that reconnects again and again: offsets alone make the output exact.
 #[test]
 fn output_is_exact_over_readers_that_come_and_go() {
-    let mut random = Random::new();
+    let mut random = Random::of_this_run("reconnect");
     let mut job = Served::start();
     let count = 12;
     for subtask in 0..count {
@@ -103,12 +87,7 @@ fn without_a_reader_ranks_wait_and_the_starter_stays_small() {
     let mut job = Served::start();
     job.run(0, "head -c 20000000 /dev/zero | tr '\\0' 'x' | fold -w 1000; exit 5");
     job.started(0);
-    let status = || std::fs::read_to_string(format!("/proc/{}/status", job.pid)).unwrap();
-    let rss_kib = || -> u64 {
-        let text = status();
-        let line = text.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
+    let rss_kib = || process::resident_kib(job.pid).unwrap();
     // Other ranks are served while the writer is blocked.
     proc::until("its pipes to be full", || {
         let wchan = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
@@ -333,7 +312,7 @@ fn connected<T>(mut connect: impl FnMut() -> Result<T, client::ConnectError>) ->
 
 #[test]
 fn kill_9_of_who_leads_changes_nothing() {
-    let mut random = Random::new();
+    let mut random = Random::of_this_run("reconnect");
     let top = tempfile::tempdir().unwrap();
     let (dir, uuid, _) = job_dir(top.path());
     let _ends = Ends(dir.clone());

@@ -3,6 +3,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId};
@@ -207,7 +208,7 @@ fn input_that_is_lost_after_the_end_is_nobodys() {
     let mut reader = unread(&job, "out");
     job.run(1, "head -c 100000 /dev/zero");
     let pid = job.started(1) as i32;
-    harness::proc::until("its end", || harness::proc::state(pid).is_none());
+    harness::proc::until("its end", || process::state(pid).is_none());
     give(&mut job, 0, b"", InputThen::Lost);
     // Messages are handled in order: when this attempt has ended, the one before it was handled.
     job.run(2, "exit 3");

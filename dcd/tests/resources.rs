@@ -120,7 +120,7 @@ fn memory_is_preferred_from_a_node() {
             _ => None,
         });
         assert!(notice.contains("NUMA memory policy"), "{notice}");
-        dc_skip::skip!("this system forbids memory policies");
+        dc_kit::skip!("this system forbids memory policies");
     }
     assert_eq!(job.ended(0), Outcome::Exited(0));
 }
@@ -130,7 +130,7 @@ fn a_rank_that_binds_itself_anew_is_told_of_once() {
     let allowed = affinity(Pid::from_raw(0)).unwrap();
     let mut cpus = allowed.iter();
     let (Some(first), Some(second)) = (cpus.next(), cpus.next()) else {
-        dc_skip::skip!("only one CPU is allowed here: nothing to bind anew to");
+        dc_kit::skip!("only one CPU is allowed here: nothing to bind anew to");
         return;
     };
     let mut job = Job::shell();
@@ -172,7 +172,5 @@ fn another_attempt_is_another_process_with_its_own_number() {
         assert_eq!(job.text(0, false), format!("{attempt}\n"));
         assert_eq!(job.ended(0), Outcome::Exited(1));
     }
-    proc::until("no process of the job but its starter", || {
-        proc::with_entry(&format!("DC_JOB_UUID={}", job.uuid)).len() == 1
-    });
+    proc::until("no process of the job but its starter", || proc::of_job(job.uuid).len() == 1);
 }

@@ -3,6 +3,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, KnownPhase, Opening, OutputAt, StreamPlan, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
@@ -154,7 +155,7 @@ fn a_newer_attempt_takes_the_place_of_an_older_one() {
     let (_, outcome, stopped) = job.ended(0, 1);
     assert_eq!((outcome, stopped), (Outcome::Signalled(9), true));
     assert_eq!(job.ended(0, 2).1, Outcome::Exited(7));
-    assert!(!proc::runs(pid));
+    assert!(!process::lives(pid));
     // The older attempt must not be launched again.
     job.run(0, "touch back");
     job.run(1, "exit 1");
@@ -177,7 +178,7 @@ fn the_job_is_told_again_in_the_same_words_or_refused() {
     job.join();
     job.ack(1 << 40);
     assert!(matches!(job.lost(), Lost::Refused(text) if text.contains("acknowledgement of a report")));
-    assert!(proc::runs(pid), "no word of a connection's harms a rank");
+    assert!(process::lives(pid), "no word of a connection's harms a rank");
 }
 
 /// Sends raw bytes; returns what the starter answers until it closes the connection.
@@ -210,7 +211,7 @@ fn who_does_not_say_what_it_wants_is_turned_away() {
     assert_eq!(job.ended(1, 1).1, Outcome::Exited(2));
     job.join();
     drop(silent);
-    assert!(proc::runs(pid));
+    assert!(process::lives(pid));
 }
 
 #[test]
@@ -224,14 +225,14 @@ fn a_killed_starter_is_noticed_and_cleaned_up() {
     let escaped = proc::number_in(&job.path("escaped"));
     job.kill_starter();
     assert_eq!(job.lost(), Lost::Ended);
-    proc::until("the rank's end", || !proc::runs(rank));
+    proc::until("the rank's end", || !process::lives(rank));
     assert_eq!(client::life(&job.dir).unwrap(), Life::Dead);
     assert!(matches!(Control::connect(&job.dir, None), Err(ConnectError::Dead { .. })));
     let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Dead));
     assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 1);
-    assert!(!proc::runs(escaped));
+    assert!(!process::lives(escaped));
     assert_eq!(client::life(&job.dir).unwrap(), Life::Absent);
 }
 
@@ -246,11 +247,11 @@ fn living_starters_are_found_and_left_alone() {
     let found = client::find(&job.top.path().join("jobs")).unwrap();
     assert_eq!((found[0].job, found[0].life), (job.uuid, Life::Alive));
     assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 0);
-    assert!(proc::runs(rank) && proc::runs(job.pid));
+    assert!(process::lives(rank) && process::lives(job.pid));
     // There is only one starter.
     let second = client::start(Path::new(EXE), job.uuid, &job.dir, LONG).unwrap().wait();
     assert!(second.unwrap_err().to_string().contains("has a starter already"));
-    assert!(proc::runs(rank));
+    assert!(process::lives(rank));
     assert_eq!(client::life(&job.dir).unwrap(), Life::Alive);
 }
 
@@ -373,7 +374,7 @@ fn bye_waits_for_what_is_known_and_close_does_not() {
     let rank = job.started(0);
     job.send(&ToStarter::Close);
     job.wait_gone();
-    assert!(!proc::runs(rank));
+    assert!(!process::lives(rank));
 }
 
 #[test]

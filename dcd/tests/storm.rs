@@ -8,6 +8,7 @@
 mod harness;
 
 use dc_host::process::{calls::signal_process, children};
+use dc_kit::random::Random;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Output, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, SubtaskId};
@@ -21,18 +22,6 @@ const STEPS: u64 = 300;
 const LIVE_MAX: usize = 20;
 const SUBTASKS: u32 = 60;
 const SHELL_HELD_US: &str = "OVERLAP";
-
-/// xorshift64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % bound
-    }
-}
 
 type Key = (u32, u32);
 
@@ -89,7 +78,7 @@ impl Storm {
             hello.ranks = SUBTASKS;
             hello.grace_ms = 1000;
         });
-        let random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let random = Random::of(seed);
         let (all, live) = (BTreeMap::new(), Vec::new());
         Self {
             job,
@@ -331,7 +320,6 @@ impl Storm {
     }
 
     fn finish(mut self, seed: u64) {
-        let uuid = format!("DC_JOB_UUID={}", self.job.uuid);
         match seed / 6 % 3 {
             0 | 1 => {
                 self.calm();
@@ -349,7 +337,7 @@ impl Storm {
         }
         while self.take(Duration::from_millis(10)) {}
         self.job.wait_end();
-        let left = proc::with_entry(&uuid);
+        let left = proc::of_job(self.job.uuid);
         assert_eq!(left, [0; 0], "the job's processes are gone before their starter");
         self.check(seed / 6 % 3 < 2);
     }

@@ -3,6 +3,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use dc_model::Outcome;
 use dc_model::wire::{LINE_BYTES_MAX, Output};
 use harness::{Job, proc, shell};
@@ -99,17 +100,15 @@ fn nobody_reads_and_control_still_answers() {
     // The flooding rank blocks on a full pipe: it is asleep whenever it is looked at.
     let mut seen_asleep = 0;
     proc::until("the flood to stand", || {
-        seen_asleep = if proc::state(flood as i32) == Some('S') { seen_asleep + 1 } else { 0 };
+        seen_asleep = if process::state(flood as i32) == Some('S') { seen_asleep + 1 } else { 0 };
         seen_asleep == 20
     });
     for subtask in 2..200 {
         job.run(subtask, "exit 3");
         assert_eq!(job.ended(subtask), Outcome::Exited(3));
     }
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let rss = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
-    let kib: u64 = rss.split_whitespace().nth(1).unwrap().parse().unwrap();
-    assert!(kib < 32 << 10, "memory is bounded: {rss}");
+    let kib = process::resident_kib(pid.as_raw()).unwrap();
+    assert!(kib < 32 << 10, "memory is bounded: {kib} KiB");
     job.stop(0, 1, 15);
     assert_eq!(job.ended_fully(0), (Outcome::Signalled(15), true));
 }

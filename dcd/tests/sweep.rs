@@ -4,6 +4,7 @@
 
 mod harness;
 
+use dc_kit::process;
 use harness::{Job, proc};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -38,8 +39,8 @@ fn part_starter_shot() {
     job.starter.wait().unwrap();
     let keep_pid = nix::unistd::Pid::from_raw(keep.id() as i32);
     let swept = dc_host::sweep::kill_descendants(&[keep_pid]).unwrap();
-    assert!(swept >= 1 && !proc::runs(escaped));
-    assert!(proc::runs(keep_pid.as_raw()), "what is to be kept is kept");
+    assert!(swept >= 1 && !process::lives(escaped));
+    assert!(process::lives(keep_pid.as_raw()), "what is to be kept is kept");
     drop(keep.stdin.take());
     keep.wait().unwrap();
     assert_eq!(dc_host::sweep::kill_descendants(&[]).unwrap(), 0);
@@ -76,16 +77,16 @@ fn what_both_left_is_found_by_its_tag() {
     let (starter, escaped): (i32, i32) = (words[1].parse().unwrap(), words[2].parse().unwrap());
     // Stopped first, so that it cannot notice the end of the other.
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(starter), nix::sys::signal::Signal::SIGSTOP).unwrap();
-    proc::until("the starter to be stopped", || proc::state(starter) == Some('T'));
+    proc::until("the starter to be stopped", || process::state(starter) == Some('T'));
     dcrun.kill().unwrap();
     dcrun.wait().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(starter), nix::sys::signal::Signal::SIGKILL).unwrap();
-    proc::until("the starter's end", || !proc::runs(starter));
-    assert!(proc::runs(escaped), "nobody's child any more");
+    proc::until("the starter's end", || !process::lives(starter));
+    assert!(process::lives(escaped), "nobody's child any more");
     let job = dc_model::JobUuid::parse(words[0]).unwrap();
     assert!(dc_host::sweep::sweep_job(job).unwrap() >= 1);
-    assert!(!proc::runs(escaped));
-    assert_eq!(proc::with_entry(&format!("DC_JOB_UUID={job}")), [0; 0]);
+    assert!(!process::lives(escaped));
+    assert_eq!(proc::of_job(job), [0; 0]);
     assert_eq!(dc_host::sweep::sweep_job(job).unwrap(), 0);
 }
 

@@ -224,7 +224,7 @@ fn cgroup2() -> Option<String> {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     let mount = mounts.lines().map(words).find(|words| words[2] == "cgroup2" && words[3].starts_with("rw"));
     if mount.is_none() {
-        dc_skip::skip!("no control groups of version 2 that can be written");
+        dc_kit::skip!("no control groups of version 2 that can be written");
     }
     mount.map(|words| words[1].to_owned())
 }

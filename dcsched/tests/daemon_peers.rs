@@ -359,9 +359,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
 }
 
 fn rss_bytes(daemon: &Daemon) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
+    dc_kit::process::resident_kib(daemon.pid().as_raw()).unwrap() * 1024
 }
 
 #[test]
@@ -486,7 +484,7 @@ fn as_another_user() {
 fn another_user_may_do_what_is_its_own_and_nothing_else() {
     use std::os::unix::fs::PermissionsExt;
     if !nix::unistd::geteuid().is_root() {
-        dc_skip::skip!("only root can be another user");
+        dc_kit::skip!("only root can be another user");
         return;
     }
     let daemon = Daemon::configured("users = \"everyone\"\n");

@@ -1,6 +1,7 @@
 //! dcsched's commands for keys, tokens and peers, run as a user would.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
+use dc_kit::text;
 use dc_link::{ClusterId, KeyPair, PeersFile, Role, Token, TokenState, TokensFile};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,10 +17,6 @@ fn run(home: &Path, args: &[&str]) -> Output {
         .stdin(Stdio::null())
         .output()
         .unwrap()
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Runs a command that must succeed; gives its standard output.

@@ -5,15 +5,13 @@
 mod common;
 
 use common::*;
+use dc_kit::wait::DEADLINE;
 use dc_link::*;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
-
-/// The longest that a test waits.
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs two sessions against each other; returns each side's error, if any.
 fn meet(mut a: Session, mut b: Session) -> (Option<LinkError>, Option<LinkError>, Session) {

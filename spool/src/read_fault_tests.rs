@@ -41,7 +41,7 @@ fn memory(step: u64) -> Vec<u8> {
 impl Sample {
     fn new() -> Self {
         // In memory if possible: a job is created anew for each fault.
-        let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let root = dc_kit::dir_in_memory();
         let path = root.path().join("job");
         let job = sample();
         let records: Vec<_> = (1..).zip(samples::records()).collect();

@@ -25,16 +25,11 @@ struct Job {
 fn record() -> JobRecord {
     let named = Subtask { name: Some("no\u{1b}rth".into()), ..Subtask::plain(5, 1) };
     JobRecord {
-        uuid: JOB,
         name: "ocean".to_owned(),
         kernel: dc_spool::hash::identify_bytes(Path::new("/bin/k"), b"k"),
-        programs: Vec::new(),
         argv: vec![b"./k".to_vec(), b"a\nb".to_vec()],
-        cwd: "/".into(),
         env: Vec::new(),
-        limits: None,
         options: JobOptions { ranks: 2, keep: true, ..JobOptions::default() },
-        domain: None,
         subtasks: Subtasks::from_list([
             Subtask::plain(5, 1),
             named,
@@ -42,6 +37,7 @@ fn record() -> JobRecord {
             Subtask::plain(0, 1),
         ])
         .unwrap(),
+        ..dc_kit::sample::record(JOB, 4)
     }
 }
 

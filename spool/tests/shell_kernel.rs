@@ -1,6 +1,7 @@
 //! dcspool as a shell kernel uses it: by hand, and as a rank of a job.
 #![allow(clippy::unwrap_used)]
 
+use dc_kit::text;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, Region};
 use dc_spool::files::Dir;
@@ -70,10 +71,6 @@ impl Shell {
         assert_eq!(output.status.code(), Some(0), "{args:?}: {}", text(&output.stderr));
         output
     }
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Input longer than a pipe's buffer and than a piece.

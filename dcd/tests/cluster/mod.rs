@@ -1,15 +1,18 @@
 //! A scripted scheduler for tests, and real dcds with real starters and processes. Each test ends what it
 //! started, by process id. Every wait has a deadline and says what it waited for.
-#![allow(dead_code, clippy::unwrap_used)]
+#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
+use dc_kit::process::tagged;
+use dc_kit::sample::{self, new_job};
+use dc_kit::wait::{holds_within, within};
 use dc_link::{
     Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, LocalListener, LocalPolicy,
-    Name, Parties, Party, Peer, PeersFile, Role, Rule, Rules, Session, Settings, Socket, UnixSeconds,
+    Name, Party, Peer, PeersFile, Role, Session, Settings, Socket, UnixSeconds,
 };
 use dc_model::cluster::node::{FROM_NODE, FromNode, Held, Register, ToNode};
-use dc_model::job::{JobOptions, JobRecord, Subtasks};
+use dc_model::job::JobRecord;
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Sink, StreamPlan, ToStarter};
-use dc_model::{Attempt, CpuSet, JobUuid, Outcome, Rank, SubtaskId};
+use dc_model::{Attempt, JobUuid, Outcome};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -18,23 +21,12 @@ use std::io::{BufRead, BufReader};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Longer than anything takes on a loaded machine.
 pub const DEADLINE: Duration = Duration::from_secs(30);
-
-static JOBS: AtomicU32 = AtomicU32::new(1);
-
-/// A job UUID that no other test uses.
-pub fn new_job() -> JobUuid {
-    let mut uuid = JobUuid([0xdc; 16]);
-    uuid.0[..4].copy_from_slice(&std::process::id().to_le_bytes());
-    uuid.0[4..8].copy_from_slice(&JOBS.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-    uuid
-}
 
 /// The scheduler's end of one connection.
 pub struct Talk {
@@ -60,12 +52,7 @@ pub struct Sched {
 }
 
 fn settings() -> Settings {
-    let from = Parties::of(&[Party::Node, Party::Local]);
-    let rules: Vec<Rule> =
-        FROM_NODE.iter().map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes }).collect();
-    let mut settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).unwrap()));
-    settings.outbox_bytes_max = 32 << 20;
-    settings
+    dc_kit::link::settings(&[Party::Node, Party::Local], &[FROM_NODE])
 }
 
 pub fn name(text: &str) -> Name {
@@ -379,36 +366,14 @@ impl TestJob {
     }
 
     pub fn record(&self) -> JobRecord {
-        JobRecord {
-            uuid: self.uuid,
-            name: "sample".to_owned(),
-            kernel: dc_spool::hash::identify_bytes(Path::new("/bin/sh"), b"kernel"),
-            programs: Vec::new(),
-            argv: vec![b"sh".to_vec()],
-            cwd: self.cwd.clone(),
-            env: vec![b"PATH=/usr/bin:/bin".to_vec()],
-            limits: None,
-            options: JobOptions { ranks: 16, ..JobOptions::default() },
-            domain: None,
-            subtasks: Subtasks::plain(100, 1, 1).unwrap(),
-        }
+        JobRecord { cwd: self.cwd.clone(), ..sample::record(self.uuid, 100) }
     }
 
     pub fn hello(&self) -> Hello {
         Hello {
-            job: self.uuid,
             spool: Vec::new(),
-            cwd: self.cwd.as_os_str().as_encoded_bytes().to_vec(),
-            program: b"/bin/sh".to_vec(),
-            argv: vec![b"sh".to_vec()],
-            env: vec![b"PATH=/usr/bin:/bin".to_vec()],
-            ranks: 16,
-            grace_ms: 30_000,
-            openmp: dc_model::wire::OpenMp::Untold,
             streams: self.streams.clone(),
-            limits: None,
-            place: None,
-            host: Default::default(),
+            ..sample::shell_hello(self.uuid, &self.cwd)
         }
     }
 
@@ -423,18 +388,9 @@ impl TestJob {
 /// A shell script as an attempt of a subtask, in the lane of the same number, not bound.
 pub fn shell(subtask: u32, attempt: u32, script: &str) -> ToStarter {
     ToStarter::Launch(Box::new(Launch {
-        subtask: SubtaskId(subtask),
         attempt: Attempt(attempt),
-        rank: Rank(subtask),
-        cpus: CpuSet::default(),
-        cores: 1,
-        numa: None,
         cells: 1,
-        block: None,
-        args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
-        before: None,
-        after: None,
-        given: Default::default(),
+        ..sample::shell(subtask, script)
     }))
 }
 
@@ -502,14 +458,7 @@ impl Node {
     }
 
     pub fn wait(&mut self) -> ExitStatus {
-        let end = Instant::now() + DEADLINE;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < end, "dcd was to end");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        within(DEADLINE, || self.child.try_wait().unwrap()).expect("dcd ends")
     }
 
     /// Kills dcd with SIGKILL, and waits for its end.
@@ -546,37 +495,19 @@ impl Drop for Node {
 }
 
 /// Polls until the condition holds.
-pub fn until(what: &str, mut so: impl FnMut() -> bool) {
-    let end = Instant::now() + DEADLINE;
-    while !so() {
-        assert!(Instant::now() < end, "waited for {what} in vain");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
-/// Whether a process exists and is no zombie.
-pub fn runs(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat.rfind(')').and_then(|at| stat[at + 1..].trim_start().chars().next());
-    state.is_some_and(|state| !matches!(state, 'Z' | 'X'))
+pub fn until(what: &str, so: impl FnMut() -> bool) {
+    holds_within(DEADLINE, what, so);
 }
 
 /// The process id of the starter in a job's directory.
 pub fn starter_of(dir: &Path) -> i32 {
-    let mut found = None;
-    let entry = format!("DC_SPOOL={}", std::fs::canonicalize(dir).unwrap().display());
-    until("a starter", || {
-        found = std::fs::read_dir("/proc").unwrap().flatten().find_map(|e| {
-            let pid: i32 = e.file_name().to_str()?.parse().ok()?;
-            let words = std::fs::read(e.path().join("cmdline")).ok()?;
-            let environ = std::fs::read(e.path().join("environ")).ok()?;
-            let is_starter = words.split(|b| *b == 0).nth(1) == Some(b"serve");
-            (is_starter && environ.split(|b| *b == 0).any(|v| v == entry.as_bytes()) && runs(pid))
-                .then_some(pid)
-        });
-        found.is_some()
-    });
-    found.unwrap()
+    let dir = std::fs::canonicalize(dir).unwrap();
+    let serves = |pid: &i32| {
+        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        words.split(|b| *b == 0).nth(1) == Some(b"serve")
+    };
+    let find = || tagged("DC_SPOOL", &dir).iter().map(|process| process.pid).find(serves);
+    within(DEADLINE, find).expect("a starter")
 }
 
 pub fn held(told: &[FromNode], of: JobUuid) -> Option<(u64, Vec<Held>)> {

@@ -5,8 +5,10 @@
 pub mod proc;
 pub mod served;
 
+pub use dc_kit::sample::shell;
+use dc_kit::sample::{new_job, shell_hello};
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Output, ToStarter};
-use dc_model::{Attempt, CpuSet, JobUuid, Outcome, Rank, SubtaskId};
+use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dcd::starter::spawn::Starter;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::VecDeque;
@@ -14,16 +16,11 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Longer than anything takes on a loaded machine.
+/// Longer than anything takes on a loaded machine, and shorter than the grace of a stopped rank.
 pub const DEADLINE: Duration = Duration::from_secs(20);
-
-pub const JOB: JobUuid = JobUuid([0xab; 16]);
-
-static JOBS: AtomicU32 = AtomicU32::new(0);
 
 pub struct Job {
     pub starter: Starter,
@@ -54,26 +51,8 @@ impl Job {
         for sub in ["ckpt", "result"] {
             std::fs::create_dir(dir.path().join(sub)).unwrap();
         }
-        // A unique job UUID: tests run side by side, and find processes by it.
-        let mut uuid = JOB;
-        uuid.0[..4].copy_from_slice(&std::process::id().to_le_bytes());
-        uuid.0[4..8].copy_from_slice(&JOBS.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-        let path = |p: &Path| p.as_os_str().as_encoded_bytes().to_vec();
-        let mut hello = Hello {
-            job: uuid,
-            spool: path(dir.path()),
-            cwd: path(dir.path()),
-            program: b"/bin/sh".to_vec(),
-            argv: vec![b"sh".to_vec()],
-            env: vec![b"PATH=/usr/bin:/bin".to_vec()],
-            ranks: 16,
-            grace_ms: 30_000,
-            openmp: dc_model::wire::OpenMp::Untold,
-            streams: dc_model::wire::StreamPlan::default(),
-            limits: None,
-            place: None,
-            host: Default::default(),
-        };
+        let uuid = new_job();
+        let mut hello = shell_hello(uuid, dir.path());
         change(&mut hello);
         let progress: OwnedFd =
             memfd_create("progress", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING).unwrap();
@@ -312,23 +291,5 @@ impl Drop for Job {
         }
         // As dcrun does; a long job has a control group.
         let _ = dc_host::sweep::kill_groups(self.uuid);
-    }
-}
-
-/// Attempt 1 of a subtask that runs a shell script, in the lane of the same number, not bound.
-pub fn shell(subtask: u32, script: &str) -> Launch {
-    Launch {
-        subtask: SubtaskId(subtask),
-        attempt: Attempt(1),
-        rank: Rank(subtask),
-        cpus: CpuSet::new(),
-        cores: 1,
-        numa: None,
-        cells: 10,
-        block: None,
-        args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
-        before: None,
-        after: None,
-        given: Default::default(),
     }
 }

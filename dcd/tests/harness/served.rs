@@ -1,11 +1,12 @@
 //! A job whose starter serves a socket, controlled from this process as dcd would. Each test ends what it
 //! started: by Close, or by the starter's process id if that fails.
 
-use super::{DEADLINE, JOB, proc};
+use super::{DEADLINE, proc};
 use dc_host::process::calls::{PidFd, signal_process};
-use dc_model::wire::{
-    FromStarter, Hello, KnownPhase, Launch, OpenMp, Opening, Output, StarterState, StreamPlan, ToStarter,
-};
+use dc_kit::process;
+use dc_kit::sample::{new_job, shell_hello};
+use dc_kit::wait::within;
+use dc_model::wire::{FromStarter, Hello, KnownPhase, Launch, Opening, Output, StarterState, ToStarter};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,11 +14,8 @@ use nix::unistd::Pid;
 use std::collections::VecDeque;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-
-static JOBS: AtomicU32 = AtomicU32::new(0);
 
 pub const EXE: &str = env!("CARGO_BIN_EXE_dc-starter");
 
@@ -38,10 +36,7 @@ pub struct Served {
 
 /// Creates a job's directory below `top`, and the Hello for its starter, with a shell as the kernel.
 pub fn job_dir(top: &Path) -> (PathBuf, JobUuid, Hello) {
-    let mut uuid = JOB;
-    uuid.0[..4].copy_from_slice(&std::process::id().to_le_bytes());
-    uuid.0[4..8].copy_from_slice(&JOBS.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-    uuid.0[8] = 0x5e;
+    let uuid = new_job();
     let dir = top.join("jobs").join(uuid.to_string());
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).unwrap();
     for sub in ["ckpt", "result"] {
@@ -52,22 +47,7 @@ pub fn job_dir(top: &Path) -> (PathBuf, JobUuid, Hello) {
 }
 
 pub fn hello(uuid: JobUuid, dir: &Path) -> Hello {
-    let path = dir.as_os_str().as_encoded_bytes().to_vec();
-    Hello {
-        job: uuid,
-        spool: path.clone(),
-        cwd: path,
-        program: b"/bin/sh".to_vec(),
-        argv: vec![b"sh".to_vec()],
-        env: vec![b"PATH=/usr/bin:/bin".to_vec()],
-        ranks: 64,
-        grace_ms: 30_000,
-        openmp: OpenMp::Untold,
-        streams: StreamPlan::default(),
-        limits: None,
-        place: None,
-        host: Default::default(),
-    }
+    Hello { ranks: 64, ..shell_hello(uuid, dir) }
 }
 
 impl Served {
@@ -225,7 +205,7 @@ impl Served {
 
     /// Waits until the starter has ended and removed its files.
     pub fn wait_gone(&self) {
-        proc::until("the starter's end", || !proc::runs(self.pid));
+        proc::until("the starter's end", || !process::lives(self.pid));
         assert_eq!(client::life(&self.dir).unwrap(), Life::Absent);
     }
 
@@ -244,10 +224,7 @@ impl Drop for Ends {
     fn drop(&mut self) {
         if let Ok(mut control) = Control::connect(&self.0, None) {
             control.send(&ToStarter::Close);
-            let until = Instant::now() + DEADLINE;
-            while client::life(&self.0).ok() == Some(Life::Alive) && Instant::now() < until {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            within(DEADLINE, || (client::life(&self.0).ok() != Some(Life::Alive)).then_some(()));
         }
     }
 }
@@ -258,11 +235,7 @@ impl Drop for Served {
             if let Ok(mut control) = Control::connect(&self.dir, None) {
                 control.send(&ToStarter::Close);
             }
-            let until = Instant::now() + DEADLINE;
-            while proc::runs(self.pid) && Instant::now() < until {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            if proc::runs(self.pid) {
+            if within(DEADLINE, || (!process::lives(self.pid)).then_some(())).is_none() {
                 let _ = signal_process(Pid::from_raw(self.pid), 9);
             }
         }

@@ -81,7 +81,7 @@ impl Drop for Host {
 /// `None` without root, which is then reported.
 pub fn host() -> Option<Host> {
     if !nix::unistd::geteuid().is_root() {
-        dc_skip::skip!("only root can make a host with accounts of its own and a setuid program");
+        dc_kit::skip!("only root can make a host with accounts of its own and a setuid program");
         return None;
     }
     let work = tempfile::tempdir().unwrap();

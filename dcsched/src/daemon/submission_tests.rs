@@ -2,22 +2,10 @@
 
 use super::*;
 use dc_model::job::RunInputs;
-use dc_model::job::{JobOptions, Subtasks};
+use dc_model::job::Subtasks;
 
 fn record() -> JobRecord {
-    JobRecord {
-        uuid: JobUuid([7; 16]),
-        name: "sample".to_owned(),
-        kernel: dc_spool::hash::identify_bytes(Path::new("/k"), b"kernel"),
-        programs: Vec::new(),
-        argv: vec![b"k".to_vec()],
-        cwd: "/w".into(),
-        env: vec![b"A=b".to_vec()],
-        limits: None,
-        options: JobOptions { ranks: 2, ..JobOptions::default() },
-        domain: None,
-        subtasks: Subtasks::plain(3, 1, 1).unwrap(),
-    }
+    JobRecord { subtasks: Subtasks::plain(3, 1, 1).unwrap(), ..dc_kit::sample::record(JobUuid([7; 16]), 2) }
 }
 
 fn wants() -> Box<Wants> {

@@ -1,12 +1,14 @@
 //! A dcsched in a directory of its own, and clients that talk to it as nodes and commands do.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_link::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
+pub use dc_kit::wait::DEADLINE;
+use dc_kit::wait::within;
+use dc_link::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::node::{FromNode, Held, Incarnation, KillMode, LimitModes, Register, TO_NODE, ToNode};
 use dc_model::cluster::{FromClient, ToClient, Wants};
+use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
-use dc_model::job::{JobOptions, JobRecord, Subtasks};
 use dc_model::wire::{FrameBuffer, FromStarter, Launch, ToStarter};
 use dc_model::{JobUuid, Outcome, Topology};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -16,8 +18,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-
-pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A state directory, a configuration, and the daemon on it.
 pub struct Daemon {
@@ -101,14 +101,8 @@ impl Daemon {
 
     /// Waits until the log has `count` lines with this text; gives the last of them.
     pub fn wait_logs(&self, text: &str, count: usize) -> String {
-        let until = Instant::now() + DEADLINE;
-        loop {
-            if let Some(line) = self.log().into_iter().filter(|line| line.contains(text)).nth(count - 1) {
-                return line;
-            }
-            assert!(Instant::now() < until, "no line with {text:?} in {:#?}", self.log());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        within(DEADLINE, || self.log().into_iter().filter(|line| line.contains(text)).nth(count - 1))
+            .unwrap_or_else(|| panic!("no line with {text:?} in {:#?}", self.log()))
     }
 
     pub fn pid(&self) -> nix::unistd::Pid {
@@ -129,14 +123,8 @@ impl Daemon {
     /// Waits for its end; gives its exit status.
     pub fn wait(&mut self) -> Option<i32> {
         let mut child = self.child.take().unwrap();
-        let until = Instant::now() + DEADLINE;
-        loop {
-            if let Some(status) = child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(Instant::now() < until, "it does not end: {:?}", self.log());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let status = within(DEADLINE, || child.try_wait().unwrap());
+        status.unwrap_or_else(|| panic!("it does not end: {:?}", self.log())).code()
     }
 
     pub fn end(&mut self) {
@@ -195,17 +183,8 @@ impl Talk {
     }
 
     pub fn settings(versions: dc_model::Versions) -> Settings {
-        let rule = |kind: &(u8, &str, usize)| Rule {
-            kind: kind.0,
-            from: Parties::of(&[Party::Local, Party::Scheduler]),
-            body_bytes_max: kind.2,
-        };
-        let rules: Vec<_> = TO_CLIENT.iter().chain(TO_NODE).map(rule).collect();
-        Settings {
-            outbox_bytes_max: 20 << 20,
-            idle_ns: 600_000_000_000,
-            ..Settings::new(versions, Arc::new(Rules::new(&rules).unwrap()))
-        }
+        let usual = dc_kit::link::settings(&[Party::Local, Party::Scheduler], &[TO_CLIENT, TO_NODE]);
+        Settings { versions, idle_ns: 600_000_000_000, ..usual }
     }
 
     /// Waits until both sides have authenticated.
@@ -363,19 +342,9 @@ pub fn uuid(n: u64) -> JobUuid {
 
 /// A job with this many subtasks.
 pub fn record(n: u64, subtasks: u32) -> JobRecord {
-    JobRecord {
-        uuid: uuid(n),
-        name: format!("job-{n}"),
-        kernel: dc_spool::hash::identify_bytes(Path::new("/bin/true"), b"kernel"),
-        programs: Vec::new(),
-        argv: vec![b"true".to_vec()],
-        cwd: PathBuf::from("/"),
-        env: vec![b"A=b".to_vec()],
-        limits: None,
-        options: JobOptions { ranks: subtasks, grace_ms: 1000, ..JobOptions::default() },
-        domain: None,
-        subtasks: Subtasks::plain(subtasks, 1, 1).unwrap(),
-    }
+    let mut record = JobRecord { name: format!("job-{n}"), ..dc_kit::sample::record(uuid(n), subtasks) };
+    record.options.grace_ms = 1000;
+    record
 }
 
 /// A node of the cluster whose starters carry out orders at once.

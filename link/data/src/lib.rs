@@ -1,9 +1,9 @@
 //! The client side of a node's peer port, for commands and for other nodes. Data goes this way, never through dcsched.
 //!
-//! - [`client`]: a job's output and standard input.
-//! - [`fetch`]: results.
-//! - [`push`]: a file for many nodes, which forward it along a [`tree`].
-//! - [`dial`]: connects, through a [`relay`] if necessary. [`mod@line`]: blocking messages, for both sides.
+//! - [`client`] for a job's output and standard input.
+//! - [`fetch`] for results.
+//! - [`push`] for a file for many nodes, which forward it along a [`tree`].
+//! - [`dial`] connects, through a [`relay`] if necessary. [`mod@line`] carries blocking messages for both sides.
 
 pub mod client;
 pub mod clock;

@@ -4,24 +4,10 @@ use super::*;
 use crate::fakes::{FailingDisk, Fault};
 use crate::journal::Tail;
 use dc_model::Record;
-use dc_model::job::{ContentHash, FileIdentity};
-use dc_model::job::{JobOptions, Subtasks};
 use std::os::unix::fs::PermissionsExt;
 
 fn job() -> JobRecord {
-    JobRecord {
-        uuid: JobUuid([3; 16]),
-        name: "true".to_owned(),
-        kernel: FileIdentity { path: "/bin/true".into(), len_bytes: 1, hash: ContentHash(2) },
-        programs: Vec::new(),
-        argv: vec![b"true".to_vec()],
-        cwd: "/".into(),
-        env: vec![b"A=1".to_vec()],
-        limits: None,
-        options: JobOptions::default(),
-        domain: None,
-        subtasks: Subtasks::plain(1, 1, 1).unwrap(),
-    }
+    dc_kit::sample::record(JobUuid([3; 16]), 1)
 }
 
 fn names(dir: &Path) -> Vec<String> {

@@ -1,8 +1,7 @@
 //! A scripted scheduler: a thread on a Unix socket that speaks the cluster's protocol, and decides nothing.
 
-use dc_link::{
-    Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
-};
+use dc_kit::link::settings;
+use dc_link::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::client::{FROM_CLIENT, FromClient, RecordBytes, ToClient, WhichJob};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::job::JobRecord;
@@ -69,7 +68,7 @@ impl FakeScheduler {
             while !theirs.load(Ordering::Relaxed) {
                 let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 50u16);
                 if let Some((stream, credentials)) = listener.accept().unwrap() {
-                    let session = Session::local(credentials, settings(), 0);
+                    let session = Session::local(credentials, settings(&[Party::Local], &[FROM_CLIENT]), 0);
                     serve(Conn::new(Socket::Unix(stream), session), &nodes, &theirs, |message, answer| {
                         script(connection, message, answer);
                     });
@@ -94,16 +93,6 @@ impl Drop for FakeScheduler {
         if matches!(ended, Some(Err(_))) && !std::thread::panicking() {
             panic!("the script of the fake scheduler failed");
         }
-    }
-}
-
-fn settings() -> Settings {
-    let from = Parties::of(&[Party::Local]);
-    let rules: Vec<Rule> =
-        FROM_CLIENT.iter().map(|(kind, _, max)| Rule { kind: *kind, from, body_bytes_max: *max }).collect();
-    Settings {
-        outbox_bytes_max: 16 << 20,
-        ..Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).unwrap()))
     }
 }
 

@@ -30,7 +30,7 @@ pub fn include() -> PathBuf {
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
     let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
     if !is_there {
-        dc_skip::skip!("{mpicc} is not installed");
+        dc_kit::skip!("{mpicc} is not installed");
     }
     // A path is PREFIX/bin/mpicc.
     let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);

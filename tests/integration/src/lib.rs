@@ -3,7 +3,6 @@
 //! and /proc.
 
 pub mod cluster;
-pub mod commands;
 pub mod events;
 pub mod fake_scheduler;
 pub mod fixtures;
@@ -12,8 +11,6 @@ pub mod installed;
 pub mod ledger;
 pub mod memory_group;
 pub mod npy;
-pub mod process;
-pub mod random;
 pub mod run;
 pub mod scratch;
 pub mod shown;
@@ -22,10 +19,10 @@ pub mod small;
 pub mod strace;
 pub mod stream;
 pub mod terminal;
-pub mod wait;
 
 pub use cluster::{Cluster, Job, Plan};
 pub use commands::{built, root};
+pub use dc_kit::{commands, process, random, wait};
 pub use events::{Events, only};
 pub use fixtures::{fixture, linked_fixture, mpi_fixture};
 pub use installed::Installed;

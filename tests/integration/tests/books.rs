@@ -168,7 +168,7 @@ fn jobs_outlast_a_full_disk_and_kills() {
     if disk.is_some() {
         fs::write(&filler, vec![1; 1 << 20]).unwrap_err();
     } else {
-        dc_skip::skip!("no disk can be mounted here: a missing directory stands for the full one");
+        dc_kit::skip!("no disk can be mounted here: a missing directory stands for the full one");
         fs::remove_dir(&dir).unwrap();
     }
     small.configure("books = \"./disk/books\"\nmetrics = \"./metrics\"\nended_jobs_max = 1");

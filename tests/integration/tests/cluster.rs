@@ -99,7 +99,7 @@ fn four_hosts_run_one_job() {
 fn two_hosts_bound_to_cpus_of_their_own() {
     let allowed = shown::allowed();
     let [first, second, ..] = allowed[..] else {
-        dc_skip::skip!("two hosts bound to CPUs of their own: there is one CPU");
+        dc_kit::skip!("two hosts bound to CPUs of their own: there is one CPU");
         return;
     };
     let plan = Plan::new(2, 1).on_cpus(&[first, second]);

@@ -89,7 +89,7 @@ for host in client.run(socket.gethostname).values():
 fn a_dask_cluster_runs_on_the_hosts_of_a_job() {
     let has_dask = Command::new("/usr/bin/python3").args(["-c", "import distributed, cryptography"]).output();
     if !has_dask.is_ok_and(|output| output.status.success()) {
-        dc_skip::skip!("Dask is not installed (python3-distributed, python3-cryptography)");
+        dc_kit::skip!("Dask is not installed (python3-distributed, python3-cryptography)");
         return;
     }
     let Some(lab) = Lab::start("a Dask cluster") else { return };

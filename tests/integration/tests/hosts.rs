@@ -131,7 +131,7 @@ fn what_is_cut_one_way_arrives_the_other() {
         heard
     };
     if !PathBuf::from("/usr/bin/python3").exists() {
-        dc_skip::skip!("needs python3");
+        dc_kit::skip!("needs python3");
         return;
     }
     assert!(heard(&net, "whole"));
@@ -152,7 +152,7 @@ fn what_is_cut_one_way_arrives_the_other() {
 fn a_delay_where_the_kernel_has_it() {
     let Some(net) = Net::of_hosts("a delayed wire", 2) else { return };
     if let Err(why) = net.try_delay(0, 30, 0) {
-        dc_skip::skip!("a delayed wire: this kernel has no netem: {why}");
+        dc_kit::skip!("a delayed wire: this kernel has no netem: {why}");
         return;
     }
     let (_listener, talker) = talk(&net);
@@ -268,7 +268,7 @@ fn what_init_is_asked_and_how_it_ends() {
 fn two_hosts_on_cpus_of_their_own() {
     let allowed = dc_integration::shown::allowed();
     let [first, second, ..] = allowed[..] else {
-        dc_skip::skip!("two hosts on CPUs of their own: there is one CPU");
+        dc_kit::skip!("two hosts on CPUs of their own: there is one CPU");
         return;
     };
     let one = |cpu: u32| Options { cpus: vec![cpu], ..Options::default() };
@@ -329,7 +329,7 @@ fn stays_until_it_is_killed() {
 #[test]
 fn nothing_is_left_of_a_test_that_was_killed_or_panicked() {
     if let Some(why) = dc_integration::hosts::what_is_missing() {
-        dc_skip::skip!("what a killed test leaves: {why}");
+        dc_kit::skip!("what a killed test leaves: {why}");
         return;
     }
     let before = left();

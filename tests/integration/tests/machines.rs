@@ -135,7 +135,7 @@ fn this_machine_is_drawn_as_far_as_it_may_be_used() {
     if allowed().len() > 1 {
         assert!(drawn.contains("not used: CPUs "), "{drawn}");
     } else {
-        dc_skip::skip!("unused CPUs: there is one CPU");
+        dc_kit::skip!("unused CPUs: there is one CPU");
     }
 }
 

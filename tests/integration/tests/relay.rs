@@ -180,7 +180,7 @@ fn bytes_are_exact_both_ways() {
 #[test]
 fn bytes_are_exact_both_ways_on_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
-        dc_skip::skip!("a relay on IPv6: this host has none");
+        dc_kit::skip!("a relay on IPv6: this host has none");
         return;
     }
     exact_both_ways("::1");

@@ -17,7 +17,7 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
         {
             let compiler = format!("{compiler}.{mpi}");
             if place.ask("sh").arg("-c").arg(format!("command -v {compiler}")).run().code() != 0 {
-                dc_skip::skip!("{program} with {mpi}, whose {compiler} is not installed");
+                dc_kit::skip!("{program} with {mpi}, whose {compiler} is not installed");
                 continue;
             }
             let out = place.path(mpi);
@@ -30,7 +30,7 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
         if in_rust.is_file() {
             models.push(in_rust);
         } else {
-            dc_skip::skip!("the model in Rust: tools/gather --debug builds it");
+            dc_kit::skip!("the model in Rust: tools/gather --debug builds it");
         }
     }
     models

@@ -1,7 +1,7 @@
 //! Copies of a state directory: which are refused, how they are restored, and backups under load.
 
 use super::{
-    KIND, append, check_found, directory, files, open_small, payload, put, read_dir, scratch, small,
+    KIND, append, check_found, dir_in_memory, directory, files, open_small, payload, put, read_dir, small,
     snapshot_now,
 };
 use crate::{Stopped, Store, StoreError, check, copy, init, repair};
@@ -32,7 +32,7 @@ fn assert_refused(path: &Path) {
 
 #[test]
 fn a_copy_of_an_open_store_is_refused_until_it_is_restored() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (path, _store) = running(tmp.path());
     assert!(matches!(Stopped::open(&path), Err(StoreError::Held { .. })));
     let copied = directory(tmp.path(), &files(&path));
@@ -45,7 +45,7 @@ fn a_copy_of_an_open_store_is_refused_until_it_is_restored() {
 
 #[test]
 fn a_segment_that_was_put_back_after_a_crash_is_noticed() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (path, mut store) = running(tmp.path());
     let (segment, saved) = (path.join("journal.000001"), tmp.path().join("saved"));
     fs::copy(&segment, &saved).unwrap();
@@ -57,7 +57,7 @@ fn a_segment_that_was_put_back_after_a_crash_is_noticed() {
 
 #[test]
 fn a_crash_a_reboot_a_rename_and_a_move_after_a_clean_stop_are_no_copies() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (path, store) = running(tmp.path());
     drop(store);
     put(&path.join("lock"), b"1 another-boot\n");
@@ -69,7 +69,7 @@ fn a_crash_a_reboot_a_rename_and_a_move_after_a_clean_stop_are_no_copies() {
 
 #[test]
 fn a_repair_neither_makes_nor_hides_a_copy() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (path, store) = running(tmp.path());
     drop(store);
     let segment = path.join("journal.000001");
@@ -82,7 +82,7 @@ fn a_repair_neither_makes_nor_hides_a_copy() {
 
 #[test]
 fn a_backup_has_all_that_was_durable_while_files_come_and_go() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (path, store) = running(tmp.path());
     store.close().unwrap();
     let (mut store, _) = open_small(&path);

@@ -17,7 +17,7 @@ struct Journal {
 }
 
 fn journal() -> Journal {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = open_small(&dir);

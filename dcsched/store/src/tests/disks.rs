@@ -52,7 +52,7 @@ fn every_call_fails_in_turn_and_nothing_acknowledged_is_lost() {
         for persistent in [false, true] {
             for n in 0.. {
                 assert!(n < 500, "the calls end");
-                let tmp = scratch();
+                let tmp = dir_in_memory();
                 let dir = tmp.path().join("state");
                 init(&dir).unwrap();
                 let disk = Arc::new(FailingDisk::new(n, fault, persistent));
@@ -84,7 +84,7 @@ fn every_call_of_init_fails_in_turn_and_it_can_be_said_again() {
     {
         for n in 0.. {
             assert!(n < 100, "the calls end");
-            let tmp = scratch();
+            let tmp = dir_in_memory();
             let dir = tmp.path().join("state");
             let disk = Arc::new(FailingDisk::new(n, fault, true));
             let made = init_on(disk.clone(), &dir);
@@ -104,7 +104,7 @@ fn every_call_of_init_fails_in_turn_and_it_can_be_said_again() {
 
 #[test]
 fn nothing_is_tried_again_after_a_failed_sync() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let disk = Arc::new(FailingDisk::never());
@@ -141,7 +141,7 @@ impl Disk for Fullable {
 
 #[test]
 fn on_a_full_disk_ends_are_still_recorded_and_it_goes_on_when_there_is_space() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let disk = Arc::new(Fullable::default());
@@ -189,7 +189,7 @@ fn on_a_full_disk_ends_are_still_recorded_and_it_goes_on_when_there_is_space() {
 
 #[test]
 fn more_than_may_wait_is_refused_for_the_moment_only() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = open_small(&dir);
@@ -214,11 +214,11 @@ fn more_than_may_wait_is_refused_for_the_moment_only() {
 /// A real file system of a few hundred KiB; needs the right to make one.
 #[test]
 fn a_real_full_file_system() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), tmp.path(), Some("tmpfs"), flags, Some("size=256k"));
     if let Err(errno) = mounted {
-        dc_skip::skip!("no file system can be mounted here ({errno})");
+        dc_kit::skip!("no file system can be mounted here ({errno})");
         return;
     }
     let outcome = std::panic::catch_unwind(|| {

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn what_was_appended_is_there_at_the_next_opening() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     let cluster = init(&dir).unwrap();
     assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
@@ -29,7 +29,7 @@ fn what_was_appended_is_there_at_the_next_opening() {
 
 #[test]
 fn a_snapshot_makes_older_files_go_but_for_one_generation() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = open_small(&dir);
@@ -64,7 +64,7 @@ fn a_snapshot_makes_older_files_go_but_for_one_generation() {
 
 #[test]
 fn a_state_of_many_chunks_comes_back_whole() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     for len in [1, CHUNK_BYTES - 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 5] {
@@ -82,7 +82,7 @@ fn a_state_of_many_chunks_comes_back_whole() {
 
 #[test]
 fn a_second_one_is_refused_in_one_line_and_of_many_one_wins() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (store, _) = open_small(&dir);
@@ -119,7 +119,7 @@ fn a_second_one_is_refused_in_one_line_and_of_many_one_wins() {
 
 #[test]
 fn what_is_no_state_directory_is_told_apart() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     assert!(matches!(Store::open(&dir), Err(StoreError::NotMade { .. })));
     std::fs::DirBuilder::new().mode(0o700).create(&dir).unwrap();
@@ -160,7 +160,7 @@ fn what_is_no_state_directory_is_told_apart() {
 
 #[test]
 fn a_missing_segment_is_never_passed_over() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     for snapshots in 0..3 {
@@ -190,7 +190,7 @@ fn a_missing_segment_is_never_passed_over() {
 
 #[test]
 fn limits_are_refusals_and_leave_no_trace() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = Store::open(&dir).unwrap();

@@ -10,6 +10,7 @@ mod power;
 
 use crate::read::{self, Found};
 use crate::*;
+use dc_kit::dir_in_memory;
 use dc_spool::files::Dir;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
@@ -27,11 +28,6 @@ pub(super) fn small() -> Options {
         // Crashes are simulated by copying files.
         marks: false,
     }
-}
-
-/// In memory, where possible: these tests are not about the disk.
-pub(super) fn scratch() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
 
 /// The payload of record `seq`: of varying length, and never the same twice.

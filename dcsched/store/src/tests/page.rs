@@ -65,7 +65,7 @@ fn assert_table(name: &str, bytes: &[u8], end: usize, values: &[(&str, u128)]) {
 
 #[test]
 fn a_segment_is_as_drawn() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = Dir::open(tmp.path()).unwrap();
     let mut writer = Writer::begin(&dir, CLUSTER, 1, 0, Before::default(), small()).unwrap();
     assert_eq!(writer.segment(), 1);
@@ -84,7 +84,7 @@ fn a_segment_is_as_drawn() {
 
 #[test]
 fn a_snapshot_and_the_cluster_record_are_as_drawn() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = Dir::open(tmp.path()).unwrap();
     let stands = Stands { number: 2, seq: 3, crc: 0x1234_5678, epoch: 1 };
     snapshot::write(&dir, CLUSTER, stands, &b"the state".to_vec().into()).unwrap();
@@ -118,7 +118,7 @@ fn fields_are_where_the_tables_say() {
     ];
     assert_table("segment header", &bytes, SEGMENT_HEADER_BYTES, &fields);
 
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = Dir::open(tmp.path()).unwrap();
     let stands = Stands { number: 2, seq: 0x55_5555_5555, crc: 0x6666_6666, epoch: 0x7777 };
     let digest = snapshot::write(&dir, CLUSTER, stands, &b"the state".to_vec().into()).unwrap();

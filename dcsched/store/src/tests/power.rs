@@ -3,20 +3,8 @@
 
 use super::model_disk::{Event, ModelDisk, after_power_cut};
 use super::*;
+use dc_kit::random::Random;
 use std::sync::Arc;
-
-/// SplitMix64: the states are the same for the same seed.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-}
 
 /// Three runs with rotations and snapshots: the directory's first files, and all events.
 fn lives(tmp: &Path) -> (Vec<(String, Vec<u8>)>, Vec<Event>) {
@@ -50,10 +38,10 @@ fn a_power_cut_at_any_instant_loses_nothing_acknowledged() {
     let seed = std::env::var("DC_TEST_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(4);
     let rounds = std::env::var("DC_TEST_ROUNDS").ok().and_then(|s| s.parse().ok()).unwrap_or(12);
     eprintln!("seed {seed}, {rounds} rounds (DC_TEST_SEED, DC_TEST_ROUNDS)");
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (base, events) = lives(tmp.path());
     assert!(events.len() > 150, "{} events", events.len());
-    let mut random = Random(seed);
+    let mut random = Random::of(seed);
     let (mut states, mut torn) = (0, 0);
     for cut in 0..=events.len() {
         let told = |event: &Event| match event {
@@ -66,9 +54,9 @@ fn a_power_cut_at_any_instant_loses_nothing_acknowledged() {
             let percent = match round {
                 0 => 0,
                 1 => 100,
-                _ => random.next() % 100,
+                _ => random.below(100),
             };
-            let left = after_power_cut(&base, &events[..cut], &mut || random.next() % 100 < percent);
+            let left = after_power_cut(&base, &events[..cut], &mut || random.below(100) < percent);
             let path = directory(tmp.path(), &left);
             let found = read_dir(&path);
             let what = format!("seed {seed}, cut after event {cut}, round {round} ({percent} %)");
@@ -96,7 +84,7 @@ fn a_power_cut_at_any_instant_loses_nothing_acknowledged() {
 /// The checker must find a journal that acknowledges before it syncs.
 #[test]
 fn telling_too_early_is_seen() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let (base, events) = lives(tmp.path());
     let early = events.iter().position(|e| matches!(e, Event::Told { seq, .. } if *seq > 5)).unwrap();
     let sync = events[..early].iter().rposition(|e| matches!(e, Event::Sync { .. })).unwrap();

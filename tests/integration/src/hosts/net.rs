@@ -31,7 +31,7 @@ impl Net {
     #[must_use]
     pub fn make(what: &str) -> Option<Self> {
         if let Some(why) = what_is_missing() {
-            dc_skip::skip!("{what}: {why}");
+            dc_kit::skip!("{what}: {why}");
             return None;
         }
         groups::sweep();

@@ -20,7 +20,7 @@ const BYTES: usize = 9_000_000;
 fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
     let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("dcgather-{mpi}")));
     if programs.iter().any(|program| !program.exists()) {
-        dc_skip::skip!("{what}: tools/gather --debug builds dcgather");
+        dc_kit::skip!("{what}: tools/gather --debug builds dcgather");
         return None;
     }
     // From a shared directory the receiver would read all results itself.

@@ -48,14 +48,16 @@ pub fn directory() -> &'static Path {
 }
 
 /// Held during a build; other tests of the run wait for it.
-pub(crate) fn lock(directory: &Path) -> Flock<File> {
+#[must_use]
+pub fn lock(directory: &Path) -> Flock<File> {
     let file =
         File::options().create(true).append(true).open(directory.join(".dc-integration-lock")).unwrap();
     Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno).unwrap()
 }
 
 /// `target/debug` for `target/debug/deps/launch-0123`.
-pub(crate) fn beside_this_test() -> PathBuf {
+#[must_use]
+pub fn beside_this_test() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let deps = test.parent().unwrap();
     let directory = if deps.ends_with("deps") { deps.parent().unwrap() } else { deps };

@@ -10,6 +10,11 @@ pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     within(DEADLINE, look).unwrap_or_else(|| panic!("waited {DEADLINE:?} for {what}"))
 }
 
+/// Polls until the condition holds, for tests in which the limit matters.
+pub fn holds_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    within(limit, || holds().then_some(())).unwrap_or_else(|| panic!("waited {limit:?} for {what}"));
+}
+
 /// As [`until`], with another deadline, and without a panic.
 pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();

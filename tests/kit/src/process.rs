@@ -31,6 +31,8 @@ impl Process {
         let threads: u32 = fields.nth(15)?.parse().ok()?;
         // A zombie leader with other threads still ending keeps its files and locks.
         let state = if state == 'Z' && threads > 1 { 'D' } else { state };
+        // X is a zombie that is being reaped.
+        let state = if state == 'X' { 'Z' } else { state };
         let (name, start_ticks) = (head.split_once('(')?.1.to_owned(), fields.nth(1)?.parse().ok()?);
         Some(Self { pid, name, state, parent, start_ticks })
     }
@@ -52,6 +54,12 @@ pub fn all() -> Vec<Process> {
 #[must_use]
 pub fn lives(pid: i32) -> bool {
     Process::of(pid).is_some_and(|process| process.state != 'Z')
+}
+
+/// The letter of a process's state; `None` if it does not exist.
+#[must_use]
+pub fn state(pid: i32) -> Option<char> {
+    Process::of(pid).map(|process| process.state)
 }
 
 /// Living children of a process.
@@ -81,18 +89,27 @@ pub fn variable(pid: i32, name: &str) -> Option<OsString> {
     Some(OsString::from_vec(value.to_vec()))
 }
 
+fn status_field(pid: i32, name: &str) -> Option<String> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
+}
+
 /// CPUs the process may run on, as in `0-3,8`.
 #[must_use]
 pub fn cpus(pid: i32) -> Option<String> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).map(|list| list.trim().to_owned())
+    status_field(pid, "Cpus_allowed_list:")
+}
+
+/// Its resident memory, in KiB.
+#[must_use]
+pub fn resident_kib(pid: i32) -> Option<u64> {
+    status_field(pid, "VmRSS:")?.strip_suffix(" kB")?.parse().ok()
 }
 
 /// Its peak resident memory, in KiB.
 #[must_use]
 pub fn peak_kib(pid: i32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?.trim().strip_suffix(" kB")?.parse().ok()
+    status_field(pid, "VmHWM:")?.strip_suffix(" kB")?.parse().ok()
 }
 
 /// Sends a signal; false if there is no such process.

@@ -1,0 +1,23 @@
+//! What the tests of several packages share. What only one package needs stays with its tests.
+
+pub mod commands;
+pub mod link;
+pub mod process;
+pub mod random;
+pub mod sample;
+pub mod skip;
+pub mod wait;
+
+use tempfile::TempDir;
+
+/// A temporary directory in memory, where possible, for tests that are not about the disk.
+#[must_use]
+pub fn dir_in_memory() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
+/// A program's output, whatever its bytes.
+#[must_use]
+pub fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
