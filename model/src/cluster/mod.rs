@@ -56,6 +56,8 @@ pub const NODE_NAME_BYTES_MAX: usize = 64;
 #[cfg(test)]
 mod data_tests;
 #[cfg(test)]
+mod filled_tests;
+#[cfg(test)]
 mod tests;
 
 /// Set for daemons that another batch system may suspend, all nodes together: leases outlast that.
