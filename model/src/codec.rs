@@ -1,6 +1,11 @@
-//! Little-endian encoding with bounds checks, used by the wire messages and the spool's records. Allocations
-//! are limited by the size of the input, not by lengths it claims.
+//! Little-endian encoding with bounds checks, for messages and files. Allocations are limited by the size of the
+//! input, not by lengths it claims. [`layouts!`](crate::layouts) describes a type's bytes once, for both directions.
 
+mod layout;
+mod macros;
+mod values;
+
+pub use layout::*;
 use thiserror::Error;
 
 /// Why bytes cannot be decoded.
@@ -32,22 +37,27 @@ impl Writer {
     pub fn new() -> Self {
         Self::default()
     }
+    #[inline]
     pub fn u8(&mut self, v: u8) {
         self.bytes.push(v);
     }
     /// Two bytes.
+    #[inline]
     pub fn u16(&mut self, v: u16) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
     /// Four bytes.
+    #[inline]
     pub fn u32(&mut self, v: u32) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
     /// Four bytes, signed.
+    #[inline]
     pub fn i32(&mut self, v: i32) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
     /// Eight bytes.
+    #[inline]
     pub fn u64(&mut self, v: u64) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
@@ -55,6 +65,7 @@ impl Writer {
     ///
     /// # Panics
     /// Beyond 4 GiB, which no caller writes.
+    #[inline]
     pub fn bytes(&mut self, v: &[u8]) {
         assert!(v.len() <= u32::MAX as usize, "a field below 4 GiB");
         self.u32(v.len() as u32);
@@ -72,6 +83,7 @@ impl Writer {
         }
     }
     /// Appends bytes without a length.
+    #[inline]
     pub fn raw(&mut self, v: &[u8]) {
         self.bytes.extend_from_slice(v);
     }
@@ -99,11 +111,13 @@ impl<'a> Reader<'a> {
     }
 
     #[must_use]
+    #[inline]
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
     /// The next `n` bytes.
+    #[inline]
     pub fn raw(&mut self, n: usize) -> Result<&'a [u8], DecodeError> {
         let (head, rest) = self.rest.split_at_checked(n).ok_or(DecodeError::Short)?;
         self.rest = rest;
@@ -111,30 +125,36 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `N` bytes.
+    #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         self.raw(N)?.try_into().map_err(|_| DecodeError::Short)
     }
 
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         Ok(self.array::<1>()?[0])
     }
 
     /// Two bytes.
+    #[inline]
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
     /// Four bytes.
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
     /// Four bytes, signed.
+    #[inline]
     pub fn i32(&mut self) -> Result<i32, DecodeError> {
         self.array().map(i32::from_le_bytes)
     }
 
     /// Eight bytes.
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
@@ -143,6 +163,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`DecodeError::Short`] at the end, [`DecodeError::Impossible`] for any other byte.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
@@ -155,12 +176,14 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`DecodeError::Short`] when the input is shorter than the length.
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = self.u32()?;
         self.raw(len as usize)
     }
 
     /// A count (four bytes) of items; the remaining input must have at least `item_bytes` for each.
+    #[inline]
     pub fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         let count = self.u32()? as usize;
         if count.checked_mul(item_bytes.max(1)).is_none_or(|need| need > self.rest.len()) {
@@ -170,6 +193,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that all input was consumed.
+    #[inline]
     pub fn end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
     }

@@ -30,13 +30,6 @@ impl EndState {
         }
     }
 
-    pub fn from_number(number: u8) -> Result<Self, crate::codec::DecodeError> {
-        Self::ALL
-            .get(usize::from(number))
-            .copied()
-            .ok_or(crate::codec::DecodeError::Unknown("state of a job"))
-    }
-
     /// The best guess where the cause was not recorded.
     #[must_use]
     pub fn of_status(status: u8) -> Self {

@@ -22,12 +22,6 @@ impl MpiFamily {
         matches!(self, Self::Pmi | Self::Pmix)
     }
 
-    /// From its number on the wire or in a file.
-    #[must_use]
-    pub fn from_number(number: u8) -> Option<Self> {
-        [Self::OpenMpi, Self::Mpich, Self::Pmi, Self::Pmix].into_iter().find(|family| *family as u8 == number)
-    }
-
     /// Its word on the command line.
     #[must_use]
     pub fn word(self) -> &'static str {

@@ -1,7 +1,6 @@
 //! The decisions of the core, one record each. The journal keeps them; replaying them rebuilds the state.
 //! dc-spool encodes them (docs/spool-format.md).
 
-use crate::codec::{DecodeError, Reader, Writer};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// Why an attempt was given up without counting as a restart.
@@ -42,18 +41,6 @@ pub struct Adjustment {
     /// The memory of the largest node, which no request is raised above.
     pub mem_max_bytes: u64,
     pub time_s: u32,
-}
-
-impl Adjustment {
-    pub fn encode(self, w: &mut Writer) {
-        w.u32(self.mem_permille);
-        w.u64(self.mem_max_bytes);
-        w.u32(self.time_s);
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { mem_permille: r.u32()?, mem_max_bytes: r.u64()?, time_s: r.u32()? })
-    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

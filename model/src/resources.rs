@@ -1,6 +1,7 @@
 //! Counted resources of a node besides cores and memory, such as GPUs.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Format, Reader};
+use crate::layout;
 use std::fmt;
 
 pub const GPU: &str = "gpu";
@@ -169,22 +170,6 @@ impl Counts {
         runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
         runs.into_iter().map(|run| run[0]).collect()
     }
-
-    pub fn encode(&self, w: &mut Writer) {
-        w.u32(self.0.len() as u32);
-        for (name, count) in self.iter() {
-            w.bytes(name.as_bytes());
-            w.u32(count);
-        }
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let counts: Vec<_> =
-            (0..r.count(9)?).map(|_| Ok((get_name(r)?, r.u32()?))).collect::<Result<_, _>>()?;
-        // A node's GPUs, of several types, may be found in addition to the kinds that are configured.
-        let is_proper = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
-        is_proper.then_some(Self(counts)).ok_or(DecodeError::Impossible("list of resources"))
-    }
 }
 
 impl fmt::Display for Counts {
@@ -192,14 +177,6 @@ impl fmt::Display for Counts {
         let items: Vec<String> = self.iter().map(|(name, count)| format!("{name}:{count}")).collect();
         if items.is_empty() { f.write_str("none") } else { f.write_str(&items.join(",")) }
     }
-}
-
-fn get_name(r: &mut Reader<'_>) -> Result<String, DecodeError> {
-    let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| {
-        let (kind, product) = split(name);
-        is_name(kind) && join(kind, &model(product)) == *name
-    });
-    name.map(str::to_owned).ok_or(DecodeError::Impossible("name of a resource"))
 }
 
 impl Device {
@@ -210,31 +187,35 @@ impl Device {
     fn is(&self, request: &str) -> bool {
         accepts(request, (&self.kind, &self.model))
     }
-
-    pub fn encode_all(w: &mut Writer, devices: &[Self]) {
-        w.u32(devices.len() as u32);
-        for device in devices {
-            w.bytes(device.name().as_bytes());
-            w.u32(device.index);
-            w.u32(device.numa.unwrap_or(u32::MAX));
-        }
-    }
-
-    pub fn decode_all(r: &mut Reader<'_>) -> Result<Vec<Self>, DecodeError> {
-        let count = r.count(13)?;
-        let one = |_| {
-            let name = get_name(r)?;
-            let (kind, model) = split(&name);
-            Ok(Self {
-                kind: kind.to_owned(),
-                model: model.to_owned(),
-                index: r.u32()?,
-                numa: Some(r.u32()?).filter(|node| *node != u32::MAX),
-            })
-        };
-        (0..count).map(one).collect()
-    }
 }
+
+fn get_name<'a>(r: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
+    let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| {
+        let (kind, product) = split(name);
+        is_name(kind) && join(kind, &model(product)) == *name
+    });
+    name.ok_or(DecodeError::Impossible("name of a resource"))
+}
+
+layout!([F: Format] F: Counts, 4, |counts, w| F::put(&counts.0, w), |r| {
+    let counts: Vec<_> =
+        (0..r.count(9)?).map(|_| Ok((get_name(r)?.to_owned(), r.u32()?))).collect::<Result<_, _>>()?;
+    // A node's GPUs, of several types, may be found in addition to the kinds that are configured.
+    let is_proper = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
+    is_proper.then_some(Counts(counts)).ok_or(DecodeError::Impossible("list of resources"))
+});
+
+layout!([F: Format] F: Device, 13,
+|device, w| {
+    w.bytes(device.name().as_bytes());
+    w.u32(device.index);
+    w.u32(device.numa.unwrap_or(u32::MAX));
+},
+|r| {
+    let (kind, model) = split(get_name(r)?);
+    let (index, numa) = (r.u32()?, Some(r.u32()?).filter(|node| *node != u32::MAX));
+    Ok(Device { kind: kind.to_owned(), model: model.to_owned(), index, numa })
+});
 
 #[cfg(test)]
 mod tests {

@@ -5,8 +5,6 @@
 //! a message: a reader skips unknown fields, and has a default for those that an older side did not send. A
 //! new kind of message is sent only to a side whose version has it.
 
-use crate::codec::{DecodeError, Reader, Writer};
-
 /// The newest and the oldest version that a program speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
@@ -24,20 +22,6 @@ impl Versions {
     #[must_use]
     pub fn can_talk_to(self, other: Self) -> bool {
         self.newest.min(other.newest) >= self.oldest.max(other.oldest)
-    }
-
-    pub fn encode(self, w: &mut Writer) {
-        w.u16(self.newest);
-        w.u16(self.oldest);
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { newest: r.u16()?, oldest: r.u16()? })
-    }
-
-    /// Reads the other side's versions from its first message.
-    pub fn expect(self, r: &mut Reader<'_>) -> Result<(), DecodeError> {
-        if self.can_talk_to(Self::decode(r)?) { Ok(()) } else { Err(DecodeError::Unknown("version")) }
     }
 }
 

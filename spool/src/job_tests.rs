@@ -134,7 +134,7 @@ fn golden_bytes() {
 fn the_page_lists_the_sections() {
     let rows = crate::drawn_tests::table("section");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
-    assert_eq!(listed, SECTIONS);
+    assert_eq!(listed, *SECTIONS);
 }
 
 #[test]

@@ -3,9 +3,10 @@
 
 use crate::note::{Clock, Note, Used};
 use dc_model::cluster::ClusterRecord;
-use dc_model::cluster::books::{Entry, NOT_ENDED, Row};
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit};
+use dc_model::cluster::books::{Entry, NOT_ENDED};
+use dc_model::codec::Absent;
+use dc_model::stored::Stored;
+use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -53,56 +54,6 @@ impl Tab {
         self.restarts = self.restarts.saturating_add(restarts.into());
         true
     }
-
-    fn encode(&self, w: &mut Writer) {
-        let Self {
-            started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, ..
-        } = *self;
-        for number in [started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts] {
-            w.u64(number);
-        }
-        self.used.encode(w);
-        w.u32(self.nodes.len() as u32);
-        self.nodes.iter().for_each(|node| w.u32(*node));
-        w.u32(self.stopped.len() as u32);
-        self.stopped.iter().for_each(|subtask| w.u32(subtask.0));
-        w.u32(self.running.len() as u32);
-        for (subtask, running) in &self.running {
-            w.u32(subtask.0);
-            w.u64(running.since);
-            w.u8(u8::from(running.shares_rank));
-            w.u8(u8::from(running.used.is_some()));
-            running.used.iter().for_each(|used| used.encode(w));
-        }
-    }
-
-    fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            started_ms: r.u64()?,
-            counted: r.u64()?,
-            elapsed_us: r.u64()?,
-            held_cores: r.u64()?,
-            held_us: r.u64()?,
-            steps_ms: r.u64()?,
-            cores_max: r.u64()?,
-            restarts: r.u64()?,
-            used: Used::decode(r)?,
-            nodes: list(r, |r| r.u32())?,
-            stopped: list(r, |r| r.u32().map(SubtaskId))?,
-            running: list(r, |r| {
-                let (subtask, since, shares_rank) = (SubtaskId(r.u32()?), r.u64()?, r.bool()?);
-                let used = r.bool()?.then(|| Used::decode(r)).transpose()?;
-                Ok((subtask, Running { since, shares_rank, used }))
-            })?,
-        })
-    }
-}
-
-fn list<T, C: FromIterator<T>>(
-    r: &mut Reader<'_>,
-    get: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-) -> Result<C, DecodeError> {
-    (0..r.count(4)?).map(|_| get(r)).collect()
 }
 
 #[derive(Default, Debug)]
@@ -289,30 +240,15 @@ impl Ledger {
     pub fn closed(&self) -> &VecDeque<Arc<Entry>> {
         &self.closed
     }
+}
 
-    pub fn encode(&self, w: &mut Writer) {
-        w.u64(self.clock.tick);
-        w.u64(self.clock.unix_ms);
-        w.u32(self.submitted_ms.len() as u32);
-        self.submitted_ms.iter().flat_map(|(job, ms)| [job, ms]).for_each(|number| w.u64(*number));
-        w.u32(self.tabs.len() as u32);
-        for (job, tab) in &self.tabs {
-            w.u64(*job);
-            tab.encode(w);
-        }
-        w.u32(self.closed.len() as u32);
-        self.closed.iter().for_each(|entry| entry.encode(w));
+layouts! { Stored;
+    struct Ledger { clock, submitted_ms, tabs, closed, closing: Absent, launched: Absent }
+    struct Tab {
+        started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped,
+        running,
     }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            clock: Clock { tick: r.u64()?, unix_ms: r.u64()? },
-            submitted_ms: list(r, |r| Ok((r.u64()?, r.u64()?)))?,
-            tabs: list(r, |r| Ok((r.u64()?, Tab::decode(r)?)))?,
-            closed: list(r, |r| Entry::decode(r).map(Arc::new))?,
-            ..Self::default()
-        })
-    }
+    struct Running { since, shares_rank, used }
 }
 
 #[cfg(test)]

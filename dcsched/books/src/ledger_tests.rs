@@ -1,4 +1,5 @@
 use super::*;
+use dc_model::codec::Layout;
 use dc_model::{Attempt, CpuSet};
 
 const SUBTASK: SubtaskId = SubtaskId(0);
@@ -17,9 +18,7 @@ impl Books {
 
     fn decide(&mut self, decision: &ClusterRecord) {
         self.0.on_decision(decision);
-        let mut w = Writer::new();
-        self.0.encode(&mut w);
-        self.0 = Ledger::decode(&mut Reader::new(&w.bytes)).unwrap();
+        self.0 = Stored::from_bytes(&Stored::to_bytes(&self.0)).unwrap();
     }
 
     fn at(&mut self, s: u64) {

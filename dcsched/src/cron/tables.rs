@@ -2,7 +2,9 @@
 
 use super::schedule::Schedule;
 use dc_model::cluster::cron::{Entry, Overlap, Table};
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{DecodeError, Layout, LossyText, Reader, Writer};
+use dc_model::layouts;
+use dc_model::stored::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Journal record types of the cron tables.
@@ -20,6 +22,10 @@ pub struct Past {
     pub note: String,
 }
 
+layouts! { Stored;
+    struct Past { until_s, job, note: LossyText }
+}
+
 /// The note that replaces a user's table; an empty table removes it.
 pub fn installed(uid: u32, now_s: u64, table: &Table) -> (u16, Vec<u8>) {
     let mut w = Writer::new();
@@ -34,9 +40,7 @@ pub fn ran(uid: u32, index: usize, past: &Past) -> (u16, Vec<u8>) {
     let mut w = Writer::new();
     w.u32(uid);
     w.u32(index as u32);
-    w.u64(past.until_s);
-    w.u64(past.job);
-    w.bytes(past.note.as_bytes());
+    Stored::put(past, &mut w);
     (RAN, w.bytes)
 }
 
@@ -66,7 +70,7 @@ pub struct Tables {
 impl Tables {
     pub fn on_installed(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut Reader::new(payload);
-        let (uid, now_s, table) = (r.u32()?, r.u64()?, Table::decode(r)?);
+        let (uid, now_s, table): (u32, u64, Table) = Stored::get(r)?;
         let (before, progress) = self.by_user.remove(&uid).unwrap_or_default();
         for (index, it) in progress.iter().enumerate() {
             if let Ok(at) = it.next_s {
@@ -94,9 +98,7 @@ impl Tables {
 
     pub fn on_ran(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut Reader::new(payload);
-        let (uid, index) = (r.u32()?, r.u32()? as usize);
-        let past =
-            Past { until_s: r.u64()?, job: r.u64()?, note: String::from_utf8_lossy(r.bytes()?).into_owned() };
+        let (uid, index, past) = (r.u32()?, r.u32()? as usize, Stored::get(r)?);
         let found = self
             .by_user
             .get_mut(&uid)

@@ -5,7 +5,8 @@ use super::notify::{self, Owed};
 use crate::cron::tables::{self, Tables};
 use dc_model::Pieces;
 use dc_model::cluster::ClusterRecord;
-use dc_model::codec::{DecodeError, Reader};
+use dc_model::codec::{DecodeError, Layout, Reader};
+use dc_model::stored::Stored;
 use dcsched_books::ledger::Ledger;
 use dcsched_books::note::{self, Note};
 
@@ -52,7 +53,7 @@ impl Noted {
     pub fn after(&self, mut state: Pieces) -> Pieces {
         let core_bytes = state.len() as u64;
         let w = state.writer();
-        self.ledger.encode(w);
+        Stored::put(&self.ledger, w);
         self.cron.encode(w);
         self.owed.encode(w);
         w.u64(core_bytes);
@@ -66,7 +67,7 @@ impl Noted {
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Short)?;
         let r = &mut Reader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
-        let noted = Self { ledger: Ledger::decode(r)?, cron: Tables::decode(r)?, owed: Owed::decode(r)? };
+        let noted = Self { ledger: Stored::get(r)?, cron: Tables::decode(r)?, owed: Owed::decode(r)? };
         r.end()?;
         Ok((core, noted))
     }

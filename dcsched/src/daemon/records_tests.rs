@@ -1,8 +1,9 @@
 //! Encoded records keep their bytes, and arbitrary bytes never cause a panic.
 
 use super::*;
-use dc_model::cluster::{Hold, NodeWants, Waits, When};
-use dc_model::{Attempt, Record, StopReason, SubtaskId};
+use dc_model::cluster::{After, AllocationWants, Change, Consumed, Hold, NodeWants, Waits, Wants, When};
+use dc_model::{Attempt, CpuSet, EndState, JobUuid, StopReason, SubtaskId};
+use std::sync::Arc;
 
 fn submitted(record: &[u8]) -> ClusterRecord {
     ClusterRecord::Submitted {

@@ -1,8 +1,5 @@
 //! Accounting: what a job used, sums over jobs, and queries for both (docs/books.md).
 
-use super::lists::{get_list, get_text, get_texts, put_list, put_text, put_texts};
-use crate::codec::{DecodeError, Reader, Writer};
-
 /// The longest text of a row, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1024;
 /// The most jobs in one answer.
@@ -12,7 +9,7 @@ pub const VALUES_MAX: usize = 1000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
 pub const NOT_ENDED: u64 = i64::MAX as u64;
 
-/// A row of numbers and texts. Messages, the journal and the database have its fields in this order.
+/// A row of numbers and texts. Messages and the database have its fields in this order.
 pub trait Row: Default {
     const NUMBERS: &[&str];
     const TEXTS: &[&str];
@@ -20,27 +17,6 @@ pub trait Row: Default {
     fn fields(&self) -> (Vec<u64>, Vec<&str>);
 
     fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>);
-
-    fn encode(&self, w: &mut Writer) {
-        let (numbers, texts) = self.fields();
-        numbers.into_iter().for_each(|number| w.u64(number));
-        for text in texts {
-            let longest = (0..=text.len().min(TEXT_BYTES_MAX)).rev().find_map(|end| text.get(..end));
-            put_text(w, longest.unwrap_or_default());
-        }
-    }
-
-    fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut row = Self::default();
-        let (numbers, texts) = row.fields_mut();
-        for number in numbers {
-            *number = r.u64()?;
-        }
-        for text in texts {
-            *text = get_text(r, TEXT_BYTES_MAX)?;
-        }
-        Ok(row)
-    }
 }
 
 macro_rules! row {
@@ -109,33 +85,6 @@ pub struct Query {
 }
 
 impl Query {
-    pub(super) fn encode(&self, w: &mut Writer) {
-        [&self.ids, &self.uids, &self.positions]
-            .into_iter()
-            .for_each(|list| put_list(w, list, |w, number| w.u64(*number)));
-        for list in [&self.names, &self.accounts, &self.queues, &self.states, &self.by] {
-            put_texts(w, list);
-        }
-        w.u8(u8::from(self.without_steps));
-        self.from.into_iter().chain([self.until_ms]).for_each(|number| w.u64(number));
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            ids: get_list(r, 8, Reader::u64)?,
-            uids: get_list(r, 8, Reader::u64)?,
-            positions: get_list(r, 8, Reader::u64)?,
-            names: get_texts(r, TEXT_BYTES_MAX)?,
-            accounts: get_texts(r, TEXT_BYTES_MAX)?,
-            queues: get_texts(r, TEXT_BYTES_MAX)?,
-            states: get_texts(r, TEXT_BYTES_MAX)?,
-            by: get_texts(r, TEXT_BYTES_MAX)?,
-            without_steps: r.bool()?,
-            from: [r.u64()?, r.u64()?, r.u64()?],
-            until_ms: r.u64()?,
-        })
-    }
-
     /// Whether a filter has more than [`VALUES_MAX`] values.
     #[must_use]
     pub fn is_too_long(&self) -> bool {

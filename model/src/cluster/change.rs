@@ -1,11 +1,6 @@
 //! Changes of a job that has not ended.
 
-use super::lists::{get_option, get_text, put_option, put_text};
 use super::{Hold, Ticket, Waits, Wants};
-use crate::codec::{DecodeError, Reader, Writer};
-
-/// The longest name of a job, in bytes.
-const NAME_BYTES_MAX: usize = 1024;
 
 /// What is changed; the rest stays.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -47,33 +42,5 @@ impl Change {
         if let Some(others) = &self.others {
             (waits.after, waits.is_singleton) = (others.after.clone(), others.is_singleton);
         }
-    }
-
-    pub fn encode(&self, w: &mut Writer) {
-        w.u8(u8::from(self.requeue));
-        put_option(w, self.held, |w, held| w.u8(held as u8));
-        put_option(w, self.begin_ns, |w, ns| w.u64(ns));
-        put_option(w, self.others.as_ref(), |w, waits| waits.encode(w));
-        put_option(w, self.time_limit_ns, |w, ns| w.u64(ns));
-        put_option(w, self.name.as_ref(), |w, name| put_text(w, name));
-        put_option(w, self.ticket.as_ref(), |w, ticket| ticket.encode(w));
-        if self.priority.or(self.task_time_s).is_some() {
-            put_option(w, self.priority, Writer::u32);
-            put_option(w, self.task_time_s, Writer::u32);
-        }
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            requeue: r.bool()?,
-            held: get_option(r, |r| Hold::of_number(r.u8()?))?,
-            begin_ns: get_option(r, Reader::u64)?,
-            others: get_option(r, Waits::decode)?,
-            time_limit_ns: get_option(r, Reader::u64)?,
-            name: get_option(r, |r| get_text(r, NAME_BYTES_MAX))?,
-            ticket: get_option(r, Ticket::decode)?,
-            priority: r.appended(|r| get_option(r, Reader::u32))?.flatten(),
-            task_time_s: r.appended(|r| get_option(r, Reader::u32))?.flatten(),
-        })
     }
 }

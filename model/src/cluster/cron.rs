@@ -2,8 +2,6 @@
 
 use super::Wants;
 use super::books::{Row, row};
-use super::lists::{get_list, get_option, get_text, put_list, put_option, put_text};
-use crate::codec::{DecodeError, Reader, Writer};
 
 /// The longest text of a table, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -46,38 +44,6 @@ pub struct Table {
     pub entries: Vec<Entry>,
 }
 
-impl Table {
-    pub fn encode(&self, w: &mut Writer) {
-        put_text(w, &self.text);
-        put_list(w, &self.entries, |w, entry| {
-            w.u32(entry.line);
-            [&entry.schedule, &entry.zone, &entry.command].into_iter().for_each(|text| put_text(w, text));
-            w.u8(entry.overlap as u8);
-            w.u8(u8::from(entry.catches_up));
-            w.sized(|w| entry.wants.encode(w));
-            w.bytes(&entry.record);
-        });
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let overlaps = [Overlap::Skip, Overlap::Queue, Overlap::Replace];
-        let text = get_text(r, TEXT_BYTES_MAX)?;
-        let entries = get_list(r, 26, |r| {
-            Ok(Entry {
-                line: r.u32()?,
-                schedule: get_text(r, TEXT_BYTES_MAX)?,
-                zone: get_text(r, TEXT_BYTES_MAX)?,
-                command: get_text(r, TEXT_BYTES_MAX)?,
-                overlap: *overlaps.get(usize::from(r.u8()?)).ok_or(DecodeError::Unknown("overlap"))?,
-                catches_up: r.bool()?,
-                wants: Wants::from_bytes(r.bytes()?)?,
-                record: r.bytes()?.to_vec(),
-            })
-        })?;
-        Ok(Self { text, entries })
-    }
-}
-
 /// A request about tables. Without a uid it means the sender's table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ask {
@@ -93,40 +59,6 @@ pub enum Ask {
         uids: Vec<u32>,
         count_max: u32,
     },
-}
-
-impl Ask {
-    pub(super) fn encode(&self, w: &mut Writer) {
-        match self {
-            Self::Install(table) => {
-                w.u8(1);
-                table.encode(w);
-            }
-            Self::Show { uid } => {
-                w.u8(2);
-                put_option(w, *uid, Writer::u32);
-            }
-            Self::Remove { uid } => {
-                w.u8(3);
-                put_option(w, *uid, Writer::u32);
-            }
-            Self::Runs { uids, count_max } => {
-                w.u8(4);
-                put_list(w, uids, |w, uid| w.u32(*uid));
-                w.u32(*count_max);
-            }
-        }
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match r.u8()? {
-            1 => Self::Install(Table::decode(r)?),
-            2 => Self::Show { uid: get_option(r, Reader::u32)? },
-            3 => Self::Remove { uid: get_option(r, Reader::u32)? },
-            4 => Self::Runs { uids: get_list(r, 4, Reader::u32)?, count_max: r.u32()? },
-            _ => return Err(DecodeError::Unknown("request about recurring jobs")),
-        })
-    }
 }
 
 row! {

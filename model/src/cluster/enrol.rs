@@ -1,12 +1,6 @@
 //! Enrolment: the scheduler records a user's key without a token, because the kernel of the scheduler's host,
 //! a submit host or a node vouches for the user.
 
-use super::lists::{get_option, get_text, put_option, put_text};
-use crate::codec::{DecodeError, Reader, Writer};
-
-/// The longest name of a user, in bytes.
-const USER_BYTES_MAX: usize = 64;
-
 /// The request of a command or a submit host that dcsched record a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Enrol {
@@ -21,26 +15,4 @@ pub struct Enrol {
     pub signature: [u8; 64],
     /// Where a node vouches: the job that the command runs in. The key is removed at its end.
     pub job: Option<u64>,
-}
-
-impl Enrol {
-    pub(super) fn encode(&self, w: &mut Writer) {
-        w.u64(self.request);
-        put_text(w, &self.user);
-        w.raw(&self.knows);
-        w.raw(&self.public);
-        w.raw(&self.signature);
-        put_option(w, self.job, |w, job| w.u64(job));
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            request: r.u64()?,
-            user: get_text(r, USER_BYTES_MAX)?,
-            knows: r.array()?,
-            public: r.array()?,
-            signature: r.array()?,
-            job: get_option(r, Reader::u64)?,
-        })
-    }
 }

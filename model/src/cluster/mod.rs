@@ -4,7 +4,7 @@
 //! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE`],
 //! [`node::TO_NODE`], [`client::FROM_CLIENT`], [`client::TO_CLIENT`], [`peer::FROM_PEER`] and
 //! [`peer::TO_PEER`] list the kinds each side may send, with their longest bodies. Both sides send
-//! [`crate::VERSIONS`] in dc-link's greeting.
+//! [`crate::VERSIONS`] in dc-link's greeting. `layouts.rs` has the bytes of all bodies.
 
 pub mod books;
 mod cancelled;
@@ -14,7 +14,7 @@ pub mod cron;
 pub mod data;
 mod enrol;
 pub mod files;
-mod lists;
+mod layouts;
 pub mod node;
 pub mod peer;
 mod position;
@@ -40,8 +40,11 @@ pub use relay::{FromRelayed, ToRelayed};
 pub use rows::{JobRow, NodeRow, NodeState, SubtaskRow};
 pub use said::{SAID_MAX, Said};
 pub use standing::{Consumed, Inquiry, QueueRow, ShareRow};
+pub(crate) use ticket::Label;
 pub use ticket::Ticket;
+pub(crate) use waits::WaitFlags;
 pub use waits::{After, Hold, Waits, WaitsError, When};
+pub(crate) use wants::Holds;
 pub use wants::{AllocationWants, NodeWants, Wants};
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.

@@ -10,10 +10,8 @@
 //! are for data that is no stream.
 
 use super::Kind;
-use super::lists::{get_option, get_text, put_option, put_text};
 use crate::JobUuid;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::wire::{FrameBuffer, FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, Output, OutputAt, ToStarter};
+use crate::wire::{FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, Output, OutputAt, ToStarter};
 
 /// Upper bound of a starter frame's overhead beside its payload, in bytes.
 const FRAME_EXTRA_BYTES: usize = 64;
@@ -84,120 +82,4 @@ pub enum ToPeer {
         text: String,
     },
     Alive,
-}
-
-fn put_at(w: &mut Writer, at: OutputAt) {
-    w.u64(at.starter_inc);
-    w.u64(at.offset);
-}
-
-fn get_at(r: &mut Reader<'_>) -> Result<OutputAt, DecodeError> {
-    Ok(OutputAt { starter_inc: r.u64()?, offset: r.u64()? })
-}
-
-/// The frame at the end of a body.
-fn rest<T>(
-    r: &mut Reader<'_>,
-    read: impl FnOnce(u8, &[u8]) -> Result<T, DecodeError>,
-) -> Result<T, DecodeError> {
-    let bytes = r.raw(r.rest().len())?;
-    let mut buffer = FrameBuffer::default();
-    buffer.push(bytes);
-    match buffer.next_frame()? {
-        Some((kind, body)) => read(kind, body),
-        None => Err(DecodeError::Short),
-    }
-}
-
-impl FromPeer {
-    #[must_use]
-    pub fn kind(&self) -> u8 {
-        match self {
-            Self::Attach { .. } => 0x80,
-            Self::Taken { .. } => 0x81,
-            Self::Input(_) => 0x82,
-            Self::JobEnded => 0x83,
-            Self::Alive => 0x8f,
-        }
-    }
-
-    #[must_use]
-    pub fn body(&self) -> Vec<u8> {
-        let w = &mut Writer::new();
-        match self {
-            Self::Attach { job, have } => {
-                w.raw(&job.0);
-                put_option(w, *have, put_at);
-            }
-            Self::Taken { at } => put_at(w, *at),
-            Self::Input(input) => input.encode(&mut w.bytes),
-            Self::JobEnded | Self::Alive => {}
-        }
-        std::mem::take(&mut w.bytes)
-    }
-
-    pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            0x80 => Self::Attach { job: JobUuid(r.array()?), have: get_option(r, get_at)? },
-            0x81 => Self::Taken { at: get_at(r)? },
-            0x82 => match rest(r, ToStarter::decode)? {
-                input @ ToStarter::Input { .. } => Self::Input(Box::new(input)),
-                _ => return Err(DecodeError::Unknown("input")),
-            },
-            0x83 => Self::JobEnded,
-            0x8f => Self::Alive,
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
-    }
-}
-
-impl ToPeer {
-    #[must_use]
-    pub fn kind(&self) -> u8 {
-        match self {
-            Self::From(_) => 0x90,
-            Self::Output { .. } => 0x91,
-            Self::WantInput(_) => 0x92,
-            Self::Nothing => 0x93,
-            Self::Refused { .. } => 0x94,
-            Self::Elsewhere => 0x95,
-            Self::Alive => 0x9f,
-        }
-    }
-
-    #[must_use]
-    pub fn body(&self) -> Vec<u8> {
-        let w = &mut Writer::new();
-        match self {
-            Self::From(at) => put_at(w, *at),
-            Self::Output { end, frame } => {
-                w.u64(*end);
-                frame.encode(&mut w.bytes);
-            }
-            Self::WantInput(want) => want.encode(&mut w.bytes),
-            Self::Refused { text } => put_text(w, text),
-            Self::Nothing | Self::Elsewhere | Self::Alive => {}
-        }
-        std::mem::take(&mut w.bytes)
-    }
-
-    pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            0x90 => Self::From(get_at(r)?),
-            0x91 => Self::Output { end: r.u64()?, frame: rest(r, Output::decode)? },
-            0x92 => match rest(r, FromStarter::decode)? {
-                want @ FromStarter::WantInput { .. } => Self::WantInput(want),
-                _ => return Err(DecodeError::Unknown("wish for input")),
-            },
-            0x93 => Self::Nothing,
-            0x94 => Self::Refused { text: get_text(r, 4096)? },
-            0x95 => Self::Elsewhere,
-            0x9f => Self::Alive,
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
-    }
 }

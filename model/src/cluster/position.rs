@@ -1,7 +1,5 @@
 //! The journal position that a node has seen. It exposes a scheduler that runs on an older copy of its state.
 
-use crate::codec::{DecodeError, Reader, Writer};
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     /// Differs between clusters, and changes with each restore.
@@ -17,13 +15,5 @@ impl Position {
     #[must_use]
     pub fn is_missing_from(self, start: Self) -> bool {
         self.history == start.history && self.run != start.run && self.record > start.record
-    }
-
-    pub fn encode(self, w: &mut Writer) {
-        [self.history, self.run, self.record].into_iter().for_each(|number| w.u64(number));
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { history: r.u64()?, run: r.u64()?, record: r.u64()? })
     }
 }

@@ -5,14 +5,12 @@
 //! Kind 0xc0 comes from the connecting side, 0xd0 and 0xd1 from the relay.
 
 use super::Kind;
-use super::lists::{get_text, put_text};
-use crate::codec::{DecodeError, Reader, Writer};
 
 /// The longest address, in bytes: a host's name (RFC 1035), and a port.
 pub const ADDRESS_BYTES_MAX: usize = 264;
 
 /// The longest reason, in bytes.
-const TEXT_BYTES_MAX: usize = 4096;
+pub(super) const TEXT_BYTES_MAX: usize = 4096;
 
 /// What the connecting side may send.
 pub const FROM_RELAYED: &[Kind] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
@@ -36,63 +34,6 @@ pub enum ToRelayed {
     Opened,
     /// Not connected, and why. The connection ends.
     Refused { text: String },
-}
-
-impl FromRelayed {
-    #[must_use]
-    pub fn kind(&self) -> u8 {
-        match self {
-            Self::Connect { .. } => 0xc0,
-        }
-    }
-
-    #[must_use]
-    pub fn body(&self) -> Vec<u8> {
-        let w = &mut Writer::new();
-        match self {
-            Self::Connect { address } => put_text(w, address),
-        }
-        std::mem::take(&mut w.bytes)
-    }
-
-    pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            0xc0 => Self::Connect { address: get_text(r, ADDRESS_BYTES_MAX)? },
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
-    }
-}
-
-impl ToRelayed {
-    #[must_use]
-    pub fn kind(&self) -> u8 {
-        match self {
-            Self::Opened => 0xd0,
-            Self::Refused { .. } => 0xd1,
-        }
-    }
-
-    #[must_use]
-    pub fn body(&self) -> Vec<u8> {
-        let w = &mut Writer::new();
-        match self {
-            Self::Opened => {}
-            Self::Refused { text } => put_text(w, text),
-        }
-        std::mem::take(&mut w.bytes)
-    }
-
-    pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            0xd0 => Self::Opened,
-            0xd1 => Self::Refused { text: get_text(r, TEXT_BYTES_MAX)? },
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
-    }
 }
 
 #[cfg(test)]

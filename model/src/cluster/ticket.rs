@@ -1,10 +1,10 @@
 //! The facts by which the scheduler orders a job among others, readable without decoding its job record.
 
-use super::lists::{get_text, put_text};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Text};
+use crate::layout;
 
 /// The longest name of a queue or an account, in bytes.
-pub(super) const LABEL_BYTES_MAX: usize = 64;
+const LABEL_BYTES_MAX: usize = 64;
 
 /// A command sets `queue` and `account`, or leaves them empty for the user's defaults. The scheduler fills
 /// in these defaults and all other fields before it stores the job.
@@ -41,39 +41,18 @@ impl Ticket {
         };
         Ok(Self { queue: checked("-p", queue)?, account: checked("-A", account)?, ..Self::default() })
     }
-
-    pub(super) fn encode(&self, w: &mut Writer) {
-        put_text(w, &self.queue);
-        put_text(w, &self.account);
-        [self.submitted, self.kernel].into_iter().for_each(|v| w.u64(v));
-        [self.subtasks, self.cores, self.cores_min].into_iter().for_each(|v| w.u32(v));
-        [self.mem_bytes, self.cells, self.longest].into_iter().for_each(|v| w.u64(v));
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            queue: get_label(r)?,
-            account: get_label(r)?,
-            submitted: r.u64()?,
-            kernel: r.u64()?,
-            subtasks: r.u32()?,
-            cores: r.u32()?,
-            cores_min: r.u32()?,
-            mem_bytes: r.u64()?,
-            cells: r.u64()?,
-            longest: r.u64()?,
-        })
-    }
 }
 
 fn is_label(name: &str) -> bool {
     name.len() <= LABEL_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-pub(super) fn get_label(r: &mut Reader<'_>) -> Result<String, DecodeError> {
-    let name = get_text(r, LABEL_BYTES_MAX)?;
+/// The layout of the name of a queue or an account.
+pub(crate) struct Label;
+layout!(Label: String, 4, |name, w| w.bytes(name.as_bytes()), |r| {
+    let name = Text::<LABEL_BYTES_MAX>::get(r)?;
     if is_label(&name) { Ok(name) } else { Err(DecodeError::Impossible("name of a queue or account")) }
-}
+});
 
 #[cfg(test)]
 mod tests {

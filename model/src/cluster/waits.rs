@@ -1,11 +1,11 @@
 //! What a job waits for before it may have cores: other jobs, a time, its release.
 
-use super::lists::{get_list, put_list};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::DecodeError;
+use crate::layout;
 use std::fmt;
 
 /// The most other jobs that a job waits for.
-const AFTER_MAX: usize = 10_000;
+pub(super) const AFTER_MAX: usize = 10_000;
 
 /// How far another job must be, named as in the option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,19 +44,6 @@ pub struct After {
     pub job: u64,
 }
 
-impl After {
-    pub fn encode(self, w: &mut Writer) {
-        w.u8(self.when as u8);
-        w.u64(self.job);
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let number = r.u8()?;
-        let when = When::ALL.into_iter().find(|when| *when as u8 == number);
-        Ok(Self { when: when.ok_or(DecodeError::Unknown("dependency"))?, job: r.u64()? })
-    }
-}
-
 impl fmt::Display for After {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.when.word(), self.job)
@@ -73,13 +60,6 @@ pub enum Hold {
     ByUser = 1,
     /// By an operator, who alone releases it.
     ByOperator = 2,
-}
-
-impl Hold {
-    pub fn of_number(number: u8) -> Result<Self, DecodeError> {
-        let all = [Self::No, Self::ByUser, Self::ByOperator];
-        all.into_iter().find(|held| *held as u8 == number).ok_or(DecodeError::Unknown("hold"))
-    }
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -147,34 +127,22 @@ impl Waits {
         }
         Ok(waits)
     }
-
-    pub(super) fn encode(&self, w: &mut Writer) {
-        let bits = u8::from(self.is_singleton) | u8::from(self.begin_ns.is_some()) << 1;
-        w.u8(bits
-            | u8::from(self.is_requeued) << 2
-            | (self.held as u8) << 3
-            | u8::from(self.awaits_resume) << 7);
-        self.begin_ns.iter().for_each(|ns| w.u64(*ns));
-        put_list(w, &self.after, |w, after| after.encode(w));
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let bits = r.u8()?;
-        let begin_ns = if bits & 2 != 0 { Some(r.u64()?) } else { None };
-        let after = get_list(r, 9, After::decode)?;
-        if after.len() > AFTER_MAX {
-            return Err(DecodeError::Impossible("number of dependencies"));
-        }
-        Ok(Self {
-            after,
-            is_singleton: bits & 1 != 0,
-            begin_ns,
-            is_requeued: bits & 4 != 0,
-            held: Hold::of_number(bits >> 3 & 15)?,
-            awaits_resume: bits & 128 != 0,
-        })
-    }
 }
+
+/// The layout of a byte of flags, and the time to begin if there is one.
+pub(crate) struct WaitFlags;
+layout!(WaitFlags: (bool, bool, Hold, bool, Option<u64>), 1,
+|&(is_singleton, is_requeued, held, awaits_resume, begin_ns), w| {
+    let bits = u8::from(is_singleton) | u8::from(begin_ns.is_some()) << 1 | u8::from(is_requeued) << 2;
+    w.u8(bits | (held as u8) << 3 | u8::from(awaits_resume) << 7);
+    begin_ns.iter().for_each(|ns| w.u64(*ns));
+},
+|r| {
+    let bits = r.u8()?;
+    let begin_ns = if bits & 2 != 0 { Some(r.u64()?) } else { None };
+    let held = [Hold::No, Hold::ByUser, Hold::ByOperator].get(usize::from(bits >> 3 & 15));
+    Ok((bits & 1 != 0, bits & 4 != 0, *held.ok_or(DecodeError::Unknown("hold"))?, bits & 128 != 0, begin_ns))
+});
 
 #[cfg(test)]
 mod tests {

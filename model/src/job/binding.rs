@@ -1,14 +1,11 @@
-//! CPU binding and distribution in the job record. The bindings of the first release are a byte among the
-//! options; later ones and the distribution are optional sections, written only if they differ from the
-//! default.
+//! CPU binding in the job record. The bindings of the first release are a byte among the
+//! options; later ones have a section, which is written only if it is needed.
 
-use super::JobOptions;
-use super::section;
+use super::{JobOptions, section};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::{Bind, Binding, CpuSet, Distribution};
+use crate::{Bind, Binding, CpuSet};
 
 pub(super) const BIND: u16 = 0x31;
-pub(super) const DISTRIBUTION: u16 = 0x32;
 
 const CORE: u8 = 1;
 const NUMA: u8 = 2;
@@ -37,7 +34,7 @@ pub(super) fn bind_of_options(word: u8) -> Result<Option<Bind>, DecodeError> {
     })
 }
 
-/// Writes the sections that are needed.
+/// Writes the section, if it is needed.
 pub(super) fn put(w: &mut Writer, options: &JobOptions) {
     let word = match &options.bind {
         Some(Bind::Socket) => SOCKET,
@@ -56,9 +53,6 @@ pub(super) fn put(w: &mut Writer, options: &JobOptions) {
                 }
             }
         });
-    }
-    if options.distribution != Distribution::Cost {
-        section::put(w, DISTRIBUTION, |w| w.u8(options.distribution as u8));
     }
 }
 
@@ -87,14 +81,6 @@ fn get_entries(r: &mut Reader<'_>) -> Result<Vec<CpuSet>, DecodeError> {
         })
         .collect::<Result<_, _>>()?;
     if entries.is_empty() { Err(wrong) } else { Ok(entries) }
-}
-
-pub(super) fn get_distribution(r: &mut Reader<'_>) -> Result<Distribution, DecodeError> {
-    match r.u8()? {
-        1 => Ok(Distribution::Block),
-        2 => Ok(Distribution::Cyclic),
-        _ => Err(DecodeError::Unknown("distribution")),
-    }
 }
 
 /// Combines the byte among the options with the section.

@@ -1,27 +1,31 @@
 //! The payload of a job record: one section for each topic. The tags and layouts are the on-disk format.
 
-use super::binding::{self, BIND, DISTRIBUTION};
+use super::NodeOptions;
+use super::binding::{self, BIND};
 use super::blocks::{BLOCKS, Blocks};
-use super::failure::{
-    GROWTH, LIMITS, RESTART_ON, SUBTASK_TIME, WARNING, get_growth, get_restart_on, get_subtask_time,
-    get_warning, put_warning,
-};
 use super::identity::{ContentHash, FileIdentity};
 use super::memory;
-use super::options::{FailurePolicy, Growth, JobOptions, MergeKind, MergeTarget, Warning};
+use super::options::{FailurePolicy, JobOptions, MergeKind, MergeTarget};
 use super::record::{DomainIdentity, DomainKind, JobRecord};
 use super::section;
-use super::streams::StreamOptions;
 use super::subtasks::Subtasks;
-use super::{Array, NodeOptions};
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::{Args, Binding, Block, Counts, Distribution, JobUuid, Limits, MpiFamily, RestartOn, Subtask};
-use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::{Path, PathBuf};
+use crate::codec::{Absent, DecodeError, Layout, Reader, ToEnd, Writer};
+use crate::stored::Stored;
+use crate::{Args, Binding, Block, JobUuid, Limits, Subtask, layout, layouts};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::LazyLock;
 
-/// The tags of sections and their names, as `docs/spool-format.md` lists them.
-pub const SECTIONS: &[(u16, &str)] = &[
+/// The tags of all sections and their names, in rising order, as `docs/spool-format.md` lists them.
+pub static SECTIONS: LazyLock<Vec<(u16, &str)>> = LazyLock::new(|| {
+    let mut all = [OWN_SECTIONS, JobOptions::SECTIONS, FailurePolicy::SECTIONS].concat();
+    all.sort_unstable();
+    all
+});
+
+/// The sections that are not declared with an option.
+const OWN_SECTIONS: &[(u16, &str)] = &[
     (NAME, "name"),
     (KERNEL, "kernel"),
     (ARGV, "argv"),
@@ -31,22 +35,12 @@ pub const SECTIONS: &[(u16, &str)] = &[
     (MERGES, "merges"),
     (DOMAIN, "domain"),
     (SUBTASKS, "subtasks"),
-    (STREAMS, "streams"),
-    (RESTART_ON, "restart-on"),
-    (WARNING, "warning"),
     (LIMITS, "limits"),
-    (SUBTASK_TIME, "subtask-time"),
-    (GROWTH, "growth"),
     (MEMORY, "memory"),
     (BIND, "bind"),
-    (DISTRIBUTION, "distribution"),
-    (RESOURCES, "resources"),
     (DOMAIN_SELECTION, "domain-selection"),
     (BLOCKS, "blocks"),
     (OUTPUTS, "outputs"),
-    (MPI, "mpi"),
-    (RANKS_MIN, "ranks-min"),
-    (ARRAY, "array"),
     (PROGRAMS, "programs"),
     (PARAMETERS, "parameters"),
 ];
@@ -60,14 +54,10 @@ const OPTIONS: u16 = 6;
 const MERGES: u16 = 7;
 const DOMAIN: u16 = 8;
 const SUBTASKS: u16 = 9;
-const STREAMS: u16 = 0x10;
-const MPI: u16 = 0x70;
-const RANKS_MIN: u16 = 0x78;
+const LIMITS: u16 = 0x22;
 const MEMORY: u16 = 0x30;
-const RESOURCES: u16 = 0x34;
 const DOMAIN_SELECTION: u16 = 0x58;
 const OUTPUTS: u16 = 0x60;
-const ARRAY: u16 = 0x80;
 const PROGRAMS: u16 = section::OPTIONAL | 1;
 const PARAMETERS: u16 = section::OPTIONAL | 2;
 
@@ -110,81 +100,57 @@ impl JobRecord {
     }
 }
 
+layouts! { Stored;
+    struct FileIdentity { path, len_bytes, hash }
+    struct DomainIdentity { file, nx, ny, kind, selection: Absent, blocks: Absent }
+    enum DomainKind: u8, "kind of domain" { 1 => Mask, 2 => Weights }
+    struct Block if is_proper else "block" { x0, y0, x1, y1 }
+}
+
+layout!(Stored: ContentHash, 16,
+    |hash, w| w.raw(&hash.0.to_be_bytes()), |r| Ok(ContentHash(u128::from_be_bytes(r.array()?))));
+
+fn is_proper(block: &Block) -> bool {
+    block.x0 <= block.x1 && block.y0 <= block.y1
+}
+
 fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
-    let w = &mut Writer { bytes: Vec::with_capacity(4096) };
+    let mut w = Writer { bytes: Vec::with_capacity(4096) };
     w.bytes.resize(head_bytes, 0);
-    section::put(w, NAME, |w| w.raw(job.name.as_bytes()));
-    section::put(w, KERNEL, |w| put_file(w, &job.kernel));
-    section::put(w, ARGV, |w| put_list(w, &job.argv));
-    section::put(w, CWD, |w| w.raw(job.cwd.as_os_str().as_bytes()));
-    section::put(w, ENV, |w| put_list(w, &job.options.node.in_record(&job.env)));
-    section::put(w, OPTIONS, |w| put_options(w, &job.options));
-    let merges = &job.options.merges;
-    let has_later = merges.iter().any(|merge| !merge.kind.is_first());
-    section::put(w, MERGES, |w| put_merges(w, if has_later { &[] } else { merges }));
-    if let Some(domain) = &job.domain {
-        section::put(w, DOMAIN, |w| {
-            put_file(w, &domain.file);
-            w.u32(domain.nx);
-            w.u32(domain.ny);
-            w.u8(domain.kind as u8);
-        });
+    SECTIONS.iter().for_each(|(tag, _)| put_section(job, *tag, &mut w));
+    w.bytes
+}
+
+/// Writes the section of this tag, if the job needs it.
+fn put_section(job: &JobRecord, tag: u16, w: &mut Writer) {
+    let JobRecord { options, subtasks, .. } = job;
+    let has_later = || options.merges.iter().any(|merge| !merge.kind.is_first());
+    let mut put = |body: &dyn Fn(&mut Writer)| section::put(w, tag, body);
+    match (tag, &job.domain, &job.limits) {
+        (NAME, ..) => put(&|w| w.raw(job.name.as_bytes())),
+        (KERNEL, ..) => put(&|w| Stored::put(&job.kernel, w)),
+        (ARGV, ..) => put(&|w| put_list(w, &job.argv)),
+        (CWD, ..) => put(&|w| w.raw(job.cwd.as_os_str().as_bytes())),
+        (ENV, ..) => put(&|w| put_list(w, &options.node.in_record(&job.env))),
+        (OPTIONS, ..) => put(&|w| put_options(w, options)),
+        (MERGES, ..) => put(&|w| put_merges(w, if has_later() { &[] } else { &options.merges })),
+        (OUTPUTS, ..) if has_later() => put(&|w| put_merges(w, &options.merges)),
+        (DOMAIN, Some(domain), _) => put(&|w| Stored::put(domain, w)),
+        (DOMAIN_SELECTION, Some(domain), _) if !domain.selection.is_empty() => {
+            put(&|w| w.raw(domain.selection.as_bytes()));
+        }
+        (BLOCKS, Some(DomainIdentity { blocks: Some(blocks), .. }), _) => put(&|w| blocks.encode(w)),
+        (SUBTASKS, ..) => put(&|w| put_subtasks(w, subtasks)),
+        (LIMITS, _, Some(limits)) => put(&|w| Stored::put(limits, w)),
+        (MEMORY, ..) if memory::is_needed(subtasks) => put(&|w| memory::put(w, subtasks)),
+        (PROGRAMS, ..) if !job.programs.is_empty() => put(&|w| ToEnd::<Stored>::put(&job.programs, w)),
+        (PARAMETERS, ..) if !subtasks.parameters().is_empty() => put(&|w| put_list(w, subtasks.parameters())),
+        (BIND, ..) => binding::put(w, options),
+        _ => {
+            options.put_section(tag, w);
+            options.failure.put_section(tag, w);
+        }
     }
-    section::put(w, SUBTASKS, |w| put_subtasks(w, &job.subtasks));
-    if job.options.streams != StreamOptions::default() {
-        section::put(w, STREAMS, |w| job.options.streams.encode(w));
-    }
-    let FailurePolicy { restarts: _, restart_on, keep_going: _, warning, subtask_time_s, growth } =
-        job.options.failure;
-    if restart_on != RestartOn::default() {
-        section::put(w, RESTART_ON, |w| w.u8(restart_on.bits()));
-    }
-    if let Some(warning) = warning {
-        section::put(w, WARNING, |w| put_warning(w, warning));
-    }
-    if let Some(limits) = &job.limits {
-        section::put(w, LIMITS, |w| limits.encode(w));
-    }
-    if let Some(seconds) = subtask_time_s {
-        section::put(w, SUBTASK_TIME, |w| w.u32(seconds));
-    }
-    if growth != Growth::default() {
-        section::put(w, GROWTH, |w| {
-            [growth.mem_permille, growth.time_permille].into_iter().for_each(|v| w.u32(v))
-        });
-    }
-    if memory::is_needed(&job.subtasks) {
-        section::put(w, MEMORY, |w| memory::put(w, &job.subtasks));
-    }
-    binding::put(w, &job.options);
-    if !job.options.resources.is_empty() {
-        section::put(w, RESOURCES, |w| job.options.resources.encode(w));
-    }
-    if let Some(domain) = job.domain.as_ref().filter(|domain| !domain.selection.is_empty()) {
-        section::put(w, DOMAIN_SELECTION, |w| w.raw(domain.selection.as_bytes()));
-    }
-    if let Some(blocks) = job.domain.as_ref().and_then(|domain| domain.blocks.as_ref()) {
-        section::put(w, BLOCKS, |w| blocks.encode(w));
-    }
-    if has_later {
-        section::put(w, OUTPUTS, |w| put_merges(w, merges));
-    }
-    if let Some(family) = job.options.mpi {
-        section::put(w, MPI, |w| w.u8(family as u8));
-    }
-    if let Some(ranks_min) = job.options.ranks_min {
-        section::put(w, RANKS_MIN, |w| w.u32(ranks_min));
-    }
-    if let Some(array) = &job.options.array {
-        section::put(w, ARRAY, |w| array.encode(w));
-    }
-    if !job.programs.is_empty() {
-        section::put(w, PROGRAMS, |w| job.programs.iter().for_each(|program| put_file(w, program)));
-    }
-    if !job.subtasks.parameters().is_empty() {
-        section::put(w, PARAMETERS, |w| put_list(w, job.subtasks.parameters()));
-    }
-    std::mem::take(&mut w.bytes)
 }
 
 #[derive(Default)]
@@ -199,64 +165,39 @@ struct Parts {
     merges: Option<Vec<MergeTarget>>,
     domain: Option<DomainIdentity>,
     subtasks: Option<Subtasks>,
-    array: Option<Array>,
-    streams: StreamOptions,
-    restart_on: RestartOn,
-    warning: Option<Warning>,
-    subtask_time_s: Option<u32>,
-    growth: Growth,
     limits: Option<Limits>,
-    mpi: Option<MpiFamily>,
-    ranks_min: Option<u32>,
     memory: Option<Vec<(u32, u64)>>,
     parameters: Vec<Vec<u8>>,
     bind: Option<Binding>,
-    distribution: Distribution,
-    resources: Counts,
 }
 
 fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, DecodeError> {
+    let missing = DecodeError::Impossible("set of sections: one is missing");
     let mut parts = Parts::default();
     section::each(payload, |tag, r| {
         match tag {
             ARGV | ENV | LIMITS | BLOCKS if lists != Lists::All => drop(rest(r)?),
             MEMORY if lists == Lists::Costs => drop(rest(r)?),
             NAME => parts.name = Some(text(rest(r)?, "name")?),
-            KERNEL => parts.kernel = Some(get_file(r)?),
-            PROGRAMS => {
-                while parts.programs.is_empty() || !r.rest().is_empty() {
-                    parts.programs.push(get_file(r)?);
-                }
-            }
-            ARGV => parts.argv = Some(get_list(r)?),
-            CWD => parts.cwd = Some(path(rest(r)?)),
-            ENV => parts.env = Some(get_list(r)?),
+            KERNEL => parts.kernel = Some(Stored::get(r)?),
+            PROGRAMS if r.rest().is_empty() => return Err(DecodeError::Short),
+            PROGRAMS => parts.programs = ToEnd::<Stored>::get(r)?,
+            ARGV => parts.argv = Some(Stored::get(r)?),
+            CWD => parts.cwd = Some(OsStr::from_bytes(rest(r)?).into()),
+            ENV => parts.env = Some(Stored::get(r)?),
             OPTIONS => parts.options = Some(get_options(r)?),
             MERGES => parts.merges = Some(get_merges(r, MergeKind::is_first)?),
-            DOMAIN => parts.domain = Some(get_domain(r)?),
-            MPI => parts.mpi = Some(MpiFamily::from_number(r.u8()?).ok_or(DecodeError::Unknown("MPI"))?),
-            RANKS_MIN => parts.ranks_min = Some(r.u32()?),
+            DOMAIN => parts.domain = Some(Stored::get(r)?),
             SUBTASKS => parts.subtasks = Some(get_subtasks(r, lists)?),
-            ARRAY => parts.array = Some(Array::decode(r)?),
-            STREAMS => parts.streams = StreamOptions::decode(r)?,
-            RESTART_ON => parts.restart_on = get_restart_on(r)?,
-            WARNING => parts.warning = Some(get_warning(r)?),
-            LIMITS => parts.limits = Some(Limits::decode(r)?),
-            SUBTASK_TIME => parts.subtask_time_s = Some(get_subtask_time(r)?),
-            GROWTH => parts.growth = get_growth(r)?,
+            LIMITS => parts.limits = Some(Stored::get(r)?),
             MEMORY => parts.memory = Some(memory::get(r)?),
             PARAMETERS => {
-                parts.parameters = get_list(r)?;
+                parts.parameters = Stored::get(r)?;
                 if parts.parameters.is_empty() {
                     return Err(DecodeError::Impossible("list of parameters"));
                 }
             }
             BIND => parts.bind = Some(binding::get_bind(r)?),
-            DISTRIBUTION => parts.distribution = binding::get_distribution(r)?,
-            RESOURCES => {
-                let counts = Some(Counts::decode(r)?).filter(|counts| !counts.is_empty());
-                parts.resources = counts.ok_or(DecodeError::Impossible("list of resources"))?;
-            }
             DOMAIN_SELECTION => {
                 let domain =
                     parts.domain.as_mut().ok_or(DecodeError::Impossible("selection without a domain"))?;
@@ -275,36 +216,30 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
                 }
                 parts.merges = Some(outputs);
             }
-            _ => return Ok(false),
+            _ => {
+                // The sections of single options have higher tags than `OPTIONS`.
+                let Some(options) = &mut parts.options else { return Ok(false) };
+                return Ok(options.get_section(tag, r)? || options.failure.get_section(tag, r)?);
+            }
         }
         Ok(true)
     })?;
-    if let (Some(subtasks), Some(memory)) = (&mut parts.subtasks, &parts.memory) {
-        *subtasks = memory::apply(subtasks, memory)?;
+    let (mut options, mut subtasks) = (parts.options.ok_or(missing)?, parts.subtasks.ok_or(missing)?);
+    if let Some(memory) = &parts.memory {
+        subtasks = memory::apply(&subtasks, memory)?;
     }
-    if let Some(options) = &mut parts.options {
-        binding::apply(options, parts.bind.take())?;
-        options.distribution = parts.distribution;
-        options.resources = parts.resources;
+    binding::apply(&mut options, parts.bind)?;
+    if options.ranks_min.is_some_and(|min| min > options.ranks) {
+        return Err(DecodeError::Impossible("fewest ranks"));
+    }
+    if options.array.as_ref().is_some_and(|array| array.count() != subtasks.len()) {
+        return Err(DecodeError::Impossible("number of an array's tasks"));
     }
     if lists != Lists::All {
         (parts.argv, parts.env) = (Some(Vec::new()), Some(Vec::new()));
     }
-    let missing = DecodeError::Impossible("set of sections: one is missing");
-    let options = parts.options.ok_or(missing)?;
-    if parts.ranks_min.is_some_and(|min| min == 0 || min > options.ranks) {
-        return Err(DecodeError::Impossible("fewest ranks"));
-    }
-    if parts
-        .array
-        .as_ref()
-        .zip(parts.subtasks.as_ref())
-        .is_some_and(|(array, all)| array.count() != all.len())
-    {
-        return Err(DecodeError::Impossible("number of an array's tasks"));
-    }
     let mut env = parts.env.ok_or(missing)?;
-    let node = NodeOptions::take_from(&mut env);
+    (options.merges, options.node) = (parts.merges.ok_or(missing)?, NodeOptions::take_from(&mut env));
     Ok(JobRecord {
         uuid,
         name: parts.name.ok_or(missing)?,
@@ -314,24 +249,9 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
         cwd: parts.cwd.ok_or(missing)?,
         env,
         limits: parts.limits,
-        options: JobOptions {
-            merges: parts.merges.ok_or(missing)?,
-            array: parts.array,
-            streams: parts.streams,
-            failure: FailurePolicy {
-                restart_on: parts.restart_on,
-                warning: parts.warning,
-                subtask_time_s: parts.subtask_time_s,
-                growth: parts.growth,
-                ..options.failure
-            },
-            node,
-            mpi: parts.mpi,
-            ranks_min: parts.ranks_min,
-            ..options
-        },
+        options,
         domain: parts.domain,
-        subtasks: parts.subtasks.ok_or(missing)?.with_parameters(parts.parameters),
+        subtasks: subtasks.with_parameters(parts.parameters),
     })
 }
 
@@ -379,12 +299,9 @@ fn get_options(r: &mut Reader<'_>) -> Result<JobOptions, DecodeError> {
 fn put_merges(w: &mut Writer, merges: &[MergeTarget]) {
     w.u32(merges.len() as u32);
     for merge in merges {
-        w.u8(merge.kind as u8);
-        w.bytes(merge.path.as_os_str().as_bytes());
-        w.u8(u8::from(merge.fill.is_some()));
-        if let Some(fill) = &merge.fill {
-            w.bytes(fill.as_bytes());
-        }
+        Stored::put(&merge.kind, w);
+        Stored::put(&merge.path, w);
+        Stored::put(&merge.fill, w);
         if merge.kind == MergeKind::GridNetCdf {
             w.bytes(merge.variable.as_deref().unwrap_or_default().as_bytes());
         }
@@ -397,10 +314,10 @@ fn get_merges(
 ) -> Result<Vec<MergeTarget>, DecodeError> {
     (0..r.count(6)?)
         .map(|_| {
-            let kind = MergeKind::from_number(r.u8()?).filter(|kind| may_be(*kind));
-            let kind = kind.ok_or(DecodeError::Unknown("kind of merge"))?;
-            let path = path(r.bytes()?);
-            let fill = if r.bool()? { Some(text(r.bytes()?, "fill value")?) } else { None };
+            let (kind, path, fill) = Stored::get(r)?;
+            if !may_be(kind) {
+                return Err(DecodeError::Unknown("kind of merge"));
+            }
             let variable = match kind {
                 MergeKind::GridNetCdf => Some(text(r.bytes()?, "variable")?).filter(|name| !name.is_empty()),
                 _ => None,
@@ -408,21 +325,6 @@ fn get_merges(
             Ok(MergeTarget { kind, path, fill, variable })
         })
         .collect()
-}
-
-fn get_domain(r: &mut Reader<'_>) -> Result<DomainIdentity, DecodeError> {
-    Ok(DomainIdentity {
-        file: get_file(r)?,
-        nx: r.u32()?,
-        ny: r.u32()?,
-        kind: match r.u8()? {
-            1 => DomainKind::Mask,
-            2 => DomainKind::Weights,
-            _ => return Err(DecodeError::Unknown("kind of domain")),
-        },
-        selection: String::new(),
-        blocks: None,
-    })
 }
 
 fn put_subtasks(w: &mut Writer, subtasks: &Subtasks) {
@@ -440,8 +342,8 @@ fn put_subtasks(w: &mut Writer, subtasks: &Subtasks) {
         if let Some(name) = name {
             w.bytes(name.as_bytes());
         }
-        if let Some(b) = block {
-            [b.x0, b.y0, b.x1, b.y1].into_iter().for_each(|v| w.u32(v));
+        if let Some(block) = block {
+            Stored::put(block, w);
         }
         if !args.is_empty() {
             w.u32(args.iter().count() as u32);
@@ -467,7 +369,7 @@ fn get_subtasks(r: &mut Reader<'_>, lists: Lists) -> Result<Subtasks, DecodeErro
             continue;
         }
         let name = if has & HAS_NAME != 0 { Some(text(r.bytes()?, "name")?.into()) } else { None };
-        let block = if has & HAS_BLOCK != 0 { Some(get_block(r)?) } else { None };
+        let block = if has & HAS_BLOCK != 0 { Some(Stored::get(r)?) } else { None };
         let args = if has & HAS_ARGS != 0 { get_args(r)? } else { Args::default() };
         if has & HAS_ARGS != 0 && args.is_empty() {
             return Err(DecodeError::Impossible("list of arguments"));
@@ -488,7 +390,7 @@ fn pass_over(r: &mut Reader<'_>, has: u8) -> Result<(), DecodeError> {
         r.bytes()?;
     }
     if has & HAS_BLOCK != 0 {
-        get_block(r)?;
+        let _: Block = Stored::get(r)?;
     }
     if has & HAS_ARGS != 0 {
         for _ in 0..r.count(4)? {
@@ -498,33 +400,9 @@ fn pass_over(r: &mut Reader<'_>, has: u8) -> Result<(), DecodeError> {
     Ok(())
 }
 
-fn get_block(r: &mut Reader<'_>) -> Result<Block, DecodeError> {
-    let block = Block { x0: r.u32()?, y0: r.u32()?, x1: r.u32()?, y1: r.u32()? };
-    let proper = block.x0 <= block.x1 && block.y0 <= block.y1;
-    proper.then_some(block).ok_or(DecodeError::Impossible("block"))
-}
-
-fn put_file(w: &mut Writer, file: &FileIdentity) {
-    w.bytes(file.path.as_os_str().as_bytes());
-    w.u64(file.len_bytes);
-    w.raw(&file.hash.0.to_be_bytes());
-}
-
-fn get_file(r: &mut Reader<'_>) -> Result<FileIdentity, DecodeError> {
-    Ok(FileIdentity {
-        path: path(r.bytes()?),
-        len_bytes: r.u64()?,
-        hash: ContentHash(u128::from_be_bytes(r.array()?)),
-    })
-}
-
 fn put_list(w: &mut Writer, list: &[impl AsRef<[u8]>]) {
     w.u32(list.len() as u32);
     list.iter().for_each(|item| w.bytes(item.as_ref()));
-}
-
-fn get_list(r: &mut Reader<'_>) -> Result<Vec<Vec<u8>>, DecodeError> {
-    (0..r.count(4)?).map(|_| r.bytes().map(<[u8]>::to_vec)).collect()
 }
 
 fn get_args(r: &mut Reader<'_>) -> Result<Args, DecodeError> {
@@ -537,8 +415,4 @@ fn rest<'a>(r: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
 
 fn text(bytes: &[u8], what: &'static str) -> Result<String, DecodeError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Impossible(what))
-}
-
-fn path(bytes: &[u8]) -> PathBuf {
-    Path::new(&OsString::from_vec(bytes.to_vec())).to_owned()
 }

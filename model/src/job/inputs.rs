@@ -7,8 +7,9 @@
 //! grace_ms u64, unbuffered u8, label u8 and openmp u8 before stdin, which repeat the record.
 
 use super::Source;
-use crate::MpiFamily;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{Absent, DecodeError, Format, Layout, Reader, Writer};
+use crate::stored::Stored;
+use crate::{MpiFamily, layouts};
 
 const VERSION: u16 = 3;
 const VERSION_2: u16 = 2;
@@ -45,63 +46,44 @@ pub struct GangLauncher {
     pub verbose: bool,
 }
 
+struct Version2;
+
+impl Format for Version2 {}
+
+layouts! { Stored;
+    struct RunInputs { stdin, user, launcher, since_ns, directory, notify, saved_permille }
+    enum Source: u8, "source" { 0 => Null, 1 => File(pattern), 2 => At { path, offset, only }, 3 => Relay { only } }
+    struct GangLauncher { family, path, timeout_ms, verbose }
+}
+
+layouts! { Version2;
+    struct RunInputs {
+        stdin: Stored, user, launcher: Stored, since_ns, directory: Absent, notify: Absent, saved_permille: Absent,
+    }
+}
+
 impl RunInputs {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let w = &mut Writer::new();
+        let mut w = Writer::new();
         w.u16(VERSION);
-        self.stdin.encode(w);
-        w.bytes(&self.user);
-        w.u8(u8::from(self.launcher.is_some()));
-        if let Some(launcher) = &self.launcher {
-            w.u8(launcher.family as u8);
-            w.bytes(&launcher.path);
-            w.u64(launcher.timeout_ms);
-            w.u8(u8::from(launcher.verbose));
-        }
-        w.u64(self.since_ns);
-        w.bytes(&self.directory);
-        w.bytes(&self.notify);
-        w.u32(self.saved_permille);
-        std::mem::take(&mut w.bytes)
+        Stored::put(self, &mut w);
+        w.bytes
     }
 
     /// # Errors
     /// When the bytes have an unknown version, or are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(bytes);
-        let version = r.u16()?;
-        match version {
-            VERSION => {}
+        match r.u16()? {
+            VERSION => Stored::from_bytes(r.rest()),
             VERSION_2 => {
-                r.u64()?;
-                for _ in 0..3 {
-                    r.bool()?;
-                }
+                let _repeated: (u64, (bool, bool, bool)) = Version2::get(r)?;
+                Version2::from_bytes(r.rest())
             }
-            _ => return Err(DecodeError::Unknown("version")),
+            _ => Err(DecodeError::Unknown("version")),
         }
-        let inputs = Self {
-            stdin: Source::decode(r)?,
-            user: r.bytes()?.to_vec(),
-            launcher: if r.bool()? { Some(launcher(r)?) } else { None },
-            since_ns: r.u64()?,
-            directory: if version == VERSION_2 { Vec::new() } else { r.bytes()?.to_vec() },
-            notify: if version == VERSION_2 { Vec::new() } else { r.bytes()?.to_vec() },
-            saved_permille: if version == VERSION_2 { 0 } else { r.u32()? },
-        };
-        r.end()?;
-        Ok(inputs)
     }
-}
-
-fn launcher(r: &mut Reader<'_>) -> Result<GangLauncher, DecodeError> {
-    Ok(GangLauncher {
-        family: MpiFamily::from_number(r.u8()?).ok_or(DecodeError::Unknown("MPI"))?,
-        path: r.bytes()?.to_vec(),
-        timeout_ms: r.u64()?,
-        verbose: r.bool()?,
-    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 
 use super::subtasks::Subtasks;
 use crate::Subtask;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{DecodeError, Layout, Reader, Writer};
+use crate::stored::Stored;
 
 /// Whether the section is needed.
 pub(super) fn is_needed(subtasks: &Subtasks) -> bool {
@@ -18,17 +19,11 @@ pub(super) fn put(w: &mut Writer, subtasks: &Subtasks) {
             None => runs.push((run.count, run.subtask.mem_bytes)),
         }
     }
-    w.u32(runs.len() as u32);
-    for (count, bytes) in runs {
-        w.u32(count);
-        w.u64(bytes);
-    }
+    Stored::put(&runs, w);
 }
 
 pub(super) fn get(r: &mut Reader<'_>) -> Result<Vec<(u32, u64)>, DecodeError> {
-    const RUN_BYTES: usize = 12;
-    let runs: Vec<(u32, u64)> =
-        (0..r.count(RUN_BYTES)?).map(|_| Ok((r.u32()?, r.u64()?))).collect::<Result<_, _>>()?;
+    let runs: Vec<(u32, u64)> = Stored::get(r)?;
     let is_one_way = runs.windows(2).all(|pair| pair[0].1 != pair[1].1) && runs.iter().any(|run| run.1 > 0);
     is_one_way.then_some(runs).ok_or(DecodeError::Impossible("memory of the subtasks"))
 }

@@ -6,7 +6,6 @@ mod array;
 mod binding;
 mod blocks;
 mod codec;
-mod failure;
 mod hello;
 mod identity;
 mod inputs;

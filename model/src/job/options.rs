@@ -1,100 +1,100 @@
 //! Command-line options that still apply when the job is resumed.
+//!
+//! A new option is one line here: its type, its default, and its section of the job record with tag, name and layout.
+//! The core gets all options. One that dcd or the starter obeys belongs in [`NodeOptions`] instead. Options without a
+//! `section` share one of the first release's, which `codec.rs` writes.
 
+use super::section::options;
 use super::streams::StreamOptions;
 use super::{Array, NodeOptions};
-use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn};
+use crate::codec::{DecodeError, Present};
+use crate::stored::Stored;
+use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn, layout, layouts};
 use std::path::PathBuf;
 
-/// The options of a job. The defaults are those of dcrun, for one rank.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JobOptions {
-    pub ranks: u32,
-    /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
-    pub ranks_min: Option<u32>,
-    /// The indices of the subtasks, if they are the tasks of an array.
-    pub array: Option<Array>,
-    /// Cores of a subtask, unless its line in the list sets another number.
-    pub cores: u32,
-    /// Counted resources of each rank.
-    pub resources: Counts,
-    /// What ranks are bound to, if the user set it.
-    pub bind: Option<Bind>,
-    /// Whether each rank's CPUs are printed at its launch.
-    pub bind_verbose: bool,
-    /// How ranks are spread over the NUMA domains.
-    pub distribution: Distribution,
-    /// Whether ranks may share cores.
-    pub oversubscribe: bool,
-    /// Whether each line of output begins with its rank.
-    pub label: bool,
-    /// Whether the job's files are kept after a success.
-    pub keep: bool,
-    /// The time limit of one run, in ms.
-    pub time_limit_ms: Option<u64>,
-    /// Time between the signal and SIGKILL, in ms.
-    pub grace_ms: u64,
-    /// The MPI family that launches the ranks, if they are a gang.
-    pub mpi: Option<MpiFamily>,
-    /// Where results are merged; several targets are written in this order.
-    pub merges: Vec<MergeTarget>,
-    /// The sources and targets of the ranks' streams.
-    pub streams: StreamOptions,
-    pub failure: FailurePolicy,
-    pub node: NodeOptions,
-}
-
-impl Default for JobOptions {
-    fn default() -> Self {
-        Self {
-            ranks: 1,
-            ranks_min: None,
-            array: None,
-            cores: 1,
-            resources: Counts::NONE,
-            bind: None,
-            bind_verbose: false,
-            distribution: Distribution::Cost,
-            oversubscribe: false,
-            label: false,
-            keep: false,
-            time_limit_ms: None,
-            grace_ms: 30_000,
-            mpi: None,
-            merges: Vec::new(),
-            streams: StreamOptions::default(),
-            failure: FailurePolicy::default(),
-            node: NodeOptions::default(),
-        }
+options! {
+    /// The options of a job. The defaults are those of dcrun, for one rank.
+    #[derive(Clone, PartialEq, Eq, Debug)]
+    pub struct JobOptions {
+        ranks: u32 = 1;
+        /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
+        ranks_min: Option<u32> = None, section 0x78 "ranks-min" Present<Positive>;
+        /// The indices of the subtasks, if they are the tasks of an array.
+        array: Option<Array> = None, section 0x80 "array" Present<Stored>;
+        /// Cores of a subtask, unless its line in the list sets another number.
+        cores: u32 = 1;
+        /// Counted resources of each rank.
+        resources: Counts = Counts::NONE, section 0x34 "resources" Stored;
+        /// What ranks are bound to, if the user set it.
+        bind: Option<Bind> = None;
+        /// Whether each rank's CPUs are printed at its launch.
+        bind_verbose: bool = false;
+        /// How ranks are spread over the NUMA domains.
+        distribution: Distribution = Distribution::Cost, section 0x32 "distribution" Stored;
+        /// Whether ranks may share cores.
+        oversubscribe: bool = false;
+        /// Whether each line of output begins with its rank.
+        label: bool = false;
+        /// Whether the job's files are kept after a success.
+        keep: bool = false;
+        /// The time limit of one run, in ms.
+        time_limit_ms: Option<u64> = None;
+        /// Time between the signal and SIGKILL, in ms.
+        grace_ms: u64 = 30_000;
+        /// The MPI family that launches the ranks, if they are a gang.
+        mpi: Option<MpiFamily> = None, section 0x70 "mpi" Present<Stored>;
+        /// Where results are merged; several targets are written in this order.
+        merges: Vec<MergeTarget> = Vec::new();
+        /// The sources and targets of the ranks' streams.
+        streams: StreamOptions = StreamOptions::default(), section 0x10 "streams" Stored;
+        failure: FailurePolicy = FailurePolicy::default();
+        node: NodeOptions = NodeOptions::default();
     }
 }
 
-/// The handling of failures, and the warning before the time limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FailurePolicy {
-    /// The most restarts of a subtask.
-    pub restarts: u32,
-    /// Which failures lead to a restart.
-    pub restart_on: RestartOn,
-    /// Whether the other subtasks continue after one has failed for good.
-    pub keep_going: bool,
-    /// The signal that ranks get before the time limit.
-    pub warning: Option<Warning>,
-    /// The time limit of an attempt, in seconds.
-    pub subtask_time_s: Option<u32>,
-    pub growth: Growth,
+options! {
+    /// The handling of failures, and the warning before the time limit.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub struct FailurePolicy {
+        /// The most restarts of a subtask.
+        restarts: u32 = 3;
+        /// Which failures lead to a restart.
+        restart_on: RestartOn = RestartOn::default(), section 0x20 "restart-on" Stored;
+        /// Whether the other subtasks continue after one has failed for good.
+        keep_going: bool = false;
+        /// The signal that ranks get before the time limit.
+        warning: Option<Warning> = None, section 0x21 "warning" Present<Stored>;
+        /// The time limit of an attempt, in seconds.
+        subtask_time_s: Option<u32> = None, section 0x23 "subtask-time" Present<Positive>;
+        growth: Growth = Growth::default(), section 0x24 "growth" Stored;
+    }
 }
 
-impl Default for FailurePolicy {
-    fn default() -> Self {
-        Self {
-            restarts: 3,
-            restart_on: RestartOn::default(),
-            keep_going: false,
-            warning: None,
-            subtask_time_s: None,
-            growth: Growth::default(),
-        }
+layouts! { Stored;
+    struct Growth if has_factors else "factor" { mem_permille, time_permille }
+    struct Warning if has_signal else "signal" { signal, leaders_only, before_ms }
+    enum Distribution: u8, "distribution" { 0 => Cost, 1 => Block, 2 => Cyclic }
+    enum MergeKind: u8, "kind of merge" {
+        1 => Concat, 2 => Grid, 3 => GridRaw, 4 => GridPgm, 5 => Exec, 6 => Table, 7 => Sum, 8 => Mean, 9 => Min,
+        10 => Max, 11 => GridNetCdf,
     }
+}
+
+layout!(Stored: RestartOn, 1,
+    |causes, w| w.u8(causes.bits()),
+    |r| RestartOn::from_bits(r.u8()?).ok_or(DecodeError::Unknown("cause of a restart")));
+
+struct Positive;
+layout!(Positive: u32, 4,
+    |number, w| w.u32(*number),
+    |r| Some(r.u32()?).filter(|number| *number > 0).ok_or(DecodeError::Impossible("value of an option")));
+
+fn has_factors(growth: &Growth) -> bool {
+    Growth::is_factor(growth.mem_permille) && Growth::is_factor(growth.time_permille)
+}
+
+fn has_signal(warning: &Warning) -> bool {
+    warning.signal != 0
 }
 
 /// The factors by which memory and time grow after they were too little, in thousandths.
@@ -185,15 +185,6 @@ pub enum MergeKind {
 }
 
 impl MergeKind {
-    /// From its number in the record.
-    #[must_use]
-    pub fn from_number(number: u8) -> Option<Self> {
-        use MergeKind::{Concat, Exec, Grid, GridNetCdf, GridPgm, GridRaw, Max, Mean, Min, Sum, Table};
-        [Concat, Grid, GridRaw, GridPgm, Exec, Table, Sum, Mean, Min, Max, GridNetCdf]
-            .into_iter()
-            .find(|kind| *kind as u8 == number)
-    }
-
     /// Whether results are placed by their position in the domain.
     #[must_use]
     pub fn is_grid(self) -> bool {

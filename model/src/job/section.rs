@@ -44,3 +44,54 @@ pub(super) fn each<'a>(
     }
     Ok(())
 }
+
+/// Declares a struct of options, its `Default`, and the sections of those that have one. A section is written only
+/// if its option differs from the default, and one that holds the default is invalid: each job has one encoding.
+macro_rules! options {
+    ($(#[$meta:meta])* pub struct $name:ident {
+        $($(#[$doc:meta])* $field:ident: $type:ty = $default:expr $(, section $tag:literal $word:literal $layout:ty)?;)+
+    }) => {
+        $(#[$meta])*
+        pub struct $name {
+            $($(#[$doc])* pub $field: $type,)+
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self { $($field: $default,)+ }
+            }
+        }
+
+        impl $name {
+            pub(super) const SECTIONS: &[(u16, &str)] = &[$($(($tag, $word),)?)+];
+
+            /// Writes the section of this tag, if it is one of these options' and is needed.
+            pub(super) fn put_section(&self, tag: u16, w: &mut $crate::codec::Writer) {
+                match tag {
+                    $($($tag if !self.$field.eq(&$default) => $crate::job::section::put(w, tag, |w| {
+                        <$layout as $crate::codec::Layout<$type>>::put(&self.$field, w);
+                    }),)?)+
+                    _ => {}
+                }
+            }
+
+            /// Reads the section of this tag; returns whether it is one of these options'.
+            pub(super) fn get_section(
+                &mut self,
+                tag: u16,
+                r: &mut $crate::codec::Reader<'_>,
+            ) -> Result<bool, $crate::codec::DecodeError> {
+                let is_default = match tag {
+                    $($($tag => {
+                        self.$field = <$layout as $crate::codec::Layout<$type>>::get(r)?;
+                        self.$field.eq(&$default)
+                    })?)+
+                    _ => return Ok(false),
+                };
+                if is_default { Err($crate::codec::DecodeError::Impossible("section")) } else { Ok(true) }
+            }
+        }
+    };
+}
+
+pub(super) use options;

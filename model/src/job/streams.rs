@@ -1,9 +1,9 @@
 //! The requested sources and targets of a job's streams: a section of the job record, written only if
 //! something was requested.
 
-use crate::codec::{DecodeError, Reader, Writer};
-use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use crate::codec::Variants;
+use crate::stored::Stored;
+use crate::{layout, layouts};
 use std::path::PathBuf;
 
 /// The options for the ranks' streams.
@@ -59,74 +59,21 @@ pub enum Found {
     },
 }
 
-fn put_output(w: &mut Writer, to: Option<&OutputTo>) {
-    match to {
-        None => w.u8(0),
-        Some(OutputTo::Nowhere) => w.u8(1),
-        Some(OutputTo::File(pattern)) => {
-            w.u8(2);
-            w.bytes(pattern);
-        }
-    }
+layouts! { Stored;
+    struct StreamOptions { stdout: Target, stderr: Target, stdin, found, unbuffered, result_stdout }
+    enum OutputTo: u8, "output" { 1 => Nowhere, 2 => File(pattern) }
+    enum InputFrom: u8, "input" { 0 => Default, 1 => Nowhere, 2 => Own(subtask), 3 => OwnForAll, 4 => File(pattern) }
+    enum Found: u8, "kind of input" { 0 => Nothing, 1 => Stream, 2 => File { path, offset } }
 }
 
-fn get_output(r: &mut Reader<'_>) -> Result<Option<OutputTo>, DecodeError> {
-    Ok(match r.u8()? {
-        0 => None,
-        1 => Some(OutputTo::Nowhere),
-        2 => Some(OutputTo::File(r.bytes()?.to_vec())),
-        _ => return Err(DecodeError::Unknown("output")),
-    })
-}
-
-impl StreamOptions {
-    pub(super) fn encode(&self, w: &mut Writer) {
-        put_output(w, self.stdout.as_ref());
-        put_output(w, self.stderr.as_ref());
-        match &self.stdin {
-            InputFrom::Default => w.u8(0),
-            InputFrom::Nowhere => w.u8(1),
-            InputFrom::Own(subtask) => {
-                w.u8(2);
-                w.u32(*subtask);
-            }
-            InputFrom::OwnForAll => w.u8(3),
-            InputFrom::File(pattern) => {
-                w.u8(4);
-                w.bytes(pattern);
-            }
-        }
-        match &self.found {
-            Found::Nothing => w.u8(0),
-            Found::Stream => w.u8(1),
-            Found::File { path, offset } => {
-                w.u8(2);
-                w.bytes(path.as_os_str().as_bytes());
-                w.u64(*offset);
-            }
-        }
-        w.u8(u8::from(self.unbuffered));
-        w.u8(u8::from(self.result_stdout));
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (stdout, stderr) = (get_output(r)?, get_output(r)?);
-        let stdin = match r.u8()? {
-            0 => InputFrom::Default,
-            1 => InputFrom::Nowhere,
-            2 => InputFrom::Own(r.u32()?),
-            3 => InputFrom::OwnForAll,
-            4 => InputFrom::File(r.bytes()?.to_vec()),
-            _ => return Err(DecodeError::Unknown("input")),
-        };
-        let found = match r.u8()? {
-            0 => Found::Nothing,
-            1 => Found::Stream,
-            2 => Found::File { path: OsString::from_vec(r.bytes()?.to_vec()).into(), offset: r.u64()? },
-            _ => return Err(DecodeError::Unknown("kind of input")),
-        };
-        let options = Self { stdout, stderr, stdin, found, unbuffered: r.bool()?, result_stdout: r.bool()? };
-        // Each value has only one encoding: the default is encoded by leaving out the section.
-        (options != Self::default()).then_some(options).ok_or(DecodeError::Impossible("section"))
-    }
-}
+/// The tag 0 stands for `None`.
+struct Target;
+layout!(Target: Option<OutputTo>, 1,
+|to, w| match to {
+    None => w.u8(0),
+    Some(to) => Stored::put(to, w),
+},
+|r| match r.u8()? {
+    0 => Ok(None),
+    tag => Stored::get_fields(tag, r).map(Some),
+});

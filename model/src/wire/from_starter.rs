@@ -1,14 +1,8 @@
 //! Messages from a starter.
 
-use super::values::{get_option, get_outcome, get_restart, put_option, put_outcome, put_restart};
-use super::{Fence, OutputAt, StarterState, frame};
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::versions::VERSIONS;
+use super::{Fence, OutputAt, StarterState, Wire, frame};
+use crate::codec::{DecodeError, Layout, Reader, Variants, Writer};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
-
-/// The kind of a numbered report, and the kinds of reports it may contain.
-const NUMBERED: u8 = 0x61;
-const NUMBERED_KINDS: [u8; 5] = [66, 67, 68, 69, 72];
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -25,24 +19,13 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// It comes last in a message. Zeros are left out, as by the first release.
+    /// It comes last in a message.
     pub fn encode(self, w: &mut Writer) {
-        if self != Self::default() {
-            [self.cpu_us, self.peak_bytes, self.kept_ns].into_iter().for_each(|number| w.u64(number));
-        }
-        if self.age_ns > 0 || self.paused_ns > 0 {
-            w.u64(self.age_ns);
-            w.u64(self.paused_ns);
-        }
+        Wire::put(&self, w);
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if r.rest().is_empty() {
-            return Ok(Self::default());
-        }
-        let (cpu_us, peak_bytes, kept_ns) = (r.u64()?, r.u64()?, r.u64()?);
-        let (age_ns, paused_ns) = r.appended(|r| Ok((r.u64()?, r.u64()?)))?.unwrap_or_default();
-        Ok(Self { cpu_us, peak_bytes, kept_ns, age_ns, paused_ns })
+        Wire::get(r)
     }
 }
 
@@ -145,82 +128,9 @@ impl FromStarter {
         self
     }
 
+    /// Appends it as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Ready { pid } => frame(out, 65, |w| {
-                VERSIONS.encode(w);
-                w.u32(*pid);
-            }),
-            Self::Fence(fence) => frame(out, Fence::FROM_STARTER, |w| fence.encode(w)),
-            Self::Started { subtask, attempt, pid, from } => frame(out, 66, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-                w.u32(*pid);
-                put_option(w, *from, put_restart);
-            }),
-            Self::Vacated { subtask, attempt } => frame(out, 73, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-            }),
-            Self::Ended {
-                subtask,
-                attempt,
-                outcome,
-                ran_ns,
-                stopped,
-                checkpoint,
-                progress_cells,
-                result,
-                memory_short,
-                usage,
-            } => {
-                frame(out, 67, |w| {
-                    w.u32(subtask.0);
-                    w.u32(attempt.0);
-                    put_outcome(w, *outcome);
-                    w.u64(*ran_ns);
-                    w.u8(u8::from(*stopped));
-                    put_option(w, *checkpoint, put_restart);
-                    w.u64(*progress_cells);
-                    put_option(w, *result, |w, meta| {
-                        w.u64(meta.len);
-                        w.u32(meta.crc);
-                    });
-                    w.u8(u8::from(*memory_short));
-                    usage.encode(w);
-                });
-            }
-            Self::Rebound { subtask, rank, wanted, found } => frame(out, 68, |w| {
-                w.u32(subtask.0);
-                w.u32(rank.0);
-                wanted.encode(w);
-                found.encode(w);
-            }),
-            Self::WantInput { subtask, attempt, at, room } => frame(out, 0x50, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-                w.u64(*at);
-                w.u32(*room);
-            }),
-            Self::Grouped { dir } => frame(out, 72, |w| w.bytes(dir)),
-            Self::Notice { text } => frame(out, 69, |w| w.bytes(text.as_bytes())),
-            Self::Paused { length_ns, age_ns } => frame(out, 0x65, |w| {
-                w.u64(*length_ns);
-                w.u64(*age_ns);
-            }),
-            Self::State(state) => state.encode(out),
-            Self::Numbered { seq, report } => {
-                let mut inner = Vec::new();
-                report.encode(&mut inner);
-                frame(out, NUMBERED, |w| {
-                    w.u64(*seq);
-                    // The report's own kind and body.
-                    w.raw(&inner[4..]);
-                });
-            }
-            Self::OutputFrom(at) => frame(out, 0x62, |w| OutputAt::put(w, *at)),
-            Self::Refused { text } => frame(out, 0x63, |w| w.bytes(text.as_bytes())),
-        }
+        frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
     }
 
     /// Reads one frame.
@@ -228,60 +138,6 @@ impl FromStarter {
     /// # Errors
     /// When it is not one of these messages, or of another version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            65 => {
-                VERSIONS.expect(r)?;
-                Self::Ready { pid: r.u32()? }
-            }
-            Fence::FROM_STARTER => Self::Fence(Fence::decode(r)?),
-            66 => Self::Started {
-                subtask: SubtaskId(r.u32()?),
-                attempt: Attempt(r.u32()?),
-                pid: r.u32()?,
-                from: get_option(r, get_restart)?,
-            },
-            73 => Self::Vacated { subtask: SubtaskId(r.u32()?), attempt: Attempt(r.u32()?) },
-            67 => Self::Ended {
-                subtask: SubtaskId(r.u32()?),
-                attempt: Attempt(r.u32()?),
-                outcome: get_outcome(r)?,
-                ran_ns: r.u64()?,
-                stopped: r.bool()?,
-                checkpoint: get_option(r, get_restart)?,
-                progress_cells: r.u64()?,
-                result: get_option(r, |r| Ok(ResultMeta { len: r.u64()?, crc: r.u32()? }))?,
-                memory_short: r.bool()?,
-                usage: Usage::decode(r)?,
-            },
-            68 => Self::Rebound {
-                subtask: SubtaskId(r.u32()?),
-                rank: Rank(r.u32()?),
-                wanted: CpuSet::decode(r)?,
-                found: CpuSet::decode(r)?,
-            },
-            0x50 => Self::WantInput {
-                subtask: SubtaskId(r.u32()?),
-                attempt: Attempt(r.u32()?),
-                at: r.u64()?,
-                room: r.u32()?,
-            },
-            72 => Self::Grouped { dir: r.bytes()?.to_vec() },
-            69 => Self::Notice { text: String::from_utf8_lossy(r.bytes()?).into_owned() },
-            StarterState::KIND => Self::State(Box::new(StarterState::decode(r)?)),
-            NUMBERED => {
-                let (seq, kind) = (r.u64()?, r.u8()?);
-                if !NUMBERED_KINDS.contains(&kind) {
-                    return Err(DecodeError::Unknown("report"));
-                }
-                let report = Self::decode(kind, r.raw(r.rest().len())?)?;
-                Self::Numbered { seq, report: Box::new(report) }
-            }
-            0x65 => Self::Paused { length_ns: r.u64()?, age_ns: r.u64()? },
-            0x62 => Self::OutputFrom(OutputAt::get(r)?),
-            0x63 => Self::Refused { text: String::from_utf8_lossy(r.bytes()?).into_owned() },
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
+        Wire::get_fields(kind, &mut Reader::new(body))
     }
 }

@@ -1,7 +1,7 @@
 //! Output of ranks, sent as frames on a connection of its own.
 
-use super::frame;
-use crate::codec::{DecodeError, Reader};
+use super::{Wire, frame};
+use crate::codec::{DecodeError, Layout, Reader};
 use crate::{Attempt, Rank, SubtaskId};
 
 /// The longest piece of output in one frame, in bytes; longer lines are split.
@@ -26,29 +26,13 @@ impl Output {
     pub const KIND: u8 = 129;
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        frame(out, Self::KIND, |w| {
-            w.u32(self.subtask.0);
-            w.u32(self.attempt.0);
-            w.u32(self.rank.0);
-            w.u8(u8::from(self.stderr));
-            w.u8(u8::from(self.last));
-            w.bytes(&self.bytes);
-        });
+        frame(out, Self::KIND, |w| Wire::put(self, w));
     }
 
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
         if kind != Self::KIND {
             return Err(DecodeError::Unknown("message"));
         }
-        let r = &mut Reader::new(body);
-        let output = Self {
-            subtask: SubtaskId(r.u32()?),
-            attempt: Attempt(r.u32()?),
-            rank: Rank(r.u32()?),
-            stderr: r.bool()?,
-            last: r.bool()?,
-            bytes: r.bytes()?.to_vec(),
-        };
-        Ok(output)
+        Wire::get(&mut Reader::new(body))
     }
 }

@@ -1,8 +1,6 @@
 //! A starter's place in a cluster: what ranks, and the names of their files, are told of the job and its
 //! nodes.
 
-use crate::codec::{DecodeError, Reader, Writer};
-
 /// A node of a job. A starter on a single machine gets none: there the job is known by its uuid alone, and
 /// the host is its only node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,17 +13,4 @@ pub struct Place {
     pub node: u32,
     /// The most ranks of the job on this node at once.
     pub ranks_max: u32,
-}
-
-impl Place {
-    pub(super) fn encode(&self, w: &mut Writer) {
-        w.u64(self.job);
-        w.bytes(&self.host);
-        w.u32(self.node);
-        w.u32(self.ranks_max);
-    }
-
-    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { job: r.u64()?, host: r.bytes()?.to_vec(), node: r.u32()?, ranks_max: r.u32()? })
-    }
 }

@@ -1,15 +1,10 @@
 //! Messages to a starter: the job, launches, stops.
 
-use super::values::{get_list, get_option, get_restart, put_list, put_option, put_restart};
-use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, frame};
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::job::{NodeOptions, take_broadcast_dir};
+use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, Wire, frame};
+use crate::codec::{DecodeError, Reader, Variants};
+use crate::job::NodeOptions;
 use crate::lease::LeaseTerms;
-use crate::versions::VERSIONS;
 use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
-
-/// The least encoded size of a launch, in bytes.
-const LAUNCH_BYTES_MIN: usize = 24;
 
 /// The job's description, sent once.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -184,41 +179,6 @@ pub enum ToStarter {
     },
 }
 
-fn put_launch(w: &mut Writer, launch: &Launch) {
-    w.u32(launch.subtask.0);
-    w.u32(launch.attempt.0);
-    w.u32(launch.rank.0);
-    launch.cpus.encode(w);
-    w.u32(launch.cores);
-    put_option(w, launch.numa, |w, node| w.u32(node));
-    launch.given.encode(w);
-    w.u64(launch.cells);
-    put_option(w, launch.block, |w, b| [b.x0, b.y0, b.x1, b.y1].into_iter().for_each(|v| w.u32(v)));
-    put_list(w, &launch.args);
-    put_option(w, launch.before, put_restart);
-    put_option(w, launch.after, |w, (subtask, attempt)| {
-        w.u32(subtask.0);
-        w.u32(attempt.0);
-    });
-}
-
-fn get_launch(r: &mut Reader<'_>) -> Result<Launch, DecodeError> {
-    Ok(Launch {
-        subtask: SubtaskId(r.u32()?),
-        attempt: Attempt(r.u32()?),
-        rank: Rank(r.u32()?),
-        cpus: CpuSet::decode(r)?,
-        cores: r.u32()?,
-        numa: get_option(r, Reader::u32)?,
-        given: Given::decode(r)?,
-        cells: r.u64()?,
-        block: get_option(r, |r| Ok(Block { x0: r.u32()?, y0: r.u32()?, x1: r.u32()?, y1: r.u32()? }))?,
-        args: get_list(r)?,
-        before: get_option(r, get_restart)?,
-        after: get_option(r, |r| Ok((SubtaskId(r.u32()?), Attempt(r.u32()?))))?,
-    })
-}
-
 impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
@@ -227,79 +187,9 @@ impl ToStarter {
             || !matches!(self, Self::Terms(_) | Self::Resume | Self::Remark { .. } | Self::TimeLimit { .. })
     }
 
+    /// Appends it as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Hello(hello) => frame(out, 1, |w| {
-                VERSIONS.encode(w);
-                w.raw(&hello.job.0);
-                w.bytes(&hello.spool);
-                w.bytes(&hello.cwd);
-                w.bytes(&hello.program);
-                put_list(w, &hello.argv);
-                put_list(w, &hello.options.in_hello(&hello.env, hello.broadcast_dir.as_deref()));
-                w.u32(hello.ranks);
-                w.u64(hello.grace_ms);
-                w.u8(hello.openmp as u8);
-                hello.streams.encode(w);
-                put_option(w, hello.limits.as_ref(), |w, limits| limits.encode(w));
-                put_option(w, hello.place.as_ref(), |w, place| place.encode(w));
-                hello.host.encode(w);
-            }),
-            Self::Launch(launch) => frame(out, 2, |w| put_launch(w, launch)),
-            Self::Stop { subtask, attempt, signal } => frame(out, 3, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-                w.u8(*signal);
-            }),
-            Self::Input { subtask, attempt, at, bytes, then } => frame(out, 0x10, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-                w.u64(*at);
-                w.bytes(bytes);
-                w.u8(*then as u8);
-            }),
-            Self::Gang(gang) => frame(out, 6, |w| {
-                w.u8(gang.family as u8);
-                w.bytes(&gang.launcher);
-                w.u64(gang.timeout_ms);
-                w.u8(u8::from(gang.verbose));
-                w.u32(gang.ranks.len() as u32);
-                for rank in &gang.ranks {
-                    w.u32(rank.len() as u32);
-                    rank.iter().for_each(|launch| put_launch(w, launch));
-                }
-                w.u32(gang.nodes.len() as u32);
-                gang.nodes.iter().for_each(|node| w.u32(*node));
-            }),
-            Self::Fenced(fence) => frame(out, Fence::TO_STARTER, |w| fence.encode(w)),
-            Self::FenceWanted(id) => frame(out, Fence::WANTED, |w| id.encode(w)),
-            Self::FenceTooLarge(id) => frame(out, Fence::TOO_LARGE, |w| id.encode(w)),
-            Self::KillAll => frame(out, 4, |_| {}),
-            Self::Bye => frame(out, 5, |_| {}),
-            Self::Open(opening) => opening.encode(out),
-            Self::Ack { seq } => frame(out, 0x21, |w| w.u64(*seq)),
-            Self::Lease { until_boottime_ns } => frame(out, 0x22, |w| w.u64(*until_boottime_ns)),
-            Self::AckOutput { offset } => frame(out, 0x23, |w| w.u64(*offset)),
-            Self::Close => frame(out, 0x24, |_| {}),
-            Self::Terms(terms) => frame(out, 0x29, |w| terms.encode(w)),
-            Self::Resume => frame(out, 0x26, |_| {}),
-            Self::Remark { subtask, attempt, text } => frame(out, 0x27, |w| {
-                w.u32(subtask.0);
-                w.u32(attempt.0);
-                w.bytes(text.as_bytes());
-            }),
-            Self::TimeLimit { seconds } => frame(out, 0x28, |w| w.u32(*seconds)),
-            Self::Nodes { first, names } => frame(out, 9, |w| {
-                w.u32(*first);
-                put_list(w, names);
-            }),
-            Self::Signal { signal, only, leaders_only, wants_checkpoint } => frame(out, 8, |w| {
-                w.u8(*signal);
-                put_option(w, *only, |w, only| w.u32(only.0));
-                w.u8(u8::from(*leaders_only));
-                w.u8(u8::from(*wants_checkpoint));
-            }),
-        }
+        frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
     }
 
     /// Reads one frame.
@@ -307,82 +197,6 @@ impl ToStarter {
     /// # Errors
     /// When it is not one of these messages, or of another version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(body);
-        let message = match kind {
-            1 => {
-                VERSIONS.expect(r)?;
-                let mut hello = Box::new(Hello {
-                    job: JobUuid(r.array()?),
-                    spool: r.bytes()?.to_vec(),
-                    cwd: r.bytes()?.to_vec(),
-                    program: r.bytes()?.to_vec(),
-                    argv: get_list(r)?,
-                    env: get_list(r)?,
-                    options: NodeOptions::default(),
-                    broadcast_dir: None,
-                    ranks: r.u32()?,
-                    grace_ms: r.u64()?,
-                    openmp: match r.u8()? {
-                        0 => OpenMp::Untold,
-                        1 => OpenMp::Places,
-                        2 => OpenMp::OnePlace,
-                        _ => return Err(DecodeError::Unknown("OpenMP setting")),
-                    },
-                    streams: StreamPlan::decode(r)?,
-                    limits: get_option(r, Limits::decode)?,
-                    place: get_option(r, Place::decode)?,
-                    host: Host::decode(r)?,
-                });
-                hello.options = NodeOptions::take_from(&mut hello.env);
-                hello.broadcast_dir = take_broadcast_dir(&mut hello.env);
-                Self::Hello(hello)
-            }
-            2 => Self::Launch(Box::new(get_launch(r)?)),
-            3 => Self::Stop { subtask: SubtaskId(r.u32()?), attempt: Attempt(r.u32()?), signal: r.u8()? },
-            4 => Self::KillAll,
-            5 => Self::Bye,
-            Opening::KIND => Self::Open(Opening::decode(r)?),
-            0x21 => Self::Ack { seq: r.u64()? },
-            0x22 => Self::Lease { until_boottime_ns: r.u64()? },
-            0x23 => Self::AckOutput { offset: r.u64()? },
-            0x24 => Self::Close,
-            0x29 => Self::Terms(LeaseTerms::decode(r)?),
-            0x26 => Self::Resume,
-            0x27 => Self::Remark {
-                subtask: SubtaskId(r.u32()?),
-                attempt: Attempt(r.u32()?),
-                text: String::from_utf8_lossy(r.bytes()?).into_owned(),
-            },
-            0x28 => Self::TimeLimit { seconds: r.u32()? },
-            0x10 => Self::Input {
-                subtask: SubtaskId(r.u32()?),
-                attempt: Attempt(r.u32()?),
-                at: r.u64()?,
-                bytes: r.bytes()?.to_vec(),
-                then: InputThen::from_number(r.u8()?)?,
-            },
-            8 => Self::Signal {
-                signal: r.u8()?,
-                only: get_option(r, |r| Ok(SubtaskId(r.u32()?)))?,
-                leaders_only: r.bool()?,
-                wants_checkpoint: r.bool()?,
-            },
-            9 => Self::Nodes { first: r.u32()?, names: get_list(r)? },
-            Fence::TO_STARTER => Self::Fenced(Fence::decode(r)?),
-            Fence::WANTED => Self::FenceWanted(FenceId::decode(r)?),
-            Fence::TOO_LARGE => Self::FenceTooLarge(FenceId::decode(r)?),
-            6 => Self::Gang(Box::new(Gang {
-                family: MpiFamily::from_number(r.u8()?).ok_or(DecodeError::Unknown("MPI"))?,
-                launcher: r.bytes()?.to_vec(),
-                timeout_ms: r.u64()?,
-                verbose: r.bool()?,
-                ranks: (0..r.count(4)?)
-                    .map(|_| (0..r.count(LAUNCH_BYTES_MIN)?).map(|_| get_launch(r)).collect())
-                    .collect::<Result<_, _>>()?,
-                nodes: (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?,
-            })),
-            _ => return Err(DecodeError::Unknown("message")),
-        };
-        Ok(message)
+        Wire::get_fields(kind, &mut Reader::new(body))
     }
 }

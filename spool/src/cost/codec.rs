@@ -1,9 +1,9 @@
 //! The encoding of a cost file, as `docs/cost-format.md` describes it.
 
 use super::{CostEntry, CostKey, KernelCost};
-use dc_model::CostSums;
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
 use dc_model::job::ContentHash;
+use dc_model::{CostSums, layout, layouts};
 
 /// The most entries in a file.
 pub const ENTRIES_MAX: usize = 64;
@@ -33,6 +33,21 @@ impl From<DecodeError> for Refused {
     }
 }
 
+struct CostFile;
+
+impl Format for CostFile {}
+
+layouts! { CostFile;
+    struct CostEntry { key, last_s, sums }
+    struct CostKey { node, arguments }
+    struct CostSums { weight, shift: Wide, x, y, xx, xy }
+}
+
+/// A number that is followed by four zeros.
+struct Wide;
+layout!(Wide: u32, 8,
+    |number, w| w.u64((*number).into()), |r| r.u64()?.try_into().map_err(|_| DecodeError::Impossible("padding")));
+
 #[must_use]
 pub fn encode(cost: &KernelCost) -> Vec<u8> {
     let mut w = Writer { bytes: Vec::with_capacity(HEAD_BYTES + cost.entries.len() * ENTRY_BYTES + 4) };
@@ -41,15 +56,7 @@ pub fn encode(cost: &KernelCost) -> Vec<u8> {
     w.u16(0);
     w.u32(cost.entries.len().min(ENTRIES_MAX) as u32);
     w.raw(&cost.kernel.0.to_be_bytes());
-    for CostEntry { key, last_s, sums } in cost.entries.iter().take(ENTRIES_MAX) {
-        w.u64(key.node);
-        w.u64(key.arguments);
-        w.u64(*last_s);
-        w.u64(sums.weight);
-        w.u32(sums.shift);
-        w.u32(0);
-        [sums.x, sums.y, sums.xx, sums.xy].iter().for_each(|sum| w.raw(&sum.to_le_bytes()));
-    }
+    cost.entries.iter().take(ENTRIES_MAX).for_each(|entry| CostFile::put(entry, &mut w));
     w.u32(crc32c::crc32c(&w.bytes));
     w.bytes
 }
@@ -76,23 +83,11 @@ pub fn decode(kernel: ContentHash, bytes: &[u8]) -> Result<KernelCost, Refused> 
     }
     let mut cost = KernelCost::new(kernel);
     for _ in 0..count {
-        let entry = get_entry(r)?;
+        let entry: CostEntry = CostFile::get(r)?;
         if !entry.sums.is_possible() || cost.entries.last().is_some_and(|last| last.key >= entry.key) {
             return Err(Refused::Damaged);
         }
         cost.entries.push(entry);
     }
     Ok(cost)
-}
-
-fn get_entry(r: &mut Reader<'_>) -> Result<CostEntry, Refused> {
-    let key = CostKey { node: r.u64()?, arguments: r.u64()? };
-    let (last_s, weight) = (r.u64()?, r.u64()?);
-    let (shift, zero) = (r.u32()?, r.u32()?);
-    if zero != 0 {
-        return Err(Refused::Damaged);
-    }
-    let mut sum = || r.array().map(u128::from_le_bytes);
-    let sums = CostSums { shift, weight, x: sum()?, y: sum()?, xx: sum()?, xy: sum()? };
-    Ok(CostEntry { key, last_s, sums })
 }

@@ -2,6 +2,7 @@
 
 use super::super::samples::records;
 use super::*;
+use dc_model::{CpuSet, Rank, SubtaskId};
 
 fn bytes(record: &Record) -> Vec<u8> {
     let mut w = Writer::new();

@@ -1,7 +1,8 @@
 //! The durable part of the order: usage of each user in each account, and the last run times of each kernel.
 
 use dc_model::cluster::Consumed;
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::layout;
+use dc_model::stored::Stored;
 use std::collections::BTreeMap;
 
 /// The most kernels that are remembered; the least recently timed one is dropped first.
@@ -41,38 +42,31 @@ impl History {
         Some(a.midpoint(b))
     }
 
-    pub fn encode(&self, w: &mut Writer) {
-        w.u32(self.consumed.len() as u32);
-        for ((account, uid), consumed) in &self.consumed {
-            w.bytes(account.as_bytes());
-            w.u32(*uid);
-            consumed.encode(w);
-        }
-        w.u32(self.runs.len() as u32);
-        for kernel in self.by_age.values() {
-            let [a, b] = self.runs[kernel].1;
-            [*kernel, a.0, a.1, b.0, b.1].into_iter().for_each(|value| w.u64(value));
-        }
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut history = Self::default();
-        for _ in 0..r.count(32)? {
-            history.consumed.insert((super::state::text(r)?, r.u32()?), Consumed::decode(r)?);
-        }
-        for _ in 0..r.count(40)? {
-            let kernel = r.u64()?;
-            history.on_timed(kernel, (r.u64()?, r.u64()?));
-            history.on_timed(kernel, (r.u64()?, r.u64()?));
-        }
-        Ok(history)
-    }
-
     pub fn projection(&self) -> String {
         let runs: Vec<_> = self.by_age.values().map(|kernel| (kernel, self.runs[kernel].1)).collect();
         format!("consumed {:?}\nruns {runs:?}\n", self.consumed)
     }
 }
+
+// Kernels stand in the order of their age, each with its two runs.
+layout!(Stored: History, 8,
+|history, w| {
+    Stored::put(&history.consumed, w);
+    w.u32(history.runs.len() as u32);
+    for kernel in history.by_age.values() {
+        let [a, b] = history.runs[kernel].1;
+        Stored::put(&(*kernel, a, b), w);
+    }
+},
+|r| {
+    let mut history = History { consumed: Stored::get(r)?, ..History::default() };
+    for _ in 0..r.count(40)? {
+        let (kernel, a, b) = Stored::get(r)?;
+        history.on_timed(kernel, a);
+        history.on_timed(kernel, b);
+    }
+    Ok(history)
+});
 
 /// `value` × `times` / `per`, without overflow.
 pub(super) fn scaled(value: u64, times: u64, per: u64) -> u64 {

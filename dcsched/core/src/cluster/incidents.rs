@@ -1,8 +1,9 @@
 //! The durable facts about a job that was paused, interrupted or restored. Most jobs have none.
 
 use super::NodeId;
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{Attempt, SubtaskId, Tick};
+use dc_model::codec::ZeroIsNone;
+use dc_model::stored::Stored;
+use dc_model::{Attempt, SubtaskId, Tick, layouts};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, Debug)]
@@ -25,27 +26,7 @@ pub struct Interruption {
     pub reruns: u32,
 }
 
-impl Incidents {
-    pub fn encode(&self, w: &mut Writer) {
-        w.u64(self.paused_until);
-        w.u32(self.attempt_min);
-        w.u8(u8::from(self.has_step_out_of_memory));
-        w.u32(self.interruptions.len() as u32);
-        for (subtask, it) in &self.interruptions {
-            [subtask.0, it.node, it.attempt.map_or(0, |it| it.0), it.reruns]
-                .into_iter()
-                .for_each(|n| w.u32(n));
-        }
-    }
-
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (paused_until, attempt_min, has_step_out_of_memory) = (r.u64()?, r.u32()?, r.bool()?);
-        let mut interruptions = BTreeMap::new();
-        for _ in 0..r.count(16)? {
-            let (subtask, node, attempt, reruns) = (SubtaskId(r.u32()?), r.u32()?, r.u32()?, r.u32()?);
-            let attempt = (attempt > 0).then_some(Attempt(attempt));
-            interruptions.insert(subtask, Interruption { node, attempt, reruns });
-        }
-        Ok(Self { paused_until, attempt_min, has_step_out_of_memory, interruptions })
-    }
+layouts! { Stored;
+    struct Incidents { paused_until, attempt_min, has_step_out_of_memory, interruptions }
+    struct Interruption { node, attempt: ZeroIsNone<Stored>, reruns }
 }

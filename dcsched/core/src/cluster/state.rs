@@ -1,14 +1,13 @@
 //! The durable state of a cluster as bytes, for snapshots; and as text, in the order of its numbers, for tests.
 
 use super::durable::{Allocation, Durable, Kept, Over, Replayed, Seen};
-use super::incidents::Incidents;
 use super::job::{LiveJob, State};
-use super::{Cluster, Config, JobId};
+use super::{Cluster, Config};
 use crate::job::{self, JobSpec};
-use dc_model::EndState;
-use dc_model::cluster::{AllocationWants, Wants};
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{CpuSet, Device, JobUuid, Pieces, Tick};
+use dc_model::cluster::Wants;
+use dc_model::codec::{DecodeError, Delimited, Layout, Reader, Writer};
+use dc_model::stored::Stored;
+use dc_model::{Pieces, Tick, layout, layouts};
 use std::fmt::Write as _;
 
 const VERSION: u16 = 3;
@@ -30,34 +29,22 @@ impl Cluster {
         let (boot, offset_ns) = self.durable.axis.unwrap_or_default();
         w.raw(&boot);
         w.u64(offset_ns);
-        self.durable.history.encode(w);
+        Stored::put(&self.durable.history, w);
         w.u64(self.durable.restored);
-        w.u32(self.durable.nodes.len() as u32);
-        for (id, seen) in &self.durable.nodes {
-            w.u32(*id);
-            w.bytes(seen.name.as_bytes());
-            let (is_drained, has_home) = (seen.drained.is_some(), seen.home.is_some());
-            w.u8(u8::from(seen.up) | u8::from(is_drained) << 1 | u8::from(has_home) << 2);
-            w.bytes(seen.drained.as_deref().unwrap_or_default().as_bytes());
-            seen.home.iter().for_each(|home| w.raw(home));
-        }
+        Stored::put(&self.durable.nodes, w);
         w.u32(self.durable.jobs.len() as u32);
         let mut put_record = super::records::encoder();
         // Both maps are ordered by job number, and every live job is in `durable.jobs`.
         let mut live = self.jobs.iter().peekable();
         for (id, kept) in &self.durable.jobs {
             let w = state.writer();
-            w.u64(*id);
-            w.raw(&kept.uuid.0);
-            w.raw(&kept.key);
-            w.u32(kept.uid);
-            w.sized(|w| kept.wants.encode(w));
+            Stored::put(&((*id, kept.uuid), (kept.key, kept.uid)), w);
+            Delimited::<Stored>::put(&kept.wants, w);
             put_record(&mut state, &kept.record);
             put_times(state.writer(), kept);
             let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| &**live), kept);
             let w = state.writer();
-            w.u8(u8::from(kept.incidents.is_some()));
-            kept.incidents.iter().for_each(|incidents| incidents.encode(w));
+            Stored::put(&kept.incidents, w);
             w.u8(u8::from(of_job.is_some()));
             match of_job {
                 Some(State::Open(durable)) => durable.encode(w),
@@ -65,9 +52,7 @@ impl Cluster {
                 None => {}
             }
         }
-        let w = state.writer();
-        w.u32(self.durable.allocations.len() as u32);
-        self.durable.allocations.iter().for_each(|(id, allocation)| put_allocation(w, *id, allocation));
+        Stored::put(&self.durable.allocations, state.writer());
         state
     }
 
@@ -94,34 +79,29 @@ impl Cluster {
         if version > VERSION_1 {
             let axis = (r.array()?, r.u64()?);
             durable.axis = (axis != Default::default()).then_some(axis);
-            durable.history = super::history::History::decode(r)?;
+            durable.history = Stored::get(r)?;
         }
         if version > VERSION_2 {
             durable.restored = r.u64()?;
         }
         for _ in 0..r.count(13)? {
-            let (id, name) = (r.u32()?, text(r)?);
-            let (bits, reason) = (r.u8()?, text(r)?);
-            let home = if bits & 4 != 0 { Some(r.array()?) } else { None };
-            if bits > 7 || id > last.1 {
+            let (id, seen) = (r.u32()?, Stored::get(r)?);
+            if id > last.1 {
                 return Err(DecodeError::Impossible("node"));
             }
-            let drained = (bits & 2 != 0).then_some(reason);
-            durable.insert_node(id, Seen { name, up: bits & 1 != 0, drained, home });
+            durable.insert_node(id, seen);
         }
         let mut get_record = super::records::decoder();
         for _ in 0..r.count(54)? {
-            let (id, uuid, key, uid) = (r.u64()?, JobUuid(r.array()?), r.array()?, r.u32()?);
-            let wants = Box::new(Wants::from_bytes(r.bytes()?)?);
-
+            let ((id, uuid), (key, uid)): ((u64, _), _) = Stored::get(r)?;
+            let wants: Box<Wants> = Delimited::<Stored>::get(r)?;
             let record = if version > VERSION_2 {
                 get_record(r)?
             } else {
                 durable.bases.store(uid, r.bytes()?.into())
             };
             let (began, over) = if version > VERSION_1 { get_times(r)? } else { (None, None) };
-            let incidents =
-                if version > VERSION_2 && r.bool()? { Some(Box::new(Incidents::decode(r)?)) } else { None };
+            let incidents = if version > VERSION_2 { Stored::get(r)? } else { None };
             let state = if r.bool()? { Some(job::Durable::decode(r)?) } else { None };
             let past = state.as_ref().and_then(job::Past::of);
             let replayed = match state {
@@ -142,10 +122,7 @@ impl Cluster {
             durable.insert_job(id, Kept { uuid, key, uid, wants, record, incidents, began, over, replayed });
         }
         if version > VERSION_1 {
-            for _ in 0..r.count(50)? {
-                let (id, allocation) = get_allocation(r)?;
-                durable.allocations.insert(id, allocation);
-            }
+            durable.allocations = Stored::get(r)?;
         }
         r.end()?;
         (durable.last_job, durable.last_node) = last;
@@ -182,37 +159,34 @@ impl Cluster {
     }
 }
 
-fn put_allocation(w: &mut Writer, id: JobId, allocation: &Allocation) {
-    w.u64(id);
-    w.raw(&allocation.key);
-    w.u32(allocation.uid);
-    allocation.wants.encode(w);
-    w.u8(u8::from(allocation.began.is_some()) | u8::from(allocation.is_freed) << 1);
-    w.u64(allocation.began.unwrap_or(0));
-    w.u32(allocation.holds.len() as u32);
-    for (node, cpus) in &allocation.holds {
-        w.u32(*node);
-        cpus.encode(w);
-    }
-    w.u32(allocation.devices.len() as u32);
-    for (node, devices) in &allocation.devices {
-        w.u32(*node);
-        Device::encode_all(w, devices);
-    }
+layouts! { Stored;
+    struct Allocation { key, uid, wants, began | is_freed: AllocationFlags, holds, devices }
 }
 
-fn get_allocation(r: &mut Reader<'_>) -> Result<(JobId, Allocation), DecodeError> {
-    let (id, key, uid, wants) = (r.u64()?, r.array()?, r.u32()?, Box::new(AllocationWants::decode(r)?));
-    let (bits, at) = (r.u8()?, r.u64()?);
-    if bits > 3 {
-        return Err(DecodeError::Impossible("allocation"));
-    }
-    let holds = (0..r.count(8)?).map(|_| Ok((r.u32()?, CpuSet::decode(r)?))).collect::<Result<_, _>>()?;
-    let devices =
-        (0..r.count(8)?).map(|_| Ok((r.u32()?, Device::decode_all(r)?))).collect::<Result<_, _>>()?;
-    let began = (bits & 1 != 0).then_some(at);
-    Ok((id, Allocation { key, uid, wants, began, is_freed: bits & 2 != 0, holds, devices }))
-}
+struct AllocationFlags;
+layout!(AllocationFlags: (Option<Tick>, bool), 9,
+|&(began, is_freed), w| {
+    w.u8(u8::from(began.is_some()) | u8::from(is_freed) << 1);
+    w.u64(began.unwrap_or(0));
+},
+|r| match (r.u8()?, r.u64()?) {
+    (bits @ 0..=3, at) => Ok(((bits & 1 != 0).then_some(at), bits & 2 != 0)),
+    _ => Err(DecodeError::Impossible("allocation")),
+});
+
+layout!(Stored: Seen, 9,
+|Seen { name, up, drained, home }, w| {
+    Stored::put(name, w);
+    w.u8(u8::from(*up) | u8::from(drained.is_some()) << 1 | u8::from(home.is_some()) << 2);
+    w.bytes(drained.as_deref().unwrap_or_default().as_bytes());
+    home.iter().for_each(|home| w.raw(home));
+},
+|r| {
+    let (name, bits, reason): (_, u8, _) = Stored::get(r)?;
+    let home = if bits & 4 != 0 { Some(r.array()?) } else { None };
+    let seen = Seen { name, up: bits & 1 != 0, drained: (bits & 2 != 0).then_some(reason), home };
+    if bits > 7 { Err(DecodeError::Impossible("node")) } else { Ok(seen) }
+});
 
 /// When a job began and ended, and why.
 fn put_times(w: &mut Writer, kept: &Kept) {
@@ -220,7 +194,7 @@ fn put_times(w: &mut Writer, kept: &Kept) {
     w.u8(u8::from(kept.began.is_some())
         | u8::from(kept.over.is_some()) << 1
         | u8::from(state.is_some()) << 2);
-    state.iter().for_each(|state| w.u8(*state as u8));
+    state.iter().for_each(|state| Stored::put(state, w));
     kept.began.iter().for_each(|at| w.u64(*at));
     if let Some(Over { at, reason, .. }) = &kept.over {
         w.u64(*at);
@@ -233,9 +207,9 @@ fn get_times(r: &mut Reader<'_>) -> Result<(Option<Tick>, Option<Over>), DecodeE
     if bits > 7 {
         return Err(DecodeError::Impossible("times of a job"));
     }
-    let state = if bits & 4 != 0 { Some(EndState::from_number(r.u8()?)?) } else { None };
+    let state = if bits & 4 != 0 { Some(Stored::get(r)?) } else { None };
     let began = if bits & 1 != 0 { Some(r.u64()?) } else { None };
-    let over = if bits & 2 != 0 { Some(Over { at: r.u64()?, reason: text(r)?, state }) } else { None };
+    let over = if bits & 2 != 0 { Some(Over { at: r.u64()?, reason: Stored::get(r)?, state }) } else { None };
     Ok((began, over))
 }
 
@@ -246,8 +220,4 @@ fn job_state<'a>(live: Option<&'a LiveJob>, kept: &'a Kept) -> Option<State<'a>>
         (None, Some(Replayed::Past(past))) => Some(State::Past(past)),
         (None, None) => None,
     }
-}
-
-pub(super) fn text(r: &mut Reader<'_>) -> Result<String, DecodeError> {
-    std::str::from_utf8(r.bytes()?).map(str::to_owned).map_err(|_| DecodeError::Impossible("text"))
 }

@@ -1,6 +1,7 @@
 //! The durable part of requests that differ from the user's; `resize.rs` decides on them.
 
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{DecodeError, Layout, Reader, Writer};
+use dc_model::stored::Stored;
 use dc_model::{Adjustment, Record, SubtaskId};
 use std::collections::BTreeMap;
 
@@ -70,7 +71,7 @@ impl Sizes {
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
-        self.later.encode(w);
+        Stored::put(&self.later, w);
         w.u32(self.raised.len() as u32);
         for (subtask, raise) in &self.raised {
             [subtask.0, raise.time_s, raise.excused].into_iter().for_each(|v| w.u32(v));
@@ -79,7 +80,7 @@ impl Sizes {
     }
 
     pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (later, count) = (Adjustment::decode(r)?, r.count(20)?);
+        let (later, count) = (Stored::get(r)?, r.count(20)?);
         let one =
             |_| Ok((SubtaskId(r.u32()?), Raise { time_s: r.u32()?, excused: r.u32()?, mem_bytes: r.u64()? }));
         Ok(Self { later, raised: (0..count).map(one).collect::<Result<_, _>>()? })

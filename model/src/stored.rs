@@ -1,0 +1,95 @@
+//! The layouts of what a scheduler and a node keep on disk (docs/journal-format.md). They are described apart from the
+//! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
+//! version of the file: `dcsched/tests/stored_bytes.rs` has the golden bytes.
+
+use crate::cluster::books::Entry as BookEntry;
+use crate::cluster::cron::{Entry, Overlap, Table};
+use crate::cluster::{
+    After, AllocationWants, Change, Consumed, Hold, Holds, Label, NodeWants, Position, Ticket, WaitFlags,
+    Waits, Wants, When,
+};
+use crate::codec::{
+    CutText, DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone,
+};
+use crate::{Adjustment, EndState, layouts};
+
+/// The format of files.
+pub struct Stored;
+
+impl Format for Stored {}
+
+type NodeNames = List<Text<64>>;
+type CronText = Text<{ 64 << 10 }>;
+type BookText = CutText<1024>;
+
+layouts! { Stored;
+    struct NodeWants { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
+    struct AllocationWants { nodes, cores, resources, time_limit_ns }
+    struct Wants {
+        nodes, time_limit_ns, detached, keep, inputs;
+        allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
+        no_requeue | priority | task_time_s,
+    }
+    struct Ticket {
+        queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
+    }
+    struct Waits {
+        is_singleton | is_requeued | held | awaits_resume | begin_ns: WaitFlags, after: List<Stored, 10_000>,
+    }
+    struct After { when, job }
+    enum When: u8, "dependency" { 1 => After, 2 => AfterAny, 3 => AfterOk, 4 => AfterNotOk, 5 => AfterCorr }
+    enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
+    struct Change {
+        requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
+    }
+    struct Consumed { at, recent_ms, total_ms }
+    struct Position { history, run, record }
+    struct Adjustment { mem_permille, mem_max_bytes, time_s }
+    enum EndState: u8, "state of a job" {
+        0 => Completed, 1 => Failed, 2 => Cancelled, 3 => Timeout, 4 => OutOfMemory, 5 => NodeFailed,
+    }
+
+    struct Table { text: CronText, entries }
+    struct Entry {
+        line, schedule: CronText, zone: CronText, command: CronText, overlap, catches_up,
+        wants: Delimited<Stored>, record,
+    }
+    enum Overlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
+
+    struct BookEntry {
+        id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
+        subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms, lost_ms,
+        saved_ms, name: BookText, user: BookText, account: BookText, queue: BookText, kernel: BookText,
+        state: BookText, nodelist: BookText, tasks: BookText,
+    }
+}
+
+impl Wants {
+    /// Its stored bytes.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        Stored::to_bytes(self)
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Stored::from_bytes(bytes)
+    }
+}
+
+impl Table {
+    /// Appends its stored bytes.
+    pub fn encode(&self, w: &mut Writer) {
+        Stored::put(self, w);
+    }
+}
+
+impl Position {
+    /// Appends its stored bytes.
+    pub fn encode(self, w: &mut Writer) {
+        Stored::put(&self, w);
+    }
+
+    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Stored::get(r)
+    }
+}
