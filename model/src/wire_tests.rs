@@ -56,7 +56,7 @@ fn to_starter() -> Vec<ToStarter> {
         args: vec![b"--fast".to_vec()],
         before: Some(Restart { attempt: Attempt(1), step: 10 }),
         after: Some((SubtaskId(3), Attempt(1))),
-        given: Given {
+        resources: Resources {
             within: CpuSet::from_iter([2]),
             mem_bytes: 1 << 33,
             time_s: Some(9),

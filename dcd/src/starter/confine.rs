@@ -17,12 +17,12 @@ pub struct Confinement {
 impl Confinement {
     /// The limit of a rank's memory; 0: none.
     fn mem_bytes(&self, launch: &Launch) -> u64 {
-        let own = launch.given.mem_bytes;
+        let own = launch.resources.mem_bytes;
         if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
     }
 
     fn limits(&self, launch: &Launch) -> Limits {
-        let (given, host) = (&launch.given, &self.host);
+        let (given, host) = (&launch.resources, &self.host);
         let own: Vec<u32> = given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index).collect();
         let hides = (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.file.is_some());
         let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));

@@ -6,7 +6,7 @@ use super::here::Here;
 use super::python;
 use crate::devices::selector;
 use dc_model::resources::GPU;
-use dc_model::wire::{Given, Hello, Host, Launch, OpenMp};
+use dc_model::wire::{Hello, Host, Launch, OpenMp, Resources};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -150,7 +150,7 @@ impl Environment {
     }
 
     /// Adds the variables about memory, time and devices.
-    fn add_given(&self, given: &Given, own: &mut Vec<CString>) -> Result<(), NulError> {
+    fn add_given(&self, given: &Resources, own: &mut Vec<CString>) -> Result<(), NulError> {
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         if given.mem_bytes > 0 {
             set(format!("DC_MEM={}", given.mem_bytes >> 20))?;
@@ -187,7 +187,7 @@ impl Environment {
         let local = self.here.local(launch.rank, local);
         let mut own = Vec::with_capacity(18);
         own.extend(self.here.list().cloned());
-        self.add_given(&launch.given, &mut own)?;
+        self.add_given(&launch.resources, &mut own)?;
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         set(format!("DC_RANK={}", launch.rank))?;
         set(format!("DC_LOCALID={local}"))?;

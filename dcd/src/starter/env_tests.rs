@@ -36,7 +36,7 @@ fn launch(cpus: &str, cores: u32) -> Launch {
         args: Vec::new(),
         before: None,
         after: None,
-        given: Default::default(),
+        resources: Default::default(),
     }
 }
 

@@ -19,13 +19,13 @@ impl Starter {
     fn time_left(&self, key: AttemptKey) -> Option<Duration> {
         let entry = self.table.get(key)?;
         let ran = self.rank_clock().saturating_duration_since(entry.process?.since);
-        Some(Duration::from_secs(entry.launch.given.time_s?.into()).saturating_sub(ran))
+        Some(Duration::from_secs(entry.launch.resources.time_s?.into()).saturating_sub(ran))
     }
 
     pub(super) fn on_time_limit(&mut self, seconds: u32) {
         for key in self.table.keys() {
             let Some(entry) = self.table.get_mut(key).filter(|entry| !entry.is_late) else { continue };
-            entry.launch.given.time_s = Some(seconds).filter(|seconds| *seconds > 0);
+            entry.launch.resources.time_s = Some(seconds).filter(|seconds| *seconds > 0);
             self.limit_time(key);
         }
     }
@@ -48,7 +48,7 @@ impl Starter {
 
     /// The outcome of a late attempt, whatever its process's status is.
     pub(super) fn late_outcome(&self, key: AttemptKey) -> Outcome {
-        let seconds = self.table.get(key).and_then(|entry| entry.launch.given.time_s).unwrap_or(0);
+        let seconds = self.table.get(key).and_then(|entry| entry.launch.resources.time_s).unwrap_or(0);
         Outcome::NotLaunched { stage: LaunchStage::Time, errno: i32::try_from(seconds).unwrap_or(i32::MAX) }
     }
 }

@@ -131,7 +131,7 @@ pub(super) fn known(launch: &Launch, phase: KnownPhase, from: Option<dc_model::R
         attempt: launch.attempt,
         rank: launch.rank,
         cpus: launch.cpus.clone(),
-        devices: launch.given.devices.clone(),
+        devices: launch.resources.devices.clone(),
         phase,
         from,
     }

@@ -35,7 +35,7 @@ impl Fixture {
             args: Vec::new(),
             before: None,
             after: None,
-            given: Default::default(),
+            resources: Default::default(),
         };
         self.streams.open(&launch, false).unwrap()
     }

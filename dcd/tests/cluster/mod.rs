@@ -436,7 +436,7 @@ pub fn shell(subtask: u32, attempt: u32, script: &str) -> ToStarter {
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
         before: None,
         after: None,
-        given: Default::default(),
+        resources: Default::default(),
     }))
 }
 

@@ -331,6 +331,6 @@ pub fn shell(subtask: u32, script: &str) -> Launch {
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
         before: None,
         after: None,
-        given: Default::default(),
+        resources: Default::default(),
     }
 }

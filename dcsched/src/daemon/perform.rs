@@ -57,8 +57,8 @@ impl Daemon {
                     after,
                 );
                 if let Some((mut launch, wants)) = launch.zip(self.core.job(job).map(|view| view.wants())) {
-                    launch.given.time_s =
-                        wants.task_time_s.or(launch.given.time_s).filter(|seconds| *seconds > 0);
+                    launch.resources.time_s =
+                        wants.task_time_s.or(launch.resources.time_s).filter(|seconds| *seconds > 0);
                     // A restarted scheduler must know whether these launches were sent.
                     if wants.no_requeue
                         || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())

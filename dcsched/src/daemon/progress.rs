@@ -2,7 +2,7 @@
 //! followers.
 
 use super::Daemon;
-use dc_model::cluster::{Said, ToClient};
+use dc_model::cluster::{RankProgress, ToClient};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dcsched_core::cluster::{JobId, NodeId};
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ impl Progress {
 
 impl Daemon {
     /// A node passes on ranks' reports. Those about attempts that do not run there are ignored.
-    pub(super) fn on_progress(&mut self, node: NodeId, uuid: JobUuid, mut said: Vec<Said>) {
+    pub(super) fn on_progress(&mut self, node: NodeId, uuid: JobUuid, mut said: Vec<RankProgress>) {
         let Some(id) = self.core.job_by_uuid(uuid) else { return };
         let Some(view) = self.core.job(id) else { return };
         let Some(job) = view.job() else { return };

@@ -8,7 +8,9 @@
 use super::books::{Entry, Query, Sum};
 use super::cron::{self, NextRun};
 use super::standing::{Inquiry, QueueRow, ShareRow};
-use super::{Cancelled, Change, Enrol, JobRow, Kind, NodeRow, SUBMIT_BYTES_MAX, Said, SubtaskRow, Wants};
+use super::{
+    Cancelled, Change, Enrol, JobRow, Kind, NodeRow, RankProgress, SUBMIT_BYTES_MAX, SubtaskRow, Wants,
+};
 use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
@@ -316,7 +318,7 @@ pub enum ToClient {
     /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Progress reported by ranks, only for ranks with news.
-    Progress { job: JobUuid, said: Vec<Said> },
+    Progress { job: JobUuid, said: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.
     Text { request: u64, text: String },
     /// The key is recorded. Contains what the user's peers file needs.

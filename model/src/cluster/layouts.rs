@@ -24,7 +24,7 @@ type Reason = Text<4096>;
 type StateWord = Text<32>;
 /// Lines of a peers file, with room to spare.
 type KeyLines = List<Text<512>>;
-type Progress = List<Wire, SAID_MAX>;
+type Progress = List<Wire, PROGRESS_RANKS_MAX>;
 type Piece = List<Wire, PIECE_BYTES_MAX>;
 type Filter = List<Text<{ books::TEXT_BYTES_MAX }>>;
 type BookText = CutText<{ books::TEXT_BYTES_MAX }>;
@@ -90,7 +90,7 @@ layouts! { Wire;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct Position { history, run, record }
     struct Held { subtask, attempt, rank, cpus, devices, ended, from }
-    struct Said { subtask, attempt, cells, checkpoints }
+    struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: Address, fingerprint: Fingerprint }
 }
 

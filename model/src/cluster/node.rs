@@ -10,7 +10,7 @@
 //! they are acknowledged.
 
 use super::data::NodeAddress;
-use super::{Kind, Position, Said};
+use super::{Kind, Position, RankProgress};
 use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId, Topology};
 
@@ -174,8 +174,8 @@ pub enum FromNode {
     /// Progress reported by ranks of a job, only for ranks with news: a hint, sent with heartbeats.
     Progress {
         job: JobUuid,
-        /// At most [`SAID_MAX`].
-        said: Vec<Said>,
+        /// At most [`PROGRESS_RANKS_MAX`].
+        said: Vec<RankProgress>,
     },
 }
 

@@ -47,8 +47,8 @@ fn wants() -> Box<Wants> {
     })
 }
 
-fn said() -> Vec<Said> {
-    vec![Said { subtask: SubtaskId(5), attempt: Attempt(2), cells: 1 << 33, checkpoints: 3 }]
+fn said() -> Vec<RankProgress> {
+    vec![RankProgress { subtask: SubtaskId(5), attempt: Attempt(2), cells: 1 << 33, checkpoints: 3 }]
 }
 
 fn from_node() -> Vec<FromNode> {

@@ -2,7 +2,7 @@
 //!
 //! A new option is one line here: its type, its default, and its section of the job record with tag, name and layout.
 //! The core gets all options. One that dcd or the starter obeys belongs in [`NodeOptions`] instead. Options without a
-//! `section` share one of the first release's, which `codec.rs` writes.
+//! `section` are written by `codec.rs` and `binding.rs`.
 
 use super::section::options;
 use super::streams::StreamOptions;

@@ -1,8 +1,8 @@
 //! The bytes of the messages to and from a starter. Nothing that is stored uses these layouts.
 
 use super::{
-    Enforced, Fence, FenceId, FromStarter, Gang, Given, Gpu, Hello, Host, InputThen, Known, KnownPhase,
-    Launch, OpenMp, Opening, Output, OutputAt, Place, Sink, StarterState, StreamPlan, ToStarter, Usage,
+    Enforced, Fence, FenceId, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known, KnownPhase, Launch,
+    OpenMp, Opening, Output, OutputAt, Place, Resources, Sink, StarterState, StreamPlan, ToStarter, Usage,
 };
 use crate::codec::{DecodeError, Format, Layout, LossyText, Reader, Variants, Writer};
 use crate::job::{NodeOptions, Source, take_broadcast_dir};
@@ -50,8 +50,8 @@ layouts! { Wire;
     struct Host { enforced, step_bytes, gpus, are_gpus_amd, hides_gpus; is_script: IsOne }
     struct Enforced { cores, memory, scripts }
     struct Gpu { id, file }
-    struct Launch { subtask, attempt, rank, cpus, cores, numa, given, cells, block, args, before, after }
-    struct Given { within, mem_bytes, time_s, devices }
+    struct Launch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, before, after }
+    struct Resources { within, mem_bytes, time_s, devices }
     struct Block { x0, y0, x1, y1 }
     struct Gang { family, launcher, timeout_ms, verbose, ranks, nodes }
     enum InputThen: u8, "end of input" { 0 => More, 1 => End, 2 => Lost }

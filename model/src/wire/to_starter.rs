@@ -1,6 +1,6 @@
 //! Messages to a starter: the job, launches, stops.
 
-use super::{Fence, FenceId, Given, Host, InputThen, Opening, Place, StreamPlan, Wire, frame};
+use super::{Fence, FenceId, Host, InputThen, Opening, Place, Resources, StreamPlan, Wire, frame};
 use crate::codec::{DecodeError, Reader, Variants};
 use crate::job::NodeOptions;
 use crate::lease::LeaseTerms;
@@ -63,7 +63,7 @@ pub struct Launch {
     pub cores: u32,
     /// The OS's NUMA node to prefer memory from.
     pub numa: Option<u32>,
-    pub given: Given,
+    pub resources: Resources,
     pub cells: u64,
     pub block: Option<Block>,
     /// Arguments after the kernel's own.

@@ -63,7 +63,7 @@ impl World {
             cpus: cpus.clone(),
             cores: need.cores,
             numa: None,
-            given: Default::default(),
+            resources: Default::default(),
             cells: need.cells,
             block: None,
             args: Vec::new(),

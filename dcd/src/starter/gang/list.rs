@@ -53,7 +53,7 @@ mod tests {
             args: vec![b"a\tb\n".to_vec(), b"c\\".to_vec()],
             before: None,
             after: None,
-            given: Default::default(),
+            resources: Default::default(),
         };
         assert_eq!(line(&launch, None), b"3\t9\t0 1 2 3\t-\ta\\tb\\n\tc\\\\\n");
     }

@@ -3,7 +3,7 @@
 use super::Member;
 use crate::place::Placement;
 use dc_model::job::{GangLauncher, JobRecord};
-use dc_model::wire::{Gang, Given, Launch};
+use dc_model::wire::{Gang, Launch, Resources};
 use dc_model::{Attempt, Rank, Restart, SubtaskId};
 
 /// The order for one attempt; `None` if the job has no such subtask.
@@ -27,7 +27,7 @@ pub fn launch(
         cores: placement.threads,
         cpus: placement.cpus.clone(),
         numa: placement.numa,
-        given: Given {
+        resources: Resources {
             within: placement.within.clone(),
             mem_bytes: placement.mem_bytes(),
             time_s: record.options.failure.subtask_time_s.map(|asked| asked.max(placement.time_s)),

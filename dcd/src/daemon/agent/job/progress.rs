@@ -4,7 +4,7 @@
 use super::Job;
 use crate::daemon::agent::Channel;
 use dc_model::cluster::node::FromNode;
-use dc_model::cluster::{SAID_MAX, Said};
+use dc_model::cluster::{PROGRESS_RANKS_MAX, RankProgress};
 use dc_model::wire::{Launch, ToStarter};
 use dc_model::{Attempt, Rank, SubtaskId};
 use dc_spool::progress::Afar;
@@ -42,15 +42,15 @@ impl Seen {
         self.lanes.clear();
     }
 
-    fn news(&mut self) -> Vec<Said> {
+    fn news(&mut self) -> Vec<RankProgress> {
         let Some(file) = &self.file else { return Vec::new() };
         let news = self.lanes.iter_mut().filter_map(|((subtask, attempt), (rank, told))| {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
             let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
             let is_news = std::mem::replace(told, (cells, checkpoints)) != (cells, checkpoints);
-            is_news.then_some(Said { subtask: *subtask, attempt: *attempt, cells, checkpoints })
+            is_news.then_some(RankProgress { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
-        news.take(SAID_MAX).collect()
+        news.take(PROGRESS_RANKS_MAX).collect()
     }
 }
 

@@ -1,10 +1,10 @@
-//! What a rank is given besides its CPUs, and how its host holds it to that.
+//! The resources of a rank besides its CPUs, and the limits that its host enforces.
 
 use crate::{CpuSet, Device};
 
 /// The resources of one launch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Given {
+pub struct Resources {
     /// The CPUs that a rank without a binding may use; empty: all.
     pub within: CpuSet,
     /// 0: no memory was asked for.

@@ -4,10 +4,10 @@
 use crate::{Attempt, SubtaskId};
 
 /// The most ranks in one message: above the number of cores of any node.
-pub const SAID_MAX: usize = 1 << 14;
+pub const PROGRESS_RANKS_MAX: usize = 1 << 14;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Said {
+pub struct RankProgress {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     /// Cells done, by the rank's own count.
