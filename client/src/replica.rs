@@ -113,7 +113,7 @@ impl Replica {
     }
 
     /// Cells that a rank reports as done; ignored if the attempt does not run any more.
-    pub fn on_said(&mut self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
+    pub fn on_progress(&mut self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
         if self.running.get(&subtask).is_some_and(|runs| runs.lane.attempt == attempt) {
             self.said.insert(subtask, (attempt, cells));
         }
@@ -234,7 +234,7 @@ impl Replica {
 
     /// Cells that a running attempt reports as done.
     #[must_use]
-    pub fn cells_said(&self, lane: &Lane) -> Option<u64> {
+    pub fn cells_reported(&self, lane: &Lane) -> Option<u64> {
         let (attempt, cells) = self.said.get(&lane.subtask)?;
         (*attempt == lane.attempt).then_some(*cells)
     }

@@ -1,12 +1,15 @@
 //! Submits a job: exactly once, however often the request has to be sent.
 
+use crate::follow::Attached;
 use crate::{ClusterError, Connection, Interrupt, PATIENCE, Target};
-use dc_model::cluster::client::WARNING;
+use dc_model::JobUuid;
+use dc_model::cluster::client::{WARNING, WhichJob};
 use dc_model::cluster::{FromClient, Inquiry, SUBMIT_BYTES_MAX, ToClient, Wants};
 use dc_model::job::{Array, JobRecord, Subtasks};
 
 #[derive(Clone, Debug)]
 pub struct Submission {
+    job: JobUuid,
     key: [u8; 16],
     wants: Wants,
     record: Vec<u8>,
@@ -23,13 +26,13 @@ impl Submission {
     /// # Errors
     /// When the record is too large for any scheduler.
     pub fn new(record: &JobRecord, wants: Wants) -> Result<Self, ClusterError> {
-        let record = dc_spool::job::encode(record);
+        let (job, record) = (record.uuid, dc_spool::job::encode(record));
         if record.len() > SUBMIT_BYTES_MAX {
             return Err(ClusterError::TooLong { bytes: record.len(), max: SUBMIT_BYTES_MAX });
         }
         let key =
             crate::new_uuid().map_err(|source| ClusterError::System { what: "generate a key", source })?;
-        Ok(Self { key: key.0, wants, record })
+        Ok(Self { job, key: key.0, wants, record })
     }
 
     /// Makes it the same job as this user's other submissions with this name.
@@ -49,13 +52,43 @@ impl Submission {
         signals: &impl Interrupt,
     ) -> Result<(Connection, Accepted), ClusterError> {
         Connection::until_answered(Some(connection), target, PATIENCE, signals, |connection| {
-            let Self { key, wants, record } = self.clone();
-            let question = |request| FromClient::Submit { request, key, wants: Box::new(wants), record };
-            match connection.ask(question, signals)? {
-                ToClient::Accepted { id, .. } => Ok(Accepted { id, warning: connection.warning() }),
-                _ => connection.unexpected(),
-            }
+            let request = self.put(connection)?;
+            connection.accepted(request, signals)
         })
+    }
+
+    /// The same, and asks to follow the job. Both requests travel together, so that even the shortest job is followed
+    /// from its first launch on.
+    pub fn send_and_attach(
+        &self,
+        connection: Connection,
+        target: &Target,
+        signals: &impl Interrupt,
+    ) -> Result<(Connection, Accepted, Attached), ClusterError> {
+        let both = |connection: &mut Connection| {
+            let (submit, request) = (self.put(connection)?, connection.next_request());
+            connection.send(&FromClient::Attach { request, job: WhichJob::Uuid(self.job), after: 0 })?;
+            let accepted = connection.accepted(submit, signals)?;
+            Ok((accepted, connection.answer(request, signals).ok().and_then(Attached::of)))
+        };
+        let (connection, (accepted, attached)) =
+            Connection::until_answered(Some(connection), target, PATIENCE, signals, both)?;
+        if let Some(attached) = attached.filter(|attached| attached.id == accepted.id) {
+            return Ok((connection, accepted, attached));
+        }
+        // The scheduler reads a large job beside its loop: the second request has found no job, or an earlier run of it.
+        connection.close();
+        let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(accepted.id), signals);
+        let (connection, attached) = Connection::until_answered(None, target, PATIENCE, signals, attach)?;
+        Ok((connection, accepted, attached))
+    }
+
+    /// Queues the request; gives its number.
+    fn put(&self, connection: &mut Connection) -> Result<u64, ClusterError> {
+        let (Self { key, wants, record, .. }, request) = (self.clone(), connection.next_request());
+        connection
+            .send(&FromClient::Submit { request, key, wants: Box::new(wants), record })
+            .map(|()| request)
     }
 }
 
@@ -73,6 +106,13 @@ impl Connection {
         let inquiry = Inquiry::Trial { wants: Box::new(wants), record: dc_spool::job::encode(&record) };
         let text = self.order(|request| FromClient::Inquire { request, inquiry })?;
         Ok(Some(text).filter(|text| !text.is_empty()))
+    }
+
+    fn accepted(&mut self, request: u64, signals: &impl Interrupt) -> Result<Accepted, ClusterError> {
+        match self.answer(request, signals)? {
+            ToClient::Accepted { id, .. } => Ok(Accepted { id, warning: self.warning() }),
+            _ => self.unexpected(),
+        }
     }
 
     /// The scheduler's warning about the job that it has just accepted.

@@ -3,9 +3,11 @@
 
 mod harness;
 
+use dc_kit::process;
+use dc_kit::random::Random;
 use dc_model::wire::{FromStarter, KnownPhase, Output, OutputAt, Sink, ToStarter};
 use dc_model::{JobUuid, Outcome};
-use dcd::starters::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use harness::served::{EXE, Ends, LONG, Served, hello, job_dir, output_event};
 use harness::{DEADLINE, proc, shell};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -15,24 +17,6 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-
-struct Random(u64);
-
-impl Random {
-    fn new() -> Self {
-        let seed = std::env::var("DC_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| {
-            std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64
-        });
-        println!("seed {seed} (DC_SEED)");
-        Self(seed)
-    }
-
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % n
-    }
-}
 
 /// What a subtask writes, and its exit status.
 const SCRIPT: &str = "i=0; while [ $i -lt 300 ]; do echo \"$1 line $i of output\"; i=$((i+1)); \
@@ -45,7 +29,7 @@ fn expected(subtask: u32) -> String {
 /// An output reader that reconnects again and again: offsets alone make the output exact.
 #[test]
 fn output_is_exact_over_readers_that_come_and_go() {
-    let mut random = Random::new();
+    let mut random = Random::of_this_run("reconnect");
     let mut job = Served::start();
     let count = 12;
     for subtask in 0..count {
@@ -103,12 +87,7 @@ fn without_a_reader_ranks_wait_and_the_starter_stays_small() {
     let mut job = Served::start();
     job.run(0, "head -c 20000000 /dev/zero | tr '\\0' 'x' | fold -w 1000; exit 5");
     job.started(0);
-    let status = || std::fs::read_to_string(format!("/proc/{}/status", job.pid)).unwrap();
-    let rss_kib = || -> u64 {
-        let text = status();
-        let line = text.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse().unwrap()
-    };
+    let rss_kib = || process::resident_kib(job.pid).unwrap();
     // Other ranks are served while the writer is blocked.
     proc::until("its pipes to be full", || {
         let wchan = |pid: i32| std::fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
@@ -209,13 +188,13 @@ fn part_leads() {
     let whole = text.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
     let file = File::options().create(true).append(true).open(&log).unwrap();
     file.set_len(whole as u64).unwrap();
-    let found = starters::find(&top.join("jobs")).unwrap();
+    let found = client::find(&top.join("jobs")).unwrap();
     let kept = Kept::read(&log);
     if found[0].life == Life::Absent && kept.is_whole() {
         return; // The one before was shot behind its last word.
     }
     if found[0].life == Life::Absent {
-        starters::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
+        client::start(Path::new(EXE), uuid, &dir, LONG).unwrap().wait().unwrap();
     }
     assert_ne!(found[0].life, Life::Dead, "nobody shoots the starter");
     Leader { dir, log: file, kept, next: 0, live: 0 }.lead(uuid);
@@ -322,7 +301,7 @@ impl Leader {
     }
 }
 
-fn connected<T>(mut connect: impl FnMut() -> Result<T, starters::ConnectError>) -> T {
+fn connected<T>(mut connect: impl FnMut() -> Result<T, client::ConnectError>) -> T {
     let mut made = None;
     proc::until("a connection", || {
         made = connect().ok();
@@ -333,7 +312,7 @@ fn connected<T>(mut connect: impl FnMut() -> Result<T, starters::ConnectError>) 
 
 #[test]
 fn kill_9_of_who_leads_changes_nothing() {
-    let mut random = Random::new();
+    let mut random = Random::of_this_run("reconnect");
     let top = tempfile::tempdir().unwrap();
     let (dir, uuid, _) = job_dir(top.path());
     let _ends = Ends(dir.clone());
@@ -367,8 +346,8 @@ fn kill_9_of_who_leads_changes_nothing() {
         assert_eq!(kept.ended[&subtask], [subtask % 7], "subtask {subtask} ends once, and as it did");
         assert_eq!(String::from_utf8_lossy(&kept.texts[&subtask]), expected(subtask), "subtask {subtask}");
     }
-    proc::until("the starter's end", || starters::life(&dir).unwrap() == Life::Absent);
-    assert_eq!(starters::bury(uuid, &dir).unwrap(), 0, "nothing was left");
+    proc::until("the starter's end", || client::life(&dir).unwrap() == Life::Absent);
+    assert_eq!(client::clean_up(uuid, &dir).unwrap(), 0, "nothing was left");
 }
 
 /// Its cores may have gone to later attempts, and a scheduler cannot adopt them all.

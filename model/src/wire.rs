@@ -11,20 +11,21 @@
 mod fence;
 mod frames;
 mod from_starter;
-mod given;
+mod layouts;
 mod output;
 mod place;
+mod resources;
 mod serve;
 mod streams;
 mod to_starter;
-mod values;
 
 pub use fence::{Fence, FenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
 pub use from_starter::{FromStarter, Usage};
-pub use given::{Enforced, Given, Gpu, Host};
+pub(crate) use layouts::Wire;
 pub use output::{LINE_BYTES_MAX, Output};
 pub use place::Place;
+pub use resources::{Enforced, Gpu, Host, Resources};
 pub use serve::{Known, KnownPhase, Opening, OutputAt, StarterState};
 pub use streams::{InputThen, Sink, StreamPlan};
 pub use to_starter::{Gang, Hello, Launch, OpenMp, ToStarter};

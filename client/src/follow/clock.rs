@@ -1,8 +1,11 @@
 //! Puts the times of a job on one axis. The scheduler counts from its own start at the earliest; a restarted
 //! one begins anew, and this process's clock then tells how much time has passed.
 
+use dc_model::{Rank, SubtaskId};
+use std::collections::BTreeMap;
+
 /// All times in ns.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct JobClock {
     /// Offset that is added to the scheduler's times.
     offset_ns: u64,
@@ -12,6 +15,9 @@ pub struct JobClock {
     is_open: bool,
     /// When the first measured attempt began.
     began_ns: Option<u64>,
+    /// The rank of each running subtask, and the time that each rank has run.
+    ranks: BTreeMap<SubtaskId, Rank>,
+    busy_ns: BTreeMap<Rank, u64>,
 }
 
 impl JobClock {
@@ -20,7 +26,19 @@ impl JobClock {
         self.is_open = true;
     }
 
-    /// An attempt that ran for `ran_ns` ended at `ended_ns` by the scheduler's clock, and at `now_ns` by
+    pub fn on_launched(&mut self, subtask: SubtaskId, rank: Rank) {
+        self.ranks.insert(subtask, rank);
+    }
+
+    /// Adds a subtask's time to its rank's, and gives that. The subtasks of an MPI rank each have a share of its time.
+    pub fn rank_ns(&mut self, subtask: SubtaskId, ran_ns: u64) -> u64 {
+        let Some(rank) = self.ranks.remove(&subtask) else { return ran_ns };
+        let busy_ns = self.busy_ns.entry(rank).or_default();
+        *busy_ns = busy_ns.saturating_add(ran_ns);
+        *busy_ns
+    }
+
+    /// A rank that has run for `ran_ns` ended an attempt at `ended_ns` by the scheduler's clock, and at `now_ns` by
     /// this process's. Gives the time from the first attempt's beginning to that end.
     pub fn on_ended(&mut self, ended_ns: u64, ran_ns: u64, now_ns: u64) -> u64 {
         if std::mem::take(&mut self.is_open)

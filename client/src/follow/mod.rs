@@ -7,7 +7,7 @@ mod reconnect;
 use crate::{ClusterError, Connection, Interrupt, Target};
 use clock::JobClock;
 use dc_model::cluster::client::{FromClient, RecordBytes, ToClient, WhichJob};
-use dc_model::cluster::{JobRow, NodeRow, Said, SubtaskRow, Wants};
+use dc_model::cluster::{JobRow, NodeRow, RankProgress, SubtaskRow, Wants};
 use dc_model::codec::DecodeError;
 use dc_model::job::JobRecord;
 use dc_model::wire::{FrameBuffer, FromStarter};
@@ -31,6 +31,11 @@ pub struct Attached {
 }
 
 impl Attached {
+    pub(crate) fn of(answer: ToClient) -> Option<Self> {
+        let ToClient::Attached { id, wants, record, seq, state, .. } = answer else { return None };
+        Some(Self { id, wants: *wants, state, seq, record })
+    }
+
     pub fn record(&self) -> Result<JobRecord, DecodeError> {
         dc_spool::job::decode(&self.record).map_err(|_| DecodeError::Impossible("job record"))
     }
@@ -39,12 +44,8 @@ impl Attached {
 impl Connection {
     /// Asks to follow a job; a [`Follower`] takes the connection over.
     pub fn attach(&mut self, job: WhichJob, signals: &impl Interrupt) -> Result<Attached, ClusterError> {
-        match self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)? {
-            ToClient::Attached { id, wants, record, seq, state, .. } => {
-                Ok(Attached { id, wants: *wants, state, seq, record })
-            }
-            _ => self.unexpected(),
-        }
+        let answer = self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
+        Attached::of(answer).map_or_else(|| self.unexpected(), Ok)
     }
 }
 
@@ -57,7 +58,7 @@ pub enum Update {
     State(u64, Vec<u8>),
     /// A report of the starter on this node.
     Report(u32, Box<FromStarter>),
-    Progress(Vec<Said>),
+    Progress(Vec<RankProgress>),
     /// Everything is computed, and this client is to merge.
     Merge,
     /// The job has ended with this status. May come twice.
@@ -280,9 +281,11 @@ impl Follower {
         self.given_seq = seq;
         let mut status = None;
         match &mut record {
-            Record::Measured { ended_ns, ran_ns, .. } => {
+            Record::Launched { subtask, rank, .. } => self.clock.on_launched(*subtask, *rank),
+            Record::Measured { subtask, ended_ns, ran_ns, .. } => {
                 let now_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-                *ended_ns = self.clock.on_ended(*ended_ns, *ran_ns, now_ns);
+                let rank_ns = self.clock.rank_ns(*subtask, *ran_ns);
+                *ended_ns = self.clock.on_ended(*ended_ns, rank_ns, now_ns);
             }
             Record::Ended { status: ended } => status = Some(*ended),
             _ => {}

@@ -2,9 +2,9 @@
 //! docs/starter-states.md, and a test compares the two. Nothing here acts: the starter carries out the acts
 //! returned.
 
-use super::words::words;
+use super::named_enum::named_enum;
 
-words! {
+named_enum! {
     State {
         /// The attempt waits for the end of another, whose lane and cores it takes over.
         Following = "following",
@@ -30,7 +30,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// What happens to an attempt.
     Event {
         /// Its process was created ahead of time, and is held.
@@ -64,7 +64,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// What the starter has to do.
     Act {
         /// Pick the checkpoint to go on from.
@@ -90,7 +90,7 @@ words! {
         /// Tell the user which processes it left behind; the attempt has failed.
         TellOverdue = "tell overdue",
         /// Reap its process, if that is not done, and kill the processes it left behind.
-        Bury = "bury",
+        CleanUp = "clean up",
         /// Look up its result or checkpoint.
         LookUp = "look up",
         /// Kill its held process, so that it does not continue.
@@ -129,17 +129,17 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
         (S::Stopping, E::GraceOver) => (S::Killing, &[A::KillGroup]),
         // The group is killed before its leader is reaped: until then the group's number cannot be reused.
         (S::Held | S::Launching | S::Running | S::Stopping | S::Killing, E::Exited) => {
-            (S::Looking, &[A::KillGroup, A::Bury, A::LookUp])
+            (S::Looking, &[A::KillGroup, A::CleanUp, A::LookUp])
         }
         (S::Launching | S::Running, E::Left) => (S::Lingering, &[A::Reap, A::Watch]),
         (S::Stopping, E::Left) => (S::Leaving, &[A::Reap]),
         (S::Lingering, E::Stop) => (S::Leaving, &[A::Signal, A::StartGrace]),
-        (S::Lingering, E::Idle) => (S::Looking, &[A::TellIdle, A::Bury, A::LookUp]),
-        (S::Lingering, E::Overdue) => (S::Looking, &[A::TellOverdue, A::Bury, A::LookUp]),
+        (S::Lingering, E::Idle) => (S::Looking, &[A::TellIdle, A::CleanUp, A::LookUp]),
+        (S::Lingering, E::Overdue) => (S::Looking, &[A::TellOverdue, A::CleanUp, A::LookUp]),
         (S::Leaving, E::Stop) => (S::Leaving, &[A::Signal]),
         (S::Leaving, E::HalfGraceOver) => (S::Leaving, &[A::Insist]),
         (S::Lingering | S::Leaving, E::Kill | E::Exited) | (S::Leaving, E::GraceOver) => {
-            (S::Looking, &[A::Bury, A::LookUp])
+            (S::Looking, &[A::CleanUp, A::LookUp])
         }
         (S::Looking, E::Found) => (S::Over, &[A::TellEnded]),
         (S::Lingering, E::GraceOver)

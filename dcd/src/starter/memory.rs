@@ -91,8 +91,8 @@ impl Memory {
             None => false,
         };
         // A log that names only others is evidence against it; one that names none may have lost its lines.
-        let is_others = died.is_some() && at.is_none() && !self.named.is_empty();
-        if at.is_none() && (!in_group || is_others) {
+        let is_other_users = died.is_some() && at.is_none() && !self.named.is_empty();
+        if at.is_none() && (!in_group || is_other_users) {
             return if self.node.is_some() { Evidence::Somebody } else { Evidence::Nothing };
         }
         // An exit status of a shell is taken to be about the process that the log named last.
@@ -203,7 +203,7 @@ mod tests {
     fn a_death_by_others_is_not_for_want_of_memory() {
         let mut memory = Memory::watch();
         if memory.node.is_none() {
-            dc_skip::skip!("this kernel does not count who is killed for want of memory");
+            dc_kit::skip!("this kernel does not count who is killed for want of memory");
             return;
         }
         let since = Instant::now();

@@ -5,7 +5,7 @@ use super::{Driver, Front};
 use crate::events::Event;
 use crate::slurm;
 use dc_client::replica::Ended;
-use dc_model::cluster::Said;
+use dc_model::cluster::RankProgress;
 use dc_model::{Record, StopReason};
 use dcsched_core::closing::{Advice, Closing};
 use dcsched_core::job::JobPhase;
@@ -62,8 +62,8 @@ impl Limit {
 
 impl Front {
     /// Takes in what a rank reports of itself.
-    pub fn on_said(&mut self, said: Said) {
-        self.job.on_said(said.subtask, said.attempt, said.cells);
+    pub fn on_progress(&mut self, said: RankProgress) {
+        self.job.on_progress(said.subtask, said.attempt, said.cells);
         let running = self.job.running(said.subtask).filter(|(lane, _)| lane.attempt == said.attempt);
         if let Some(((lane, _), need)) = running.zip(self.job.spec().needs.get(said.subtask.index())) {
             let now_ns = self.now_ns();

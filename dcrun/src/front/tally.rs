@@ -38,7 +38,10 @@ impl Tally {
     pub fn new(spec: &JobSpec, durable: &Durable, slots: u32) -> Self {
         let needs = &spec.needs;
         let is_done = |phase| matches!(phase, Phase::Computed | Phase::Merging | Phase::Completed);
-        let done = || durable.entries.iter().zip(needs).filter(|(entry, _)| is_done(entry.phase));
+        // An MPI job that lacks a result computes all of them again.
+        let repeats = spec.is_gang() && !durable.entries.iter().all(|entry| is_done(entry.phase));
+        let entries = || durable.entries.iter().zip(needs);
+        let done = || entries().filter(|(entry, need)| is_done(entry.phase) && (!repeats || need.cells == 0));
         let cells_done = done().map(|(_, need)| need.cells).sum();
         Self {
             done: done().count() as u64,
@@ -174,7 +177,7 @@ fn still_cells(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
 /// Cells that a running attempt reports as done; never more than it has.
 fn cells_of(job: &Replica, running: &Lane) -> Option<u64> {
     let cells = job.spec().needs.get(running.subtask.index())?.cells;
-    job.cells_said(running).map(|said| said.min(cells))
+    job.cells_reported(running).map(|said| said.min(cells))
 }
 
 /// A subtask's name, where the user gave it one.

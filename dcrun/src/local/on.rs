@@ -250,7 +250,7 @@ impl Driver for Local {
         for lane in self.front.job.all_running() {
             let said = self.slots.read(lane.rank).filter(|said| said.subtask == lane.subtask);
             if let Some(Progress { subtask, attempt, cells, checkpoints, .. }) = said {
-                self.front.on_said(dc_model::cluster::Said {
+                self.front.on_progress(dc_model::cluster::RankProgress {
                     subtask,
                     attempt,
                     cells,

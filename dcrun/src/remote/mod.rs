@@ -77,10 +77,6 @@ impl Scheduler {
         enrol_for(&self.nodes, &mut self.connection, &self.target)?;
         Ok(self)
     }
-
-    fn attach(self, job: WhichJob, session: &Session<'_>) -> Result<(Self, Attached), ClusterError> {
-        self.ask(PATIENCE, session, |connection| connection.attach(job, &session.signals))
-    }
 }
 
 /// Follows a job that another dcrun has submitted.
@@ -88,7 +84,8 @@ impl Scheduler {
 /// # Errors
 /// When there is no such job, or it cannot be followed.
 pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result<u8, Error> {
-    let (scheduler, attached) = Scheduler::dial(target, &session)?.enrolled()?.attach(job, &session)?;
+    let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
+    let (scheduler, attached) = scheduler.ask(PATIENCE, &session, |it| it.attach(job, &session.signals))?;
     let invalid = |error| scheduler.connection.invalid(error);
     let record = attached.record().map_err(invalid)?;
     let inputs = RunInputs::decode(&attached.wants.inputs).map_err(invalid)?;

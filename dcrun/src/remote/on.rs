@@ -9,6 +9,7 @@ use dc_model::cluster::client::FromClient;
 use dc_model::cluster::{JobRow, NodeRow, NodeState};
 use dc_model::wire::FromStarter;
 use dc_model::{GiveUp, Outcome, Record, exit};
+use dcsched_core::job::Most;
 
 const S: u64 = 1_000_000_000;
 /// After this time without a launch, the user is told what the job waits for.
@@ -30,7 +31,7 @@ impl Remote {
             }
             Update::State(seq, state) => self.on_state(seq, &state),
             Update::Report(node, report) => self.on_report(node, &report),
-            Update::Progress(said) => said.into_iter().for_each(|said| self.front.on_said(said)),
+            Update::Progress(said) => said.into_iter().for_each(|said| self.front.on_progress(said)),
             Update::Merge => match &self.merging {
                 Merging::No => self.merging = Merging::Due,
                 Merging::Due | Merging::Under => {}
@@ -47,7 +48,7 @@ impl Remote {
             Update::Job(row) => self.on_row(&row),
             Update::Subtasks(rows) => {
                 for row in rows.iter().filter(|row| row.ran_ms.is_some()) {
-                    self.front.job.on_said(row.subtask, row.attempt, row.cells_done);
+                    self.front.job.on_progress(row.subtask, row.attempt, row.cells_done);
                 }
             }
             Update::Refused(text) => self.front.say(text),
@@ -118,9 +119,14 @@ impl Remote {
 
     /// Applies a decision; `None` if it does not fit the job's state.
     fn on_record(&mut self, mut record: Record) -> Option<()> {
-        if let Record::Node { predicted_ns, .. } = &mut record {
+        if let Record::Node { usable, predicted_ns, .. } = &mut record {
             // Earlier runs of the kernel are known here, and not at the scheduler.
             *predicted_ns = self.front.predicted_ns;
+            let spec = self.front.job.spec();
+            if spec.options.oversubscribe {
+                // As on one machine, a shared core counts once for each rank.
+                *usable = spec.options.ranks.saturating_mul(Most::of(&spec.needs).cores).max(*usable);
+            }
         }
         let ended = self.front.on_record(&record).ok()?;
         self.home.iter().for_each(|home| home.append(self.front.job.seq(), &record));

@@ -8,11 +8,11 @@ use crate::run::{Session, announce};
 use crate::setup::cluster::{self, ClusterJob};
 use crate::setup::{Offer, SetupError};
 use crate::words;
+use dc_client::follow::Attached;
 use dc_client::nodes::Nodes;
 use dc_client::{
     Accepted, ClusterError, Connection, Interrupt, PATIENCE_BEFORE, Submission, Target, broadcast,
 };
-use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{NodeRow, NodeWants, Waits, Wants};
 use dc_model::exit;
 use dc_spool::files::shown;
@@ -107,25 +107,25 @@ pub(super) fn deliver(
     job.prepared.inputs.notify =
         session.view.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
     job.prepared.inputs.saved_permille = saved::of(&job, &scheduler.nodes);
-    let (scheduler, Accepted { id, warning }) = match send(&session, scheduler, &job, (detach, waits)) {
-        Ok(accepted) => accepted,
-        Err(error) => {
-            // A refused job leaves nothing. After a lost connection the scheduler may have it.
-            if job.state.is_empty() && !matches!(&error, Error::Cluster(error) if error.is_transient()) {
-                let own = job.home.take().map(|home| home.spool).or_else(|| of_piped_domain(&job));
-                own.into_iter().for_each(|spool| drop(spool.remove()));
+    let (scheduler, Accepted { id, warning }, attached) =
+        match send(&session, scheduler, &job, (detach, waits)) {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // A refused job leaves nothing. After a lost connection the scheduler may have it.
+                if job.state.is_empty() && !matches!(&error, Error::Cluster(error) if error.is_transient()) {
+                    let own = job.home.take().map(|home| home.spool).or_else(|| of_piped_domain(&job));
+                    own.into_iter().for_each(|spool| drop(spool.remove()));
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
-    };
+        };
     if session.view.verbosity > Verbosity::Quiet {
         warning.iter().for_each(|text| words::say(text));
     }
-    if detach {
+    let Some(attached) = attached else {
         scheduler.connection.close();
         return detached(id, &job, &session);
-    }
-    let (scheduler, attached) = scheduler.attach(WhichJob::Uuid(job.prepared.record.uuid), &session)?;
+    };
     follow(session, scheduler, (job, attached), spool, true)
 }
 
@@ -136,13 +136,13 @@ fn of_piped_domain(job: &ClusterJob) -> Option<Spool> {
     Spool::resume(path.parent()?).ok().filter(|found| found.job.uuid == record.uuid).map(|found| found.spool)
 }
 
-/// Gives the nodes the job's files, and the scheduler the job.
+/// Gives the nodes the job's files, and the scheduler the job, which is followed unless it is detached.
 fn send(
     session: &Session<'_>,
     mut scheduler: Scheduler,
     job: &ClusterJob,
     (detached, waits): (bool, &Waits),
-) -> Result<(Scheduler, Accepted), Error> {
+) -> Result<(Scheduler, Accepted, Option<Attached>), Error> {
     let (view, record) = (&session.view, &job.prepared.record);
     if !job.files.is_empty() {
         scheduler = scheduler.enrolled()?;
@@ -167,9 +167,18 @@ fn send(
         ..Wants::default()
     };
     let Scheduler { target, connection, nodes } = scheduler;
-    let (connection, accepted) =
-        Submission::new(record, wants)?.send(connection, &target, &session.signals)?;
-    Ok((Scheduler { target, connection, nodes }, accepted))
+    let (submission, signals) = (Submission::new(record, wants)?, &session.signals);
+    let (connection, accepted, attached) = match detached {
+        true => {
+            submission.send(connection, &target, signals).map(|(connection, it)| (connection, it, None))?
+        }
+        false => {
+            let (connection, accepted, attached) =
+                submission.send_and_attach(connection, &target, signals)?;
+            (connection, accepted, Some(attached))
+        }
+    };
+    Ok((Scheduler { target, connection, nodes }, accepted, attached))
 }
 
 fn detached(id: u64, job: &ClusterJob, session: &Session<'_>) -> Result<u8, Error> {

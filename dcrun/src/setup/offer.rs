@@ -57,7 +57,7 @@ impl Offer {
         let of = if there.is_empty() { &allowed } else { &there };
         let memory_bytes_max = of.iter().map(|node| node.memory_bytes).max().unwrap_or(0);
         let mut nodes: Vec<NodeRow> = of.iter().copied().cloned().collect();
-        nodes.sort_by_key(|node| std::cmp::Reverse(node.cores));
+        nodes.sort_by(|a, b| b.cores.cmp(&a.cores).then_with(|| a.name.cmp(&b.name)));
         if wants.nodes_max > 0 {
             nodes.truncate(wants.nodes_max as usize);
         }

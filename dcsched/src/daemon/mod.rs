@@ -13,7 +13,6 @@ mod change;
 mod clients;
 mod clock;
 mod cron;
-mod doors;
 mod enrol;
 mod fences;
 mod follower;
@@ -24,6 +23,7 @@ mod inbox;
 mod journal;
 mod known;
 mod links;
+mod listeners;
 mod listing;
 mod metrics;
 mod nodes;
@@ -69,11 +69,11 @@ use dc_config::Config;
 use dc_model::{JobUuid, SubtaskId, Tick};
 use dcsched_core::cluster::{Action, Cluster, Event, JobId, NodeId};
 use dcsched_store::StoreError;
-use doors::Doors;
 use followers::Followers;
 use journal::Journal;
 use known::Known;
 use links::{LinkId, Links};
+use listeners::Listeners;
 use nodes::NodeFacts;
 use places::Places;
 use progress::Progress;
@@ -145,7 +145,7 @@ pub struct Daemon {
     journal: Journal,
     poller: Poller,
     signals: Signals,
-    doors: Doors,
+    listeners: Listeners,
     links: Links,
     /// When the nodes are next told each other's addresses.
     peers_due: Option<u64>,

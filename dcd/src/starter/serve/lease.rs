@@ -4,8 +4,8 @@
 
 use super::freezer::Freezer;
 use super::suspension::Suspension;
-use super::watch::Watch;
-use crate::starter::words::words;
+use super::watchdog::Watchdog;
+use crate::starter::named_enum::named_enum;
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
@@ -20,7 +20,7 @@ const STORY_MIN: Duration = Duration::from_secs(1);
 
 const INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
-words! {
+named_enum! {
     State {
         /// No lease was given yet.
         Awaited = "awaited",
@@ -34,7 +34,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     Event {
         /// A new end of the lease was received.
         Renewed = "renewed",
@@ -48,7 +48,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     Act {
         /// Set the timer to the new end of the lease.
         SetTimer = "set timer",
@@ -102,7 +102,7 @@ pub struct Lease {
     ends_ns: u64,
     length: Duration,
     terms: LeaseTerms,
-    watch: Watch,
+    watch: Watchdog,
     suspension: Suspension,
 }
 
@@ -116,7 +116,7 @@ impl Lease {
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
         let ends_ns = boottime_ns().saturating_add(nanoseconds(first));
         let suspension = Suspension::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
-        let (state, watch) = (State::Awaited, Watch::start(suspension.clone())?);
+        let (state, watch) = (State::Awaited, Watchdog::start(suspension.clone())?);
         let lease = Self {
             state,
             timer,

@@ -39,9 +39,9 @@ fn a_script_and_its_first_step_outlive_an_outage() {
     let homes = [1, 2, 3].map(|index| site.net.host(index).outside("/home/ann"));
     let at = until("the script", || homes.iter().position(|home| home.join("began").exists()));
     for (user, setting, status) in [
-        ("ann", "time=2h", 125),
-        ("ann", "time=0", 125),
-        ("ann", "priority=1", 125),
+        ("ann", "time=2h", 1),
+        ("ann", "time=0", 1),
+        ("ann", "priority=1", 1),
         ("ann", "time=30", 0),
         ("root", "time=2h", 0),
     ] {

@@ -1,0 +1,23 @@
+//! Front ends link the client library without the node's code.
+
+use std::collections::BTreeSet;
+
+/// The packages that one needs according to Cargo.lock, also for its tests.
+fn needs<'a>(lock: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let head = format!("name = \"{name}\"\n");
+    let packages = lock.split("[[package]]\n").filter(move |package| package.starts_with(&head));
+    packages.flat_map(str::lines).filter_map(|line| line.strip_prefix(" \"")?.split(['"', ' ']).next())
+}
+
+#[test]
+fn neither_the_node_daemon_nor_hwloc_is_linked() {
+    let lock = include_str!("../../Cargo.lock");
+    let (mut all, mut open) = (BTreeSet::new(), vec!["dc-client"]);
+    while let Some(name) = open.pop() {
+        open.extend(needs(lock, name).filter(|needed| all.insert(*needed)));
+    }
+    assert!(all.contains("rustls"), "indirect dependencies are followed: {all:?}");
+    for name in ["dcd", "dc-host", "hwloc2", "dcsched"] {
+        assert!(!all.contains(name), "{name} is among {all:?}");
+    }
+}

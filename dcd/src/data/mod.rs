@@ -1,0 +1,28 @@
+//! The peer port: data between this node and commands or other nodes, without dcsched. Its client side is
+//! [`dc_data`]. Each connection has its own thread, so a slow one blocks neither the daemon's loop nor other
+//! connections.
+//!
+//! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.
+//! - `trust`: which keys are accepted. `access`: which user a connection belongs to, and what it may access.
+//! - `stream`: a job's output and standard input.
+//! - `requests`: everything else, namely `results`, `copies` of checkpoints, and files of a `broadcast`.
+
+mod access;
+pub mod broadcast;
+pub(crate) mod copies;
+mod events;
+pub(crate) mod mailbox;
+pub(crate) mod nodes;
+mod port;
+mod requests;
+mod results;
+mod serve;
+mod stream;
+mod trust;
+
+pub use events::EventSender;
+pub(crate) use events::PortEvent;
+pub use port::{Listen, Port, PortError};
+pub use serve::Serving;
+pub(crate) use stream::ToStream;
+pub use trust::Trust;

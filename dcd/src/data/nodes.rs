@@ -1,0 +1,84 @@
+//! The other nodes of the cluster, as announced by dcsched, and how to dial them.
+
+use super::trust::Trust;
+use dc_data::client::NodeAt;
+use dc_link::{Endpoint, Fingerprint, Role, UnixSeconds};
+use dc_model::cluster::data::NodeAddress;
+use std::net::ToSocketAddrs;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long to wait for an unknown node to be announced: a command may hear of a new node slightly earlier
+/// than this node does.
+const TOLD_SOON: Duration = Duration::from_secs(1);
+
+/// Shared by everything that dials nodes.
+#[derive(Clone, Debug)]
+pub(crate) struct Nodes(Arc<Inner>);
+
+struct Inner {
+    name: String,
+    /// This node's key, and the accepted keys.
+    tls: Option<(Endpoint, Trust)>,
+    nodes: Mutex<Vec<NodeAddress>>,
+    news: Condvar,
+}
+
+impl std::fmt::Debug for Inner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Reach").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Nodes {
+    /// `name` is this node's. Without a key only Unix sockets are dialled.
+    pub fn new(name: &str, tls: Option<(Endpoint, Trust)>) -> Self {
+        Self(Arc::new(Inner { name: name.to_owned(), tls, nodes: Mutex::default(), news: Condvar::new() }))
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Vec<NodeAddress>> {
+        // The list is only replaced as a whole, so a panic cannot leave it inconsistent.
+        self.0.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the nodes announced by dcsched.
+    pub fn set(&self, mut nodes: Vec<NodeAddress>) {
+        nodes.retain(|node| !node.address.is_empty());
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        *self.nodes() = nodes;
+        self.0.news.notify_all();
+    }
+
+    /// All other nodes, in a ring sorted by name that starts after this node.
+    pub fn ring(&self) -> Vec<NodeAddress> {
+        let (before, after): (Vec<_>, Vec<_>) = self
+            .nodes()
+            .iter()
+            .filter(|node| node.name != self.0.name)
+            .cloned()
+            .partition(|node| node.name < self.0.name);
+        after.into_iter().chain(before).collect()
+    }
+
+    /// The node of this name, as announced by dcsched.
+    fn told(&self, name: &str) -> Option<NodeAddress> {
+        let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);
+        let waited = self.0.news.wait_timeout_while(self.nodes(), TOLD_SOON, is_missing);
+        let (nodes, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        nodes.iter().find(|node| node.name == name).cloned()
+    }
+
+    /// How to dial a node; `None` if it is unknown or its key is not accepted. Only the name is used from
+    /// `node`: addresses come from dcsched, so a command cannot make this node connect to anything else.
+    pub fn at(&self, node: &NodeAddress) -> Option<NodeAt> {
+        let node = self.told(&node.name)?;
+        if node.address.starts_with('/') {
+            return Some(NodeAt::Local(node.address.into(), Vec::new()));
+        }
+        let (endpoint, trust) = self.0.tls.as_ref()?;
+        let key = Fingerprint::parse(&node.fingerprint).ok()?;
+        trust.peers().check(key, &[Role::Node], UnixSeconds::now()).ok()?;
+        let to = node.address.to_socket_addrs().ok()?.next()?;
+        Some(NodeAt::Tls { to, endpoint: endpoint.clone(), key })
+    }
+}

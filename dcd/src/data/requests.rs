@@ -1,0 +1,153 @@
+//! A connection for data transfers: handles one request after another until it is closed.
+
+use super::access::{is_node, may_have, owner_of_file};
+use super::broadcast;
+use super::copies::Store;
+use super::results;
+use super::serve::{Over, Serving};
+use crate::starter::client::JobDir;
+use crate::starter::transfer::answers;
+use crate::starter::transfer::location::{KEPT, Location};
+use dc_data::line::{Line, LineError};
+use dc_link::{Conn, Identity};
+use dc_model::JobUuid;
+use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
+use dc_model::codec::DecodeError;
+use dc_model::{Restart, SubtaskId};
+use tracing::warn;
+
+/// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
+const REQUEST_NS: u64 = 600_000_000_000;
+
+/// Whether this message kind belongs to data transfers.
+pub(super) fn is_data(kind: u8) -> bool {
+    FROM_DATA.iter().any(|row| row.0 == kind)
+}
+
+pub(super) fn serve(
+    conn: &mut Conn,
+    who: &Identity,
+    first: (u8, Vec<u8>),
+    serving: &Serving,
+) -> Result<(), Over> {
+    let mut line = Line::accepted(conn, first);
+    loop {
+        let message = line.hear(REQUEST_NS).map_err(over)?;
+        answer(&mut line, who, message, serving).map_err(over)?;
+    }
+}
+
+fn answer(
+    line: &mut Line<'_>,
+    who: &Identity,
+    message: FromData,
+    serving: &Serving,
+) -> Result<(), LineError> {
+    match message {
+        FromData::FetchResults { job, wanted } => {
+            let dir = serving.jobs.join(job.to_string());
+            let job_dir = JobDir::of(job, dir, serving.exec.as_ref()).ok();
+            if job_dir.as_ref().is_some_and(|job_dir| !may_have(who, job_dir.dir(), serving.exec.is_some())) {
+                return line.say(&ToData::No(format!("job {job} belongs to another user")));
+            }
+            let shared =
+                serving.shared.as_ref().map(|shared| JobDir::new(job, shared.join(job.to_string()), None));
+            let job_dirs: Vec<JobDir> = job_dir.into_iter().chain(shared).collect();
+            results::serve(line, &job_dirs, job, &wanted)
+        }
+        FromData::PutCopy { .. }
+        | FromData::ListCopies { .. }
+        | FromData::GetCopy { .. }
+        | FromData::Forget { .. }
+            if !is_node(who) =>
+        {
+            Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
+        }
+        FromData::PutCopy { job, subtask, restart, bytes } => {
+            keep(line, &serving.copies, job, subtask, restart, bytes)
+        }
+        FromData::ListCopies { job, below } => {
+            serving.copies.touch(job);
+            let mut conn = None;
+            answers::list(line, &mut places(serving, job, &mut conn), &below)
+        }
+        FromData::GetCopy { job, subtask, restart } => {
+            let mut conn = None;
+            answers::send(line, &mut places(serving, job, &mut conn), subtask, restart)
+        }
+        FromData::Forget { job } => {
+            serving.copies.forget(job);
+            line.say(&ToData::Done)
+        }
+        FromData::PushFile { hash, bytes, uid, below } => {
+            let uid = whose(who, uid, serving)?;
+            broadcast::take(line, &serving.blobs.of(uid), &serving.known_nodes, hash, bytes, &below)
+        }
+        FromData::GetFile { hash, uid } => {
+            broadcast::send(line, &serving.blobs.of(whose(who, uid, serving)?), &hash)
+        }
+        FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
+            Err(LineError::Refused("only a starter accepts this request".to_owned()))
+        }
+        FromData::Piece(_) => Err(DecodeError::Impossible("data chunk outside a transfer").into()),
+    }
+}
+
+/// All places on this node that may hold checkpoints of a job.
+fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Location<'a>> {
+    let job_dir = JobDir::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
+    job_dir.iter().filter(|job_dir| job_dir.is_other_users()).for_each(await_starter);
+    let own = job_dir.ok().and_then(|job_dir| Location::of(&job_dir, conn).ok());
+    own.into_iter().chain(serving.copies.of(job).map(Location::Local)).collect()
+}
+
+/// Waits a moment for a job's starter: those of a resumed job are started on all its nodes at the same time.
+fn await_starter(job_dir: &JobDir) {
+    const LOOKS_MAX: u32 = 30;
+    const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
+    for _ in (0..LOOKS_MAX).take_while(|_| job_dir.connect().is_err()) {
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// The owner of a file that is sent or requested.
+fn whose(who: &Identity, said: u32, serving: &Serving) -> Result<u32, LineError> {
+    owner_of_file(who, said, serving.exec.is_some())
+        .ok_or_else(|| LineError::Refused("this node does not know whose these files are".to_owned()))
+}
+
+fn over(error: LineError) -> Over {
+    match error {
+        LineError::Link(error) => Over::Link(error),
+        LineError::Message(error) => Over::Message(error),
+        LineError::Ended(_) => Over::Ended,
+        other => Over::Refused(other.to_string()),
+    }
+}
+
+/// Stores a checkpoint copy for another node.
+fn keep(
+    line: &mut Line<'_>,
+    store: &Store,
+    job: JobUuid,
+    subtask: SubtaskId,
+    restart: Restart,
+    bytes: u64,
+) -> Result<(), LineError> {
+    if store.has(job, subtask, restart) {
+        store.touch(job);
+        return line.say(&ToData::Length(None));
+    }
+    match store.take(job, subtask, restart, bytes) {
+        Ok((copies, incoming)) => {
+            answers::take(line, incoming, bytes)?;
+            // Damaged checkpoints are not counted, so at least this many valid ones stay.
+            let _ = copies.prune(subtask, KEPT, false);
+            Ok(())
+        }
+        Err(error) => {
+            warn!(%job, "cannot store a checkpoint copy: {error}");
+            line.say(&ToData::No(error.to_string()))
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A thread that enforces the end of the lease if the loop does not. Mostly the loop is in time; if it hangs
+//! in a system call (a file system that does not answer) this thread kills or pauses the ranks.
+
+use super::freezer::Freezer;
+use super::lease::{boottime_ns, set_timer};
+use super::suspension::Suspension;
+use dc_host::sweep::strike_from_beside;
+use dc_model::lease::OnLeaseEnd;
+use nix::errno::Errno;
+use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
+use nix::unistd::read;
+use std::sync::Arc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use std::time::Duration;
+
+/// How long after the lease's end the loop may take to kill the ranks itself.
+const LOOP_MAX: Duration = Duration::from_millis(250);
+/// Interval at which processes created meanwhile are killed.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const STACK_BYTES: usize = 256 << 10;
+
+#[derive(Debug)]
+struct Shared {
+    timer: TimerFd,
+    /// Locked while this thread acts, so that it does not act after a renewal.
+    deadline: Mutex<Option<(u64, OnLeaseEnd)>>,
+    freezer: Mutex<Freezer>,
+    suspension: Suspension,
+}
+
+/// The loop's handle of the thread.
+#[derive(Debug)]
+pub struct Watchdog {
+    shared: Arc<Shared>,
+}
+
+impl Watchdog {
+    /// Starts the thread, without a deadline.
+    ///
+    /// # Errors
+    /// When no thread or timer is available.
+    pub fn start(suspension: Suspension) -> nix::Result<Self> {
+        let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
+        let shared =
+            Arc::new(Shared { timer, deadline: Mutex::default(), freezer: Mutex::default(), suspension });
+        let thread = std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK_BYTES);
+        let its = Arc::clone(&shared);
+        thread.spawn(move || its.run()).map_err(|_| Errno::EAGAIN)?;
+        Ok(Self { shared })
+    }
+
+    /// Sets the end of the lease, by CLOCK_BOOTTIME: the loop is expected to act on it.
+    pub fn expect(&self, lease_ends_ns: u64, on_end: OnLeaseEnd) {
+        let at_ns = lease_ends_ns.saturating_add(LOOP_MAX.as_nanos() as u64);
+        *lock(&self.shared.deadline) = Some((at_ns, on_end));
+        set_timer(&self.shared.timer, at_ns);
+    }
+
+    /// The loop has acted on the end of the lease: removes the deadline.
+    pub fn rest(&self) {
+        *lock(&self.shared.deadline) = None;
+    }
+
+    pub fn freezer(&self) -> MutexGuard<'_, Freezer> {
+        lock(&self.shared.freezer)
+    }
+}
+
+impl Shared {
+    fn run(&self) {
+        let mut count = [0; 8];
+        loop {
+            match read(&self.timer, &mut count) {
+                Ok(_) | Err(Errno::EINTR) => {}
+                Err(_) => return,
+            }
+            while self.enforce() {
+                std::thread::sleep(LOOK_AGAIN);
+            }
+        }
+    }
+
+    /// Returns whether the deadline has passed.
+    fn enforce(&self) -> bool {
+        let deadline = lock(&self.deadline);
+        let Some((_, on_end)) = deadline.filter(|(at_ns, _)| *at_ns <= boottime_ns()) else { return false };
+        match on_end {
+            _ if self.suspension.reprieve_ns().is_some() => {}
+            OnLeaseEnd::Kill => strike_from_beside(),
+            OnLeaseEnd::Pause => lock(&self.freezer).stop_descendants(),
+            OnLeaseEnd::Run => {}
+        }
+        true
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

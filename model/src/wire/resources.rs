@@ -1,0 +1,67 @@
+//! The resources of a rank besides its CPUs, and the limits that its host enforces.
+
+use crate::{CpuSet, Device};
+
+/// The resources of one launch.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Resources {
+    /// The CPUs that a rank without a binding may use; empty: all.
+    pub within: CpuSet,
+    /// 0: no memory was asked for.
+    pub mem_bytes: u64,
+    /// How long it may run, in seconds.
+    pub time_s: Option<u32>,
+    pub devices: Vec<Device>,
+}
+
+/// The resource limits enforced through control groups.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Enforced {
+    pub cores: bool,
+    /// The `--mem` of every job.
+    pub memory: bool,
+    /// The `--mem` of batch scripts, for them and their steps.
+    pub scripts: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Gpu {
+    /// Its name in the variable that selects GPUs: a UUID, else a number.
+    pub id: String,
+    /// The major and minor number of its device file.
+    pub file: Option<(u32, u32)>,
+}
+
+/// A starter's host, as dcd or dcrun has found it.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Host {
+    pub enforced: Enforced,
+    /// For a step of a script, the memory of all its ranks on this host together; 0: no limit.
+    pub step_bytes: u64,
+    /// By [`Device::index`].
+    pub gpus: Vec<Gpu>,
+    pub are_gpus_amd: bool,
+    /// Whether a rank that was given no GPU sees none.
+    pub hides_gpus: bool,
+    /// The job is a batch script or an array.
+    pub is_script: bool,
+}
+
+impl Enforced {
+    pub const ALL: Self = Self { cores: true, memory: true, scripts: true };
+    pub const BATCH: Self = Self { memory: false, ..Self::ALL };
+    /// The values of the setting.
+    pub const WORDS: [(&str, Self); 5] = [
+        ("all", Self::ALL),
+        ("batch", Self::BATCH),
+        ("cores", Self { scripts: false, ..Self::BATCH }),
+        ("memory", Self { cores: false, ..Self::ALL }),
+        ("none", Self { cores: false, memory: false, scripts: false }),
+    ];
+
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        // The one combination without a setting: "batch" on a host that cannot enforce cores.
+        Self::WORDS.iter().find(|(_, it)| *it == self).map_or("batch-memory", |(word, _)| word)
+    }
+}

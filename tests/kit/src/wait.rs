@@ -1,0 +1,30 @@
+//! Polls for conditions that no event announces, with a deadline.
+
+use std::time::{Duration, Instant};
+
+/// The limit for any wait. Generous, because test machines are busy.
+pub const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Polls until `look` returns something.
+pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    within(DEADLINE, look).unwrap_or_else(|| panic!("waited {DEADLINE:?} for {what}"))
+}
+
+/// Polls until the condition holds, for tests in which the limit matters.
+pub fn holds_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
+    within(limit, || holds().then_some(())).unwrap_or_else(|| panic!("waited {limit:?} for {what}"));
+}
+
+/// As [`until`], with another deadline, and without a panic.
+pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return Some(found);
+        }
+        if start.elapsed() > limit {
+            return None;
+        }
+        std::thread::sleep(Duration::from_millis(3));
+    }
+}
