@@ -259,7 +259,7 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 }
 
 /// Lists the variables that dcrun removes from an outer job's environment, including other versions'.
-const STRIPPED: &str = "dcrun/src/environment.rs";
+const STRIPPED: &str = "client/src/environment.rs";
 
 #[test]
 fn variables_in_the_code() {
