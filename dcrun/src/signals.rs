@@ -75,8 +75,16 @@ impl AsFd for Signals {
 }
 
 impl dc_client::Interrupt for Signals {
+    /// Stopping and continuing do not end a wait: a node pauses its scripts while the scheduler is down.
     fn interrupted(&self) -> Option<u8> {
-        self.next()
+        loop {
+            let signal = self.next()?;
+            if signal == Signal::SIGTSTP as u8 {
+                stop_self();
+            } else if signal != Signal::SIGCONT as u8 {
+                return Some(signal);
+            }
+        }
     }
 
     fn bell(&self) -> Option<BorrowedFd<'_>> {

@@ -38,6 +38,6 @@ mod tests {
             (0..2930).filter(|rank| repeats.is_first(&format!("rank {rank}: no file {rank}.out"))).count();
         assert!(repeats.is_first("another") && said == 1);
         let lines: Vec<_> = repeats.lines().collect();
-        assert_eq!(lines, ["2929 similar messages: rank 0: no file 0.out"]);
+        assert_eq!(lines, ["2,929 similar messages: rank 0: no file 0.out"]);
     }
 }

@@ -35,7 +35,7 @@ impl Scheduler {
                     "no node has registered with the scheduler yet: waiting for the first one (start dcd on each node)",
                 );
             }
-            if let Some(signal) = session.signals.next() {
+            if let Some(signal) = session.signals.interrupted() {
                 return Err(ClusterError::Signal(signal));
             }
             std::thread::park_timeout(PAUSE);

@@ -316,7 +316,8 @@ fn every_message_is_what_it_was() {
     check(&from_node(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
     let added = vec![ToNode::Terms(Default::default()), ToNode::Position(Default::default())];
     check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
-    check(&from_client(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
+    let added = vec![FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] }];
+    check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
     check(&to_client(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
     check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
     check(&to_peer(), TO_PEER, |m| (m.kind(), m.body()), ToPeer::decode);
@@ -351,6 +352,8 @@ fn the_additions_of_version_6_are_these() {
         assert_eq!((message.kind(), &message.body()[..]), (kind, body));
         assert_eq!(ToNode::decode(kind, body), Ok(message));
     }
+    let refused = FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] };
+    assert_eq!((refused.kind(), refused.body()), (0x5f, [&JOB.0[..], &[1, 0, 0, 0, 2, 0, 0, 0]].concat()));
     let wants = Wants { no_requeue: true, priority: 2, task_time_s: Some(3), ..Wants::default() };
     assert!(wants.to_bytes().ends_with(&[1, 2, 0, 0, 0, 1, 3, 0, 0, 0]));
     assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));

@@ -182,7 +182,7 @@ fn events_name_the_node() {
     let events: Vec<serde_json::Value> =
         finished.err().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let words: Vec<&str> = events.iter().map(|event| event["event"].as_str().unwrap()).collect();
-    assert_eq!(words, ["job", "started", "ended", "end"]);
+    assert_eq!(words, ["plan", "subtask", "job", "started", "ended", "end"]);
     assert_eq!(events[0]["id"], 7);
     assert_eq!((&events[1]["pid"], &events[1]["node"]), (&4711.into(), &"n2".into()));
     assert_eq!((&events[2]["status"], &events[2]["node"]), (&0.into(), &"n2".into()));

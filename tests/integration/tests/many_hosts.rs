@@ -300,6 +300,8 @@ fn the_examples_of_the_clusters_commands() {
 /// dcsched(8) and dc-exec(8) on the login host, which has no scheduler; dcd(8) on n3, whose dcd has ended.
 fn examples_of_the_daemons(site: &Site) {
     let key = told(&types(site.login(), "dcd keygen"), "dc:");
+    // A restore is refused while the scheduler of dc.toml answers.
+    let _ = types(site.login(), "sed -i s/head:7700/login:7700/ /etc/dc/dc.toml");
     for (command, _) in examples("dcsched.8") {
         let _ = types(site.login(), &command.replace("dc:4oym-iquy-7qob-...", &key));
     }

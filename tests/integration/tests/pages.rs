@@ -269,6 +269,7 @@ fn variables_in_the_code() {
     for dir in [
         "model/src",
         "model/lists/src",
+        "client/src",
         "host/src",
         "link/vouch/src",
         "dcd/src",

@@ -273,6 +273,12 @@ fn no_other_starter_can_be_had() {
     place.nothing_runs();
 }
 
+/// Returns once the starter has stopped: until then it can still react.
+fn stop(starter: &process::Process) {
+    process::signal(starter.pid, Signal::SIGSTOP);
+    until("the starter's stop", || (process::state(starter.pid) == Some('T')).then_some(()));
+}
+
 /// Both are killed: dcrun first, with the starter stopped so that it cannot react, then the starter.
 #[test]
 fn both_killed() {
@@ -280,7 +286,7 @@ fn both_killed() {
     let run = job(&place).start();
     let _ = place.notes("step", 30);
     let starter = run.child_called("dc-starter");
-    process::signal(starter.pid, Signal::SIGSTOP);
+    stop(&starter);
     run.kill();
     process::signal(starter.pid, Signal::SIGKILL);
     place.nothing_runs();
@@ -297,7 +303,7 @@ fn a_resume_at_once() {
     let run = ask.arg(linked_fixture("counter")).start();
     let _ = place.notes("step", 14);
     let starter = run.child_called("dc-starter");
-    process::signal(starter.pid, Signal::SIGSTOP);
+    stop(&starter);
     run.kill();
     let old = process::children(starter.pid);
     assert!(old.len() == 2 && old.iter().all(process::Process::lives), "{old:?}");

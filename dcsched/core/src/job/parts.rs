@@ -189,3 +189,19 @@ impl Job {
         out.extend(released.into_iter().map(|(part, cores)| Action::Released { part, cores }));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranks_share_cores_only_as_far_as_they_must() {
+        let (nodes, wants) = ([2, 2], NodeWants::default());
+        for (ranks, sharers) in [(1, 0), (4, 0), (5, 1), (8, 1), (9, 2)] {
+            let spread = Spread { ranks: vec![(ranks, 1)], ..Spread::default() }.sharing(&nodes, &wants);
+            assert_eq!(spread.sharers, sharers, "{ranks} ranks");
+            let (each, is_all) = spread.over(&nodes, &wants);
+            assert!(is_all && each.iter().sum::<u32>() == ranks, "{ranks} ranks: {each:?}");
+        }
+    }
+}

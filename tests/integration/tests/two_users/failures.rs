@@ -51,7 +51,8 @@ fn a_script_and_its_first_step_outlive_an_outage() {
     fs::write(homes[at].join("go"), "").unwrap();
     until("the pause", || site.net.host(at + 1).called("sh").iter().any(|it| it.state == 'T').then_some(()));
     site.start_dcsched();
-    assert_eq!(end_of(&site, &job), "completed|0", "{}", site.said());
+    let output = || fs::read_to_string(homes[at].join(format!("dc-{job}.out")));
+    assert_eq!(end_of(&site, &job), "completed|0", "{:?}\n{}", output(), site.said());
 }
 
 #[test]
@@ -72,7 +73,7 @@ fn dcd_reads_the_saved_end_of_another_users_script() {
 #[test]
 fn a_node_without_homes_is_drained_and_a_deleted_users_job_fails() {
     let Some(site) = Site::start_four_hosts("a bad node and a deleted user") else { return };
-    let _ = site.net.host(1).sh("mount -t tmpfs -o mode=755 none /home").run().ends_with(0);
+    let _ = site.net.host(1).sh("mv /home/ann /home/bob /home/root").run().ends_with(0);
     let drained = || {
         site.as_user("root", "dcinfo").words("-h -t drained,draining -o name,reason").run().ends_with(0).out
     };
