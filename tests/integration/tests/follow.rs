@@ -183,9 +183,9 @@ fn events_name_the_node() {
         finished.err().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let words: Vec<&str> = events.iter().map(|event| event["event"].as_str().unwrap()).collect();
     assert_eq!(words, ["plan", "subtask", "job", "started", "ended", "end"]);
-    assert_eq!(events[0]["id"], 7);
-    assert_eq!((&events[1]["pid"], &events[1]["node"]), (&4711.into(), &"n2".into()));
-    assert_eq!((&events[2]["status"], &events[2]["node"]), (&0.into(), &"n2".into()));
+    assert_eq!(events[2]["id"], 7);
+    assert_eq!((&events[3]["pid"], &events[3]["node"]), (&4711.into(), &"n2".into()));
+    assert_eq!((&events[4]["status"], &events[4]["node"]), (&0.into(), &"n2".into()));
 }
 
 #[test]
