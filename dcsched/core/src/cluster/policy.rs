@@ -48,13 +48,19 @@ impl Default for Policy {
     }
 }
 
+/// Equality for names that are often empty: glibc's memcmp with AVX-512 is slow on the dangling pointer of an
+/// empty string.
+fn is_same(a: &str, b: &str) -> bool {
+    a.bytes().eq(b.bytes())
+}
+
 impl Policy {
     pub(super) fn queue(&self, name: &str) -> Option<usize> {
-        self.queues.iter().position(|queue| queue.name == name)
+        self.queues.iter().position(|queue| is_same(&queue.name, name))
     }
 
     pub(super) fn account(&self, name: &str) -> Option<usize> {
-        self.accounts.iter().position(|account| account.name == name)
+        self.accounts.iter().position(|account| is_same(&account.name, name))
     }
 
     /// An account and its ancestors, without the root.

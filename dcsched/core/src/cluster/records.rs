@@ -3,6 +3,7 @@
 
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::pieces::Pieces;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -44,9 +45,9 @@ impl Stored {
         self.for_each_piece(|piece| len += piece.len()).map_or(0, |()| len)
     }
 
-    pub fn bytes(&self) -> Arc<[u8]> {
+    pub fn bytes(&self) -> Cow<'_, [u8]> {
         if self.delta.is_empty() {
-            return Arc::clone(&self.base);
+            return Cow::Borrowed(&self.base);
         }
         let mut bytes = Vec::with_capacity(self.len());
         // The delta was checked when it was read.
@@ -56,6 +57,13 @@ impl Stored {
 }
 
 const BAD_DELTA: DecodeError = DecodeError::Impossible("differences of a job record");
+
+/// The number of equal bytes at the start of both.
+fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_chunks::<MATCH_BYTES>().0.iter().zip(b.as_chunks::<MATCH_BYTES>().0);
+    let at = blocks.take_while(|(a, b)| a == b).count() * MATCH_BYTES;
+    at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
+}
 
 /// `None` if the two differ in more than a quarter, or in a long stretch.
 fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
@@ -69,7 +77,7 @@ fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
             },
         );
         let (own, from) = found.or((rest.len() <= GAP_BYTES_MAX).then_some((rest.len(), at)))?;
-        let common = rest[own..].iter().zip(&base[from..]).take_while(|(a, b)| a == b).count();
+        let common = common_prefix(&rest[own..], &base[from..]);
         w.bytes(&rest[..own]);
         (rest, at) = (&rest[own + common..], from + common);
         w.u32(from as u32);
@@ -153,6 +161,16 @@ mod tests {
     }
 
     #[test]
+    fn a_common_prefix_ends_at_any_byte() {
+        let same = [7; 3 * MATCH_BYTES + 5];
+        for at in 0..same.len() {
+            let mut other = same;
+            other[at] = 0;
+            assert_eq!((common_prefix(&same, &other), common_prefix(&same[..at], &same)), (at, at));
+        }
+    }
+
+    #[test]
     fn similar_records_share_their_bytes_in_memory_and_in_a_snapshot() {
         let (mut bases, mut state) = (Bases::default(), Pieces::new());
         let stored: Vec<_> = (0..400).map(|job| bases.store(1, record(job))).collect();
@@ -161,7 +179,7 @@ mod tests {
         assert!(state.len() < 400 * record(0).len() / 25, "{}", state.len());
         let bytes = state.to_vec();
         let r = &mut Reader::new(&bytes);
-        (0..400).for_each(|job| assert_eq!(decode(r).unwrap().bytes(), record(job)));
+        (0..400).for_each(|job| assert_eq!(*decode(r).unwrap().bytes(), *record(job)));
 
         assert!(bases.store(2, record(0)).delta.is_empty(), "users share nothing");
         drop((stored, state));

@@ -57,7 +57,7 @@ impl Cluster {
                 wants.ticket.queue
             ));
         }
-        let (record, told) = (kept.record.bytes(), Told::Small(Box::new(spec)));
+        let (record, told) = (kept.record.bytes().into(), Told::Small(Box::new(spec)));
         let mut job = Submission { uuid: kept.uuid, key: kept.key, uid: kept.uid, wants, record, told };
         self.stamp(&mut job, queue);
         self.check_fits(&job)?;

@@ -10,8 +10,8 @@ use dc_model::cluster::{NodeState, Wants};
 use dc_model::codec::Writer;
 use dc_model::{Counts, CpuSet, JobUuid, Tick};
 use dc_model::{EndState, SubtaskId};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug)]
 pub struct JobView<'a> {
@@ -40,7 +40,7 @@ impl<'a> JobView<'a> {
 
     /// Its job record, as spool has it.
     #[must_use]
-    pub fn record(&self) -> Arc<[u8]> {
+    pub fn record(&self) -> Cow<'a, [u8]> {
         self.kept.record.bytes()
     }
 
