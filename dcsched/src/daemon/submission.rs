@@ -153,18 +153,26 @@ pub fn check(
     if record.options.mpi.is_some() && inputs.launcher.is_none() {
         return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
     }
-    let hello_bytes = hello_frame(&record, &inputs, false, None, ScriptMemory::None).len();
-    let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
-    if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
-        return Err(format!(
-            "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
-        ));
+    // An Open has no field of the record or the inputs more than a few times, so that of a short record fits.
+    if bytes.len() > AT_ONCE_BYTES_MAX {
+        check_open(&record, &inputs)?;
     }
     let spec = spec_of(&wants, &record).ok_or("the job's saved state is invalid, so it cannot be resumed")?;
     wants.ticket.kernel = super::queues::kernel_of(uid, &wants, &record);
     let (uuid, told) = (record.uuid, Told::of(spec));
     let submission = Submission { uuid, key, uid, wants, record: Arc::from(bytes), told };
     Ok(Checked { submission, described: Described { record, inputs } })
+}
+
+fn check_open(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
+    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None).len();
+    let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
+    if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
+        return Err(format!(
+            "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
+        ));
+    }
+    Ok(())
 }
 
 fn check_lengths(record: &JobRecord) -> Result<(), String> {
