@@ -9,7 +9,7 @@
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::snapshot::{self, Snapshot, Unreadable};
 use crate::{ClusterUuid, StoreError, layout};
-use dc_spool::files::{Dir, FileError};
+use dc_spool::files::{Dir, FileError, ReadFile};
 use dc_spool::header::HeaderError;
 use dc_spool::journal::Before;
 use dc_spool::journal::frame::{self, Shared};
@@ -415,19 +415,31 @@ pub(crate) fn crc_of(dir: &Dir, cluster: ClusterUuid, seq: u64) -> Result<u32, S
         if header.before.seq > seq {
             continue;
         }
-        let bytes = dir.read(layout::segment(*number), SEGMENT_BYTES_MAX)?;
-        let shared = header.shared(cluster);
-        let mut at = SEGMENT_HEADER_BYTES;
-        while let Some(frame) =
-            bytes.get(at..).and_then(|rest| frame::parse_within(shared, PAYLOAD_BYTES_MAX, rest))
+        return crc_in(&dir.open_file(layout::segment(*number))?, header.shared(cluster), seq);
+    }
+    Err(StoreError::Missing { path: dir.path_of(layout::segment(segments.first().copied().unwrap_or(1))) })
+}
+
+/// Reads a segment up to a record, through a window that holds the longest record. Most of the current
+/// segment is reserved space.
+fn crc_in(segment: &ReadFile, shared: Shared, seq: u64) -> Result<u32, StoreError> {
+    let (mut window, mut at) = (vec![0; 2 * PAYLOAD_BYTES_MAX], SEGMENT_HEADER_BYTES as u64);
+    loop {
+        let from = at;
+        window.truncate(usize::try_from(segment.len_bytes().saturating_sub(from)).unwrap_or(usize::MAX));
+        segment.read_exact_at(&mut window, from)?;
+        while let Some(frame) = window
+            .get((at - from) as usize..)
+            .and_then(|rest| frame::parse_within(shared, PAYLOAD_BYTES_MAX, rest))
         {
             if frame.seq == seq {
                 return Ok(frame.crc);
             }
-            at += frame.len_bytes;
+            at += frame.len_bytes as u64;
         }
-        let why = "a record that is durable cannot be read back";
-        return Err(StoreError::Corrupt { path: dir.path_of(layout::segment(*number)), at: at as u64, why });
+        if at == from {
+            let why = "a record that is durable cannot be read back";
+            return Err(StoreError::Corrupt { path: segment.path().to_owned(), at, why });
+        }
     }
-    Err(StoreError::Missing { path: dir.path_of(layout::segment(segments.first().copied().unwrap_or(1))) })
 }

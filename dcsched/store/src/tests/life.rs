@@ -204,3 +204,19 @@ fn limits_are_refusals_and_leave_no_trace() {
     let lengths: Vec<_> = found.records.iter().skip(1).map(|r| r.payload.len()).collect();
     assert_eq!(lengths, [PAYLOAD_BYTES_MAX, 0]);
 }
+
+#[test]
+fn a_snapshot_finds_its_record_behind_the_longest_ones() {
+    let tmp = scratch();
+    let dir = tmp.path().join("state");
+    init(&dir).unwrap();
+    let (mut store, _) =
+        Store::open_on(std::sync::Arc::new(dc_spool::files::Linux), &dir, Options::default()).unwrap();
+    for bytes in [PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, 5, PAYLOAD_BYTES_MAX / 3, PAYLOAD_BYTES_MAX] {
+        let seq = store.append(KIND, &vec![7; bytes], Room::Normal).unwrap();
+        store.wait_durable(seq).unwrap();
+        assert_eq!(snapshot_now(&mut store).unwrap().seq, seq);
+        let found = read_dir(&dir);
+        assert_eq!((found.error, found.snapshot.unwrap().stands.crc), (None, found.before.crc));
+    }
+}
