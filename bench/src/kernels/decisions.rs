@@ -6,6 +6,7 @@ use dc_model::cluster::Wants;
 use dc_model::cluster::node::Incarnation;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId, Topology};
+use dcsched::daemon::HugePages;
 use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
 use dcsched_core::job::{JobSpec, Need};
 use nix::time::{ClockId, clock_gettime};
@@ -62,6 +63,8 @@ struct World {
     records: u64,
     out: Vec<Action>,
     steps_ms: Vec<f32>,
+    /// As in the daemon.
+    huge_pages: HugePages,
 }
 
 impl World {
@@ -78,6 +81,7 @@ impl World {
             records: 0,
             out: Vec::new(),
             steps_ms: Vec::new(),
+            huge_pages: HugePages::from_here(),
         }
     }
 
@@ -101,6 +105,7 @@ impl World {
 
     /// Simulates the journal's sync: everything decided becomes durable, as long as a sync is requested.
     fn sync(&mut self) {
+        self.huge_pages.follow();
         while std::mem::take(&mut self.wants_sync) {
             let seq = self.seq;
             self.step(Event::Durable { seq });

@@ -1,16 +1,68 @@
-//! Returns the memory of ended large jobs to the system: it is free but fragmented, so the allocator keeps
-//! it. After sixty jobs with lists of 10 MB that was gigabytes.
+//! The heap's pages, by calls of libc that have no safe wrapper. A heap that grows gets huge pages. The memory
+//! of ended large jobs is returned to the system: it is free but fragmented, so the allocator keeps it. After
+//! sixty jobs with lists of 10 MB that is gigabytes.
 #![allow(unsafe_code)]
+
+use nix::libc;
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+/// The heap is moved to huge pages each time it has grown by this much.
+const GROWTH_BYTES: usize = 8 << 20;
+/// Linux has it from 6.1 on, and refuses it before.
+const MADV_COLLAPSE: libc::c_int = 25;
+
+/// Moves the main thread's heap to huge pages as it grows. With thousands of running jobs a decision touches
+/// memory all over it, and spends a good part of its time on page tables.
+///
+/// Each range is collapsed once. `MADV_HUGEPAGE` would let the kernel fill in again what [`give_back`] frees.
+#[derive(Debug)]
+pub struct HugePages {
+    /// The address up to which that is done; `None` where the system uses huge pages always or never.
+    end: Option<usize>,
+}
+
+impl HugePages {
+    /// For all that is allocated from now on.
+    #[must_use]
+    pub fn from_here() -> Self {
+        let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+        Self { end: mode.contains("[madvise]").then(|| heap_end() + HUGE_PAGE_BYTES) }
+    }
+
+    /// Collapses what the heap has grown by, in a thread of its own. Makes no system call otherwise.
+    pub fn follow(&mut self) {
+        let (Some(from), to) = (self.end, heap_end()) else { return };
+        if to < from + GROWTH_BYTES {
+            return;
+        }
+        self.end = Some(to);
+        in_background(move || {
+            // SAFETY: it changes no content, and fails if the range is not mapped any more.
+            unsafe { libc::madvise(from as *mut libc::c_void, to - from, MADV_COLLAPSE) };
+        });
+    }
+}
+
+/// The end of the heap's last whole huge page.
+fn heap_end() -> usize {
+    // SAFETY: an increment of 0 only reads the address.
+    let end = unsafe { libc::sbrk(0) } as usize;
+    end - end % HUGE_PAGE_BYTES
+}
+
+/// Without a thread the work is left out: nothing depends on it.
+fn in_background(work: impl FnOnce() + Send + 'static) {
+    let _ = std::thread::Builder::new().name("heap".to_owned()).spawn(work);
+}
 
 /// Gives the free pages of the heap back to the system, in a thread of its own.
 pub fn give_back() {
     #[cfg(target_env = "gnu")]
     let trim = || {
         // SAFETY: any thread may call it at any time.
-        unsafe { nix::libc::malloc_trim(0) };
+        unsafe { libc::malloc_trim(0) };
     };
     #[cfg(not(target_env = "gnu"))]
     let trim = || {};
-    // Without a thread the memory stays for later jobs.
-    let _ = std::thread::Builder::new().name("heap".to_owned()).spawn(trim);
+    in_background(trim);
 }

@@ -56,6 +56,7 @@ mod usage;
 mod warnings;
 mod why;
 
+pub use heap::HugePages;
 pub use noted::Noted;
 pub use open::{check_config, open, replayed};
 pub use settings::Settings;
@@ -202,6 +203,7 @@ pub struct Daemon {
     life_due: u64,
     /// A large job has ended in this turn: its memory can be given back.
     has_freed: bool,
+    huge_pages: HugePages,
     own_uid: u32,
 }
 

@@ -122,6 +122,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
     let settings = Settings::of(&config).map_err(Failed::Begin)?;
     raise_descriptors(&settings);
     let began = Instant::now();
+    let huge_pages = super::HugePages::from_here();
     let (mut store, recovered) = store(&settings)?;
     recovered.notes.iter().for_each(|note| warn!("{note}"));
     let cluster: ClusterUuid = store.cluster();
@@ -184,6 +185,7 @@ pub fn open(options: Options) -> Result<Daemon, Failed> {
         lines: super::arrivals::Lines::default(),
         life_due: 0,
         has_freed: false,
+        huge_pages,
         own_uid: nix::unistd::geteuid().as_raw(),
         settings,
     };

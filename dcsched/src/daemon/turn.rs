@@ -160,6 +160,7 @@ impl Daemon {
         if std::mem::take(&mut self.has_freed) {
             super::heap::give_back();
         }
+        self.huge_pages.follow();
         if self.journal.wants_snapshot() {
             let state = self.noted.after(self.core.state());
             debug!(bytes = state.len(), "a snapshot begins");
