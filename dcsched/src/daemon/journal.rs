@@ -13,9 +13,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
 use tracing::{info, warn};
 
-/// A snapshot is due when this many bytes of records would have to be replayed, or as many as the state has
-/// if that is more.
-const SNAPSHOT_TAIL_BYTES: u64 = 16 << 20;
+/// A snapshot is due when the records to be replayed have [`SNAPSHOT_TAIL_FACTOR`] times the bytes of the
+/// state, within these bounds; and never before they have as many as the state.
+const SNAPSHOT_TAIL_BYTES_MIN: u64 = 16 << 20;
+const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
+/// A queued job takes far fewer bytes in the state than in the journal, but about as long to write.
+const SNAPSHOT_TAIL_FACTOR: u64 = 4;
 
 /// Above this many bytes waiting for the store, commands are not read.
 const HOLD_COMMANDS_BYTES: usize = 4 << 20;
@@ -25,6 +28,8 @@ const HOLD_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
 
 /// The most submissions of one user that are not durable yet. Other users' records are synced with them.
 const UNSYNCED_JOBS_MAX: usize = 64;
+/// The same while no other user is connected.
+const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
 
 /// One record on its way into the store.
 #[derive(Debug)]
@@ -132,7 +137,7 @@ impl Journal {
             let mark = self.mark();
             let marks = self.submitted.entry(*uid).or_default();
             marks.push_front(mark);
-            marks.truncate(UNSYNCED_JOBS_MAX);
+            marks.truncate(UNSYNCED_JOBS_ALONE_MAX);
         }
         self.push()
     }
@@ -229,10 +234,11 @@ impl Journal {
         self.waiting.is_empty()
     }
 
-    /// The same, within this user's share of a sync.
+    /// The same, within this user's share of a sync. `is_alone`: no other user is connected.
     #[must_use]
-    pub fn has_room_for(&self, uid: u32) -> bool {
-        let oldest = self.submitted.get(&uid).and_then(|marks| marks.get(UNSYNCED_JOBS_MAX - 1));
+    pub fn has_room_for(&self, uid: u32, is_alone: bool) -> bool {
+        let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
+        let oldest = self.submitted.get(&uid).and_then(|marks| marks.get(share - 1));
         self.has_room() && oldest.is_none_or(|mark| self.is_durable(*mark))
     }
 
@@ -302,10 +308,9 @@ impl Journal {
     /// Whether a snapshot is due: then [`Journal::snapshot`] takes the state.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
-        !self.is_making_snapshot
-            && !self.is_full
-            && self.waiting.is_empty()
-            && self.tail_bytes > SNAPSHOT_TAIL_BYTES.max(self.snapshot_bytes)
+        let due = self.snapshot_bytes.saturating_mul(SNAPSHOT_TAIL_FACTOR);
+        let due = due.clamp(SNAPSHOT_TAIL_BYTES_MIN, SNAPSHOT_TAIL_BYTES_MAX).max(self.snapshot_bytes);
+        !self.is_making_snapshot && !self.is_full && self.waiting.is_empty() && self.tail_bytes > due
     }
 
     /// Starts writing a snapshot of the state, which covers all decisions so far.

@@ -26,9 +26,18 @@ pub struct Queues {
 
 impl Queues {
     pub fn on_closed(&mut self, link: LinkId, party: Option<Party>) {
-        if let Some(links) = party.and_then(|party| self.links.get_mut(&party.uid()?)) {
-            links.remove(&link);
+        let Some(uid) = party.and_then(|party| party.uid()) else { return };
+        let Some(links) = self.links.get_mut(&uid) else { return };
+        links.remove(&link);
+        if links.is_empty() {
+            self.links.remove(&uid);
         }
+    }
+
+    /// Whether all connected commands are one user's.
+    #[must_use]
+    pub fn has_one_user(&self) -> bool {
+        self.links.len() <= 1
     }
 }
 

@@ -41,7 +41,7 @@ impl Daemon {
             );
             return Ok(());
         }
-        if !self.journal.has_room_for(uid) {
+        if !self.journal.has_room_for(uid, self.queues.has_one_user()) {
             self.park(link, FromClient::Submit { request, key, wants, record });
             return Ok(());
         }

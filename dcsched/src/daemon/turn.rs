@@ -22,6 +22,8 @@ const METRICS: u64 = LINKS_FROM - 3;
 const MESSAGES_MAX: usize = 512;
 /// Fewer if they are submissions, so that a flood of them delays other users' requests little.
 const SUBMISSIONS_MAX: usize = 8;
+/// The same while no other user is connected.
+const SUBMISSIONS_ALONE_MAX: usize = 32;
 /// Message kinds below this come from nodes, the others from commands.
 const CLIENT_KINDS_FROM: u8 = 0x40;
 
@@ -200,9 +202,13 @@ impl Daemon {
 
     /// Retries submissions that waited for room in the journal.
     fn take_parked(&mut self) -> Result<(), Failed> {
+        let is_alone = self.queues.has_one_user();
         for link in std::mem::take(&mut self.parked) {
             let Some(it) = self.links.get(link) else { continue };
-            if it.party.and_then(|party| party.uid()).is_some_and(|uid| !self.journal.has_room_for(uid))
+            if it
+                .party
+                .and_then(|party| party.uid())
+                .is_some_and(|uid| !self.journal.has_room_for(uid, is_alone))
                 || matches!(&it.parked, Some(Parked::Request(request)) if self.awaits_nodes(request))
             {
                 self.parked.push_back(link);
@@ -250,8 +256,10 @@ impl Daemon {
     /// Takes a connection's messages, up to a bound.
     fn take_messages(&mut self, link: LinkId) -> Result<(), Failed> {
         let mut submissions = 0;
+        let submissions_max =
+            if self.queues.has_one_user() { SUBMISSIONS_ALONE_MAX } else { SUBMISSIONS_MAX };
         for _ in 0..MESSAGES_MAX {
-            if submissions == SUBMISSIONS_MAX {
+            if submissions == submissions_max {
                 break;
             }
             let holds = self.journal.holds();
