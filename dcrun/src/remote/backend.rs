@@ -16,8 +16,8 @@ use dc_gather::Part;
 use dc_model::cluster::client::{FromClient, WhichJob};
 use dc_model::job::Warning;
 use dc_model::shell::quoted;
-use dc_model::wire::ToStarter;
-use dc_model::{StopReason, SubtaskId, exit};
+use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::{Attempt, StopReason, SubtaskId, exit};
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -79,6 +79,8 @@ pub struct Remote {
     /// What the job waits for, as last reported.
     pub(super) waits: Option<String>,
     pub(super) has_checkpoints: bool,
+    /// Reports about attempts that are not running here, with their nodes: the launch's record may still come.
+    pub(super) early: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
 
     pub(super) reach: Arc<dyn Reach>,
     pub(super) streams: Streams,
@@ -137,6 +139,7 @@ impl Remote {
             has_missed: false,
             files_max,
             takers: BTreeMap::new(),
+            early: BTreeMap::new(),
             merging: Merging::No,
             nodes: NodeList::default(),
             has_recomputed: false,

@@ -143,6 +143,9 @@ impl Remote {
                 self.asks_nodes = self.has_output;
                 self.ask_nodes(self.front.job.nodes());
             }
+            for (node, report) in self.early.remove(&(subtask, attempt)).unwrap_or_default() {
+                self.front.on_report(node, &report);
+            }
         }
         Some(())
     }
@@ -171,6 +174,13 @@ impl Remote {
             ));
         }
         self.has_checkpoints |= matches!(report, FromStarter::Ended { checkpoint: Some(_), .. });
+        // The scheduler passes reports on at once, and records at the end of its turn or within the window.
+        if let FromStarter::Started { subtask, attempt, .. } | FromStarter::Ended { subtask, attempt, .. } =
+            *report
+            && self.front.job.running(subtask).is_none_or(|(lane, _)| lane.attempt != attempt)
+        {
+            return self.early.entry((subtask, attempt)).or_default().push((node, report.clone()));
+        }
         self.front.on_report(node, report);
     }
 
