@@ -207,7 +207,7 @@ fn limits_are_refusals_and_leave_no_trace() {
 
 #[test]
 fn a_snapshot_finds_its_record_behind_the_longest_ones() {
-    let tmp = scratch();
+    let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) =
