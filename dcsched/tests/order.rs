@@ -35,7 +35,7 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
-    let holds = wants.holds.as_mut().unwrap();
+    let holds = std::sync::Arc::make_mut(wants.holds.as_mut().unwrap());
     holds.nodes.only.extend(keys.get("w").map(|name| (*name).to_owned()));
     holds.resources = Counts::of(&gpus(number("gpus", 0)));
     if command == "dcrun" {

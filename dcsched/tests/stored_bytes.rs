@@ -19,6 +19,7 @@ use dc_model::{
 use dcsched::daemon::{Noted, records};
 use dcsched_books::note::{Clock, Note, Used};
 use dcsched_core::cluster::{Cluster, Config};
+use std::sync::Arc;
 
 fn ticket() -> Ticket {
     let names = Ticket::named(Some("night"), Some("sea")).unwrap();
@@ -41,11 +42,11 @@ fn waits() -> Waits {
     Waits { after, is_singleton: true, begin_ns: Some(2), held: Hold::ByOperator, ..Waits::default() }
 }
 
-fn holds() -> Box<AllocationWants> {
+fn holds() -> Arc<AllocationWants> {
     let (only, except) = (vec!["n1".into()], vec!["n2".into()]);
     let nodes = NodeWants { nodes_min: 1, nodes_max: 2, ranks_per_node: 3, only, except, exclusive: true };
     let resources = Counts::parse("gpu:a100:2").unwrap();
-    Box::new(AllocationWants { nodes, cores: 4, resources, time_limit_ns: Some(5) })
+    std::sync::Arc::new(AllocationWants { nodes, cores: 4, resources, time_limit_ns: Some(5) })
 }
 
 /// Each ends with another of the fields that were appended.

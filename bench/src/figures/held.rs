@@ -28,7 +28,8 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let mut cluster = Cluster::start(setting, 0, 1, 60)?;
     let mut submitter = Submitter::connect(&cluster.socket())?;
     let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
-    submitter.wants.holds = Some(Box::new(AllocationWants { nodes, cores: 1, ..AllocationWants::default() }));
+    submitter.wants.holds =
+        Some(std::sync::Arc::new(AllocationWants { nodes, cores: 1, ..AllocationWants::default() }));
     (submitter.wants.waits.held, submitter.record) = (Hold::ByUser, script);
     submitter.submit(0..jobs, 64)?;
     let held = cluster.scheduler_peak_mb();

@@ -56,7 +56,7 @@ fn all() -> Vec<ClusterRecord> {
             allocation: 8,
             key: [0xee; 16],
             uid: 1000,
-            wants: Box::new(AllocationWants {
+            wants: std::sync::Arc::new(AllocationWants {
                 cores: 4,
                 time_limit_ns: Some(5),
                 ..AllocationWants::default()

@@ -26,8 +26,10 @@ impl Change {
     /// Applies all but the name, which is in the job record.
     pub fn apply(&self, wants: &mut Wants) {
         if let Some(ns) = self.time_limit_ns {
-            let limit =
-                wants.holds.as_mut().map_or(&mut wants.time_limit_ns, |holds| &mut holds.time_limit_ns);
+            let limit = wants
+                .holds
+                .as_mut()
+                .map_or(&mut wants.time_limit_ns, |holds| &mut std::sync::Arc::make_mut(holds).time_limit_ns);
             *limit = Some(ns).filter(|ns| *ns > 0);
         }
         if let Some(ticket) = &self.ticket {

@@ -34,7 +34,7 @@ fn wants() -> Vec<Wants> {
         Wants { keep: true, ..none() },
         Wants { allocation: Some(1), ..none() },
         Wants { state: vec![2], ..none() },
-        Wants { holds: Some(Box::new(holds)), ..none() },
+        Wants { holds: Some(holds.into()), ..none() },
         Wants { waits: Waits { awaits_resume: true, ..Waits::default() }, ..none() },
         Wants { ticket: ticket(), ..none() },
         Wants { no_requeue: true, ..none() },

@@ -77,7 +77,7 @@ pub enum ClusterRecord {
         /// The key its command chose: the same key again means the same allocation.
         key: [u8; 16],
         uid: u32,
-        wants: Box<AllocationWants>,
+        wants: Arc<AllocationWants>,
     },
     /// An allocation holds these CPUs of a node.
     AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::Device> },

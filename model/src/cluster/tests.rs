@@ -30,7 +30,7 @@ fn wants() -> Box<Wants> {
         allocation: Some(9),
         ticket: Default::default(),
         state: Vec::new(),
-        holds: Some(Box::new(AllocationWants {
+        holds: Some(std::sync::Arc::new(AllocationWants {
             nodes: NodeWants { nodes_min: 2, ..NodeWants::default() },
             cores: 3,
             time_limit_ns: Some(6),

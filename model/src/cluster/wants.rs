@@ -4,6 +4,7 @@ use super::{Ticket, Waits};
 use crate::codec::Layout;
 use crate::{Counts, layout};
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 /// How many nodes, and which.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -39,7 +40,7 @@ pub struct Wants {
     pub state: Vec<u8>,
     /// An allocation that begins and ends with the job, and has its number. The job runs there and takes none
     /// of its cores: they are for the jobs that it submits.
-    pub holds: Option<Box<AllocationWants>>,
+    pub holds: Option<Arc<AllocationWants>>,
     /// What must be so before it may have cores.
     pub waits: Waits,
     /// Its queue and account.
@@ -76,6 +77,6 @@ impl NodeWants {
 
 /// The layout of [`Wants::holds`] in the format `F`: an allocation of no node stands for none.
 pub(crate) struct Holds<F>(PhantomData<F>);
-layout!([F: Layout<AllocationWants>] Holds<F>: Option<Box<AllocationWants>>, F::BYTES_MIN,
+layout!([F: Layout<AllocationWants>] Holds<F>: Option<Arc<AllocationWants>>, F::BYTES_MIN,
     |holds, w| F::put(holds.as_deref().unwrap_or(&AllocationWants::default()), w),
-    |r| Ok(Some(F::get(r)?).filter(|holds| holds.nodes.nodes_min > 0).map(Box::new)));
+    |r| Ok(Some(F::get(r)?).filter(|holds| holds.nodes.nodes_min > 0).map(Arc::new)));

@@ -60,7 +60,7 @@ impl World {
         if self.allocations[at].number.is_some() {
             return;
         }
-        let wants = Box::new(self.allocations[at].wants.clone());
+        let wants = self.allocations[at].wants.clone().into();
         let allocation = Box::new(AllocationRequest { key: [0xaa; 16], uid: 1000, wants });
         self.step(Event::Allocate { request: FIRST_REQUEST + at as u64, allocation });
         self.queue.after(10 * SECOND, What::Allocate(at));

@@ -96,7 +96,7 @@ pub fn any_job(random: &mut Random, at: usize, cores: &[u64], has_limits: bool) 
         (need.cells, need.cores) = (2 * need.cells, random.between(1, cores[count - 1]) as u32);
         job.has_step = random.chance(400);
         let time_limit_ns = (has_limits && !job.has_step).then_some(3 * need.cells * MS + 30 * SECOND);
-        job.wants.holds = Some(Box::new(AllocationWants {
+        job.wants.holds = Some(std::sync::Arc::new(AllocationWants {
             nodes,
             cores: need.cores,
             time_limit_ns,

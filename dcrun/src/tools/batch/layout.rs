@@ -120,7 +120,7 @@ impl Layout {
             // The limit is for each task.
             holds.time_limit_ns = None;
         }
-        Wants { holds: Some(Box::new(holds)), ..Wants::default() }
+        Wants { holds: Some(holds.into()), ..Wants::default() }
     }
 
     /// For people.

@@ -142,7 +142,7 @@ impl Cluster {
                 label.clone_from(name);
             }
         }
-        let (nodes, limit) = match &mut wants.holds {
+        let (nodes, limit) = match wants.holds.as_mut().map(std::sync::Arc::make_mut) {
             Some(holds) => (&holds.nodes, &mut holds.time_limit_ns),
             None => (&wants.nodes, &mut wants.time_limit_ns),
         };

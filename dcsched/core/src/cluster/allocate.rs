@@ -57,7 +57,7 @@ impl Cluster {
 
     /// Whether the node has said that it cannot run this job, in this run of its dcd.
     pub(super) fn cannot_run(&self, node: NodeId, id: JobId) -> bool {
-        let refused = self.jobs.get(&id).and_then(|live| live.refused_by.get(&node));
+        let refused = self.jobs.get(&id).and_then(|live| live.faults().refused_by.get(&node));
         refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
     }
 

@@ -13,7 +13,7 @@ fn nodes(count: u32) -> NodeWants {
 /// Requests an allocation of `count` nodes with `cores` cores each; returns its number.
 fn allocate(world: &mut World, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
     let time_limit_ns = time_limit_s.map(|s| s * SECOND);
-    let wants = Box::new(AllocationWants {
+    let wants = std::sync::Arc::new(AllocationWants {
         nodes: nodes(count),
         cores,
         time_limit_ns,
@@ -141,7 +141,7 @@ fn it_survives_a_restart_of_the_scheduler_and_the_loss_of_a_node() {
 /// Submits a job of one core that begins and ends with an allocation.
 fn submit_script(world: &mut World, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
     let time_limit_ns = time_limit_s.map(|s| s * SECOND);
-    let holds = Some(Box::new(AllocationWants {
+    let holds = Some(std::sync::Arc::new(AllocationWants {
         nodes: nodes(count),
         cores,
         time_limit_ns,
@@ -291,7 +291,7 @@ fn a_snapshot_has_it() {
 fn another_users_is_refused() {
     let mut world = World::new();
     world.node("a", 2);
-    let wants = Box::<AllocationWants>::default();
+    let wants = AllocationWants::default().into();
     let allocation = Box::new(AllocationRequest { key: [1; 16], uid: 7, wants });
     world.step(Event::Allocate { request: 1, allocation });
     world.sync();

@@ -238,7 +238,7 @@ impl Cluster {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let past = live.job.as_ref().and_then(|job| Past::of(job.durable()));
         let mut opened = std::mem::take(&mut live.opened);
-        opened.append(&mut live.left_on);
+        live.faults.iter_mut().for_each(|faults| opened.append(&mut faults.left_on));
         self.put_away(now, id, past);
         out.push(Action::Ended { job: id, status });
         if was_resumed && remove {
@@ -277,7 +277,7 @@ impl Cluster {
         }
         match self.open_job(uuid) {
             Ok(id) => {
-                self.jobs.entry(id).and_modify(|live| _ = live.left_on.insert(node));
+                self.jobs.entry(id).and_modify(|live| _ = live.faults_mut().left_on.insert(node));
                 self.lose_starter(now, id, node, out);
             }
             // The node still has the directory of a job that has ended.

@@ -12,7 +12,7 @@ fn plain() -> Wants {
 fn script() -> Wants {
     let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
     Wants {
-        holds: Some(Box::new(AllocationWants {
+        holds: Some(std::sync::Arc::new(AllocationWants {
             nodes,
             cores: 1,
             time_limit_ns: None,

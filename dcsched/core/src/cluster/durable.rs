@@ -9,6 +9,7 @@ use dc_model::cluster::Hold;
 use dc_model::cluster::{AllocationWants, Change, ClusterRecord, Wants};
 use dc_model::{CpuSet, JobUuid, Tick};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A record that contradicts the state before it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,7 +78,7 @@ impl Kept {
 pub(super) struct Allocation {
     pub key: [u8; 16],
     pub uid: u32,
-    pub wants: Box<AllocationWants>,
+    pub wants: Arc<AllocationWants>,
     /// When it had all its cores.
     pub began: Option<Tick>,
     /// Nothing new starts in it.
@@ -89,7 +90,7 @@ pub(super) struct Allocation {
 }
 
 impl Allocation {
-    pub fn new(key: [u8; 16], uid: u32, wants: Box<AllocationWants>) -> Self {
+    pub fn new(key: [u8; 16], uid: u32, wants: Arc<AllocationWants>) -> Self {
         Self {
             key,
             uid,
@@ -342,7 +343,12 @@ impl Durable {
         Ok(())
     }
 
-    pub fn insert_job(&mut self, id: JobId, kept: Kept) {
+    pub fn insert_job(&mut self, id: JobId, mut kept: Kept) {
+        // Scripts that are submitted in a row mostly want the same.
+        if let Some(last) = self.jobs.values().next_back().filter(|last| last.wants.holds == kept.wants.holds)
+        {
+            kept.wants.holds.clone_from(&last.wants.holds);
+        }
         self.last_job = self.last_job.max(id);
         self.by_uuid.insert(kept.uuid, id);
         self.by_key.insert((kept.uid, kept.key), id);

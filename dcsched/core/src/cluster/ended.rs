@@ -25,12 +25,12 @@ impl Cluster {
     pub(super) fn note_trouble(&mut self, node: NodeId, id: JobId, outcome: Outcome) {
         use LaunchStage::{Files, Input, Launcher, Output, Result};
         let name = self.name_of(node).to_owned();
-        let Some(live) = self.jobs.get_mut(&id) else { return };
-        let notice = std::mem::take(&mut live.notice);
+        let Some(faults) = self.jobs.get_mut(&id).and_then(|live| live.faults.as_mut()) else { return };
+        let notice = std::mem::take(&mut faults.notice);
         let is_of_streams =
             matches!(outcome, Outcome::NotLaunched { stage: Files | Input | Output | Result | Launcher, .. });
         let is_told = is_of_streams && !notice.is_empty();
-        live.trouble = if is_told { format!("{name}: {notice}") } else { String::new() };
+        faults.trouble = if is_told { format!("{name}: {notice}") } else { String::new() };
     }
 
     /// Records the time and reason of a job's end; the decision itself is the next record.
@@ -53,10 +53,10 @@ impl Cluster {
     fn trouble_of(&self, id: JobId, status: u8) -> String {
         let Some(live) = self.jobs.get(&id) else { return String::new() };
         let mut entries = live.job.iter().flat_map(|job| &job.durable().entries);
-        match live.refused_by.first_key_value() {
+        match live.faults().refused_by.first_key_value() {
             Some((node, (_, why)))
                 if status == exit::DC_ERROR
-                    && live.trouble.is_empty()
+                    && live.faults().trouble.is_empty()
                     && !entries.any(|entry| entry.phase == Phase::Failed) =>
             {
                 format!("{} cannot run it: {why}", self.name_of(*node))
@@ -66,7 +66,7 @@ impl Cluster {
             {
                 "its starter died repeatedly: see the log of dcd on its nodes".to_owned()
             }
-            _ => live.trouble.clone(),
+            _ => live.faults().trouble.clone(),
         }
     }
 

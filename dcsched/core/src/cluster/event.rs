@@ -86,7 +86,7 @@ pub struct AllocationRequest {
     /// The command's key: a repeated request with the same key gets the same allocation.
     pub key: [u8; 16],
     pub uid: u32,
-    pub wants: Box<AllocationWants>,
+    pub wants: Arc<AllocationWants>,
 }
 
 #[derive(Clone, Debug)]

@@ -61,7 +61,7 @@ impl Cluster {
         }
         mine.retain(|node| !self.cannot_run(**node, id));
         if mine.is_empty()
-            && let Some((node, (_, why))) = live.refused_by.first_key_value()
+            && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
         {
             return format!("{} cannot run it: {why}", self.name_of(*node));
         }
@@ -119,7 +119,7 @@ impl Cluster {
             let name = self.durable.nodes.get(&part.node).map_or("?", |seen| &seen.name);
             text += &format!("part {number}: {} cores of {name}\n", part.has().len());
         }
-        for (node, (_, why)) in &live.refused_by {
+        for (node, (_, why)) in &live.faults().refused_by {
             let name = self.name_of(*node);
             text += &format!(
                 "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"

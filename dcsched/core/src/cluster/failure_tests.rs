@@ -16,7 +16,7 @@ fn script(nodes_min: u32) -> Wants {
     let nodes = NodeWants { nodes_min, ..NodeWants::default() };
     let holds =
         AllocationWants { nodes, cores: 1, time_limit_ns: Some(100 * SECOND), ..AllocationWants::default() };
-    Wants { holds: Some(Box::new(holds)), detached: true, ..Wants::default() }
+    Wants { holds: Some(holds.into()), detached: true, ..Wants::default() }
 }
 
 impl World {

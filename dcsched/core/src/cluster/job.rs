@@ -31,6 +31,21 @@ impl State<'_> {
     }
 }
 
+/// What has gone wrong with a job on its nodes. Most jobs have none.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Faults {
+    /// Nodes where its starter has died and has left a directory.
+    pub left_on: BTreeSet<NodeId>,
+    /// Nodes that cannot run it, as long as this run of their dcd lasts, and why.
+    pub refused_by: BTreeMap<NodeId, (Incarnation, String)>,
+    /// Those of them that are not proven bad, with the subtask that has failed there; `None`: the whole job.
+    pub suspects: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
+    /// The last notice from a node about it, for people.
+    pub notice: String,
+    /// The reason to report should the job fail: why a rank could not be launched.
+    pub trouble: String,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct LiveJob {
     /// Its state machine, once it has begun and until it has ended.
@@ -40,22 +55,13 @@ pub(super) struct LiveJob {
     pub parts: Parts,
     /// Nodes that were asked for a starter for it.
     pub opened: BTreeSet<NodeId>,
-    /// Nodes where its starter has died and has left a directory.
-    pub left_on: BTreeSet<NodeId>,
-    /// Nodes that cannot run it, as long as this run of their dcd lasts, and why.
-    pub refused_by: BTreeMap<NodeId, (Incarnation, String)>,
-    /// Those of them that are not proven bad, with the subtask that has failed there; `None`: the whole job.
-    pub suspects: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
+    pub faults: Option<Box<Faults>>,
     /// It has failed to start wherever it was tried.
     pub is_at_fault: bool,
     /// A script's running attempts that are known to have started.
     pub started: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
     /// The latest reported end of an attempt.
     pub last_end: Tick,
-    /// The last notice from a node about it, for people.
-    pub notice: String,
-    /// The reason to report should the job fail: why a rank could not be launched.
-    pub trouble: String,
     /// It is in the set of jobs that could use more cores.
     pub is_hungry: bool,
     /// It waits for more than cores, and gets none.
@@ -82,6 +88,21 @@ pub(super) struct LiveJob {
 }
 
 impl LiveJob {
+    pub fn faults(&self) -> &Faults {
+        static NONE: Faults = Faults {
+            left_on: BTreeSet::new(),
+            refused_by: BTreeMap::new(),
+            suspects: BTreeMap::new(),
+            notice: String::new(),
+            trouble: String::new(),
+        };
+        self.faults.as_deref().unwrap_or(&NONE)
+    }
+
+    pub fn faults_mut(&mut self) -> &mut Faults {
+        self.faults.get_or_insert_default()
+    }
+
     /// A job that has not begun.
     pub fn asleep() -> Box<Self> {
         Box::new(Self {
@@ -89,14 +110,10 @@ impl LiveJob {
             past: None,
             parts: Parts::default(),
             opened: BTreeSet::new(),
-            left_on: BTreeSet::new(),
-            refused_by: BTreeMap::new(),
-            suspects: BTreeMap::new(),
+            faults: None,
             is_at_fault: false,
             started: BTreeMap::new(),
             last_end: 0,
-            notice: String::new(),
-            trouble: String::new(),
             is_hungry: false,
             is_held_back: false,
             has_checkpoints: false,

@@ -149,7 +149,7 @@ impl Cluster {
             }
             FromStarter::Notice { text } => {
                 if let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) {
-                    live.notice = text;
+                    live.faults_mut().notice = text;
                 }
             }
             _ => {}

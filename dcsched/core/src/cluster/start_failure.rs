@@ -1,6 +1,7 @@
 //! Jobs that fail to start on a node are tried on others. If they start there, the first node is to blame, and it is
 //! drained once that has happened to several users. docs/cluster-states.md has the table.
 
+use super::job::Faults;
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::Event as JobEvent;
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
@@ -56,7 +57,7 @@ impl Cluster {
         };
         let (nodes, cores) =
             self.nodes.iter().filter_map(cores).fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it));
-        live.suspects.len() < NODES_TRIED_MAX
+        live.faults().suspects.len() < NODES_TRIED_MAX
             && nodes >= wants.nodes_min.max(1)
             && cores >= kept.wants.ticket.cores_min.into()
     }
@@ -65,8 +66,8 @@ impl Cluster {
     pub(super) fn avoid(&mut self, id: JobId, node: NodeId, subtask: Option<SubtaskId>, why: String) {
         let is_new = !self.cannot_run(node, id);
         if is_new && let (Some(live), Some(there)) = (self.jobs.get_mut(&id), self.nodes.get(&node)) {
-            live.refused_by.insert(node, (there.incarnation, why));
-            live.suspects.insert(node, subtask);
+            live.faults_mut().refused_by.insert(node, (there.incarnation, why));
+            live.faults_mut().suspects.insert(node, subtask);
         }
     }
 
@@ -90,9 +91,11 @@ impl Cluster {
         {
             return false;
         }
-        let has_notice = stage == LaunchStage::Files && !live.notice.is_empty();
-        let (why, is_detached) =
-            (if has_notice { live.notice.clone() } else { outcome.to_string() }, kept.wants.detached);
+        let has_notice = stage == LaunchStage::Files && !live.faults().notice.is_empty();
+        let (why, is_detached) = (
+            if has_notice { live.faults().notice.clone() } else { outcome.to_string() },
+            kept.wants.detached,
+        );
         self.avoid(id, node, Some(attempt.0), why);
         // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
         let is_ready = |node| {
@@ -100,7 +103,7 @@ impl Cluster {
                 || self.pool(id, node).is_some_and(|pool| pool.free() > 0)
                 || self.jobs[&id].parts.cores_on(node) > 0
         };
-        let is_blamed = !self.jobs[&id].suspects.contains_key(&node);
+        let is_blamed = !self.jobs[&id].faults().suspects.contains_key(&node);
         if is_blamed || self.has_other_nodes(id, is_ready) {
             self.step_job_all(
                 now,
@@ -119,8 +122,8 @@ impl Cluster {
     fn acquit_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_at_fault = true;
-        let suspects = std::mem::take(&mut live.suspects);
-        live.refused_by.retain(|node, _| suspects.get(node).is_none_or(Option::is_none));
+        let suspects = std::mem::take(&mut live.faults_mut().suspects);
+        live.faults_mut().refused_by.retain(|node, _| suspects.get(node).is_none_or(Option::is_none));
         let events: Vec<_> = suspects.into_keys().map(|node| self.withdrawal(id, node)).collect();
         self.step_job_all(now, id, events, out);
         self.is_dirty = true;
@@ -138,13 +141,15 @@ impl Cluster {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else { return };
         let (uid, mut blamed) = (kept.uid, Vec::new());
         live.is_at_fault = false;
-        live.suspects.retain(|suspect, failed| {
-            let is_proven = *suspect != node && failed.is_none_or(|failed| failed == subtask);
-            blamed.extend(
-                live.refused_by.get(suspect).filter(|_| is_proven).map(|(_, why)| (*suspect, why.clone())),
-            );
-            !is_proven
-        });
+        if let Some(Faults { suspects, refused_by, .. }) = live.faults.as_deref_mut() {
+            suspects.retain(|suspect, failed| {
+                let is_proven = *suspect != node && failed.is_none_or(|failed| failed == subtask);
+                blamed.extend(
+                    refused_by.get(suspect).filter(|_| is_proven).map(|(_, why)| (*suspect, why.clone())),
+                );
+                !is_proven
+            });
+        }
         self.nodes.entry(node).and_modify(|there| _ = there.blamed_by.remove(&uid));
         for (node, why) in blamed {
             let Some(users) = self.nodes.get_mut(&node).map(|there| &mut there.blamed_by) else { continue };

@@ -176,7 +176,7 @@ impl Cluster {
         if let Some(live) = self.jobs.get_mut(&id)
             && live.state().is_none_or(|state| state.phase() == JobPhase::Running)
         {
-            live.trouble = why;
+            live.faults_mut().trouble = why;
         }
         self.step_job(now, id, JobEvent::Stop { reason }, out);
         self.abandon_merge(now, id, out);
@@ -208,9 +208,9 @@ impl Cluster {
         let Some(seen) = self.durable.nodes.get(&node) else { return };
         if !drain {
             // Whatever made it refuse jobs may be repaired.
-            self.jobs.values_mut().for_each(|live| {
-                live.refused_by.remove(&node);
-                live.suspects.remove(&node);
+            self.jobs.values_mut().filter_map(|live| live.faults.as_mut()).for_each(|faults| {
+                faults.refused_by.remove(&node);
+                faults.suspects.remove(&node);
             });
             self.nodes.entry(node).and_modify(|there| there.blamed_by.clear());
             self.is_dirty = true;

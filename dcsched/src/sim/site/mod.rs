@@ -88,10 +88,10 @@ fn spec_of(_: &Wants, record: &[u8]) -> Option<JobSpec> {
 /// The request of a batch script; 0 cores: whole nodes.
 #[must_use]
 pub fn script(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> Wants {
-    let mut holds = Box::<AllocationWants>::default();
+    let mut holds = AllocationWants::default();
     (holds.nodes, holds.cores, holds.time_limit_ns) =
         (NodeWants { nodes_min, ..NodeWants::default() }, cores, time_limit_ns);
-    Wants { holds: Some(holds), ..Wants::default() }
+    Wants { holds: Some(holds.into()), ..Wants::default() }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
