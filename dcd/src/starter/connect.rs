@@ -4,6 +4,7 @@ use super::Starter;
 use super::attempt::State;
 use super::drains::{Failed, Into};
 use super::files::{FileTrouble, Opened, OwnFile};
+use super::gang::Gang;
 use super::job::Job;
 use super::streams::DRAIN_MAX;
 use super::streams::StreamKey;
@@ -106,6 +107,7 @@ impl Starter {
         streams: &mut [Option<StreamKey>; 2],
     ) -> Result<RankEnds, Trouble> {
         let is_first_run = self.is_first_run(key);
+        let wants_terminal = self.gang.as_ref().is_some_and(Gang::wants_terminals);
         let (Some(entry), Some(job)) = (self.table.get(key), &mut self.job) else {
             return Err(Errno::EINVAL.into());
         };
@@ -128,7 +130,10 @@ impl Starter {
             let sink = if stderr { &plan.stderr } else { &plan.stdout };
             *end = Some(match sink {
                 Sink::Dcrun => {
-                    let (theirs, stream) = self.streams.open(launch, stderr)?;
+                    let (theirs, stream) = match wants_terminal && !stderr {
+                        true => self.streams.open_terminal(launch)?,
+                        false => self.streams.open(launch, stderr)?,
+                    };
                     streams[i] = Some(stream);
                     theirs
                 }

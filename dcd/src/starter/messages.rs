@@ -80,8 +80,11 @@ impl Starter {
         if matches!(was, Some((State::Stopping | State::Leaving, was)) if was == signal) {
             return;
         }
-        if i32::from(signal) == SIGKILL {
-            self.kill_if_lapsed(key);
+        if i32::from(signal) == SIGKILL && !self.kill_if_lapsed(key) {
+            // Another rank has failed, but this one waits for nobody: it may finish within the grace period.
+            if matches!(was, Some((State::Running, _))) && self.is_past_finalize(key) {
+                return self.stop_by(key, nix::libc::SIGCONT as u8);
+            }
         }
         self.stop_by(key, signal);
     }

@@ -9,15 +9,21 @@ use dc_model::wire::{LINE_BYTES_MAX, Launch, Output};
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::stat::Mode;
+use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use nix::unistd::{pipe2, read};
 use slotmap::{Key, KeyData, SlotMap, new_key_type};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 /// How long a stream may be held open by others after its rank has ended.
 pub const DRAIN_MAX: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
+/// More than the kernel buffers for a terminal, which cannot be asked how much it holds.
+const TERMINAL_BYTES_MAX: usize = 256 << 10;
 const EVENTS_MAX: usize = 64;
 
 new_key_type! {
@@ -51,6 +57,28 @@ struct Stream {
     phase: Phase,
     /// Bytes in the pipe when the rank ended, less what was read since.
     owed_bytes: usize,
+    is_terminal: bool,
+}
+
+impl Stream {
+    /// Whether all is delivered that the rank wrote before it ended.
+    fn is_settled(&self) -> bool {
+        let is_empty =
+            || poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(0);
+        self.phase == Phase::Owed && (self.owed_bytes == 0 || self.is_terminal && is_empty())
+    }
+}
+
+/// The master and the slave of a pseudo-terminal that changes no byte.
+fn raw_terminal() -> nix::Result<(OwnedFd, OwnedFd)> {
+    let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+    let master = posix_openpt(flags)?;
+    grantpt(&master).and_then(|()| unlockpt(&master))?;
+    let slave = nix::fcntl::open(ptsname_r(&master)?.as_str(), flags, Mode::empty())?;
+    let mut settings = tcgetattr(&slave)?;
+    cfmakeraw(&mut settings);
+    tcsetattr(&slave, SetArg::TCSANOW, &settings)?;
+    Ok((master.into(), slave))
 }
 
 #[derive(Debug)]
@@ -80,6 +108,15 @@ impl Streams {
         Ok((theirs, self.add(ours, launch, stderr)?))
     }
 
+    /// The same for standard output on a terminal, where C and Fortran write each line at once. Without a free
+    /// terminal it is a pipe.
+    pub fn open_terminal(&mut self, launch: &Launch) -> nix::Result<(OwnedFd, StreamKey)> {
+        let Ok((ours, theirs)) = raw_terminal() else { return self.open(launch, false) };
+        let key = self.add(ours, launch, false)?;
+        self.streams[key].is_terminal = true;
+        Ok((theirs, key))
+    }
+
     fn add(&mut self, pipe: OwnedFd, launch: &Launch, stderr: bool) -> nix::Result<StreamKey> {
         // Only our end: the rank's end is a separate file description, and blocks as programs expect.
         fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
@@ -92,6 +129,7 @@ impl Streams {
             lines: Lines::default(),
             phase: Phase::Open,
             owed_bytes: 0,
+            is_terminal: false,
         });
         let event = EpollEvent::new(EpollFlags::EPOLLIN, key.data().as_ffi());
         if let Err(errno) = self.epoll.add(&self.streams[key].pipe, event) {
@@ -188,7 +226,11 @@ impl Streams {
         }
         if let Some(stream) = self.streams.get_mut(key) {
             stream.phase = Phase::Draining;
-            stream.owed_bytes = bytes_readable(&stream.pipe).unwrap_or(0);
+            stream.owed_bytes = if stream.is_terminal {
+                TERMINAL_BYTES_MAX
+            } else {
+                bytes_readable(&stream.pipe).unwrap_or(0)
+            };
             timers.set(now + DRAIN_MAX, Timer::Drain(key));
         }
     }
@@ -197,7 +239,7 @@ impl Streams {
     pub fn on_drain_over(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.phase = Phase::Owed;
-        if stream.owed_bytes == 0 {
+        if stream.is_settled() {
             self.close(key, out);
         }
     }
@@ -224,7 +266,7 @@ impl Streams {
             false => stream.lines.push(&self.scratch[..bytes], &mut pass_on),
         }
         stream.owed_bytes = stream.owed_bytes.saturating_sub(bytes);
-        if stream.phase == Phase::Owed && stream.owed_bytes == 0 {
+        if stream.is_settled() {
             self.close(key, out);
         }
     }

@@ -7,6 +7,23 @@ use nix::unistd::write;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
 
+fn launch() -> Launch {
+    Launch {
+        subtask: SubtaskId(1),
+        attempt: Attempt(1),
+        rank: Rank(0),
+        cpus: CpuSet::new(),
+        cores: 1,
+        numa: None,
+        cells: 1,
+        block: None,
+        args: Vec::new(),
+        before: None,
+        after: None,
+        resources: Default::default(),
+    }
+}
+
 struct Fixture {
     streams: Streams,
     out: OutputSocket,
@@ -23,21 +40,7 @@ impl Fixture {
     }
 
     fn open(&mut self) -> (OwnedFd, StreamKey) {
-        let launch = Launch {
-            subtask: SubtaskId(1),
-            attempt: Attempt(1),
-            rank: Rank(0),
-            cpus: CpuSet::new(),
-            cores: 1,
-            numa: None,
-            cells: 1,
-            block: None,
-            args: Vec::new(),
-            before: None,
-            after: None,
-            resources: Default::default(),
-        };
-        self.streams.open(&launch, false).unwrap()
+        self.streams.open(&launch(), false).unwrap()
     }
 
     /// What the reader gets from the readable pipes: bytes, and whether they are the last.
@@ -93,4 +96,19 @@ fn one_that_has_gone_on_has_its_end_however_late_that_is_seen() {
         assert_eq!(it.told(), if knows_before { &[] } else { &last[..] });
         assert!(it.streams.is_empty());
     }
+}
+
+/// The kernel tells of at most 4,095 of a terminal's bytes.
+#[test]
+fn a_terminal_that_another_process_holds_is_emptied_and_closed() {
+    let mut it = Fixture::new();
+    let (theirs, key) = it.streams.open_terminal(&launch()).unwrap();
+    assert_eq!(nix::unistd::isatty(&theirs), Ok(true));
+    fcntl(&theirs, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
+    let written: usize = std::iter::from_fn(|| write(&theirs, &[b'\n'; 1000]).ok()).sum();
+    it.streams.on_rank_ended(key, Instant::now(), &mut it.out, &mut Timers::default());
+    it.streams.on_drain_over(key, &mut it.out);
+    let told: Vec<_> = (0..1000).flat_map(|_| it.told()).collect();
+    assert_eq!(told.iter().map(|(bytes, _)| bytes.len()).sum::<usize>(), written);
+    assert!(told.last().unwrap().1 && it.streams.is_empty());
 }

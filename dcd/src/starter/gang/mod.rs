@@ -110,6 +110,13 @@ impl Gang {
         self.launcher
     }
 
+    /// Whether its ranks may be Open MPI's, which rely on mpirun's terminals to write line by line. MPICH turns
+    /// buffering off by itself.
+    #[must_use]
+    pub fn wants_terminals(&self) -> bool {
+        matches!(self.what.family, MpiFamily::Pmix | MpiFamily::OpenMpi)
+    }
+
     /// The launcher is killed and reaped: its pid may be reused.
     pub fn on_all_killed(&mut self) {
         self.launcher = None;
@@ -320,6 +327,9 @@ impl Starter {
                 entry.report = Some(Report { ran_ns: report.ran_ns, ..Report::bare(report.outcome) });
             }
             self.on_event(rider, Event::Exited);
+        }
+        if report.outcome.success() {
+            self.end_stranded();
         }
     }
 

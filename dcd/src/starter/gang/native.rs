@@ -11,12 +11,12 @@ use dc_host::launch::{PMI, Plan};
 use dc_host::process::calls::signal_group;
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::wire::{self, Fence};
-use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Restart};
+use dc_model::{Attempt, JobUuid, LaunchStage, MpiFamily, Outcome, Restart};
 use nix::errno::Errno;
 use nix::libc::SIGKILL;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,8 @@ const LAST_BARRIER: Duration = Duration::from_millis(250);
 const ABORTS_WAIT: Duration = Duration::from_millis(150);
 /// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
 const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
+/// Inherited from Slurm. By the first Intel MPI guesses the ranks' nodes, by the second it looks for srun.
+const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
 const READ_BYTES: usize = 4096;
 
 #[derive(Debug)]
@@ -41,7 +43,7 @@ pub struct Native {
     sets: Option<Vec<PickedSet>>,
     /// Whether the pending exchange is for the PMIx server.
     pub(super) is_pmix_waiting: bool,
-    /// The seats of ranks that were killed after MPI_Abort.
+    /// The seats of ranks that were killed after MPI_Abort, or because they were stranded.
     aborts_ended: BTreeSet<usize>,
     /// Why there is no PMIx server, until that is reported.
     pub(super) pmix_error: Option<String>,
@@ -69,16 +71,29 @@ impl Native {
         }
     }
 
-    fn variables(&self, seat: usize) -> Vec<Vec<u8>> {
+    /// `family` and `nodes`, the node of each rank, are the gang's.
+    fn variables(&self, seat: usize, family: MpiFamily, nodes: &[u32]) -> Vec<Vec<u8>> {
         let pmix = self.pmix.as_ref().and_then(|pmix| pmix.variables.get(seat)).cloned().unwrap_or_default();
-        let mut variables = self.server.variables(seat);
+        let (mut variables, here) = (self.server.variables(seat), self.sockets.len());
         variables.extend([
             format!("PMI_FD={PMI}"),
             format!("DC_NODEID={}", self.node),
             format!("DC_NNODES={}", self.nodes),
             format!("DC_LOCALID={seat}"),
-            format!("DC_LOCAL_NTASKS={}", self.sockets.len()),
+            format!("DC_LOCAL_NTASKS={here}"),
+            format!("MPI_LOCALRANKID={seat}"),
+            format!("MPI_LOCALNRANKS={here}"),
         ]);
+        if family == MpiFamily::Pmix {
+            variables.extend([
+                format!("OMPI_COMM_WORLD_RANK={}", self.server.rank_at(seat)),
+                format!("OMPI_COMM_WORLD_SIZE={}", nodes.len()),
+                format!("OMPI_UNIVERSE_SIZE={}", nodes.len()),
+                format!("OMPI_COMM_WORLD_LOCAL_RANK={seat}"),
+                format!("OMPI_COMM_WORLD_NODE_RANK={seat}"),
+                format!("OMPI_COMM_WORLD_LOCAL_SIZE={here}"),
+            ]);
+        }
         variables.into_iter().map(String::into_bytes).chain(pmix).collect()
     }
 }
@@ -110,14 +125,20 @@ impl Starter {
             .chain([CHECKPOINT_BUDGET])
             .filter(|(name, _)| !command::is_set(shared, name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
-        let own = native.variables(seat).into_iter().chain(defaults).chain(Some(list));
-        let own = own.chain(compat.into_iter().map(String::into_bytes));
+        let own = native
+            .variables(seat, gang.what.family, &gang.what.nodes)
+            .into_iter()
+            .chain(defaults)
+            .chain(Some(list));
         let own: Vec<CString> =
             own.filter(|var| !var.is_empty()).filter_map(|var| CString::new(var).ok()).collect();
+        let compat: Vec<CString> = compat.into_iter().filter_map(|var| CString::new(var).ok()).collect();
+        let own = [command::without(&own, &compat), compat].concat();
         native.sockets[seat] = Some(ours);
         let made = self.make(lead, |launcher, plan| {
             let own = [command::without(plan.env[1], &own), own].concat();
-            let others = command::without(plan.env[0], &own);
+            let others =
+                command::without(&command::without(plan.env[0], &own), &MISLEADING.map(CString::from));
             launcher.launch(&Plan { env: [&others, &own], pmi: Some(theirs.as_fd()), ..*plan })
         })?;
         if let Some(entry) = self.table.get_mut(lead) {
@@ -173,6 +194,8 @@ impl Starter {
                 }
                 Act::Fence { group, nodes, bytes } => self.fence_of(group, Some(nodes), bytes),
                 Act::Abort(..) => self.on_abort(),
+                Act::Init => self.end_stranded(),
+                Act::Spawn => self.on_spawn(),
             }
         }
         let Some(gang) = &self.gang else { return };
@@ -187,6 +210,53 @@ impl Starter {
         if let Some(gang) = &self.gang {
             self.timers.set(Instant::now() + ABORTS_WAIT, Timer::Gang(gang.serial, Deadline::Aborted));
         }
+    }
+
+    pub(super) fn on_spawn(&mut self) {
+        self.control.notice(
+            "MPI_Comm_spawn is refused: start all ranks with -n, or use the MPI's own launcher with --mpi=exec".to_owned(),
+        );
+    }
+
+    /// Ends the ranks that are in MPI after another has exited without it: they would wait for it for ever.
+    pub(super) fn end_stranded(&mut self) {
+        let Some(gang) = self.gang.as_mut().filter(|gang| gang.succeeded > 0) else { return };
+        let Some(native) = &mut gang.native else { return };
+        let is_gone = |at: &usize| gang.seats[*at].is_over && native.server.phase(*at) == Phase::Outside;
+        let Some(gone) = (0..gang.seats.len()).find(is_gone) else { return };
+        for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
+            let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
+            let (Some(process), None, Phase::Inside) =
+                (entry.process, &entry.report, native.server.phase(at))
+            else {
+                continue;
+            };
+            if native.aborts_ended.is_empty() {
+                let rank = native.server.rank_at(gone);
+                self.control
+                    .notice(format!("rank {rank} has ended without MPI_Init, which all ranks must call"));
+            }
+            native.aborts_ended.insert(at);
+            native.server.set_aborted(at, 1);
+            let _ = signal_group(process.pid, SIGKILL as u8);
+        }
+    }
+
+    /// Whether a running rank can finish without the others: it has left MPI_Finalize, or a rank beside it has, and has
+    /// ended.
+    pub(in crate::starter) fn is_past_finalize(&mut self, key: AttemptKey) -> bool {
+        let seat =
+            self.gang.as_ref().and_then(|gang| gang.seats.iter().position(|seat| seat.keys.contains(&key)));
+        let Some(seat) = seat else { return false };
+        self.on_rank_said(seat);
+        self.on_pmix_said();
+        let Some((gang, native)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.native.as_ref()?)))
+        else {
+            return false;
+        };
+        let has_left = |at: usize| native.server.phase(at) == Phase::Finalized;
+        let mut ended = (0..gang.seats.len()).filter(|at| gang.seats[*at].is_over).peekable();
+        has_left(seat) || (ended.peek().is_some() && ended.all(has_left))
     }
 
     /// Ends the ranks that have called MPI_Abort.

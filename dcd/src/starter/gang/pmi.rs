@@ -24,6 +24,10 @@ pub enum Act {
     Fence { group: u64, nodes: u32, bytes: Vec<u8> },
     /// A rank has called MPI_Abort with this code.
     Abort(usize, i32),
+    /// A rank has called MPI_Init.
+    Init,
+    /// A rank has called MPI_Comm_spawn, and gets an error.
+    Spawn,
 }
 
 /// How far a rank has come with MPI.
@@ -110,6 +114,11 @@ impl Server {
         self.ranks.iter().position(|here| *here == rank)
     }
 
+    #[must_use]
+    pub fn rank_at(&self, seat: usize) -> u32 {
+        self.ranks[seat]
+    }
+
     /// Sets the phase of a rank that does not speak PMI-1.
     pub fn set_phase(&mut self, seat: usize, phase: Phase) {
         if let Some(client) = self.clients.get_mut(seat) {
@@ -174,6 +183,7 @@ impl Server {
             ),
             "init" => {
                 self.clients[seat].phase = Phase::Inside;
+                acts.push(Act::Init);
                 "cmd=response_to_init pmi_version=1 pmi_subversion=2 rc=0".to_owned()
             }
             "get_maxes" => format!("cmd=maxes kvsname_max=256 keylen_max=64 vallen_max={VALUE_BYTES}"),
@@ -201,7 +211,10 @@ impl Server {
             }
             // The further lines of MPI_Comm_spawn are ignored; the program gets an error, and continues.
             "" if fields != "endcmd" => return,
-            "" | "spawn" => "cmd=spawn_result rc=-1 status=-1".to_owned(),
+            "" | "spawn" => {
+                acts.push(Act::Spawn);
+                "cmd=spawn_result rc=-1 status=-1".to_owned()
+            }
             other => format!("cmd={}_result rc=-1 msg=not_supported", other.trim_end_matches("_name")),
         };
         acts.push(Act::Answer(seat, answer + "\n"));
@@ -230,7 +243,8 @@ impl Server {
 
     fn on_barrier(&mut self, seat: usize, acts: &mut Vec<Act>) {
         self.clients[seat].waits = true;
-        if self.is_released && self.clients[seat].is_at_its_last() {
+        // In MPICH 5 only a node's first rank puts values, so that only its last barrier is recognised.
+        if self.is_released && !self.clients[seat].has_put.1 {
             return self.release(Fence::ALL, acts);
         }
         if self.clients.iter().all(|client| client.waits) {
@@ -406,6 +420,17 @@ mod tests {
     }
 
     #[test]
+    fn a_late_rank_that_never_put_a_value_passes_the_last_barrier() {
+        let mut server = Server::new(String::new(), vec![0, 1], vec![0; 2], &[0, 0, 1, 1]);
+        answer(&mut server, 0, "cmd=put kvsname=dc key=node-0 value=here");
+        [0, 1].into_iter().for_each(|seat| drop(ask(&mut server, seat, "cmd=barrier_in")));
+        server.release(Fence::ALL, &mut Vec::new());
+        assert_eq!(ask(&mut server, 0, "cmd=barrier_in"), []);
+        server.give_up_last_barrier(&mut Vec::new());
+        assert_eq!(answer(&mut server, 1, "cmd=barrier_in"), "cmd=barrier_out");
+    }
+
+    #[test]
     fn a_barrier_of_some_ranks_does_not_wait_for_the_others() {
         let server = |ranks| Server::new(String::new(), ranks, vec![0; 2], &[0, 0, 1, 1, 2, 2]);
         let (mut one, mut other) = (server(vec![0, 1]), server(vec![4, 5]));
@@ -449,7 +474,7 @@ mod tests {
         assert!(answer(&mut server, 0, "cmd=lookup_name service=x").starts_with("cmd=lookup_result rc=-1"));
         let spawn = b"mcmd=spawn\nnprocs=1\nexecname=a\nendcmd\n";
         assert!(
-            matches!(&server.on_bytes(0, spawn).unwrap()[..], [Act::Answer(0, text)] if text.contains("rc=-1"))
+            matches!(&server.on_bytes(0, spawn).unwrap()[..], [Act::Spawn, Act::Answer(0, text)] if text.contains("rc=-1"))
         );
         assert_eq!(server.on_bytes(0, &vec![b'x'; LINE_BYTES_MAX + 1]), None);
         assert_eq!(server.on_bytes(1, b"cmd=init\n"), None);

@@ -3,7 +3,7 @@
 use super::pmi::Phase;
 use super::{Stage, Starter, command, no_launcher};
 use crate::starter::ROLE_WORD;
-use crate::starter::pmix::protocol::{Begin, FromServer, PMIX_WORD, ToServer};
+use crate::starter::pmix::protocol::{Begin, FromServer, PMIX_WORD, SESSION, ToServer};
 use dc_model::wire::FrameBuffer;
 use dc_model::{CpuSet, Outcome};
 use std::ffi::{CStr, CString};
@@ -37,6 +37,8 @@ impl Starter {
         gang.stage = Stage::Assembling;
         let directory =
             command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_launcher)?;
+        gang.directory = Some(directory.clone());
+        std::fs::create_dir(directory.join(SESSION)).map_err(no_launcher)?;
         let (ours, theirs) = UnixStream::pair().map_err(no_launcher)?;
         ours.set_nonblocking(true).map_err(no_launcher)?;
         gang.listener.add_server(&ours).map_err(no_launcher)?;
@@ -46,9 +48,8 @@ impl Starter {
             nodes: gang.what.nodes.clone(),
             programs: gang.programs.clone(),
             node: native.node,
-            directory: directory.clone(),
+            directory,
         };
-        gang.directory = Some(directory);
         let program = super::own_program().map_err(no_launcher)?;
         let word = |word: &[u8]| CString::new(word).map_err(no_launcher);
         let argv =
@@ -97,6 +98,8 @@ impl Starter {
                 let directory = gang.directory.clone().unwrap_or_default();
                 let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
                 let has = |names: &[&str]| names.iter().any(|name| command::is_set(shared, name));
+                // A rank that ends removes the files of its session, while others still need their shared memory.
+                let session = directory.join(SESSION);
                 let mut settings = vec![
                     // Open MPI 4.1 looks for PMIx only if it finds the variables of a launcher it knows.
                     "JSM_JSRUN_PORT=1".to_owned(),
@@ -105,7 +108,7 @@ impl Starter {
                     format!("OMPI_MCA_btl_sm_backing_directory={}", directory.display()),
                     // MPICH 5 refuses to choose where there is a server for each protocol.
                     "MPIR_CVAR_PMI_VERSION=1".to_owned(),
-                    format!("OMPI_MCA_orte_tmpdir_base={}", directory.display()),
+                    format!("OMPI_MCA_orte_tmpdir_base={}", session.display()),
                 ];
                 let leads = gang.seats.iter().filter_map(|seat| self.table.get(*seat.keys.first()?));
                 let cpus = leads.filter_map(|lead| Some(self.job.as_ref()?.env.cpus(&lead.launch)));
@@ -139,11 +142,13 @@ impl Starter {
             FromServer::Connected { rank } => {
                 let Some(seat) = native.server.seat_of(rank) else { return };
                 native.server.set_phase(seat, Phase::Inside);
+                self.end_stranded();
             }
             FromServer::Finalized { rank } => {
                 let Some(seat) = native.server.seat_of(rank) else { return };
                 native.server.set_phase(seat, Phase::Finalized);
             }
+            FromServer::Spawn => self.on_spawn(),
             FromServer::Aborted { rank, code } => {
                 let Some(seat) = native.server.seat_of(rank) else { return };
                 native.server.set_aborted(seat, code);

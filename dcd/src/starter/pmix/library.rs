@@ -4,7 +4,7 @@
 //! Unsafe because it calls a C library by pointers, and is called back from its threads.
 #![allow(unsafe_code)]
 
-use super::protocol::{Begin, FromServer};
+use super::protocol::{Begin, FromServer, SESSION};
 use nix::libc::{self, c_char, c_int, c_void};
 use std::ffi::{CStr, CString};
 use std::io::Write;
@@ -17,6 +17,7 @@ const LIBRARY: &CStr = c"libpmix.so.2";
 const SUCCESS: c_int = 0;
 /// Done at once: the library does not wait for a callback.
 const SUCCEEDED: c_int = -157;
+const NOT_SUPPORTED: c_int = -47;
 const NAMESPACE_BYTES: usize = 256;
 const KEY_BYTES: usize = 512;
 /// More functions than any version has.
@@ -115,6 +116,11 @@ extern "C" fn on_abort(who: *const Proc, _: *mut c_void, code: c_int) -> c_int {
     // SAFETY: as above.
     tell(&FromServer::Aborted { rank: unsafe { (*who).rank }, code }, None);
     SUCCESS
+}
+
+extern "C" fn on_spawn() -> c_int {
+    tell(&FromServer::Spawn, None);
+    NOT_SUPPORTED
 }
 
 extern "C" fn on_fence(
@@ -234,6 +240,8 @@ impl Library {
             functions[1] = on_finalized as *const c_void;
             functions[2] = on_abort as *const c_void;
             functions[3] = on_fence as *const c_void;
+            functions[8] = on_spawn as *const c_void;
+            let session = c_string(begin.directory.join(SESSION).as_os_str().as_bytes())?;
             let directory = c_string(begin.directory.as_os_str().as_bytes())?;
             let host = c_string(begin.hosts.get(begin.node as usize).map_or(&b"localhost"[..], |host| host))?;
             let settings = [
@@ -279,7 +287,7 @@ impl Library {
                 number_info("pmix.univ.size", size),
                 number_info("pmix.local.size", here.len() as u32),
                 // Open MPI 5 makes one elsewhere otherwise, and leaves it there.
-                text_info("pmix.tmpdir", &directory),
+                text_info("pmix.tmpdir", &session),
             ];
             job.extend(arrays.iter().map(|array| info("pmix.pdata", DATA_ARRAY, |data| data.array = array)));
             let nspace = c_string(begin.nspace.as_bytes())?;

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 /// The first argument of the program as a PMIx server.
 pub const PMIX_WORD: &str = "pmix";
+/// Open MPI's session directory, within the library's.
+pub const SESSION: &str = "session";
 
 /// A job, as described to one node's server.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -50,6 +52,8 @@ pub enum FromServer {
         rank: u32,
         code: i32,
     },
+    /// A rank has called MPI_Comm_spawn, and gets an error.
+    Spawn,
 }
 
 fn put_list(w: &mut Writer, list: &[Vec<u8>]) {
@@ -126,6 +130,7 @@ impl FromServer {
                 w.u32(*rank);
                 w.i32(*code);
             }),
+            Self::Spawn => frame(&mut out, 7, |_| ()),
         }
         out
     }
@@ -139,6 +144,7 @@ impl FromServer {
             4 => Self::Connected { rank: r.u32()? },
             5 => Self::Finalized { rank: r.u32()? },
             6 => Self::Aborted { rank: r.u32()?, code: r.i32()? },
+            7 => Self::Spawn,
             _ => return Err(DecodeError::Unknown("message")),
         })
     }
@@ -176,6 +182,7 @@ mod tests {
             FromServer::Connected { rank: 1 },
             FromServer::Finalized { rank: 2 },
             FromServer::Aborted { rank: 3, code: -4 },
+            FromServer::Spawn,
         ] {
             let (kind, body) = of(message.encode());
             assert_eq!(FromServer::decode(kind, &body), Ok(message));

@@ -89,10 +89,11 @@ impl Starter {
     }
 
     /// The scheduler kills an attempt. If that has outlived the lease, its successor may be running, so processes
-    /// outside its process group must not get to resume either.
-    pub(in crate::starter) fn kill_if_lapsed(&mut self, key: AttemptKey) {
-        let Some(serve) = self.serve.as_mut().filter(|serve| serve.lease.has_lapsed()) else { return };
+    /// outside its process group must not get to resume either. Returns whether that is so.
+    pub(in crate::starter) fn kill_if_lapsed(&mut self, key: AttemptKey) -> bool {
+        let Some(serve) = self.serve.as_mut().filter(|serve| serve.lease.has_lapsed()) else { return false };
         serve.has_lost_ranks = true;
         self.processes_of(key).into_iter().for_each(kill_tree);
+        true
     }
 }
