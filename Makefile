@@ -60,7 +60,7 @@ deb:
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
-	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
+	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcmpiexec $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	for mpi in mpich openmpi; do \

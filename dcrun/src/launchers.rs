@@ -143,6 +143,14 @@ const REFUSED: &[(&str, &[&str])] = &[
 /// Replaces other launchers' option names by dcrun's, and `-K0` by `-K=0`. The kernel and its arguments are
 /// left as they are.
 pub fn translate(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherError> {
+    translate_with(args, |_, _| Ok(false))
+}
+
+/// The same, after `takes` has seen each option: it may take it, and the arguments that follow.
+pub fn translate_with(
+    args: Vec<OsString>,
+    mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherError>,
+) -> Result<Vec<OsString>, LauncherError> {
     let command = <Cli as clap::CommandFactory>::command();
     let own = |is_it: &dyn Fn(&clap::Arg) -> bool| command.get_arguments().find(|arg| is_it(arg));
     let long = |name: &str| {
@@ -159,6 +167,9 @@ pub fn translate(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherError> {
         if !text.starts_with('-') || text == "--" || text == "-" {
             out.push(arg);
             break;
+        }
+        if takes(&text, &mut args)? {
+            continue;
         }
         let name = text.trim_start_matches('-').split('=').next().unwrap_or_default();
         if !text.starts_with("--") || long(name).is_none() {

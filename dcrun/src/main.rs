@@ -14,6 +14,7 @@ mod launchers;
 mod local;
 mod look;
 mod merge;
+mod mpiexec;
 mod notify;
 mod own_stream;
 mod parent;
@@ -68,12 +69,16 @@ fn main() -> ExitCode {
 
 fn try_main(began: Instant) -> Result<u8, Error> {
     // Environment and signals must be set up before the first thread starts, and that should be soon.
-    let at = Surroundings::now();
+    let mut at = Surroundings::now();
     let source = dc_host::topology::prepare_environment();
     let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
     let mut machine = Machine::ask(source, setup::cache_directory(|name| std::env::var_os(name)))?;
 
-    let cli = Cli::read(launchers::translate(std::env::args_os().collect())?)?;
+    let args: Vec<_> = std::env::args_os().collect();
+    let cli = match &mut at {
+        Ok(at) if mpiexec::is_called(&args) => mpiexec::read(args, at)?,
+        _ => Cli::read(launchers::translate(args)?)?,
+    };
     let cli = pty::expand(cli)?;
     trace::maybe_start();
     let at = at?;

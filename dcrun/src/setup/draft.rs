@@ -63,7 +63,7 @@ impl Checked {
             kernel: kernel.unwrap_or_else(|| hash::identify_bytes(&typed, &[])),
             programs: program::others(job, &cwd).filter_map(|path| hash::identify(&path).ok()).collect(),
             merges: merge_targets(job, view, at, path.as_deref(), &cwd)?,
-            mpi: mpi::decide(job.mpi, &path.unwrap_or_default(), at).unwrap_or_default(),
+            mpi: mpi::decide_command(job, &path.unwrap_or_default(), at, &cwd).unwrap_or_default(),
             cwd,
         })
     }
@@ -242,8 +242,7 @@ fn environment(job: &NewJob, cwd: &Path, at: &Surroundings) -> Environment {
 
 /// The job record's options: those given, and those derived from them.
 fn options(job: &NewJob, ranks: u32, merges: Vec<MergeTarget>) -> JobOptions {
-    let streams =
-        StreamOptions { found: stdin::found(&job.options.streams.stdin), ..job.options.streams.clone() };
+    let streams = StreamOptions { found: stdin::found(&job.options), ..job.options.streams.clone() };
     // Other ranks do not wait for each other: as many run as there are cores.
     let ranks_min = job.options.ranks_min.filter(|_| job.options.mpi.is_some());
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }

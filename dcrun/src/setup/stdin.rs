@@ -1,13 +1,13 @@
 //! The source of the ranks' standard input: dcrun's own, examined once, or a file. A file is never read here;
-//! each attempt opens it anew. A terminal is only read if it was asked for by name.
+//! each attempt opens it anew. A terminal is only read if it was asked for by name, or for an MPI job.
 
 use super::SetupError;
 use dc_model::job::Source;
-use dc_model::job::{Found, InputFrom, JobRecord};
+use dc_model::job::{Found, InputFrom, JobOptions, JobRecord};
 use dc_model::pattern::{Names, Pattern};
 use dc_model::{SubtaskId, size};
 use nix::sys::stat::{SFlag, fstat};
-use nix::unistd::{Whence, dup2_stdin, isatty, lseek};
+use nix::unistd::{Whence, dup2_stdin, getpgrp, isatty, lseek, tcgetpgrp};
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
@@ -49,9 +49,11 @@ fn look() -> Own {
 
 /// What a new job's record stores of its standard input.
 #[must_use]
-pub fn found(from: &InputFrom) -> Found {
-    match from {
+pub fn found(options: &JobOptions) -> Found {
+    let is_in_foreground = || tcgetpgrp(io::stdin()) == Ok(getpgrp());
+    match options.streams.stdin {
         InputFrom::Nowhere | InputFrom::File(_) => Found::Nothing,
+        InputFrom::Default if options.mpi.is_some() && is_in_foreground() => Found::Stream,
         InputFrom::Default => look().found,
         InputFrom::Own(_) | InputFrom::OwnForAll => {
             let own = look();
@@ -103,7 +105,7 @@ pub fn source(record: &JobRecord, resumed: bool) -> Result<Source, SetupError> {
             Ok(Source::At { path, offset: *offset, only })
         }
         (Found::Stream, false) => Ok(Source::Relay { only }),
-        (Found::Stream, true) => Ok(match again(&streams.stdin) {
+        (Found::Stream, true) => Ok(match again(&record.options) {
             Some(Found::File { offset, .. }) => {
                 let path = format!("/proc/{}/fd/0", std::process::id()).into_bytes();
                 Source::At { path, offset, only }
@@ -129,8 +131,8 @@ pub fn relayed(source: Source) -> Result<Source, SetupError> {
 }
 
 /// The standard input of the resume, in the place of a pipe that is gone.
-fn again(from: &InputFrom) -> Option<Found> {
-    Some(found(from)).filter(|found| *found != Found::Nothing)
+fn again(options: &JobOptions) -> Option<Found> {
+    Some(found(options)).filter(|found| *found != Found::Nothing)
 }
 
 /// Whether a job whose input came through a pipe is resumed without one.

@@ -195,15 +195,20 @@ fn a_gang_of_more_subtasks_than_ranks_has_lists() {
     }
 }
 
-/// An MPI program behind a wrapper is not recognised: a message names the option that makes it one job.
+/// An MPI program in a script is not recognised: a message names the option that makes it one job.
 #[test]
 fn an_mpi_program_behind_a_wrapper_is_told() {
     for mpi in each() {
         let place = Scratch::new();
         let option = "--mpi=native ";
         place.script("wrap", &format!("set -e; A=1 exec {}", mpi.kernel.display()));
+        fs::create_dir(place.path("bin")).unwrap();
+        std::os::unix::fs::symlink(&mpi.kernel, place.path("bin/model")).unwrap();
+        place.script("bin/beside", r#"exec "$(dirname "$0")/model""#);
         let kernel = mpi.kernel.to_str().unwrap();
-        for words in [vec!["./wrap"], vec!["env", "A=1", kernel], vec!["sh", "-c", kernel]] {
+        let wrapped = place.dcrun("-n 2 --oversubscribe env A=1 nice -n 1").arg(kernel).run().ends_with(0);
+        assert!(wrapped.out().contains(" of 2"), "{}", wrapped.err());
+        for words in [vec!["./wrap"], vec!["./bin/beside"], vec!["sh", "-c", kernel]] {
             let run = |options: &str| {
                 let ask = place.dcrun(&format!("-n 2 --oversubscribe {options}"));
                 words.iter().fold(ask, |ask, word| ask.arg(word)).run().ends_with(0)

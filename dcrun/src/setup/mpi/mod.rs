@@ -173,7 +173,7 @@ pub fn decide_job(
     at: &Surroundings,
     cwd: &Path,
 ) -> Result<Decision, MpiError> {
-    let mut decision = decide(job.mpi, program, at)?;
+    let mut decision = decide_command(job, program, at, cwd)?;
     let is_alone = job.work == Work::Plain && job.ranks.unwrap_or(1) == 1;
     if decision == Decision::default() && job.mpi == Mpi::Auto && !is_alone {
         let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
@@ -198,7 +198,7 @@ pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
     // If it is missing, or cannot be run, that is reported later.
     let first = find(first).unwrap_or_default();
-    let decided = decide(job.mpi, &first, at);
+    let decided = decide_command(job, &first, at, &at.cwd);
     if !decided.is_ok_and(|decision| decision.launcher.is_some()) {
         return Ok(());
     }
@@ -242,11 +242,23 @@ fn check_one_mpi(first: &Path, parts: &[Part], at: &Surroundings) -> Result<(), 
     }
 }
 
+/// Decides by the kernel's file, or by the program that it runs if it is a known wrapper.
+pub fn decide_command(
+    job: &NewJob,
+    kernel: &Path,
+    at: &Surroundings,
+    cwd: &Path,
+) -> Result<Decision, MpiError> {
+    let (argv, program) = wrapped::unwrap(&job.kernel, kernel, at.var("PATH"), cwd);
+    let asked = if job.mpi == Mpi::Auto && wrapped::runs_mpi4py(argv) { Mpi::Native } else { job.mpi };
+    decide(asked, &program, at)
+}
+
 /// Decides how a kernel is run, by its own file.
 ///
 /// # Errors
 /// When it is an MPI program and cannot be run as one.
-pub fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, MpiError> {
+fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, MpiError> {
     let kernel = || program.to_string_lossy().escape_debug().to_string();
     let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
     let places = launcher::Places { library: None, path: at.var("PATH"), cwd: &at.cwd };

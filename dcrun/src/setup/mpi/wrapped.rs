@@ -1,5 +1,5 @@
-//! MPI programs that a script, a shell's command line or a wrapper such as `env` or `nice` starts. dcrun launches them as
-//! any other program, so that each rank would be rank 0 of 1; this module finds out, so that the user can be told.
+//! MPI programs that the kernel starts. Behind a known wrapper such as `nice` they are one MPI job. In a script or a
+//! shell's command line each rank would be rank 0 of 1; this module finds out, so that the user can be told.
 
 use super::recognise::{Kind, links_mpi, recognise};
 use crate::setup::kernel;
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// How much of a script is read, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
@@ -17,11 +17,14 @@ const WORDS_MAX: usize = 64;
 const WORDS_OF_COMMAND: usize = 4;
 /// A kernel that uses one of these starts MPI ranks without dcrun.
 const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
+/// Programs that run the first program among their arguments, once.
+const WRAPPERS: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
+/// Python modules that are searched for an import of mpi4py.
+const MODULES_MAX: usize = 32;
 
 /// What a wrapped MPI program is recognised by.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wrapped {
-    /// The program, as it is named where it is started.
     pub program: String,
     pub by: String,
 }
@@ -34,6 +37,65 @@ pub struct Paths<'a> {
     pub cwd: &'a Path,
 }
 
+fn file_name(word: &OsStr) -> &str {
+    Path::new(word).file_name().and_then(OsStr::to_str).unwrap_or_default()
+}
+
+/// The command behind the wrappers at the beginning of `argv`, and its file. `file` is that of `argv`.
+pub fn unwrap<'a>(
+    argv: &'a [OsString],
+    file: &Path,
+    path: Option<&OsStr>,
+    cwd: &Path,
+) -> (&'a [OsString], PathBuf) {
+    let mut found = (argv, file.to_owned());
+    while found.0.first().is_some_and(|name| WRAPPERS.contains(&file_name(name))) {
+        let argv = found.0;
+        let Some(next) =
+            (1..argv.len()).find_map(|at| Some((&argv[at..], kernel::find(&argv[at], path, cwd).ok()?)))
+        else {
+            break;
+        };
+        found = next;
+    }
+    found
+}
+
+/// Whether the command is `python -m mpi4py`, or one of its modules.
+pub fn runs_mpi4py(argv: &[OsString]) -> bool {
+    let mut words = argv.iter().skip(1).map(|word| word.to_str().unwrap_or_default());
+    argv.first().is_some_and(|name| file_name(name).starts_with("python"))
+        && words.find(|word| *word == "-m" || !word.starts_with('-')) == Some("-m")
+        && words.next().is_some_and(|module| module.split('.').next() == Some("mpi4py"))
+}
+
+/// Whether a script imports mpi4py, itself or by the modules beside it.
+fn imports_mpi4py(script: &Path) -> bool {
+    let directory = script.parent().unwrap_or(script);
+    let (mut open, mut seen) = (vec![script.to_owned()], BTreeSet::new());
+    while let Some(file) = open.pop() {
+        for line in read_text(&file).unwrap_or_default().lines() {
+            let mut words = line.split([' ', '\t', ',']).filter(|word| !word.is_empty());
+            if !matches!(words.next(), Some("import" | "from")) {
+                continue;
+            }
+            for module in words.take_while(|word| !matches!(*word, "import" | "#")) {
+                if module.split('.').next() == Some("mpi4py") {
+                    return true;
+                }
+                let path = directory.join(module.trim_start_matches('.').replace('.', "/"));
+                let files = [path.with_extension("py"), path.join("__init__.py")].into_iter();
+                open.extend(
+                    files.filter(|file| {
+                        seen.len() < MODULES_MAX && file.is_file() && seen.insert(file.clone())
+                    }),
+                );
+            }
+        }
+    }
+    false
+}
+
 /// Looks for an MPI program among the kernel's arguments and in the scripts that are run.
 pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wrapped> {
     let mut words = Vec::new();
@@ -42,11 +104,7 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
     }
     for script in scripts {
         let text = read_text(script)?;
-        let is_python = text.lines().any(|line| {
-            let mut words = line.split_whitespace();
-            matches!(words.next(), Some("import" | "from")) && words.any(|word| word.starts_with("mpi4py"))
-        });
-        if is_python {
+        if imports_mpi4py(script) {
             let program = script.to_string_lossy().into_owned();
             return Some(Wrapped { program, by: "mpi4py".to_owned() });
         }
@@ -64,14 +122,19 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
     let mut seen = BTreeSet::new();
     words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
     words.into_iter().take(WORDS_MAX).find_map(|word| {
-        let file = kernel::find(OsStr::new(&word), paths.path, paths.cwd).ok()?;
+        let find = |name: &OsStr| kernel::find(name, paths.path, paths.cwd).ok();
+        // A script names a program beside itself as `$(dirname "$0")/model` or `$HERE/model`.
+        let beside = |script: &&Path| find(script.with_file_name(word.rsplit_once('/')?.1).as_os_str());
+        let file = find(OsStr::new(&word)).or_else(|| scripts.iter().find_map(beside))?;
         // Programs on PATH are examined only if they name an MPI library themselves.
         if !word.contains('/') && !links_mpi(&file) {
             return None;
         }
         match recognise(&file, paths.library_path) {
             Kind::Plain => None,
-            Kind::Mpi { by, .. } | Kind::Foreign { by } => Some(Wrapped { program: word, by }),
+            Kind::Mpi { by, .. } | Kind::Foreign { by } => {
+                Some(Wrapped { program: file.to_string_lossy().into_owned(), by })
+            }
         }
     })
 }
@@ -115,5 +178,25 @@ mod tests {
         assert_eq!(by("# from mpi4py import MPI\nprint('import mpi4py')\n"), None);
         assert_eq!(by("#!/bin/sh\nls -l\necho hi | cat\n"), None);
         assert_eq!(by("\0\0from mpi4py import MPI\n"), None);
+        std::fs::write(dir.path().join("model.py"), "import model, solver").unwrap();
+        assert_eq!(by("from model import run"), None);
+        std::fs::write(dir.path().join("solver.py"), "import mpi4py.MPI as M").unwrap();
+        assert_eq!(by("from model import run").as_deref(), Some("mpi4py"));
+    }
+
+    #[test]
+    fn wrappers_are_seen_through() {
+        let path = std::env::var_os("PATH");
+        for (line, behind, is_mpi4py) in [
+            ("env A=1 nice -n 5 sh -c env", "sh", false),
+            ("/usr/bin/env A=1", "/usr/bin/env", false),
+            ("ls env sh", "ls", false),
+            ("env python3 -u -m mpi4py.futures a.py", "python3", true),
+            ("python3 a.py -m mpi4py", "python3", false),
+        ] {
+            let argv: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let (found, _) = unwrap(&argv, Path::new(""), path.as_deref(), Path::new("/"));
+            assert_eq!((found[0].to_str().unwrap(), runs_mpi4py(found)), (behind, is_mpi4py), "{line}");
+        }
     }
 }

@@ -1,0 +1,8 @@
+//! dcmpiexec: see dcmpiexec(1).
+
+#[path = "../forward.rs"]
+mod forward;
+
+fn main() -> std::process::ExitCode {
+    forward::to_dcrun("dcmpiexec")
+}
