@@ -57,6 +57,16 @@ fn ranks_are_placed_by_cost() {
     cluster.ends_clean();
 }
 
+#[test]
+fn a_rank_may_be_late_for_finalize() {
+    let Some(cluster) = Cluster::start("a late MPI rank", Plan::new(2, 2).lease_ms(20_000)) else { return };
+    for (mpicc, kernel) in built("mpi_habits") {
+        let ended = cluster.ask(0, "dcrun").words("-q -n 4").arg(&kernel).arg("late").run();
+        assert_eq!((ended.code, &*ended.err), (0, ""), "{mpicc}");
+    }
+    cluster.ends_clean();
+}
+
 /// Ranks of several programs with unequal cores are on all hosts, and the hosts have copies of the programs.
 #[test]
 fn several_programs_are_one_job_over_hosts() {

@@ -84,8 +84,8 @@ pub struct Server {
     /// Keys and values put since the last barrier of all nodes.
     new: Writer,
     clients: Vec<Client>,
-    /// The last barrier was given up: ranks that enter it are let through.
-    is_released: bool,
+    /// The ranks that have not entered the last barrier, which was given up: they are let through.
+    late: BTreeSet<usize>,
 }
 
 impl Server {
@@ -104,7 +104,7 @@ impl Server {
             store: HashMap::new(),
             store_bytes: 0,
             new: Writer::new(),
-            is_released: false,
+            late: BTreeSet::new(),
         }
     }
 
@@ -243,11 +243,13 @@ impl Server {
 
     fn on_barrier(&mut self, seat: usize, acts: &mut Vec<Act>) {
         self.clients[seat].waits = true;
-        // In MPICH 5 only a node's first rank puts values, so that only its last barrier is recognised.
-        if self.is_released && !self.clients[seat].has_put.1 {
-            return self.release(Fence::ALL, acts);
+        let is_late = self.late.remove(&seat);
+        if is_late {
+            self.release(Fence::ALL, acts);
         }
-        if self.clients.iter().all(|client| client.waits) {
+        // Other nodes may still wait: in MPICH 5 only a node's first rank puts values, so that the barrier is not
+        // recognised as the last where all ranks are in it.
+        if (is_late && self.late.is_empty()) || self.clients.iter().all(|client| client.waits) {
             acts.push(self.fence(Fence::ALL, self.node_count()));
         }
     }
@@ -335,7 +337,7 @@ impl Server {
     /// in this barrier.
     pub fn give_up_last_barrier(&mut self, acts: &mut Vec<Act>) {
         if self.is_at_its_end() {
-            self.is_released = true;
+            self.late = (0..self.clients.len()).filter(|seat| !self.clients[*seat].waits).collect();
             self.release(Fence::ALL, acts);
         }
     }
@@ -414,7 +416,7 @@ mod tests {
         let mut acts = Vec::new();
         servers[0].give_up_last_barrier(&mut acts);
         assert_eq!(acts, [out(0)]);
-        assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in"), [out(1)]);
+        assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in")[0], out(1));
         assert_eq!(answer(&mut servers[0], 1, "cmd=finalize"), "cmd=finalize_ack");
         assert_eq!([0, 1].map(|seat| servers[0].phase(seat)), [Phase::Inside, Phase::Finalized]);
     }
@@ -427,7 +429,9 @@ mod tests {
         server.release(Fence::ALL, &mut Vec::new());
         assert_eq!(ask(&mut server, 0, "cmd=barrier_in"), []);
         server.give_up_last_barrier(&mut Vec::new());
-        assert_eq!(answer(&mut server, 1, "cmd=barrier_in"), "cmd=barrier_out");
+        let for_other_nodes = Act::Fence { group: Fence::ALL, nodes: 2, bytes: Vec::new() };
+        let out = Act::Answer(1, "cmd=barrier_out\n".to_owned());
+        assert_eq!(ask(&mut server, 1, "cmd=barrier_in"), [out, for_other_nodes]);
     }
 
     #[test]
