@@ -78,7 +78,7 @@ pub struct Launch {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Gang {
     pub family: MpiFamily,
-    /// The launcher's file, absolute.
+    /// The launcher's file, absolute. Without a launcher: the libpmix of the ranks' MPI, or empty.
     pub launcher: Vec<u8>,
     /// Time within which all ranks must have started, in ms.
     pub timeout_ms: u64,

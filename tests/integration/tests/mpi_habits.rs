@@ -1,5 +1,6 @@
 //! What programs and scripts expect of mpirun and mpiexec holds under dcrun and dcmpiexec.
 
+use dc_integration::process::Process;
 use dc_integration::run::Ask;
 use dc_integration::terminal::Terminal;
 use dc_integration::{Scratch, built, mpi_fixture};
@@ -84,4 +85,26 @@ fn dcmpiexec_does_not_restart_and_refuses_what_it_cannot_do() {
     assert_eq!(mpiexec(&place, "").script("echo once; kill -9 $$").run().ends_with(137).out(), "once\n");
     mpiexec(&place, "-genv A").run().ends_with(125).says_in_a_line(&["-genv", "a value"]);
     mpiexec(&place, "-env A 1 true : true").run().ends_with(125).says_in_a_line(&["-env", "-genv"]);
+}
+
+#[test]
+fn open_mpi_is_served_by_the_libpmix_beside_it() {
+    let Some(_) = mpi_fixture("mpi_habits", "mpicc.openmpi") else { return };
+    let place = Scratch::new();
+    let copy = "mkdir lib; for name in libmpi.so.40 libpmix.so.2; do cp \"$(gcc -print-file-name=$name)\" lib; done
+        echo 'int main(void) { return 0; }' | gcc -xc - -xnone -Wl,--no-as-needed,-rpath,$PWD/lib lib/libmpi.so.40 -o model";
+    let _ = place.ask("sh").arg("-ec").arg(copy).run().ends_with(0);
+    // The first program decides; the second one keeps the job running.
+    let run = place
+        .dcrun("--oversubscribe -n 1 ./model : -n 1 sh -c")
+        .arg("echo running; exec tail -f /dev/null")
+        .start();
+    let _ = run.prints("running");
+    let own = place.path("lib/libpmix.so.2");
+    let maps = |process: &Process| {
+        std::fs::read_to_string(format!("/proc/{}/maps", process.pid)).unwrap_or_default()
+    };
+    assert!(place.alive().iter().any(|process| maps(process).contains(own.to_str().unwrap())));
+    let _ = run.kill();
+    place.nothing_runs();
 }

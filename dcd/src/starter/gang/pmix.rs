@@ -49,6 +49,7 @@ impl Starter {
             programs: gang.programs.clone(),
             node: native.node,
             directory,
+            library: gang.what.launcher.clone(),
         };
         let program = super::own_program().map_err(no_launcher)?;
         let word = |word: &[u8]| CString::new(word).map_err(no_launcher);

@@ -201,10 +201,13 @@ pub struct Library;
 impl Library {
     /// Loads the library and registers the job. Returns the variables of each rank on this node.
     pub fn begin(begin: &Begin, socket: UnixStream) -> Result<(Self, Variables), String> {
-        let handle = unsafe { libc::dlopen(LIBRARY.as_ptr(), libc::RTLD_NOW | libc::RTLD_GLOBAL) };
-        if handle.is_null() {
+        let own = CString::new(&*begin.library).ok().filter(|path| !path.is_empty());
+        // SAFETY: the name is a C string.
+        let open = |name: &CStr| unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | libc::RTLD_GLOBAL) };
+        let Some(handle) = own.as_deref().into_iter().chain([LIBRARY]).map(open).find(|it| !it.is_null())
+        else {
             return Err(format!("{} is not installed", LIBRARY.to_string_lossy()));
-        }
+        };
         let find = |name: &CStr| {
             let found = unsafe { libc::dlsym(handle, name.as_ptr()) };
             if found.is_null() {

@@ -25,6 +25,8 @@ pub struct Begin {
     pub node: u32,
     /// The directory for the library's files.
     pub directory: PathBuf,
+    /// The libpmix of the ranks' MPI; empty if none is known.
+    pub library: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,6 +92,7 @@ impl ToServer {
                 put_numbers(w, &begin.programs);
                 w.u32(begin.node);
                 w.bytes(begin.directory.as_os_str().as_bytes());
+                w.bytes(&begin.library);
             }),
             Self::Fenced(bytes) => frame(&mut out, 2, |w| w.bytes(bytes)),
         }
@@ -106,6 +109,7 @@ impl ToServer {
                 programs: get_numbers(r)?,
                 node: r.u32()?,
                 directory: std::ffi::OsString::from_vec(r.bytes()?.to_vec()).into(),
+                library: r.bytes()?.to_vec(),
             }),
             2 => Self::Fenced(r.bytes()?.to_vec()),
             _ => return Err(DecodeError::Unknown("message")),
@@ -170,6 +174,7 @@ mod tests {
             programs: vec![2],
             node: 1,
             directory: "/d".into(),
+            library: b"/l".to_vec(),
         };
         for message in [ToServer::Begin(begin), ToServer::Fenced(b"x".to_vec())] {
             let (kind, body) = of(message.encode());

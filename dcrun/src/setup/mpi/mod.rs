@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use thiserror::Error;
 
+const PMIX: &str = "libpmix.so.2";
 /// How long all ranks may take to be there, unless `DC_MPI_TIMEOUT` says another.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `DC_MPI_TIMEOUT`, in seconds.
@@ -149,7 +150,7 @@ fn package(family: MpiFamily) -> &'static str {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Launcher {
     pub family: MpiFamily,
-    /// Its file; empty where dc launches the ranks itself.
+    /// Its file. Where dc launches the ranks itself: the libpmix of their MPI, or empty.
     pub path: PathBuf,
     /// How long all ranks may take to be there.
     pub timeout: Duration,
@@ -266,6 +267,7 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
         let path = launcher::find(family, launcher::Places { library: kind.library(family), ..places });
         path.map(|path| (family, path)).ok_or_else(|| MpiError::NoLauncher { kernel: kernel(), by, family })
     };
+    let pmix = || own_pmix(program, &kind, at);
     let (family, path) = match (asked, kind.clone()) {
         (Mpi::Auto, Kind::Plain) => return Ok(Decision::default()),
         (Mpi::None, Kind::Plain) => return Ok(Decision::default()),
@@ -280,10 +282,12 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
             (MpiFamily::Pmi, PathBuf::new())
         }
         (Mpi::Native, _) | (Mpi::Auto, Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
-            (MpiFamily::Pmix, PathBuf::new())
+            (MpiFamily::Pmix, pmix().unwrap_or_default())
         }
-        (Mpi::Auto, Kind::Mpi { family: MpiFamily::OpenMpi, .. }) if libraries::is_there("libpmix.so.2") => {
-            (MpiFamily::Pmix, PathBuf::new())
+        (Mpi::Auto, Kind::Mpi { family: MpiFamily::OpenMpi, .. })
+            if pmix().is_some() || libraries::is_there(PMIX) =>
+        {
+            (MpiFamily::Pmix, pmix().unwrap_or_default())
         }
         (Mpi::Exec(None), Kind::Plain | Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
             launcher::usual(places).ok_or(MpiError::NoneAtAll)?
@@ -297,10 +301,20 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
     Ok(Decision { launcher: Some(Launcher { family, path, timeout: timeout(at)? }), warning: None })
 }
 
+/// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.
+fn own_pmix(program: &Path, kind: &Kind, at: &Surroundings) -> Option<PathBuf> {
+    let Kind::Mpi { library, .. } = kind else { return None };
+    let beside = library.as_ref().map(|library| library.with_file_name(PMIX)).filter(|file| file.exists());
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    beside.or_else(|| recognise::needed(program, PMIX, &library_path)).map(|file| at.cwd.join(file))
+}
+
 /// The launcher of a resumed job.
 pub fn again(family: MpiFamily, program: &Path, at: &Surroundings) -> Result<Launcher, MpiError> {
     if family.is_native() {
-        return Ok(Launcher { family, path: PathBuf::new(), timeout: timeout(at)? });
+        let path =
+            decide(Mpi::Native, program, at)?.launcher.map(|launcher| launcher.path).unwrap_or_default();
+        return Ok(Launcher { family, path, timeout: timeout(at)? });
     }
     decide(Mpi::Exec(Some(family)), program, at)?.launcher.ok_or(MpiError::NoneAtAll)
 }

@@ -39,8 +39,8 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Says {
     Family(MpiFamily),
-    /// `libmpi.so.12`: mostly MPICH's, but also that of an Open MPI from before 2016.
-    Twelve,
+    /// `libmpi.so.12` and `libmpi.so.0`: MPICH's and MVAPICH's, but also those of an Open MPI from before 2016.
+    Either,
     Foreign,
 }
 
@@ -55,7 +55,7 @@ pub fn recognise(program: &Path, library_path: &str) -> Kind {
         return match says {
             Says::Family(family) => Kind::Mpi { family, by, library },
             Says::Foreign => Kind::Foreign { by },
-            Says::Twelve => {
+            Says::Either => {
                 let needed = libraries.facts_of(&by, program, &own).map(|facts| facts.needed);
                 let is_open =
                     needed.is_some_and(|needed| needed.iter().any(|name| name.starts_with("libopen-")));
@@ -79,6 +79,12 @@ pub fn recognise(program: &Path, library_path: &str) -> Kind {
     }
 }
 
+/// The file of a library that a program needs, itself or by another library.
+pub fn needed(program: &Path, library: &str, library_path: &str) -> Option<PathBuf> {
+    let own = facts(&ReadCache::new(File::open(program).ok()?))?;
+    Libraries::new(library_path).find(program, &own, |name| (name == library).then_some(()))?.2
+}
+
 /// Whether a program itself names an MPI library.
 #[must_use]
 pub fn links_mpi(program: &Path) -> bool {
@@ -93,8 +99,8 @@ fn says(name: &str) -> Option<Says> {
     let mpich = Some(Says::Family(MpiFamily::Mpich));
     match stem {
         "libmpi" => match major {
-            "12" => Some(Says::Twelve),
-            "0" | "1" | "20" | "40" | "80" => open,
+            "0" | "12" => Some(Says::Either),
+            "1" | "20" | "40" | "80" => open,
             _ => Some(Says::Foreign),
         },
         "libmpich" | "libmpichf90" | "libmpichcxx" | "libmpifort" | "libmpicxx" | "libmpigf" => mpich,
@@ -126,7 +132,8 @@ mod tests {
             ("libmpi_usempif08.so.40", open),
             ("libmpich.so.12", mpich),
             ("libmpifort.so.12", mpich),
-            ("libmpi.so.12", Some(Says::Twelve)),
+            ("libmpi.so.12", Some(Says::Either)),
+            ("libmpi.so.0", Some(Says::Either)),
             ("libmpi.so", Some(Says::Foreign)),
             ("libmpi_cray.so.12", Some(Says::Foreign)),
             ("libmpi_abi.so.1", Some(Says::Family(MpiFamily::Pmix))),
