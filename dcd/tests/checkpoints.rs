@@ -109,9 +109,9 @@ fn a_damaged_one_is_passed_over_and_told_of() {
 #[test]
 fn what_a_failed_attempt_left_is_told() {
     let mut job = Job::shell();
-    job.launch(Launch { attempt: Attempt(1), ..shell(ONE.0, "read x < go; exit 1") });
     let fifo = job.dir.path().join("go");
     nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    job.launch(Launch { attempt: Attempt(1), ..shell(ONE.0, "read x < go; exit 1") });
     job.started(ONE.0);
     write(&job, at(1, 7));
     write(&job, at(1, 8));

@@ -74,8 +74,8 @@ fn whoever_has_gone_on_by_itself_is_stopped_like_any_other() {
     let mut ran = 0;
     for round in 0..60 {
         let mut job = waiting();
-        job.launch(after(1, 0, ": > went; read x < never"));
         nix::unistd::mkfifo(&job.dir.path().join("never"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        job.launch(after(1, 0, ": > went; read x < never"));
         release(&job);
         random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (0..random % 400_000).for_each(|_| std::hint::spin_loop());
