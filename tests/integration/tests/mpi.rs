@@ -225,7 +225,10 @@ fn without_a_pmix_server_mpich_runs_behind_a_wrapper_and_open_mpi_fails() {
     for mpi in each() {
         let place = Scratch::new();
         fs::write(place.path("libpmix.so.2"), "").unwrap();
-        let ask = place.dcrun("-n 2 --oversubscribe --mpi=native env -u LD_LIBRARY_PATH").arg(&mpi.kernel);
+        let ask = place
+            .dcrun("-n 2 --oversubscribe --mpi=native sh -c")
+            .arg(r#"env -u LD_LIBRARY_PATH "$0""#)
+            .arg(&mpi.kernel);
         let done = ask.env("LD_LIBRARY_PATH", place.path("")).run();
         if mpi.name == "mpich" {
             assert!(done.ends_with(0).out().contains(" of 2"));

@@ -137,11 +137,11 @@ fn the_examples_for_one_machine() {
                 }
                 if command == "dcrun --resume" {
                     at.write("late", "#!/bin/sh\ntest $DC_RANK = 0 || test -e come\n");
-                    at.sh("dcrun -n 2 ./late").run().ends_with(1);
+                    at.sh("dcrun -n 2 --keep-going ./late").run().ends_with(1);
                     at.write("come", "");
                 }
                 if command.ends_with(" DIR") && at.place.jobs().is_empty() {
-                    at.sh("rm come; dcrun -n 2 ./late").run().ends_with(1);
+                    at.sh("rm come; dcrun -n 2 --keep-going ./late").run().ends_with(1);
                 }
                 let of_job = || format!(" {}", at.place.job().display());
                 let command =
