@@ -106,15 +106,18 @@ fn strace(what: &str) -> Vec<String> {
 /// A short life of a cluster: jobs, a node that runs some, a cancel. Ends when the daemon does.
 fn session(daemon: &Daemon, told: &mut Told, cancelled: &mut bool) -> Result<(), String> {
     let mut client = Client::connect(&daemon.socket())?;
-    for n in 1..=3 {
-        match client.submit(uuid(n).0, &record(n, 2))? {
+    let mut submit = |n| {
+        client.submit(uuid(n).0, &record(n, 2)).map(|answer| match answer {
             ToClient::Accepted { id, .. } => assert_eq!(*told.entry(n).or_insert(id), id),
             other => panic!("{other:?}"),
-        }
-    }
+        })
+    };
+    (1..=2).try_for_each(&mut submit)?;
     let mut node = Node::try_connect(&daemon.socket(), registration("a", 1, 2), &[])?;
     node.beat()?;
     node.work(2)?;
+    // The node works no more, so this job cannot complete before it is stopped.
+    submit(3)?;
     let request = client.number();
     client.send(&FromClient::Stop { request, job: WhichJob::Uuid(uuid(3)), reason: 6, signal: 0 })?;
     if matches!(client.answer()?, ToClient::Text { .. }) {
