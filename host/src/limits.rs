@@ -39,11 +39,13 @@ pub fn own() -> Limits {
 }
 
 /// Sets the limits of this process, which its children inherit. Where the system does not permit a value the
-/// nearest one is set, and a message is returned for it.
+/// nearest one is set, and a message is returned for it. A node of a cluster keeps its own limit on locked memory, which
+/// its network needs and a login host lacks.
 #[must_use]
-pub fn take_over(limits: &Limits) -> Vec<String> {
+pub fn take_over(limits: &Limits, is_node: bool) -> Vec<String> {
     umask(Mode::from_bits_truncate(limits.umask));
-    limits.list.iter().filter_map(|limit| try_take_over(*limit).err()).collect()
+    let is_taken = |limit: &&Limit| !is_node || limit.resource != Resource::RLIMIT_MEMLOCK as u8;
+    limits.list.iter().filter(is_taken).filter_map(|limit| try_take_over(*limit).err()).collect()
 }
 
 fn try_take_over(wanted: Limit) -> Result<(), String> {
@@ -80,7 +82,10 @@ mod tests {
         let own = own();
         assert_eq!(own.list.len(), RESOURCES.len());
         assert!(own.list.is_sorted_by_key(|limit| limit.resource));
-        assert_eq!(take_over(&own), Vec::<String>::new());
+        assert_eq!(take_over(&own, false), Vec::<String>::new());
         assert_eq!(super::own(), own);
+        let none = Limit { resource: Resource::RLIMIT_MEMLOCK as u8, soft: 0, hard: 0 };
+        assert_eq!(take_over(&Limits { list: vec![none], ..own.clone() }, true), Vec::<String>::new());
+        assert_eq!(super::own(), own, "a node keeps its locked memory");
     }
 }

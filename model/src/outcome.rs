@@ -91,6 +91,27 @@ impl Outcome {
     /// A script that was lost with its node and may not run again. The errno is EHOSTDOWN.
     pub const NODE_FAILED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 112 };
 
+    /// The outcome of `MPI_Abort(code)`. A status that a shell uses for a signal is kept as a negative errno, so that
+    /// it is not taken for that signal.
+    #[must_use]
+    pub fn of_abort(code: i32) -> Self {
+        let status = (code as u8).max(1);
+        match Self::Exited(status).signal() {
+            Some(_) => Self::NotLaunched { stage: LaunchStage::Launcher, errno: -i32::from(status) },
+            None => Self::Exited(status),
+        }
+    }
+
+    /// The status that the program chose itself.
+    #[must_use]
+    pub fn own_status(self) -> Option<u8> {
+        match self {
+            Self::Exited(status) => Some(status),
+            Self::NotLaunched { stage: LaunchStage::Launcher, errno: errno @ -255..0 } => Some(-errno as u8),
+            _ => None,
+        }
+    }
+
     /// Whether the program was never executed, so that it can be tried elsewhere without running twice.
     #[must_use]
     pub fn is_start_failure(self) -> bool {
@@ -129,7 +150,7 @@ impl Outcome {
             Self::NotLaunched { stage: LaunchStage::Exec, errno: ENOENT } => exit::NOT_FOUND,
             Self::NotLaunched { stage: LaunchStage::Exec, .. } => exit::CANNOT_EXECUTE,
             Self::NotLaunched { stage: LaunchStage::Time, .. } => exit::TIME_LIMIT,
-            Self::NotLaunched { .. } => exit::DC_ERROR,
+            Self::NotLaunched { .. } => self.own_status().unwrap_or(exit::DC_ERROR),
         }
     }
 }
@@ -153,6 +174,9 @@ impl fmt::Display for Outcome {
         const ETIME: i32 = 62;
         match self {
             Self::Exited(status) => write!(f, "exit status {status}"),
+            Self::NotLaunched { .. } if self.own_status().is_some() => {
+                write!(f, "exit status {}", self.status())
+            }
             Self::Signalled(signal) => write!(f, "signal {signal}"),
             Self::NotLaunched { stage: LaunchStage::Input, .. } => {
                 f.write_str("cannot be given its standard input from the beginning")

@@ -34,6 +34,8 @@ const OWN: &[&str] = &[
     "DC_SUBTASK_TIME",
     "DC_SPOOL",
     "DC_PROGRESS",
+    // For the starter alone.
+    "DC_MPI_HINT",
 ];
 
 /// A variable with a number.
@@ -135,6 +137,11 @@ impl Environment {
     /// Sets the names of the job's nodes from `first` on, for further launches.
     pub fn on_nodes(&mut self, first: u32, names: Vec<Vec<u8>>) {
         self.here.on_nodes(first, names);
+    }
+
+    #[must_use]
+    pub fn node_name(&self) -> &[u8] {
+        &self.here.place().host
     }
 
     /// Whether other launchers' variables are set too.

@@ -60,7 +60,7 @@ impl Job {
     /// When a string holds a zero byte.
     pub fn new(hello: &Hello, progress: OwnedFd, missing: &mut Vec<String>) -> Result<Self, NulError> {
         if let Some(limits) = &hello.limits {
-            missing.extend(limits::take_over(limits));
+            missing.extend(limits::take_over(limits, hello.place.is_some()));
         }
         let host = nix::unistd::gethostname().map(|h| h.to_string_lossy().into_owned()).unwrap_or_default();
         let host = host.as_str();

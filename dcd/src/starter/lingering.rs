@@ -68,7 +68,7 @@ impl Starter {
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(super::gang::Gang::launcher),
         };
-        self.orphans.of(key, only_group, kin)
+        [self.orphans.of(key, only_group, kin), self.spawned_pids(key)].concat()
     }
 
     /// Whether leftover processes of an ended attempt are to be waited for.
@@ -77,8 +77,14 @@ impl Starter {
             .table
             .get(key)
             .is_some_and(|entry| matches!(entry.state, State::Launching | State::Running | State::Stopping));
-        // The kernel of a gang's rank is its shim's child.
-        is_waited_for && !self.is_of_gang(key) && !self.left_by(key).is_empty()
+        if !is_waited_for || !self.is_of_gang(key) {
+            return is_waited_for && !self.left_by(key).is_empty();
+        }
+        // A rank of an MPI job waits only for spawned processes, and not after its own failure.
+        let has_failed = self.table.get(key).is_some_and(|entry| {
+            !entry.state.is_stopped_by_dc() && entry.report.is_some_and(|report| !report.outcome.success())
+        });
+        !has_failed && !self.spawned_pids(key).is_empty()
     }
 
     /// Processes have ended: checks for new orphans, and for attempts that have no processes left.
@@ -141,13 +147,13 @@ impl Starter {
             return;
         }
         let work = Work::of(&self.left_by(key));
-        let (is_frozen, grace) = (self.is_frozen, self.grace());
+        let (is_untimed, grace) = (self.is_frozen || !self.spawned_pids(key).is_empty(), self.grace());
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.left.as_mut()) else { return };
         let (stirs, workers) =
             (work.has_changed(&left.work), work.is_more_than(&left.work, now - left.looked));
         (left.looked, left.work) = (now, work);
-        if is_frozen {
-            // Frozen processes cannot work: their time starts again.
+        if is_untimed {
+            // Frozen processes cannot work, and spawned ones belong to the job: the time starts again.
             left.since = now;
         } else if !stirs || now >= left.since + grace {
             return self.on_event(key, if workers { Event::Overdue } else { Event::Idle });

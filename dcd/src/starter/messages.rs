@@ -46,7 +46,10 @@ impl Starter {
                     self.pass_on(signal, only, leaders_only, wants_checkpoint);
                 }
                 ToStarter::Fenced(fence) => self.on_fenced(&fence),
-                ToStarter::FenceWanted(id) => self.on_fence_wanted(id),
+                ToStarter::FenceWanted(id) => {
+                    self.on_fence_wanted(id);
+                    self.on_round_wanted(id);
+                }
                 ToStarter::FenceTooLarge(id) => self.on_fence_too_large(id),
                 ToStarter::KillAll if self.is_serving() => self.strike(),
                 ToStarter::KillAll => return Ok(Taken::Ending(Ending::KillAll)),

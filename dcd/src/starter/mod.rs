@@ -55,6 +55,7 @@ mod table;
 mod time_limit;
 mod timers;
 pub(crate) mod transfer;
+mod unseen_mpi;
 
 use attempt::Event;
 use batching::Batching;
@@ -76,6 +77,12 @@ use orphans::Orphans;
 use output::OutputSocket;
 pub use program::{ROLE_WORD, main};
 pub use serve::serve;
+
+/// Whether a starter's notice is shown with `-q` too: the job may end with status 0 without doing what was meant.
+#[must_use]
+pub fn is_urgent(notice: &str) -> bool {
+    notice == unseen_mpi::LOADED || notice.starts_with(gang::SPAWN_FAILS)
+}
 
 /// The parts of a starter that the cluster simulator runs.
 pub mod rules {
@@ -144,6 +151,7 @@ struct Starter {
     is_frozen: bool,
     /// How many notices about idle leftover processes were sent.
     left_told: u32,
+    has_watched_for_mpi: bool,
     /// Attempts whose forerunner has ended: launched once its leftover processes are killed.
     freed: Vec<AttemptKey>,
     /// Attempts that wait for room for open files.
@@ -213,6 +221,7 @@ impl Starter {
             binds: true,
             is_frozen: false,
             left_told: 0,
+            has_watched_for_mpi: false,
             freed: Vec::new(),
             waiting: fd_budget::Waiting::default(),
             executing: Vec::new(),

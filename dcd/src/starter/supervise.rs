@@ -224,6 +224,7 @@ impl Starter {
 
     pub(super) fn tell_started(&mut self, key: AttemptKey) {
         self.want_first_look(key);
+        self.watch_for_mpi(key);
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
         entry.told_started = true;
@@ -246,6 +247,8 @@ impl Starter {
             // The rank's dcspool library then reports that a checkpoint is due.
             slots.want_checkpoint(entry.launch.rank, entry.launch.subtask, entry.launch.attempt);
         }
+        self.signal_spawned(key, signal);
+        self.signal_spawned(key, SIGCONT as u8);
         if self.table.of_pid(pid) != Some(key) {
             return self.signal_left(key, &[signal, SIGCONT as u8]);
         }
@@ -286,6 +289,7 @@ impl Starter {
             self.launcher.forget(process.pid);
         }
         self.table.forget_group(process.pid, key);
+        self.end_hosting(key);
         self.release_group(key);
         if let Some(entry) = self.table.get_mut(key) {
             entry.stderr = None;
@@ -381,7 +385,7 @@ impl Starter {
         while let Ok(Some((pid, end))) = peek(Whose::Any) {
             match self.table.of_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end, usage(pid)),
-                None if self.on_launcher_exited(pid, end) => {}
+                None if self.on_launcher_exited(pid, end) || self.on_spawned_exited(pid, end) => {}
                 None => self.on_orphan_exited(pid),
             }
         }
@@ -444,6 +448,7 @@ impl Starter {
             Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             Timer::Look(key) => self.on_look(key, now),
+            Timer::Libraries(key) => self.on_look_for_mpi(key, now),
             Timer::Left(key) => self.on_look_at_left(key, now),
             Timer::Drain(key) => self.streams.on_drain_over(key, &mut self.output),
             Timer::DrainOver(key) => self.on_drains_over(key, now),

@@ -101,6 +101,8 @@ pub struct Entry {
     pub stderr: Option<std::fs::File>,
     /// Its usage when dc signalled it.
     pub sampled: Usage,
+    /// The CPU time of its spawned processes that have ended.
+    pub spawned_cpu_us: u64,
     pub paused: Duration,
 }
 
@@ -109,7 +111,7 @@ impl Entry {
     #[must_use]
     pub fn ended(&self) -> Option<FromStarter> {
         let mut report = self.report?;
-        report.usage.cpu_us = report.usage.cpu_us.max(self.sampled.cpu_us);
+        report.usage.cpu_us = report.usage.cpu_us.max(self.sampled.cpu_us) + self.spawned_cpu_us;
         report.usage.peak_bytes = report.usage.peak_bytes.max(self.sampled.peak_bytes);
         report.usage.paused_ns = self.paused.as_nanos() as u64;
         Some(ended(&self.launch, &report))
@@ -186,6 +188,7 @@ impl Table {
             left: None,
             stderr: None,
             sampled: Usage::default(),
+            spawned_cpu_us: 0,
             paused: Duration::ZERO,
         });
         self.by_subtask.insert(subtask, key);

@@ -20,6 +20,8 @@ pub enum Timer {
     Late(AttemptKey),
     /// The binding of a running attempt is to be checked.
     Look(AttemptKey),
+    /// The libraries of a running attempt are to be checked for an MPI.
+    Libraries(AttemptKey),
     /// The processes that an attempt left behind are to be checked.
     Left(AttemptKey),
     /// A deadline of a gang, given by its serial.

@@ -151,7 +151,11 @@ impl Front {
             (false, Outcome::NotLaunched { stage, .. }) if !stage.may_pass() => Then::CannotExecute,
             (false, _) if !is_worthwhile(outcome, advanced, spec.options.failure.restart_on) => match outcome
             {
-                Outcome::Exited(_) if spec.options.failure.restart_on.has(Cause::Progress) => Then::NoAdvance,
+                _ if outcome.own_status().is_some()
+                    && spec.options.failure.restart_on.has(Cause::Progress) =>
+                {
+                    Then::NoAdvance
+                }
                 _ => Then::NotAsked(spec.options.failure.restart_on),
             },
             (false, _) => Then::NoRestartsLeft(spec.options.failure.restarts),

@@ -121,12 +121,13 @@ impl Front {
                 self.ends.insert(*subtask, End { attempt, outcome, ran_ns, stopped, memory_short });
             }
             FromStarter::Notice { text } => {
+                let is_urgent = dcd::starter::is_urgent(text);
                 let text = match self.job.names_nodes() {
                     true => format!("{}: {text}", self.job.host(node)),
                     false => text.clone(),
                 };
                 match self.view.verbosity {
-                    Verbosity::Quiet => self.unsaid.push(text),
+                    Verbosity::Quiet if !is_urgent => self.unsaid.push(text),
                     _ => self.say_once(text),
                 }
             }

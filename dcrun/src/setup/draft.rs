@@ -106,6 +106,7 @@ impl Draft {
         }
         let (argv, environment) = (made.argv(&job), environment(&job, &cwd, at));
         let Made { subtasks, ranks, domain, list, piped, better_split, .. } = made;
+        job.options.node.mpi = mpi.for_nodes(&job, ranks);
         let identity = domain.as_ref().map(|found| super::edited::identity(found, &subtasks, &job, view));
         let record = JobBuilder::new(uuid, kernel, argv, cwd)
             .name(job.name.clone())

@@ -8,12 +8,13 @@ use std::borrow::Cow;
 const COMPAT_ENV: &str = "DC_COMPAT_ENV=";
 const BROADCAST: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
+const MPI: &str = "DC_MPI_HINT=";
 /// Reserved in a starter's first message only.
 const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
 /// The first variable that a starter's first message adds to those of the job record.
 const JOB_NAME: &str = "DC_JOB_NAME=";
 
-/// Copied as a whole from the job record to dcd and the starter. Ranks see each as a variable (dc-kernel(7)).
+/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` as a variable (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -22,6 +23,26 @@ pub struct NodeOptions {
     pub broadcast: Vec<JobFile>,
     /// The number of the job that this one goes on from.
     pub resumed_job: Option<u64>,
+    pub mpi: NodeMpi,
+}
+
+/// What the nodes must know about a job's use of MPI.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum NodeMpi {
+    #[default]
+    Nothing,
+    /// The ranks are plain and several: the user is told if they load an MPI.
+    Unexpected,
+    /// An MPI job whose spawned processes may share cores.
+    Oversubscribed,
+}
+
+impl NodeMpi {
+    /// A starter's notice for [`Self::Unexpected`], which is shown with `-q` too.
+    pub const LOADED: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as \
+                              one MPI job, --mpi=none says that they are meant to be alone";
+    const WORDS: [(Self, &str); 2] =
+        [(Self::Unexpected, "unexpected"), (Self::Oversubscribed, "oversubscribed")];
 }
 
 /// A list of `NAME=value`.
@@ -29,11 +50,12 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
-        let Self { compat_env, broadcast, resumed_job } = self;
+        let Self { compat_env, broadcast, resumed_job, mpi } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
             (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
+            NodeMpi::WORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -51,6 +73,9 @@ impl NodeOptions {
                 options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
             }
             options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB)?.parse().ok());
+            if let Some((mpi, _)) = NodeMpi::WORDS.iter().find(|(_, word)| value(MPI) == Some(word)) {
+                options.mpi = *mpi;
+            }
             false
         });
         options
@@ -83,7 +108,7 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, BROADCAST, RESUMED_JOB].iter().any(|name| entry.starts_with(name.as_bytes()))
+        && [COMPAT_ENV, BROADCAST, RESUMED_JOB, MPI].iter().any(|name| entry.starts_with(name.as_bytes()))
 }
 
 fn unreserved(env: &[Vec<u8>]) -> Entries<'_> {

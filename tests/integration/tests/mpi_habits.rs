@@ -59,11 +59,26 @@ fn a_rank_that_ends_before_init_is_named() {
 }
 
 #[test]
-fn a_refused_spawn_names_the_remedy() {
-    let Some(kernel) = mpi_fixture("mpi_habits", "mpicc.openmpi") else { return };
+fn the_code_of_an_abort_is_no_signal() {
+    for kernel in kernels() {
+        let place = Scratch::new();
+        let done = place.dcrun("-n 1").arg(kernel).words("abort 134").run().ends_with(134);
+        assert_eq!(done.says_in_a_line(&["exit status 134; not started again"]).out(), "last words\n");
+    }
+}
+
+#[test]
+fn plain_ranks_that_load_an_mpi_are_told_when_quiet() {
+    let Some(kernel) = kernels().next() else { return };
     let place = Scratch::new();
-    let done = place.dcrun("-n 1").arg(kernel).arg("spawn").run().ends_with(0);
-    assert_eq!(done.says_in_a_line(&["MPI_Comm_spawn", "--mpi=exec"]).out(), "alone\n");
+    let run = place
+        .dcrun("-q -n 2 --oversubscribe")
+        .env("HIDDEN", kernel)
+        .script("eval \"\\$HIDDEN report\"")
+        .start();
+    run.says("--mpi=native");
+    let _ = run.kill();
+    place.nothing_runs();
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use crate::starter::shim::protocol::OF_PRTE;
 use dc_model::{JobUuid, MpiFamily};
 use nix::sys::statvfs::statvfs;
-use std::ffi::{CString, NulError};
+use std::ffi::{CStr, CString, NulError};
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
 const SHARED_BYTES: u64 = 12 << 20;
 const SHARED_A_RANK_BYTES: u64 = 5 << 20;
+/// Inherited from Slurm. By the first Intel MPI guesses the ranks' nodes, by the second it looks for srun.
+const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
 /// Intel MPI and MVAPICH bind ranks in the library.
 pub const NO_OWN_BINDING: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
 
@@ -100,6 +102,10 @@ pub fn is_set(variables: &[CString], wanted: &str) -> bool {
 pub fn without(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
     let names: Vec<_> = overrides.iter().map(name).collect();
     variables.iter().filter(|variable| !names.contains(&name(variable))).cloned().collect()
+}
+
+pub fn without_misleading(variables: &[CString]) -> Vec<CString> {
+    without(variables, &MISLEADING.map(CString::from))
 }
 
 /// A private directory for the temporary files of an MPI: removed with the gang, however it ends. It is named

@@ -46,11 +46,6 @@ impl Parts {
 }
 
 impl Starter {
-    /// Begins an exchange with all nodes.
-    pub(super) fn fence(&mut self, bytes: Vec<u8>) {
-        self.fence_of(Fence::ALL, None, bytes);
-    }
-
     pub(super) fn fence_of(&mut self, group: u64, nodes: Option<u32>, bytes: Vec<u8>) {
         let Some(native) = self.gang.as_ref().and_then(|gang| gang.native.as_ref()) else { return };
         if bytes.len() > Fence::BYTES_MAX {

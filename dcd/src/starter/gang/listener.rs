@@ -17,8 +17,8 @@ const EVENTS_MAX: usize = 64;
 const LISTENER: u64 = u64::MAX;
 const CHATTER: u64 = u64::MAX - 1;
 const SERVER: u64 = u64::MAX - 2;
-/// The epoll token of a rank's socket is this plus the rank's seat.
-const RANK: u64 = 1 << 32;
+/// The epoll token of a rank's socket is this, its world in the upper half, and its seat.
+const RANK: u64 = 1 << 62;
 
 #[derive(Debug)]
 pub enum Incoming {
@@ -27,7 +27,7 @@ pub enum Incoming {
     /// The launcher has written output, or closed it.
     Chatter,
     /// A rank that dc launched itself has written to its socket, or closed it.
-    Rank(usize),
+    Rank { world: u32, seat: usize },
     /// The PMIx server has sent something, or is gone.
     Server,
 }
@@ -73,8 +73,9 @@ impl Listener {
         })
     }
 
-    pub fn add_rank(&self, seat: usize, socket: impl AsFd) -> nix::Result<()> {
-        self.epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, RANK | seat as u64))
+    pub fn add_rank(&self, world: u32, seat: usize, socket: impl AsFd) -> nix::Result<()> {
+        self.epoll
+            .add(socket, EpollEvent::new(EpollFlags::EPOLLIN, RANK | u64::from(world) << 32 | seat as u64))
     }
 
     /// The value of the variable by which shims find the starter.
@@ -113,7 +114,10 @@ impl Listener {
                 LISTENER => self.accept(),
                 CHATTER => came.push(Incoming::Chatter),
                 SERVER => came.push(Incoming::Server),
-                seat if seat & RANK != 0 => came.push(Incoming::Rank((seat & !RANK) as usize)),
+                token if token & RANK != 0 => came.push(Incoming::Rank {
+                    world: ((token & !RANK) >> 32) as u32,
+                    seat: token as u32 as usize,
+                }),
                 index => came.extend(self.receive(index as usize)),
             }
         }

@@ -1,16 +1,24 @@
 //! A gang: the ranks of an MPI job on this node, from the choice of their checkpoints to their common end. The starter
 //! launches them itself (`native`, with `pmi` and `pmix`), or their MPI's launcher does (`launcher`, `shims`).
+//! Names and spawns of the first kind go through `requests` to `services`; `spawned` has the new processes.
 
 mod command;
+mod ends;
 mod fences;
+mod interfaces;
 mod launcher;
 mod list;
 mod listener;
 mod native;
+mod open_mpi;
 mod pmi;
+mod pmi_requests;
 mod pmix;
+mod requests;
+mod services;
 mod shared_memory;
 mod shims;
+mod spawned;
 
 use super::Starter;
 use super::attempt::{Event, State};
@@ -28,12 +36,15 @@ use native::Native;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Pid, write};
+pub use requests::SPAWN_FAILS;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long the launcher may take to exit after its ranks.
 const LINGER: Duration = Duration::from_secs(5);
+/// The open files for spawned processes, counted in ranks.
+const SPAWNED_ROOM: usize = 1024;
 
 /// What a gang's timer is for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -49,6 +60,8 @@ pub enum Deadline {
     LastBarrier,
     /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
     Aborted,
+    /// The spawn of this number looks for free cores again.
+    Spawn(u32),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +83,10 @@ struct Seat {
     streams: [Option<StreamKey>; 2],
     /// The file that lists its subtasks, kept open while it runs.
     list: Option<OwnedFd>,
+    /// The rank's standard output and error, while it may get spawned processes.
+    output: Option<[OwnedFd; 2]>,
+    /// Its outcome, if it is killed for a spawn's failure.
+    verdict: Option<Outcome>,
     /// Its kernel has ended, or will never start.
     is_over: bool,
 }
@@ -136,14 +153,16 @@ impl Starter {
     pub(super) fn on_gang(&mut self, mut what: wire::Gang) {
         self.drop_gang();
         let lists = std::mem::take(&mut what.ranks);
-        if let Some(job) = &mut self.job {
-            job.make_room_for_gang(u32::try_from(lists.len()).unwrap_or(u32::MAX));
-            job.env.set_ranks(what.nodes.len() as u32);
-        }
         let is_native = what.family.is_native();
         let programs: Vec<u32> = lists.iter().map(|list| program(list)).collect();
-        let uuid = self.job.as_ref().map_or(dc_model::JobUuid([0; 16]), |job| job.uuid);
-        let native = is_native.then(|| Native::new(uuid, &what, &lists, &programs));
+        let hello = self.hello.as_ref().filter(|_| is_native);
+        let native = hello.map(|hello| Native::new(hello, &what, &lists, &programs));
+        if let Some(job) = &mut self.job {
+            let spawned =
+                if native.as_ref().is_some_and(Native::may_spawn) { lists.len() + SPAWNED_ROOM } else { 0 };
+            job.make_room_for_gang(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
+            job.env.set_ranks(what.nodes.len() as u32);
+        }
         let listener = match if is_native { Listener::of_ranks() } else { Listener::open(lists.len()) } {
             Ok(listener) => listener,
             Err(errno) => return self.refuse_gang(&lists, errno),
@@ -156,7 +175,15 @@ impl Starter {
         for list in lists {
             let keys: Vec<_> =
                 list.into_iter().filter_map(|launch| self.table.add(Box::new(launch))).collect();
-            seats.push(Seat { keys, shim: None, streams: [None; 2], list: None, is_over: false });
+            seats.push(Seat {
+                keys,
+                shim: None,
+                streams: [None; 2],
+                list: None,
+                output: None,
+                verdict: None,
+                is_over: false,
+            });
         }
         self.gangs += 1;
         self.fence_parts = Parts::default();
@@ -239,7 +266,7 @@ impl Starter {
         for came in gang.listener.take() {
             match came {
                 Incoming::Chatter => self.on_chatter(),
-                Incoming::Rank(seat) => self.on_rank_said(seat),
+                Incoming::Rank { world, seat } => self.on_rank_said(world, seat),
                 Incoming::Server => self.on_pmix_said(),
                 Incoming::Word(connection, Some(word)) => self.on_shim(connection, word),
                 Incoming::Word(connection, None) => self.on_shim_gone(connection),
@@ -383,9 +410,10 @@ impl Starter {
             }
             Deadline::Orphaned => self.kill_ranks(),
             Deadline::Lingering => self.kill_launcher(),
-            Deadline::OtherNodes(_) | Deadline::LastBarrier | Deadline::Aborted => {
-                return self.on_native_deadline(deadline);
-            }
+            Deadline::OtherNodes(id) => self.send_pending_part(id),
+            Deadline::LastBarrier => self.give_up_last_barrier(),
+            Deadline::Aborted => self.end_aborted(),
+            Deadline::Spawn(number) => self.post_request(number),
             Deadline::Assembled => {}
         }
         self.maybe_gang_over();
@@ -401,7 +429,7 @@ impl Starter {
     /// Drops a gang whose ranks are all over, once its launcher has exited too.
     pub(super) fn maybe_gang_over(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        if gang.stage == Stage::Picking || gang.seats.iter().any(|seat| !seat.is_over) {
+        if gang.stage == Stage::Picking || gang.seats.iter().any(|seat| !seat.is_over) || gang.has_spawned() {
             return;
         }
         if gang.stage == Stage::Running {

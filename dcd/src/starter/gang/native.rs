@@ -1,80 +1,164 @@
 //! Ranks of an MPI job that the starter launches itself. Each speaks PMI-1 with it over a socket.
 
-use super::pmi::{Act, Phase, Server};
+use super::interfaces::Interfaces;
+use super::pmi::{Act, Server, group_number};
 use super::pmix::Pmix;
+use super::requests::{Client, Requests};
+use super::spawned::{Place, Spawned};
 use super::{Deadline, Refused, Starter, command};
 use crate::starter::compat;
 use crate::starter::lookups::PickedSet;
+use crate::starter::pmix::protocol::{JOB, Member, Program, Reply, ToServer};
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timer;
 use dc_host::launch::{PMI, Plan};
-use dc_host::process::calls::signal_group;
+use dc_host::process::calls::affinity;
 use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::wire::{self, Fence};
-use dc_model::{Attempt, JobUuid, LaunchStage, MpiFamily, Outcome, Restart};
+use dc_model::job::NodeMpi;
+use dc_model::wire::{self, Fence, Hello};
+use dc_model::{Attempt, LaunchStage, MpiFamily, Restart};
 use nix::errno::Errno;
-use nix::libc::SIGKILL;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socketpair};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ffi::{CStr, CString};
+use nix::unistd::Pid;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 /// How long ranks wait for others in MPI_Finalize over several nodes, before they continue alone.
 const LAST_BARRIER: Duration = Duration::from_millis(250);
-/// How long a rank that has called MPI_Abort waits, so that the failure behind it is reported first.
-const ABORTS_WAIT: Duration = Duration::from_millis(150);
 /// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
 const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
-/// Inherited from Slurm. By the first Intel MPI guesses the ranks' nodes, by the second it looks for srun.
-const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
+const LIBFABRIC_INTERFACE: [&str; 2] = ["FI_TCP_IFACE", "FI_SOCKETS_IFACE"];
 const READ_BYTES: usize = 4096;
+
+/// An `MPI_COMM_WORLD`: that of the job's ranks, or a spawned one.
+#[derive(Debug)]
+pub struct World {
+    pub server: Server,
+    /// The node of each rank.
+    pub nodes: Vec<u32>,
+    /// By seat, as are the next two.
+    sockets: Vec<Option<OwnedFd>>,
+    pub pmix_variables: Vec<Vec<Vec<u8>>>,
+    pub unlaunched: Vec<(Program, Place)>,
+}
+
+impl World {
+    #[must_use]
+    pub fn new(server: Server, nodes: Vec<u32>) -> Self {
+        let sockets = (0..server.seats()).map(|_| None).collect();
+        Self { server, nodes, sockets, pmix_variables: Vec::new(), unlaunched: Vec::new() }
+    }
+}
+
+/// The receiver of an exchange's answer.
+#[derive(Debug)]
+pub enum Waiter {
+    /// The choice of checkpoints, with the sets on this node.
+    Sets(Vec<PickedSet>),
+    Pmi {
+        world: u32,
+        group: u64,
+    },
+    Pmix {
+        ticket: u32,
+    },
+    Round,
+}
 
 #[derive(Debug)]
 pub struct Native {
-    pub(super) server: Server,
+    /// No other gang has this name.
+    pub(super) name: String,
     pub(super) attempt: Attempt,
-    sockets: Vec<Option<OwnedFd>>,
     /// This node's index in the gang, and the number of nodes.
     pub(super) node: u32,
     pub(super) nodes: u32,
+    /// `MPI_UNIVERSE_SIZE`: the job's cores.
+    pub(super) universe: u32,
+    pub(super) may_oversubscribe: bool,
+    /// Set if the ranks must be kept from some interfaces of this host.
+    pub(super) interfaces: Option<Interfaces>,
+    pub(super) worlds: BTreeMap<u32, World>,
+    /// The spawned processes on this node, until they are reaped.
+    pub(super) spawned: Vec<Spawned>,
+    pub(super) requests: Requests,
     pub(super) pmix: Option<Pmix>,
-    /// The sets of checkpoints on this node, until the other nodes have sent theirs.
-    sets: Option<Vec<PickedSet>>,
-    /// Whether the pending exchange is for the PMIx server.
-    pub(super) is_pmix_waiting: bool,
+    /// By the group of the exchange.
+    waiters: BTreeMap<u64, Waiter>,
     /// The seats of ranks that were killed after MPI_Abort, or because they were stranded.
-    aborts_ended: BTreeSet<usize>,
+    pub(super) aborts_ended: BTreeSet<usize>,
     /// Why there is no PMIx server, until that is reported.
     pub(super) pmix_error: Option<String>,
 }
 
 impl Native {
     #[must_use]
-    pub fn new(job: JobUuid, gang: &wire::Gang, ranks: &[Vec<wire::Launch>], programs: &[u32]) -> Self {
+    pub fn new(hello: &Hello, gang: &wire::Gang, ranks: &[Vec<wire::Launch>], programs: &[u32]) -> Self {
         let first = ranks.iter().flatten().next();
         let of_seat = |launches: &Vec<wire::Launch>| launches.first().map_or(0, |launch| launch.rank.0);
         let here: Vec<u32> = ranks.iter().map(of_seat).collect();
         let node = here.first().and_then(|rank| gang.nodes.get(*rank as usize)).copied();
         let attempt = first.map_or(Attempt(0), |launch| launch.attempt);
+        let may_oversubscribe = hello.options.mpi == NodeMpi::Oversubscribed;
+        // Ranks on other nodes are taken to have as many cores as those here.
+        let cores: usize = ranks.iter().filter_map(|list| Some(list.first()?.cores.max(1) as usize)).sum();
+        let mut universe = cores * gang.nodes.len() / ranks.len().max(1);
+        if may_oversubscribe && hello.place.is_none() {
+            universe = universe.max(affinity(Pid::from_raw(0)).unwrap_or_default().len());
+        }
+        let (name, universe) = (format!("dc-{}-{attempt}", hello.job), universe as u32);
+        let mut server = Server::new(name.clone(), here, programs.to_vec(), &gang.nodes);
+        server.set_universe(universe);
+        let nodes = gang.nodes.iter().max().map_or(1, |last| last + 1);
         Self {
-            server: Server::new(format!("dc-{job}-{attempt}"), here, programs.to_vec(), &gang.nodes),
+            name,
             attempt,
-            sockets: ranks.iter().map(|_| None).collect(),
             node: node.unwrap_or(0),
-            nodes: gang.nodes.iter().max().map_or(1, |last| last + 1),
+            nodes,
+            interfaces: (nodes > 1).then(Interfaces::find).flatten(),
+            universe,
+            may_oversubscribe,
+            worlds: [(JOB, World::new(server, gang.nodes.clone()))].into(),
+            spawned: Vec::new(),
+            requests: Requests::new(may_oversubscribe),
             pmix: None,
-            sets: None,
-            is_pmix_waiting: false,
+            waiters: BTreeMap::new(),
             aborts_ended: BTreeSet::new(),
             pmix_error: None,
         }
     }
 
-    /// `family` and `nodes`, the node of each rank, are the gang's.
-    fn variables(&self, seat: usize, family: MpiFamily, nodes: &[u32]) -> Vec<Vec<u8>> {
-        let pmix = self.pmix.as_ref().and_then(|pmix| pmix.variables.get(seat)).cloned().unwrap_or_default();
-        let (mut variables, here) = (self.server.variables(seat), self.sockets.len());
+    /// The server of the job's own ranks.
+    pub(super) fn server(&self) -> &Server {
+        &self.worlds[&JOB].server
+    }
+
+    /// Whether this node can have spawned processes.
+    pub(super) fn may_spawn(&self) -> bool {
+        self.may_oversubscribe || self.universe as usize > self.worlds[&JOB].nodes.len()
+    }
+
+    pub(super) fn with_seat(&mut self, who: Member, change: impl FnOnce(&mut Server, usize)) {
+        if let Some(World { server, .. }) = self.worlds.get_mut(&who.world)
+            && let Some(seat) = server.seat_of(who.rank)
+        {
+            change(server, seat);
+        }
+    }
+
+    pub(super) fn answer(&mut self, world: u32, seat: usize, text: &str) {
+        let Some(socket) = self.worlds.get_mut(&world).and_then(|world| world.sockets.get_mut(seat)) else {
+            return;
+        };
+        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+        // The rank waits for this answer alone, so that its socket has room.
+        socket.take_if(|socket| send(socket.as_raw_fd(), text.as_bytes(), flags) != Ok(text.len()));
+    }
+
+    fn variables(&self, world: &World, seat: usize, family: MpiFamily) -> Vec<Vec<u8>> {
+        let (mut variables, here) = (world.server.variables(seat), world.server.seats());
         variables.extend([
             format!("PMI_FD={PMI}"),
             format!("DC_NODEID={}", self.node),
@@ -86,19 +170,62 @@ impl Native {
         ]);
         if family == MpiFamily::Pmix {
             variables.extend([
-                format!("OMPI_COMM_WORLD_RANK={}", self.server.rank_at(seat)),
-                format!("OMPI_COMM_WORLD_SIZE={}", nodes.len()),
-                format!("OMPI_UNIVERSE_SIZE={}", nodes.len()),
+                format!("OMPI_COMM_WORLD_RANK={}", world.server.rank_at(seat)),
+                format!("OMPI_COMM_WORLD_SIZE={}", world.nodes.len()),
+                format!("OMPI_UNIVERSE_SIZE={}", self.universe),
                 format!("OMPI_COMM_WORLD_LOCAL_RANK={seat}"),
                 format!("OMPI_COMM_WORLD_NODE_RANK={seat}"),
                 format!("OMPI_COMM_WORLD_LOCAL_SIZE={here}"),
             ]);
         }
+        variables.extend(self.pmix.iter().flat_map(|pmix| pmix.settings.clone()));
+        let pmix = world.pmix_variables.get(seat).cloned().unwrap_or_default();
         variables.into_iter().map(String::into_bytes).chain(pmix).collect()
     }
 }
 
+fn refused(errno: Errno) -> Refused {
+    Refused { stage: LaunchStage::Launcher, errno: errno as i32 }
+}
+
+fn strings(variables: impl IntoIterator<Item = impl Into<Vec<u8>>>) -> Vec<CString> {
+    variables
+        .into_iter()
+        .filter_map(|variable| CString::new(variable).ok())
+        .filter(|it| !it.is_empty())
+        .collect()
+}
+
 impl Starter {
+    pub(super) fn native(&mut self) -> Option<&mut Native> {
+        self.gang.as_mut()?.native.as_mut()
+    }
+
+    /// Makes the socket of a process that is about to be launched. Returns its end, and its variables for MPI.
+    pub(super) fn connect_rank(
+        &mut self,
+        world: u32,
+        seat: usize,
+    ) -> Result<(OwnedFd, Vec<CString>), Refused> {
+        let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)
+            .map_err(refused)?;
+        let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Err(refused(Errno::ECHILD)) };
+        let native = gang.native.as_mut().ok_or(refused(Errno::ECHILD))?;
+        gang.listener.add_rank(world, seat, &ours).map_err(refused)?;
+        native.worlds.get_mut(&world).ok_or(refused(Errno::ECHILD))?.sockets[seat] = Some(ours);
+        // On one host MPICH's transport needs no port.
+        let transports = (native.nodes == 1).then_some(("UCX_TLS", "^tcp"));
+        let defaults = transports
+            .into_iter()
+            .chain(native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE.map(|name| (name, &*it.best))))
+            .chain(command::NO_OWN_BINDING)
+            .chain([CHECKPOINT_BUDGET])
+            .filter(|(name, _)| !command::is_set(job.env.shared(), name));
+        let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
+        let own = native.variables(&native.worlds[&world], seat, gang.what.family);
+        Ok((theirs, strings(own.into_iter().chain(defaults))))
+    }
+
     /// Launches the rank at a seat; `list` is an additional variable, or empty.
     pub(super) fn launch_rank(
         &mut self,
@@ -106,46 +233,28 @@ impl Starter {
         lead: AttemptKey,
         list: Vec<u8>,
     ) -> Result<(), Refused> {
-        let refused = |errno: Errno| Refused { stage: LaunchStage::Launcher, errno: errno as i32 };
-        let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)
-            .map_err(refused)?;
-        let Some(gang) = &mut self.gang else { return Err(refused(Errno::ECHILD)) };
-        let Some(native) = &mut gang.native else { return Err(refused(Errno::ECHILD)) };
-        gang.listener.add_rank(seat, &ours).map_err(refused)?;
-        let compat = match &self.job {
-            Some(job) if job.env.is_compat() => compat::of_gang(native.node, seat as u32, &gang.what.nodes),
-            _ => Vec::new(),
-        };
-        // On one host MPICH's transport needs no port.
-        let transports = (native.nodes == 1).then_some(("UCX_TLS", "^tcp"));
-        let shared = self.job.as_ref().map_or(&[][..], |job| job.env.shared());
-        let defaults = transports
-            .into_iter()
-            .chain(command::NO_OWN_BINDING)
-            .chain([CHECKPOINT_BUDGET])
-            .filter(|(name, _)| !command::is_set(shared, name));
-        let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
-        let own = native
-            .variables(seat, gang.what.family, &gang.what.nodes)
-            .into_iter()
-            .chain(defaults)
-            .chain(Some(list));
-        let own: Vec<CString> =
-            own.filter(|var| !var.is_empty()).filter_map(|var| CString::new(var).ok()).collect();
-        let compat: Vec<CString> = compat.into_iter().filter_map(|var| CString::new(var).ok()).collect();
-        let own = [command::without(&own, &compat), compat].concat();
-        native.sockets[seat] = Some(ours);
+        let (socket, own) = self.connect_rank(JOB, seat)?;
+        let (Some(gang), Some(job)) = (&self.gang, &self.job) else { return Err(refused(Errno::ECHILD)) };
+        let native = gang.native.as_ref().ok_or(refused(Errno::ECHILD))?;
+        let may_spawn = native.may_spawn();
+        let compat = job.env.is_compat().then(|| compat::of_gang(native.node, seat as u32, &gang.what.nodes));
+        let compat = strings(compat.unwrap_or_default());
+        let own = [command::without(&own, &compat), compat, strings([list])].concat();
         let made = self.make(lead, |launcher, plan| {
             let own = [command::without(plan.env[1], &own), own].concat();
-            let others =
-                command::without(&command::without(plan.env[0], &own), &MISLEADING.map(CString::from));
-            launcher.launch(&Plan { env: [&others, &own], pmi: Some(theirs.as_fd()), ..*plan })
+            let others = command::without_misleading(&command::without(plan.env[0], &own));
+            launcher.launch(&Plan { env: [&others, &own], pmi: Some(socket.as_fd()), ..*plan })
         })?;
+        if let Some(gang) = &mut self.gang {
+            let copy =
+                || Some([made.ends.stdout(), made.ends.stderr()].map(|end| end.try_clone_to_owned().ok()));
+            if let Some([Some(stdout), Some(stderr)]) = may_spawn.then(copy).flatten() {
+                gang.seats[seat].output = Some([stdout, stderr]);
+            }
+            gang.seats[seat].streams = made.ends.streams;
+        }
         if let Some(entry) = self.table.get_mut(lead) {
             entry.own_files = made.ends.own;
-        }
-        if let Some(gang) = &mut self.gang {
-            gang.seats[seat].streams = made.ends.streams;
         }
         self.want_first_input(lead);
         self.on_kernel_started(seat, &made.it);
@@ -153,212 +262,117 @@ impl Starter {
     }
 
     /// Handles a rank's PMI messages, or the end of its socket.
-    pub(super) fn on_rank_said(&mut self, seat: usize) {
+    pub(super) fn on_rank_said(&mut self, number: u32, seat: usize) {
         let mut acts = Vec::new();
-        while let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut())
-            && let Some(socket) = native.sockets.get(seat).and_then(Option::as_ref)
+        while let Some(world) = self.native().and_then(|native| native.worlds.get_mut(&number))
+            && let Some(socket) = world.sockets.get(seat).and_then(Option::as_ref)
         {
             let mut bytes = [0; READ_BYTES];
             let said = match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
-                Ok(count) if count > 0 => native.server.on_bytes(seat, &bytes[..count]),
+                Ok(count) if count > 0 => world.server.on_bytes(seat, &bytes[..count]),
                 Err(Errno::EINTR) => continue,
                 Err(Errno::EAGAIN) => break,
                 _ => None,
             };
             match said {
                 Some(more) => acts.extend(more),
-                None => native.sockets[seat] = None,
+                None => world.sockets[seat] = None,
             }
         }
-        self.act_on_pmi(acts);
+        self.act_on_pmi(number, acts);
     }
 
-    fn act_on_pmi(&mut self, acts: Vec<Act>) {
-        let mut acts = VecDeque::from(acts);
-        while let Some(act) = acts.pop_front() {
-            let Some(gang) = &mut self.gang else { return };
-            let Some(native) = &mut gang.native else { return };
+    fn act_on_pmi(&mut self, world: u32, acts: Vec<Act>) {
+        for act in acts {
+            let Some(native) = self.native() else { return };
             match act {
-                Act::Answer(seat, text) => {
-                    let Some(socket) = native.sockets.get(seat).and_then(Option::as_ref) else { continue };
-                    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-                    // The rank waits for this answer alone, so that its socket has room.
-                    if send(socket.as_raw_fd(), text.as_bytes(), flags) != Ok(text.len()) {
-                        native.sockets[seat] = None;
-                    }
+                Act::Answer(seat, text) => native.answer(world, seat, &text),
+                Act::Fence { group, nodes, bytes } => {
+                    let of_gang = if world == JOB { group } else { group_number(&format!("{world} {group}")) };
+                    let bytes = if nodes == 1 { Vec::new() } else { bytes };
+                    self.exchange(Waiter::Pmi { world, group }, of_gang, nodes, bytes);
                 }
-                Act::Fence { group, nodes: 1, .. } => {
-                    let mut more = Vec::new();
-                    native.server.release(group, &mut more);
-                    acts.extend(more);
-                }
-                Act::Fence { group, nodes, bytes } => self.fence_of(group, Some(nodes), bytes),
                 Act::Abort(..) => self.on_abort(),
                 Act::Init => self.end_stranded(),
-                Act::Spawn => self.on_spawn(),
+                Act::Request(seat, request) => self.request(Client::Pmi { world, seat }, request),
+                Act::OtherVersion => self.control.notice(
+                    "the ranks want PMI-2, which dc does not serve: link them without Slurm's libpmi2, or use --mpi=exec",
+                ),
             }
         }
         let Some(gang) = &self.gang else { return };
-        if gang.native.as_ref().is_some_and(|native| native.nodes > 1 && native.server.is_at_its_end()) {
+        if gang.native.as_ref().is_some_and(|native| native.nodes > 1 && native.server().is_at_its_end()) {
             self.timers.set(Instant::now() + LAST_BARRIER, Timer::Gang(gang.serial, Deadline::LastBarrier));
         }
     }
 
-    /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
-    /// that failure must be reported first.
-    pub(super) fn on_abort(&mut self) {
-        if let Some(gang) = &self.gang {
-            self.timers.set(Instant::now() + ABORTS_WAIT, Timer::Gang(gang.serial, Deadline::Aborted));
+    /// Sends bytes to the nodes of a group, this one included. The waiter gets the bytes of all.
+    pub(super) fn exchange(&mut self, waiter: Waiter, group: u64, nodes: u32, bytes: Vec<u8>) {
+        if nodes <= 1 {
+            return self.on_exchanged(waiter, &bytes);
+        }
+        if let Some(native) = self.native() {
+            native.waiters.insert(group, waiter);
+            self.fence_of(group, Some(nodes), bytes);
         }
     }
 
-    pub(super) fn on_spawn(&mut self) {
-        self.control.notice(
-            "MPI_Comm_spawn is refused: start all ranks with -n, or use the MPI's own launcher with --mpi=exec".to_owned(),
-        );
+    pub(in crate::starter) fn on_fenced(&mut self, fence: &Fence) {
+        if self.fence_parts.on_answer(fence.id)
+            && let Some(waiter) = self.native().and_then(|native| native.waiters.remove(&fence.id.group))
+        {
+            self.on_exchanged(waiter, &fence.bytes);
+        }
     }
 
-    /// Ends the ranks that are in MPI after another has exited without it: they would wait for it for ever.
-    pub(super) fn end_stranded(&mut self) {
-        let Some(gang) = self.gang.as_mut().filter(|gang| gang.succeeded > 0) else { return };
-        let Some(native) = &mut gang.native else { return };
-        let is_gone = |at: &usize| gang.seats[*at].is_over && native.server.phase(*at) == Phase::Outside;
-        let Some(gone) = (0..gang.seats.len()).find(is_gone) else { return };
-        for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
-            let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
-            let (Some(process), None, Phase::Inside) =
-                (entry.process, &entry.report, native.server.phase(at))
-            else {
-                continue;
-            };
-            if native.aborts_ended.is_empty() {
-                let rank = native.server.rank_at(gone);
-                self.control
-                    .notice(format!("rank {rank} has ended without MPI_Init, which all ranks must call"));
+    fn on_exchanged(&mut self, waiter: Waiter, bytes: &[u8]) {
+        let Some(native) = self.native() else { return };
+        match waiter {
+            Waiter::Sets(sets) => {
+                let common = common_sets(bytes).unwrap_or_default();
+                let set = sets.into_iter().find(|(restart, _)| common.get(restart) == Some(&native.nodes));
+                self.on_set_picked(set.map(|(_, origins)| origins).unwrap_or_default());
             }
-            native.aborts_ended.insert(at);
-            native.server.set_aborted(at, 1);
-            let _ = signal_group(process.pid, SIGKILL as u8);
-        }
-    }
-
-    /// Whether a running rank can finish without the others: it has left MPI_Finalize, or a rank beside it has, and has
-    /// ended.
-    pub(in crate::starter) fn is_past_finalize(&mut self, key: AttemptKey) -> bool {
-        let seat =
-            self.gang.as_ref().and_then(|gang| gang.seats.iter().position(|seat| seat.keys.contains(&key)));
-        let Some(seat) = seat else { return false };
-        self.on_rank_said(seat);
-        self.on_pmix_said();
-        let Some((gang, native)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.native.as_ref()?)))
-        else {
-            return false;
-        };
-        let has_left = |at: usize| native.server.phase(at) == Phase::Finalized;
-        let mut ended = (0..gang.seats.len()).filter(|at| gang.seats[*at].is_over).peekable();
-        has_left(seat) || (ended.peek().is_some() && ended.all(has_left))
-    }
-
-    /// Ends the ranks that have called MPI_Abort.
-    fn end_aborted(&mut self) {
-        let Some(gang) = &mut self.gang else { return };
-        let Some(native) = &mut gang.native else { return };
-        for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
-            let Some(code) = native.server.aborted(at) else { continue };
-            let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
-            if let (Some(process), None) = (entry.process, &entry.report)
-                && native.aborts_ended.insert(at)
-            {
-                self.control.notice(format!("rank {} has called MPI_Abort({code})", entry.launch.rank));
-                let _ = signal_group(process.pid, SIGKILL as u8);
+            Waiter::Pmi { world, group } => {
+                let mut acts = Vec::new();
+                match native.worlds.get_mut(&world).map(|it| it.server.on_fenced(group, bytes, &mut acts)) {
+                    Some(Err(error)) => self.on_bad_exchange(error),
+                    _ => self.act_on_pmi(world, acts),
+                }
             }
+            Waiter::Pmix { ticket } => {
+                self.tell_pmix(&ToServer::Reply { ticket, reply: Reply::Done(bytes.to_vec()) })
+            }
+            Waiter::Round => self.on_round(bytes),
         }
+    }
+
+    pub(super) fn on_bad_exchange(&mut self, error: DecodeError) {
+        self.control.notice(format!("another node's message about its MPI ranks {error}"));
+        self.fail_job();
     }
 
     /// Chooses the set of checkpoints: with several nodes, the newest that all of them have.
     pub(in crate::starter) fn on_sets_picked(&mut self, sets: Vec<PickedSet>) {
-        let native = self.gang.as_mut().and_then(|gang| gang.native.as_mut());
-        match native.filter(|native| native.nodes > 1) {
-            Some(native) => {
-                let mut w = Writer::new();
-                w.u32(sets.len() as u32);
-                for (restart, _) in &sets {
-                    w.u32(restart.attempt.0);
-                    w.u64(restart.step);
-                }
-                native.sets = Some(sets);
-                self.fence(w.bytes);
-            }
-            None => {
-                self.on_set_picked(sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default())
-            }
-        }
-    }
-
-    /// All nodes of the gang have reached a barrier.
-    pub(in crate::starter) fn on_fenced(&mut self, fence: &Fence) {
-        let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return };
-        if !self.fence_parts.on_answer(fence.id) {
-            return;
-        }
-        if let Some(sets) = native.sets.take() {
-            let common = common_sets(&fence.bytes).unwrap_or_default();
-            let set = sets.into_iter().find(|(restart, _)| common.get(restart) == Some(&native.nodes));
-            return self.on_set_picked(set.map(|(_, origins)| origins).unwrap_or_default());
-        }
-        if std::mem::take(&mut native.is_pmix_waiting) {
-            return self.end_pmix_fence(fence.bytes.clone());
-        }
-        let mut acts = Vec::new();
-        match native.server.on_fenced(fence.id.group, &fence.bytes, &mut acts) {
-            Ok(()) => self.act_on_pmi(acts),
-            Err(error) => self.control.notice(format!("another node's message about its MPI ranks {error}")),
-        }
-    }
-
-    pub(super) fn on_native_deadline(&mut self, deadline: Deadline) {
-        match deadline {
-            Deadline::OtherNodes(id) => self.send_pending_part(id),
-            Deadline::Aborted => self.end_aborted(),
-            _ => {
-                let mut acts = Vec::new();
-                if let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) {
-                    native.server.give_up_last_barrier(&mut acts);
-                }
-                self.act_on_pmi(acts);
-            }
-        }
-    }
-
-    /// The outcome of a rank's process: after MPI_Abort, the code given there; without MPI_Finalize, a
-    /// failure, since the other ranks would wait for it forever.
-    pub(in crate::starter) fn outcome_in_gang(&mut self, key: AttemptKey, outcome: Outcome) -> Outcome {
-        let has_native = |gang: &&super::Gang| gang.native.is_some();
-        let Some(gang) = self.gang.as_ref().filter(has_native) else { return outcome };
-        let Some(seat) = gang.seats.iter().position(|seat| seat.keys.first() == Some(&key)) else {
-            return outcome;
+        let Some(nodes) = self.native().map(|native| native.nodes).filter(|nodes| *nodes > 1) else {
+            return self
+                .on_set_picked(sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default());
         };
-        // The rank's last messages may still be in the socket.
-        self.on_rank_said(seat);
-        self.on_pmix_said();
-        let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return outcome };
-        let has_failed_early = !outcome.success() && native.server.phase(seat) == Phase::Outside;
-        if let Some(why) = native.pmix_error.take_if(|_| has_failed_early) {
-            self.control.notice(format!(
-                "programs of Open MPI cannot start: {why}; --mpi=exec uses its own launcher"
-            ));
+        let mut w = Writer::new();
+        w.u32(sets.len() as u32);
+        for (restart, _) in &sets {
+            w.u32(restart.attempt.0);
+            w.u64(restart.step);
         }
-        let Some(entry) = self.table.get(key) else { return outcome };
-        match native.server.aborted(seat) {
-            Some(code) => {
-                Outcome::Exited(u8::try_from(code & 0xff).ok().filter(|code| *code > 0).unwrap_or(1))
-            }
-            None if outcome.success() && native.server.phase(seat) == Phase::Inside => {
-                self.control.notice(format!("rank {} has ended without MPI_Finalize", entry.launch.rank));
-                Outcome::Exited(1)
-            }
-            None => outcome,
+        self.exchange(Waiter::Sets(sets), Fence::ALL, nodes, w.bytes);
+    }
+
+    pub(super) fn give_up_last_barrier(&mut self) {
+        let mut acts = Vec::new();
+        if let Some(world) = self.native().and_then(|native| native.worlds.get_mut(&JOB)) {
+            world.server.give_up_last_barrier(&mut acts);
         }
+        self.act_on_pmi(JOB, acts);
     }
 }
 

@@ -3,6 +3,8 @@
 //! Values that ranks put are visible to all ranks, on every node, after the next barrier. Version 1.2 adds barriers of
 //! some ranks, which sessions need: `cmd=barrier_in group=0,2:TAG`.
 
+use super::pmi_requests::{self, SpawnLines};
+use crate::starter::pmix::protocol::Request;
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::wire::Fence;
 use std::collections::{BTreeSet, HashMap};
@@ -26,8 +28,10 @@ pub enum Act {
     Abort(usize, i32),
     /// A rank has called MPI_Init.
     Init,
-    /// A rank has called MPI_Comm_spawn, and gets an error.
-    Spawn,
+    /// A rank wants PMI-2, and gets an error.
+    OtherVersion,
+    /// The rank at a seat waits for the answer of the gang's services.
+    Request(usize, Request),
 }
 
 /// How far a rank has come with MPI.
@@ -45,6 +49,7 @@ struct Client {
     phase: Phase,
     aborted: Option<i32>,
     line: Vec<u8>,
+    spawn: Option<SpawnLines>,
     waits: bool,
     /// Whether it has put something before its last barrier, and since then.
     has_put: (bool, bool),
@@ -77,6 +82,8 @@ pub struct Server {
     programs: Vec<u32>,
     /// The node of each rank of the job.
     nodes: Vec<u32>,
+    universe: u32,
+    is_spawned: bool,
     barriers: HashMap<u64, Barrier>,
     mapping: String,
     store: HashMap<String, String>,
@@ -99,6 +106,8 @@ impl Server {
             ranks,
             programs,
             nodes: nodes.to_vec(),
+            universe: nodes.len() as u32,
+            is_spawned: false,
             barriers: HashMap::new(),
             mapping: mapping(nodes),
             store: HashMap::new(),
@@ -106,6 +115,23 @@ impl Server {
             new: Writer::new(),
             late: BTreeSet::new(),
         }
+    }
+
+    /// Sets `MPI_UNIVERSE_SIZE`.
+    pub fn set_universe(&mut self, universe: u32) {
+        self.universe = universe;
+    }
+
+    /// The ranks were spawned, and find their parents by these values.
+    pub fn set_spawned(&mut self, values: Vec<(String, String)>) {
+        self.is_spawned = true;
+        self.store.extend(values);
+    }
+
+    /// The number of ranks on this node.
+    #[must_use]
+    pub fn seats(&self) -> usize {
+        self.ranks.len()
     }
 
     /// The seat of a rank on this node.
@@ -146,7 +172,8 @@ impl Server {
     /// The variables for a rank, except for the descriptor.
     #[must_use]
     pub fn variables(&self, seat: usize) -> Vec<String> {
-        vec![format!("PMI_RANK={}", self.ranks[seat]), format!("PMI_SIZE={}", self.nodes.len())]
+        let own = [format!("PMI_RANK={}", self.ranks[seat]), format!("PMI_SIZE={}", self.nodes.len())];
+        own.into_iter().chain(self.is_spawned.then(|| "PMI_SPAWNED=1".to_owned())).collect()
     }
 
     /// Handles bytes that a rank has sent. `None`: they are not valid PMI-1.
@@ -158,15 +185,24 @@ impl Server {
             if client.line.len() > LINE_BYTES_MAX {
                 return None;
             }
-            if client.line.ends_with(b"\n") {
-                let line = std::mem::take(&mut client.line);
-                self.on_line(seat, std::str::from_utf8(&line).ok()?.trim_end_matches('\n'), &mut acts);
+            if client.line.pop_if(|last| *last == b'\n').is_none() {
+                continue;
+            }
+            let line = std::mem::take(&mut client.line);
+            if client.spawn.is_none() && line != b"mcmd=spawn" {
+                self.on_line(seat, std::str::from_utf8(&line).ok()?, &mut acts);
+            } else if let Some(spawn) = client.spawn.get_or_insert_default().on_line(&line) {
+                client.spawn = None;
+                acts.push(Act::Request(seat, Request::Spawn(spawn)));
             }
         }
         Some(acts)
     }
 
     fn on_line(&mut self, seat: usize, line: &str, acts: &mut Vec<Act>) {
+        if let Some(request) = pmi_requests::of_line(line) {
+            return acts.push(Act::Request(seat, request));
+        }
         // A value is the last field, and may contain spaces.
         let (fields, value) = line.split_once(" value=").unwrap_or((line, ""));
         let field = |name: &str| {
@@ -181,6 +217,10 @@ impl Server {
                 self.nodes.len(),
                 self.ranks[seat]
             ),
+            "init" if field("pmi_version") == "2" => {
+                acts.push(Act::OtherVersion);
+                "cmd=response_to_init pmi_version=1 pmi_subversion=2 rc=-1".to_owned()
+            }
             "init" => {
                 self.clients[seat].phase = Phase::Inside;
                 acts.push(Act::Init);
@@ -188,7 +228,7 @@ impl Server {
             }
             "get_maxes" => format!("cmd=maxes kvsname_max=256 keylen_max=64 vallen_max={VALUE_BYTES}"),
             "get_appnum" => format!("cmd=appnum appnum={}", self.programs[seat]),
-            "get_universe_size" => format!("cmd=universe_size size={}", self.nodes.len()),
+            "get_universe_size" => format!("cmd=universe_size size={}", self.universe),
             "get_my_kvsname" => format!("cmd=my_kvsname kvsname={}", self.name),
             "put" => self.put(seat, field("key"), value),
             "get" => match self.get(field("key")) {
@@ -209,13 +249,8 @@ impl Server {
                 self.clients[seat].aborted = Some(code);
                 return acts.push(Act::Abort(seat, code));
             }
-            // The further lines of MPI_Comm_spawn are ignored; the program gets an error, and continues.
-            "" if fields != "endcmd" => return,
-            "" | "spawn" => {
-                acts.push(Act::Spawn);
-                "cmd=spawn_result rc=-1 status=-1".to_owned()
-            }
-            other => format!("cmd={}_result rc=-1 msg=not_supported", other.trim_end_matches("_name")),
+            "" => return,
+            other => format!("cmd={other}_result rc=-1 msg=not_supported"),
         };
         acts.push(Act::Answer(seat, answer + "\n"));
     }
@@ -344,7 +379,7 @@ impl Server {
 }
 
 /// The same number on every node (FNV-1a), and never [`Fence::ALL`].
-fn group_number(name: &str) -> u64 {
+pub fn group_number(name: &str) -> u64 {
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)
 }
@@ -365,129 +400,5 @@ fn mapping(nodes: &[u32]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ask(server: &mut Server, seat: usize, line: &str) -> Vec<Act> {
-        server.on_bytes(seat, format!("{line}\n").as_bytes()).unwrap()
-    }
-
-    fn answer(server: &mut Server, seat: usize, line: &str) -> String {
-        match ask(server, seat, line).pop() {
-            Some(Act::Answer(to, text)) if to == seat => text.trim_end().to_owned(),
-            other => panic!("{line}: {other:?}"),
-        }
-    }
-
-    #[test]
-    fn ranks_of_two_nodes_find_each_other() {
-        let nodes = [0, 0, 1];
-        let server = |ranks, programs| Server::new("dc-1".to_owned(), ranks, programs, &nodes);
-        let mut servers = [server(vec![0, 1], vec![0, 0]), server(vec![2], vec![1])];
-        assert_eq!(answer(&mut servers[1], 0, "cmd=get_my_kvsname"), "cmd=my_kvsname kvsname=dc-1");
-        assert_eq!(servers[1].variables(0), ["PMI_RANK=2", "PMI_SIZE=3"]);
-        let out = |seat| Act::Answer(seat, "cmd=barrier_out\n".to_owned());
-        for (node, seat, rank) in [(0, 0, 0), (0, 1, 1), (1, 0, 2)] {
-            let server = &mut servers[node];
-            assert!(answer(server, seat, "cmd=init pmi_version=1 pmi_subversion=1").ends_with("rc=0"));
-            assert_eq!(
-                answer(server, seat, "cmd=get kvsname=dc key=PMI_process_mapping"),
-                "cmd=get_result rc=0 msg=success value=(vector,(0,1,2),(1,1,1))"
-            );
-            assert_eq!(answer(server, seat, "cmd=get_appnum"), format!("cmd=appnum appnum={node}"));
-            answer(server, seat, &format!("cmd=put kvsname=dc key=at-{rank} value=port {rank}"));
-        }
-        assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in"), []);
-        assert!(!servers[0].is_at_its_end());
-        let [Act::Fence { bytes: first, .. }] = &ask(&mut servers[0], 0, "cmd=barrier_in")[..] else {
-            panic!()
-        };
-        let [Act::Fence { bytes: second, .. }] = &ask(&mut servers[1], 0, "cmd=barrier_in")[..] else {
-            panic!()
-        };
-        let (all, mut acts) = ([&first[..], second].concat(), Vec::new());
-        servers.iter_mut().for_each(|server| server.on_fenced(Fence::ALL, &all, &mut acts).unwrap());
-        assert_eq!(acts, [out(0), out(1), out(0)]);
-        assert!(answer(&mut servers[0], 1, "cmd=get kvsname=dc key=at-2").ends_with("value=port 2"));
-        assert!(answer(&mut servers[1], 0, "cmd=get kvsname=dc key=at-0").ends_with("value=port 0"));
-        // MPI_Finalize: one rank waits for another that does not come in time.
-        assert_eq!(ask(&mut servers[0], 0, "cmd=barrier_in"), []);
-        assert!(servers[0].is_at_its_end());
-        let mut acts = Vec::new();
-        servers[0].give_up_last_barrier(&mut acts);
-        assert_eq!(acts, [out(0)]);
-        assert_eq!(ask(&mut servers[0], 1, "cmd=barrier_in")[0], out(1));
-        assert_eq!(answer(&mut servers[0], 1, "cmd=finalize"), "cmd=finalize_ack");
-        assert_eq!([0, 1].map(|seat| servers[0].phase(seat)), [Phase::Inside, Phase::Finalized]);
-    }
-
-    #[test]
-    fn a_late_rank_that_never_put_a_value_passes_the_last_barrier() {
-        let mut server = Server::new(String::new(), vec![0, 1], vec![0; 2], &[0, 0, 1, 1]);
-        answer(&mut server, 0, "cmd=put kvsname=dc key=node-0 value=here");
-        [0, 1].into_iter().for_each(|seat| drop(ask(&mut server, seat, "cmd=barrier_in")));
-        server.release(Fence::ALL, &mut Vec::new());
-        assert_eq!(ask(&mut server, 0, "cmd=barrier_in"), []);
-        server.give_up_last_barrier(&mut Vec::new());
-        let for_other_nodes = Act::Fence { group: Fence::ALL, nodes: 2, bytes: Vec::new() };
-        let out = Act::Answer(1, "cmd=barrier_out\n".to_owned());
-        assert_eq!(ask(&mut server, 1, "cmd=barrier_in"), [out, for_other_nodes]);
-    }
-
-    #[test]
-    fn a_barrier_of_some_ranks_does_not_wait_for_the_others() {
-        let server = |ranks| Server::new(String::new(), ranks, vec![0; 2], &[0, 0, 1, 1, 2, 2]);
-        let (mut one, mut other) = (server(vec![0, 1]), server(vec![4, 5]));
-        answer(&mut one, 1, "cmd=put kvsname=dc key=at-1 value=here");
-        assert_eq!(ask(&mut one, 0, "cmd=barrier_in group=WORLD:0"), []);
-        let line = "cmd=barrier_in group=1,4:77";
-        let [Act::Fence { group, nodes: 2, bytes }] = &ask(&mut one, 1, line)[..] else { panic!() };
-        assert_eq!(ask(&mut other, 0, line), [Act::Fence { group: *group, nodes: 2, bytes: Vec::new() }]);
-        let mut acts = Vec::new();
-        one.on_fenced(*group, bytes, &mut acts).unwrap();
-        other.on_fenced(*group, bytes, &mut acts).unwrap();
-        assert_eq!(acts, [1, 0].map(|seat| Act::Answer(seat, "cmd=barrier_out rc=0 tag=77\n".to_owned())));
-        assert!(answer(&mut other, 0, "cmd=get kvsname=dc key=at-1").ends_with("value=here"));
-        let world = ask(&mut one, 1, "cmd=barrier_in group=WORLD:0");
-        assert!(
-            matches!(&world[..], [Act::Fence { nodes: 3, bytes: again, .. }] if again == bytes),
-            "for node 1"
-        );
-        for wrong in ["4,6:1", "0,1:1", "x"] {
-            assert!(answer(&mut other, 0, &format!("cmd=barrier_in group={wrong}")).contains("rc=-1"));
-        }
-    }
-
-    #[test]
-    fn a_mapping_is_never_cut_short() {
-        let nodes: Vec<u32> = (0..400).map(|rank| rank % 2).collect();
-        let mut server = Server::new(String::new(), vec![0], vec![0], &nodes);
-        assert!(answer(&mut server, 0, "cmd=get kvsname=dc key=PMI_process_mapping").contains("rc=-1"));
-    }
-
-    #[test]
-    fn aborts_torn_lines_and_what_is_not_served() {
-        let mut server = Server::new(String::new(), vec![0], vec![0], &[0]);
-        assert_eq!(server.on_bytes(0, b"cmd=abort exit"), Some(vec![]));
-        assert_eq!(server.on_bytes(0, b"code=42\n"), Some(vec![Act::Abort(0, 42)]));
-        assert_eq!(server.aborted(0), Some(42));
-        assert_eq!(
-            answer(&mut server, 0, "cmd=get kvsname=dc key=none"),
-            "cmd=get_result rc=-1 msg=key_not_found value=unknown"
-        );
-        assert!(answer(&mut server, 0, "cmd=lookup_name service=x").starts_with("cmd=lookup_result rc=-1"));
-        let spawn = b"mcmd=spawn\nnprocs=1\nexecname=a\nendcmd\n";
-        assert!(
-            matches!(&server.on_bytes(0, spawn).unwrap()[..], [Act::Spawn, Act::Answer(0, text)] if text.contains("rc=-1"))
-        );
-        assert_eq!(server.on_bytes(0, &vec![b'x'; LINE_BYTES_MAX + 1]), None);
-        assert_eq!(server.on_bytes(1, b"cmd=init\n"), None);
-    }
-
-    #[test]
-    fn nodes_are_told_in_blocks() {
-        assert_eq!(mapping(&[0, 0, 1, 1, 2, 2]), "(vector,(0,3,2))");
-        assert_eq!(mapping(&[0, 0, 0, 1]), "(vector,(0,1,3),(1,1,1))");
-        assert_eq!(mapping(&[0, 1, 0, 1]), "(vector,(0,2,1),(0,2,1))");
-    }
-}
+#[path = "pmi_tests.rs"]
+mod tests;

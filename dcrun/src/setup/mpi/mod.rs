@@ -13,6 +13,7 @@ use super::{SetupError, Surroundings, kernel};
 use crate::error::Error;
 use crate::request::{Mpi, NewJob, Part, Work, split_parts};
 use crate::show::amount::{count, counted};
+use dc_model::job::NodeMpi;
 use dc_model::{MpiFamily, exit, size};
 pub use programs::make as make_programs;
 use recognise::{Kind, recognise};
@@ -163,6 +164,17 @@ pub struct Decision {
     pub launcher: Option<Launcher>,
     /// A line for the user.
     pub warning: Option<String>,
+}
+
+impl Decision {
+    #[must_use]
+    pub fn for_nodes(&self, job: &NewJob, ranks: u32) -> NodeMpi {
+        match self.launcher {
+            Some(_) if job.options.oversubscribe => NodeMpi::Oversubscribed,
+            None if job.mpi == Mpi::Auto && self.warning.is_none() && ranks > 1 => NodeMpi::Unexpected,
+            _ => NodeMpi::Nothing,
+        }
+    }
 }
 
 /// Decides how a job's kernel is run. `behind`: the program that the kernel runs; `cwd`: the ranks'

@@ -27,6 +27,7 @@ pub fn is_worthwhile(outcome: Outcome, advanced: bool, restart_on: RestartOn) ->
         Outcome::Signalled(_) | Outcome::OutOfMemory => Cause::Signal,
         Outcome::Exited(_) if outcome.signal().is_some() && restart_on.has(Cause::Signal) => Cause::Signal,
         Outcome::Exited(_) => Cause::Exit,
+        Outcome::NotLaunched { .. } if outcome.own_status().is_some() => Cause::Exit,
         Outcome::NotLaunched { stage: LaunchStage::Time, .. } => Cause::Signal,
         Outcome::NotLaunched { stage, .. } if !stage.may_pass() => return false,
         Outcome::NotLaunched { .. } => Cause::Node,

@@ -1,0 +1,59 @@
+//! Finds the bridges of containers and virtual machines, which have the same address on every host. An MPI that uses
+//! one sends the messages for another host to its own.
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+
+const HOST_ONLY: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr", "lxdbr"];
+
+#[derive(PartialEq, Eq, Debug)]
+pub struct Interfaces {
+    pub host_only: Vec<String>,
+    /// The fastest of the others.
+    pub best: String,
+}
+
+impl Interfaces {
+    /// `None` if the host has no such bridge, or nothing else.
+    #[must_use]
+    pub fn find() -> Option<Self> {
+        let is_usable = |it: &InterfaceAddress| {
+            let address = it.address.as_ref().and_then(|address| address.as_sockaddr_in());
+            it.flags.contains(InterfaceFlags::IFF_UP) && address.is_some_and(|it| !it.ip().is_loopback())
+        };
+        let speed = |name: &str| {
+            std::fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok()?.trim().parse().ok()
+        };
+        Self::among(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed)
+    }
+
+    fn among(names: impl Iterator<Item = String>, speed: impl Fn(&str) -> Option<u32>) -> Option<Self> {
+        // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
+        let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let (host_only, others): (Vec<_>, Vec<_>) = names.partition(|name| {
+            HOST_ONLY.iter().any(|prefix| name.starts_with(prefix))
+                || name.strip_prefix("br-").is_some_and(is_dockers)
+        });
+        let best =
+            others.into_iter().rev().filter(|_| !host_only.is_empty()).max_by_key(|name| speed(name))?;
+        Some(Self { host_only, best })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bridges_of_containers_are_avoided_unless_there_is_no_other_way() {
+        let speed = |name: &str| (name == "ib0").then_some(100_000);
+        let among = |names: &str| Interfaces::among(names.split(' ').map(str::to_owned), speed);
+        let host_only = vec!["docker0".to_owned(), "br-0123456789ab".to_owned()];
+        assert_eq!(
+            among("br-ex docker0 ib0 br-0123456789ab"),
+            Some(Interfaces { host_only, best: "ib0".into() })
+        );
+        assert_eq!(among("eth0 ib0"), None);
+        assert_eq!(among("docker0"), None);
+    }
+}

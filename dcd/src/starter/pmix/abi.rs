@@ -1,0 +1,225 @@
+//! The structs and constants of libpmix's server interface that a launcher needs. They are the same since version 3.
+//!
+//! Unsafe because it reads the unions and pointers of a C library.
+#![allow(unsafe_code)]
+
+use super::protocol::{JOB, Member};
+use nix::libc::{c_char, c_int, c_void};
+use std::ffi::CStr;
+
+pub const SUCCESS: c_int = 0;
+/// Done at once: the library does not wait for a callback.
+pub const SUCCEEDED: c_int = -157;
+pub const ERROR: c_int = -1;
+pub const EXISTS: c_int = -11;
+pub const NOT_FOUND: c_int = -46;
+pub const NOT_SUPPORTED: c_int = -47;
+
+pub const STRING: u16 = 3;
+pub const SIZE: u16 = 4;
+pub const UINT16: u16 = 13;
+pub const UINT32: u16 = 14;
+pub const PROC: u16 = 22;
+pub const INFO: u16 = 24;
+pub const BYTES: u16 = 27;
+pub const DATA_ARRAY: u16 = 39;
+pub const PROC_RANK: u16 = 40;
+
+const NAMESPACE_BYTES: usize = 256;
+const KEY_BYTES: usize = 512;
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Proc {
+    pub nspace: [c_char; NAMESPACE_BYTES],
+    pub rank: u32,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Bytes {
+    pub start: *const u8,
+    pub len: usize,
+}
+
+#[repr(C)]
+pub union Data {
+    pub text: *const c_char,
+    pub byte: u8,
+    pub short: u16,
+    pub number: u32,
+    pub size: usize,
+    pub bytes: Bytes,
+    pub array: *const Array,
+    /// Makes the union as large as its largest member in C.
+    all: [u64; 3],
+}
+
+#[repr(C)]
+pub struct Value {
+    pub kind: u16,
+    pub data: Data,
+}
+
+#[repr(C)]
+pub struct Info {
+    key: [c_char; KEY_BYTES],
+    flags: u32,
+    pub value: Value,
+}
+
+#[repr(C)]
+pub struct Array {
+    pub kind: u16,
+    pub size: usize,
+    pub items: *const c_void,
+}
+
+/// The result of a lookup.
+#[repr(C)]
+pub struct Published {
+    pub by: Proc,
+    pub key: [c_char; KEY_BYTES],
+    pub value: Value,
+}
+
+#[repr(C)]
+pub struct App {
+    pub cmd: *const c_char,
+    pub argv: *const *const c_char,
+    pub env: *const *const c_char,
+    pub cwd: *const c_char,
+    pub maxprocs: c_int,
+    pub infos: *const Info,
+    pub info_count: usize,
+}
+
+pub type Release = extern "C" fn(*mut c_void);
+pub type OnDone = extern "C" fn(c_int, *mut c_void);
+pub type OnBytes = extern "C" fn(c_int, *const u8, usize, *mut c_void, Option<Release>, *mut c_void);
+pub type OnInfos = extern "C" fn(c_int, *const Info, usize, *mut c_void, Option<Release>, *mut c_void);
+pub type OnFound = extern "C" fn(c_int, *const Published, usize, *mut c_void);
+pub type OnSpawned = extern "C" fn(c_int, *const c_char, *mut c_void);
+
+/// A C string in an array; cut if it is too long.
+pub fn characters<const N: usize>(text: &[u8]) -> [c_char; N] {
+    let mut all = [0; N];
+    for (place, byte) in all.iter_mut().take(N - 1).zip(text) {
+        *place = *byte as c_char;
+    }
+    all
+}
+
+fn text_of(characters: &[c_char]) -> Vec<u8> {
+    characters.iter().take_while(|byte| **byte != 0).map(|byte| *byte as u8).collect()
+}
+
+impl Proc {
+    /// `job` is the namespace of the job's own ranks; that of a spawned world has its number added.
+    pub fn new(job: &str, Member { world, rank }: Member) -> Self {
+        let nspace = if world == JOB { job.to_owned() } else { format!("{job}-{world}") };
+        Self { nspace: characters(nspace.as_bytes()), rank }
+    }
+
+    /// `None` for a process of another job.
+    pub fn member(&self, job: &str) -> Option<Member> {
+        let world = match String::from_utf8(text_of(&self.nspace)).ok()?.strip_prefix(job)? {
+            "" => JOB,
+            number => number.strip_prefix('-')?.parse().ok()?,
+        };
+        Some(Member { world, rank: self.rank })
+    }
+}
+
+impl Value {
+    pub fn new(kind: u16, set: impl FnOnce(&mut Data)) -> Self {
+        let mut data = Data { all: [0; 3] };
+        set(&mut data);
+        Self { kind, data }
+    }
+
+    /// The content of a string or of bytes.
+    ///
+    /// # Safety
+    /// The value is the library's.
+    pub unsafe fn bytes(&self) -> Option<Vec<u8>> {
+        // SAFETY: the kind names the member of the union.
+        unsafe {
+            match self.kind {
+                STRING => Some(string(self.data.text)),
+                BYTES => Some(slice(self.data.bytes.start, self.data.bytes.len).to_vec()),
+                _ => None,
+            }
+        }
+    }
+}
+
+impl Info {
+    pub fn new(key: &str, kind: u16, set: impl FnOnce(&mut Data)) -> Self {
+        Self { key: characters(key.as_bytes()), flags: 0, value: Value::new(kind, set) }
+    }
+
+    pub fn text(key: &str, text: &CStr) -> Self {
+        Self::new(key, STRING, |data| data.text = text.as_ptr())
+    }
+
+    pub fn number(key: &str, number: u32) -> Self {
+        Self::new(key, UINT32, |data| data.number = number)
+    }
+
+    pub fn key(&self) -> Vec<u8> {
+        text_of(&self.key)
+    }
+}
+
+pub fn find<'a>(infos: &'a [Info], key: &str) -> Option<&'a Value> {
+    infos.iter().find(|info| info.key() == key.as_bytes()).map(|info| &info.value)
+}
+
+/// # Safety
+/// `start` is null, or points to `len` items that outlive the result.
+pub unsafe fn slice<'a, T>(start: *const T, len: usize) -> &'a [T] {
+    // SAFETY: by the caller.
+    if start.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(start, len) } }
+}
+
+/// # Safety
+/// `text` is null or a C string.
+pub unsafe fn string(text: *const c_char) -> Vec<u8> {
+    // SAFETY: by the caller.
+    if text.is_null() { Vec::new() } else { unsafe { CStr::from_ptr(text) }.to_bytes().to_vec() }
+}
+
+/// # Safety
+/// `list` is null, or a list of C strings that ends with null.
+pub unsafe fn strings(mut list: *const *const c_char) -> Vec<Vec<u8>> {
+    let mut all = Vec::new();
+    // SAFETY: by the caller.
+    unsafe {
+        while !list.is_null() && !(*list).is_null() {
+            all.push(string(*list));
+            list = list.add(1);
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn structs_are_laid_out_as_the_headers_have_them() {
+        assert_eq!((size_of::<Proc>(), size_of::<Value>(), size_of::<Info>()), (260, 32, 552));
+        assert_eq!((std::mem::offset_of!(Info, value), std::mem::offset_of!(Value, data)), (520, 8));
+        assert_eq!((size_of::<Published>(), size_of::<App>()), (808, 56));
+    }
+
+    #[test]
+    fn a_namespace_names_its_world() {
+        for member in [Member { world: JOB, rank: 3 }, Member { world: 12, rank: Member::ALL }] {
+            assert_eq!(Proc::new("dc-1", member).member("dc-1"), Some(member));
+        }
+        assert_eq!(Proc::new("dc-12", Member { world: JOB, rank: 0 }).member("dc-1"), None);
+    }
+}

@@ -1,0 +1,349 @@
+//! The functions that libpmix calls for the ranks. Each sends a message to the starter, whose reply completes the call.
+//!
+//! Unsafe because they are called by a C library, from its threads, with its pointers.
+#![allow(unsafe_code)]
+
+use super::abi::{
+    App, Array, BYTES, Bytes, DATA_ARRAY, ERROR, EXISTS, Info, NOT_FOUND, NOT_SUPPORTED, OnBytes, OnDone,
+    OnFound, OnInfos, OnSpawned, PROC, Proc, Published, SIZE, STRING, SUCCEEDED, SUCCESS, Value, characters,
+    find, slice, string, strings,
+};
+use super::protocol::{FromServer, JOB, Member, Program, Reply, Request, Spawn, encode};
+use dc_model::codec::{DecodeError, Reader, Writer};
+use nix::libc::{c_char, c_int, c_void};
+use std::collections::BTreeMap;
+use std::ptr::{null, null_mut};
+use std::sync::mpsc::Sender;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// More functions than any version has.
+pub const FUNCTIONS: usize = 64;
+const GROUP_CONSTRUCT: c_int = 0;
+const PERSIST_FIRST_READ: u8 = 1;
+const GROUP_DATA: &str = "pmix.grp.endpt";
+
+/// The library's function that completes a call.
+enum Completion {
+    Done(OnDone),
+    Bytes(OnBytes),
+    Lookup(OnFound, Vec<u8>),
+    Spawn(OnSpawned),
+    Group(OnInfos, Vec<Proc>),
+}
+
+/// Data shared with the library's threads.
+struct Shared {
+    nspace: String,
+    node: u32,
+    /// To a thread that writes, so that the starter can always send: it does not read meanwhile.
+    messages: Sender<Vec<u8>>,
+    open: Mutex<Open>,
+}
+
+/// The calls that wait for a reply, by ticket, each with the argument of its completion.
+#[derive(Default)]
+struct Open {
+    last_ticket: u32,
+    calls: BTreeMap<u32, (Completion, usize)>,
+}
+
+static SHARED: OnceLock<Shared> = OnceLock::new();
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the table for `PMIx_server_init`.
+pub fn begin(nspace: &str, node: u32, messages: Sender<Vec<u8>>) -> [*const c_void; FUNCTIONS] {
+    let _ = SHARED.set(Shared { nspace: nspace.to_owned(), node, messages, open: Mutex::default() });
+    let mut functions = [null(); FUNCTIONS];
+    functions[..11].copy_from_slice(&[
+        on_connected as *const c_void,
+        on_finalized as _,
+        on_abort as _,
+        on_fence as _,
+        on_addresses_wanted as _,
+        on_publish as _,
+        on_lookup as _,
+        on_unpublish as _,
+        on_spawn as _,
+        on_connect as _,
+        on_connect as _,
+    ]);
+    functions[25] = on_group as _;
+    functions
+}
+
+pub fn tell(message: &FromServer) {
+    if let Some(shared) = SHARED.get() {
+        // Fails if the starter is gone, which needs no answer.
+        let _ = shared.messages.send(encode(message));
+    }
+}
+
+fn nspace() -> &'static str {
+    SHARED.get().map_or("", |shared| &shared.nspace)
+}
+
+fn member(who: &Proc) -> Option<Member> {
+    who.member(nspace())
+}
+
+fn ask(completion: Completion, with: *mut c_void, message: impl FnOnce(u32) -> FromServer) -> c_int {
+    let Some(shared) = SHARED.get() else { return ERROR };
+    let mut open = lock(&shared.open);
+    let ticket = open.last_ticket.wrapping_add(1);
+    open.last_ticket = ticket;
+    open.calls.insert(ticket, (completion, with as usize));
+    drop(open);
+    tell(&message(ticket));
+    SUCCESS
+}
+
+fn request(completion: Completion, with: *mut c_void, request: Request) -> c_int {
+    ask(completion, with, |ticket| FromServer::Request { ticket, request })
+}
+
+fn members(procs: &[Proc]) -> Option<Vec<Member>> {
+    procs.iter().map(member).collect()
+}
+
+extern "C" fn on_connected(who: &Proc) -> c_int {
+    member(who).into_iter().for_each(|who| tell(&FromServer::Connected(who)));
+    SUCCEEDED
+}
+
+extern "C" fn on_finalized(who: &Proc) -> c_int {
+    member(who).into_iter().for_each(|who| tell(&FromServer::Finalized(who)));
+    SUCCEEDED
+}
+
+/// The aborting rank waits for an answer, but is killed before it gets one.
+extern "C" fn on_abort(who: &Proc, _: *mut c_void, code: c_int) -> c_int {
+    member(who).into_iter().for_each(|who| tell(&FromServer::Aborted { who, code }));
+    SUCCESS
+}
+
+extern "C" fn on_fence(
+    procs: *const Proc,
+    count: usize,
+    _: *const Info,
+    _: usize,
+    data: *const u8,
+    len: usize,
+    done: OnBytes,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: the library gives arrays with their lengths.
+    let (procs, bytes) = unsafe { (slice(procs, count), slice(data, len).to_vec()) };
+    let Some(members) = members(procs) else { return NOT_FOUND };
+    let name = String::new();
+    ask(Completion::Bytes(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
+}
+
+/// Also for a disconnect: both only wait for all members.
+extern "C" fn on_connect(
+    procs: *const Proc,
+    count: usize,
+    _: *const Info,
+    _: usize,
+    done: OnDone,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: as above.
+    let Some(members) = members(unsafe { slice(procs, count) }) else { return NOT_FOUND };
+    let (name, bytes) = ("connect".to_owned(), Vec::new());
+    ask(Completion::Done(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
+}
+
+/// A communicator of MPI sessions. It needs a number that no other has: each node proposes one.
+extern "C" fn on_group(
+    operation: c_int,
+    name: *const c_char,
+    procs: *const Proc,
+    count: usize,
+    infos: *const Info,
+    info_count: usize,
+    done: OnInfos,
+    with: *mut c_void,
+) -> c_int {
+    if operation != GROUP_CONSTRUCT {
+        return SUCCEEDED;
+    }
+    // SAFETY: as above; the name and the values are the library's.
+    let (name, procs, data) = unsafe {
+        let data = find(slice(infos, info_count), GROUP_DATA).and_then(|value| value.bytes());
+        (string(name), slice(procs, count), data.unwrap_or_default())
+    };
+    let (Some(members), Some(shared)) = (members(procs), SHARED.get()) else { return NOT_FOUND };
+    ask(Completion::Group(done, procs.to_vec()), with, |ticket| {
+        let mut w = Writer::new();
+        w.u64((u64::from(shared.node) + 1) << 32 | u64::from(ticket));
+        w.bytes(&data);
+        let name = format!("group {}", name.escape_ascii());
+        FromServer::Collective { ticket, name, members, bytes: w.bytes }
+    })
+}
+
+extern "C" fn on_addresses_wanted(
+    of: &Proc,
+    _: *const Info,
+    _: usize,
+    done: OnBytes,
+    with: *mut c_void,
+) -> c_int {
+    member(of).map_or(NOT_FOUND, |of| request(Completion::Bytes(done), with, Request::Addresses(of)))
+}
+
+/// The stored value begins with its kind. An MPI publishes one name at a time.
+extern "C" fn on_publish(
+    _: &Proc,
+    infos: *const Info,
+    count: usize,
+    done: OnDone,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: as above.
+    let infos = unsafe { slice(infos, count) };
+    let mut names = infos.iter().filter(|info| !info.key().starts_with(b"pmix."));
+    let (Some(info), None) = (names.next(), names.next()) else { return NOT_SUPPORTED };
+    // SAFETY: the values are the library's; a persistence is one byte.
+    let (bytes, is_once) = unsafe {
+        let is_once = find(infos, "pmix.persist").is_some_and(|it| it.data.byte == PERSIST_FIRST_READ);
+        (info.value.bytes(), is_once)
+    };
+    let Some(bytes) = bytes else { return NOT_SUPPORTED };
+    let value = [&[info.value.kind as u8], &bytes[..]].concat();
+    request(Completion::Done(done), with, Request::Publish { name: info.key(), value, is_once })
+}
+
+extern "C" fn on_lookup(
+    _: &Proc,
+    names: *const *const c_char,
+    infos: *const Info,
+    count: usize,
+    done: OnFound,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: as above; the names end with null.
+    let (names, infos) = unsafe { (strings(names), slice(infos, count)) };
+    let Ok([name]) = <[_; 1]>::try_from(names) else { return NOT_SUPPORTED };
+    let waits = find(infos, "pmix.wait").is_some();
+    request(Completion::Lookup(done, name.clone()), with, Request::Lookup { name, waits })
+}
+
+extern "C" fn on_unpublish(
+    _: &Proc,
+    names: *const *const c_char,
+    _: *const Info,
+    _: usize,
+    done: OnDone,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: as above.
+    let Ok([name]) = <[_; 1]>::try_from(unsafe { strings(names) }) else { return NOT_SUPPORTED };
+    request(Completion::Done(done), with, Request::Unpublish { name })
+}
+
+extern "C" fn on_spawn(
+    _: &Proc,
+    infos: *const Info,
+    info_count: usize,
+    apps: *const App,
+    count: usize,
+    done: OnSpawned,
+    with: *mut c_void,
+) -> c_int {
+    // SAFETY: as above; a program's lists end with null.
+    let spawn = unsafe {
+        let text = |infos: &[Info], key: &str| find(infos, key).and_then(|value| value.bytes());
+        let program = |app: &App| Program {
+            name: string(app.cmd),
+            args: strings(app.argv).into_iter().skip(1).collect(),
+            count: u32::try_from(app.maxprocs).unwrap_or(0),
+            env: strings(app.env),
+            directory: text(slice(app.infos, app.info_count), "pmix.wdir").unwrap_or_else(|| string(app.cwd)),
+            path: Vec::new(),
+        };
+        Spawn {
+            programs: slice(apps, count).iter().map(program).collect(),
+            values: Vec::new(),
+            // Since version 5 Open MPI names itself "ompi5".
+            strands_others: text(slice(infos, info_count), "pmix.pers").is_none_or(|name| name == b"ompi"),
+        }
+    };
+    request(Completion::Spawn(done), with, Request::Spawn(spawn))
+}
+
+/// Gives a value to the library, which calls the function with the pointer once it has finished with it.
+fn lend<T>(value: Box<T>) -> (Option<super::abi::Release>, *mut c_void) {
+    extern "C" fn release<T>(value: *mut c_void) {
+        // SAFETY: made below, and given back once.
+        drop(unsafe { Box::from_raw(value.cast::<T>()) });
+    }
+    (Some(release::<T>), Box::into_raw(value).cast())
+}
+
+/// The first node's proposal for a group's number, and the data of all nodes.
+fn group_of(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
+    let (r, mut number, mut data) = (&mut Reader::new(parts), None, Vec::new());
+    while !r.rest().is_empty() {
+        number.get_or_insert(r.u64()?);
+        data.extend_from_slice(r.bytes()?);
+    }
+    Ok((number.unwrap_or_default(), data))
+}
+
+pub fn complete(ticket: u32, reply: Reply) {
+    let call = SHARED.get().and_then(|shared| lock(&shared.open).calls.remove(&ticket));
+    let Some((completion, with)) = call else { return };
+    let with = with as *mut c_void;
+    let (status, mut bytes, world) = match reply {
+        Reply::Done(bytes) => (SUCCESS, bytes, JOB),
+        Reply::Spawned(world) => (SUCCESS, Vec::new(), world),
+        Reply::NotFound => (NOT_FOUND, Vec::new(), JOB),
+        Reply::Exists => (EXISTS, Vec::new(), JOB),
+        Reply::Failed => (ERROR, Vec::new(), JOB),
+    };
+    let first = Proc::new(nspace(), Member { world, rank: 0 });
+    match completion {
+        Completion::Done(done) => done(status, with),
+        Completion::Spawn(done) => {
+            done(status, if status == SUCCESS { first.nspace.as_ptr() } else { null() }, with)
+        }
+        Completion::Bytes(done) => {
+            let (start, len) = (bytes.as_ptr(), bytes.len());
+            let (release, lent) = lend(Box::new(bytes));
+            done(status, if len == 0 { null() } else { start }, len, with, release, lent);
+        }
+        Completion::Lookup(done, _) if bytes.is_empty() => done(status, null(), 0, with),
+        Completion::Lookup(done, name) => {
+            let (kind, len) = (u16::from(bytes.remove(0)), bytes.len());
+            bytes.push(0);
+            // A string has its pointer in the same place.
+            let value = Value::new(if kind == STRING { STRING } else { BYTES }, |data| {
+                data.bytes = Bytes { start: bytes.as_ptr(), len };
+            });
+            done(status, &Published { by: first, key: characters(&name), value }, 1, with);
+        }
+        Completion::Group(done, procs) => {
+            let (SUCCESS, Ok((number, data))) = (status, group_of(&bytes)) else {
+                return done(ERROR, null(), 0, with, None, null_mut());
+            };
+            let members = Box::new(Array { kind: PROC, size: procs.len(), items: procs.as_ptr().cast() });
+            let mut infos = vec![
+                Info::new("pmix.grp.ctxid", SIZE, |it| it.size = number as usize),
+                Info::new("pmix.grp.mbrs", DATA_ARRAY, |it| it.array = &raw const *members),
+            ];
+            if !data.is_empty() {
+                // The library frees these bytes, with the C allocator that Rust uses too.
+                let data = data.leak();
+                let bytes = Bytes { start: data.as_ptr(), len: data.len() };
+                infos.push(Info::new(GROUP_DATA, BYTES, |it| it.bytes = bytes));
+            }
+            let (start, count) = (infos.as_ptr(), infos.len());
+            let (release, lent) = lend(Box::new((infos, members, procs)));
+            done(SUCCESS, start, count, with, release, lent);
+        }
+    }
+}
