@@ -172,7 +172,7 @@ impl Native {
             variables.extend([
                 format!("OMPI_COMM_WORLD_RANK={}", world.server.rank_at(seat)),
                 format!("OMPI_COMM_WORLD_SIZE={}", world.nodes.len()),
-                format!("OMPI_UNIVERSE_SIZE={}", self.universe),
+                format!("OMPI_UNIVERSE_SIZE={}", world.server.universe()),
                 format!("OMPI_COMM_WORLD_LOCAL_RANK={seat}"),
                 format!("OMPI_COMM_WORLD_NODE_RANK={seat}"),
                 format!("OMPI_COMM_WORLD_LOCAL_SIZE={here}"),

@@ -122,6 +122,11 @@ impl Server {
         self.universe = universe;
     }
 
+    #[must_use]
+    pub fn universe(&self) -> u32 {
+        self.universe
+    }
+
     /// The ranks were spawned, and find their parents by these values.
     pub fn set_spawned(&mut self, values: Vec<(String, String)>) {
         self.is_spawned = true;

@@ -97,7 +97,8 @@ impl Starter {
         else {
             return false;
         };
-        let (nodes, universe) = (native.worlds[&number].nodes.clone(), native.universe);
+        let (nodes, universe) =
+            (native.worlds[&number].nodes.clone(), native.worlds[&number].server.universe());
         self.tell_pmix(&ToServer::World(World { number, nodes, here, universe }));
         true
     }

@@ -5,7 +5,7 @@ use super::native::World;
 use super::pmi::{Phase, Server};
 use super::services::Post;
 use super::{Gang, Starter, command};
-use crate::starter::pmix::protocol::{Member, Program, Spawn};
+use crate::starter::pmix::protocol::{JOB, Member, Program, Spawn};
 use crate::starter::table::{AttemptKey, Entry};
 use dc_host::launch::{Plan, Refused};
 use dc_host::process::calls::{End, Whose, reap, signal_group, signal_process, usage};
@@ -127,7 +127,8 @@ impl Starter {
             (0..).zip(runs).flat_map(|(at, run)| std::iter::repeat_n(at, run.len())).collect();
         let mut server =
             Server::new(format!("{}-{number}", native.name), ranks, programs.clone(), &own_nodes);
-        server.set_universe(native.universe);
+        // With --oversubscribe the processes may be more than the cores.
+        server.set_universe(native.universe.max((native.worlds[&JOB].nodes.len() + nodes.len()) as u32));
         server.set_spawned(spawn.values);
         let bound =
             programs.iter().zip(&places).map(|(program, place)| (*program, place.cpus.clone())).collect();

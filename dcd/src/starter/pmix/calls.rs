@@ -12,8 +12,9 @@ use super::protocol::{FromServer, JOB, Member, Program, Reply, Request, Spawn, e
 use dc_model::codec::{DecodeError, Reader, Writer};
 use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeMap;
+use std::io::Write;
+use std::os::unix::net::UnixStream;
 use std::ptr::{null, null_mut};
-use std::sync::mpsc::Sender;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// More functions than any version has.
@@ -35,8 +36,7 @@ enum Completion {
 struct Shared {
     nspace: String,
     node: u32,
-    /// To a thread that writes, so that the starter can always send: it does not read meanwhile.
-    messages: Sender<Vec<u8>>,
+    socket: Mutex<UnixStream>,
     open: Mutex<Open>,
 }
 
@@ -54,8 +54,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns the table for `PMIx_server_init`.
-pub fn begin(nspace: &str, node: u32, messages: Sender<Vec<u8>>) -> [*const c_void; FUNCTIONS] {
-    let _ = SHARED.set(Shared { nspace: nspace.to_owned(), node, messages, open: Mutex::default() });
+pub fn begin(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; FUNCTIONS] {
+    let _ =
+        SHARED.set(Shared { nspace: nspace.to_owned(), node, socket: socket.into(), open: Mutex::default() });
     let mut functions = [null(); FUNCTIONS];
     functions[..11].copy_from_slice(&[
         on_connected as *const c_void,
@@ -74,10 +75,11 @@ pub fn begin(nspace: &str, node: u32, messages: Sender<Vec<u8>>) -> [*const c_vo
     functions
 }
 
+/// Returns when the message is in the socket: the starter reads it before it judges a rank's end.
 pub fn tell(message: &FromServer) {
     if let Some(shared) = SHARED.get() {
         // Fails if the starter is gone, which needs no answer.
-        let _ = shared.messages.send(encode(message));
+        let _ = lock(&shared.socket).write_all(&encode(message));
     }
 }
 

@@ -13,9 +13,9 @@ use nix::libc::{self, c_char, c_int, c_void};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::ptr::null_mut;
-use std::sync::mpsc::Sender;
 
 const LIBRARY: &CStr = c"libpmix.so.2";
 const VERSION_MIN: u32 = 3;
@@ -72,8 +72,8 @@ fn encoded(generate: Generate, list: &[u8]) -> Result<CString, String> {
 }
 
 impl Library {
-    pub fn begin(job: Begin, messages: Sender<Vec<u8>>) -> Result<Self, String> {
-        let functions = calls::begin(&job.nspace, job.node, messages);
+    pub fn begin(job: Begin, socket: UnixStream) -> Result<Self, String> {
+        let functions = calls::begin(&job.nspace, job.node, socket);
         let own = CString::new(&*job.library).ok().filter(|path| !path.is_empty());
         // SAFETY: the name is a C string.
         let open = |name: &CStr| unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | libc::RTLD_GLOBAL) };

@@ -13,56 +13,56 @@ use dc_host::process::calls::own;
 use dc_model::wire::FrameBuffer;
 use library::Library;
 use protocol::{FromServer, ToServer};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, channel};
 
 const READ_BYTES: usize = 64 << 10;
 
 /// The program, where its first argument is [`protocol::PMIX_WORD`].
 #[must_use]
 pub fn main() -> ExitCode {
-    let failure = ExitCode::from(dc_model::exit::DC_ERROR);
-    let mut socket = UnixStream::from(own(PMI));
-    let mut frames = FrameBuffer::default();
-    let mut library = Err(String::new());
-    let mut bytes = vec![0; READ_BYTES];
-    loop {
-        match socket.read(&mut bytes) {
-            Ok(0) => return ExitCode::SUCCESS,
-            Ok(count) => frames.push(&bytes[..count]),
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-            Err(_) => return failure,
-        }
-        while let Ok(Some((_, body))) = frames.next_frame() {
-            match protocol::decode(body) {
-                Ok(ToServer::Begin(job)) => {
-                    let Ok(messages) = start_writer(&socket) else { return failure };
-                    library = Library::begin(job, messages);
-                }
-                Ok(ToServer::World(what)) => {
-                    let world = what.number;
-                    calls::tell(&match library
-                        .as_ref()
-                        .map_err(String::clone)
-                        .and_then(|it| it.register(&what))
-                    {
-                        Ok(variables) => FromServer::Ready { world, variables },
-                        Err(why) => FromServer::Failed { world, why },
-                    });
-                }
-                Ok(ToServer::Reply { ticket, reply }) => calls::complete(ticket, reply),
-                Ok(ToServer::Addresses(of)) => library.iter().for_each(|library| library.send_addresses(of)),
-                Err(_) => return failure,
-            }
-        }
-    }
+    serve(&UnixStream::from(own(PMI)))
+        .map_or(ExitCode::from(dc_model::exit::DC_ERROR), |()| ExitCode::SUCCESS)
 }
 
-fn start_writer(socket: &UnixStream) -> std::io::Result<Sender<Vec<u8>>> {
-    let (mut socket, (sender, messages)) = (socket.try_clone()?, channel::<Vec<u8>>());
-    std::thread::Builder::new()
-        .spawn(move || messages.iter().try_for_each(|bytes| socket.write_all(&bytes)))?;
-    Ok(sender)
+fn serve(socket: &UnixStream) -> std::io::Result<()> {
+    let mut library = Err(String::new());
+    for message in start_reader(socket.try_clone()?)? {
+        match message {
+            ToServer::Begin(job) => library = Library::begin(job, socket.try_clone()?),
+            ToServer::World(what) => {
+                let world = what.number;
+                calls::tell(
+                    &match library.as_ref().map_err(String::clone).and_then(|it| it.register(&what)) {
+                        Ok(variables) => FromServer::Ready { world, variables },
+                        Err(why) => FromServer::Failed { world, why },
+                    },
+                );
+            }
+            ToServer::Reply { ticket, reply } => calls::complete(ticket, reply),
+            ToServer::Addresses(of) => library.iter().for_each(|library| library.send_addresses(of)),
+        }
+    }
+    Ok(())
+}
+
+/// Reads in a thread: the starter does not read while it writes, so that both sides could wait for each other.
+fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
+    let (sender, messages) = channel();
+    let (mut frames, mut bytes) = (FrameBuffer::default(), vec![0; READ_BYTES]);
+    std::thread::Builder::new().spawn(move || -> Option<()> {
+        loop {
+            match socket.read(&mut bytes) {
+                Ok(count) if count > 0 => frames.push(&bytes[..count]),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                _ => return None,
+            }
+            while let Some((_, body)) = frames.next_frame().ok()? {
+                sender.send(protocol::decode(body).ok()?).ok()?;
+            }
+        }
+    })?;
+    Ok(messages)
 }
