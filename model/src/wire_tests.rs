@@ -113,7 +113,7 @@ fn to_starter() -> Vec<ToStarter> {
 }
 
 fn fence() -> Fence {
-    Fence { id: FenceId { attempt: Attempt(2), group: 5, number: 3 }, nodes: 4, bytes: b"addresses".to_vec() }
+    Fence::whole(FenceId { attempt: Attempt(2), group: 5, number: 3 }, 4, b"addresses".to_vec())
 }
 
 fn from_starter() -> Vec<FromStarter> {
@@ -280,6 +280,16 @@ fn golden_bytes_of_version_6() {
     paused.encode(&mut bytes);
     assert_eq!(bytes[4..], [0x65, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(FromStarter::decode(0x65, &bytes[5..]), Ok(paused));
+}
+
+#[test]
+fn a_piece_of_a_fence_appends_to_version_5() {
+    let (mut whole, mut bytes) = (Vec::new(), Vec::new());
+    let piece = ToStarter::Fenced(Fence { takes_pieces: true, before: 7, after: 8, ..fence() });
+    ToStarter::Fenced(fence()).encode(&mut whole);
+    piece.encode(&mut bytes);
+    assert_eq!(bytes[4..], [&whole[4..], &[1, 7, 0, 0, 0, 8, 0, 0, 0]].concat());
+    assert_eq!(ToStarter::decode(bytes[4], &bytes[5..]), Ok(piece));
 }
 
 /// All messages of version 5, one for each line. Later versions write the same, except for the version's number.

@@ -29,6 +29,18 @@ pub(super) fn may_have(who: &Identity, dir: &Path, is_by_user: bool) -> bool {
     }
 }
 
+/// Whether the peer may look at a job's processes: as [`may_have`], but no node may. Only the job's user may run a
+/// command there.
+pub(super) fn may_visit(who: &Identity, dir: &Path, is_by_user: bool, runs_command: bool) -> bool {
+    let is_owner = || std::fs::symlink_metadata(dir).is_ok_and(|stat| Some(stat.uid()) == user_of(who));
+    match who {
+        Identity::Peer(peer) if peer.role != Role::Client => false,
+        Identity::Peer(_) if !is_by_user => true,
+        _ if runs_command => is_owner(),
+        _ => may_have(who, dir, is_by_user),
+    }
+}
+
 /// The owner of a file that is sent or requested; `said` is the owner named by the peer. That is trusted from
 /// nodes, and from everyone if all jobs belong to one user.
 pub(super) fn owner_of_file(who: &Identity, said: u32, is_by_user: bool) -> Option<u32> {
@@ -92,6 +104,23 @@ mod tests {
         // A node may not access a user's streams and results.
         assert!(!may_have(&key(Role::Node, "root", Some("root")), dir, true));
         assert!(!may_have(&of_root, Path::new("/no/such/job"), false));
+    }
+
+    #[test]
+    fn only_the_owner_runs_commands_and_no_node_visits() {
+        let dir = tempfile::tempdir().unwrap();
+        if geteuid().is_root() {
+            std::os::unix::fs::chown(dir.path(), Some(4201), None).unwrap();
+        }
+        let owner = dir.path().metadata().unwrap().uid();
+        let may = |who, is_by_user| [false, true].map(|runs| may_visit(&who, dir.path(), is_by_user, runs));
+        for is_by_user in [true, false] {
+            assert_eq!(may(local(owner), is_by_user), [true, true]);
+            assert_eq!(may(local(0), is_by_user), [true, false]);
+            assert_eq!(may(local(owner + 1), is_by_user), [false, false]);
+            assert_eq!(may(key(Role::Node, "n1", None), is_by_user), [false, false]);
+            assert_eq!(may(key(Role::Client, "c", Some("daemon")), is_by_user), [!is_by_user; 2]);
+        }
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.
 //! - `trust`: which keys are accepted. `access`: which user a connection belongs to, and what it may access.
 //! - `stream`: a job's output and standard input.
-//! - `requests`: everything else, namely `results`, `copies` of checkpoints, and files of a `broadcast`.
+//! - `requests`: everything else, namely `results`, `copies` of checkpoints, files of a `broadcast`, and a `visit`
+//!   to a running job.
 
 mod access;
 pub mod broadcast;
@@ -19,6 +20,7 @@ mod results;
 mod serve;
 mod stream;
 mod trust;
+mod visit;
 
 pub use events::EventSender;
 pub(crate) use events::PortEvent;

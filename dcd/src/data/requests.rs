@@ -5,6 +5,7 @@ use super::broadcast;
 use super::copies::Store;
 use super::results;
 use super::serve::{Over, Serving};
+use super::visit;
 use crate::starter::client::JobDir;
 use crate::starter::transfer::answers;
 use crate::starter::transfer::location::{KEPT, Location};
@@ -89,7 +90,12 @@ fn answer(
         FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
             Err(LineError::Refused("only a starter accepts this request".to_owned()))
         }
-        FromData::Piece(_) => Err(DecodeError::Impossible("data chunk outside a transfer").into()),
+        FromData::Stacks { job } | FromData::Run { job, .. } => {
+            visit::serve(line, who, job, &message, serving)
+        }
+        FromData::Piece(_) | FromData::Signal(_) | FromData::Written => {
+            Err(DecodeError::Impossible("data chunk outside a transfer").into())
+        }
     }
 }
 

@@ -3,9 +3,12 @@
 use super::Starter;
 use super::table::AttemptKey;
 use dc_host::cgroup::homes::{self, DEVICES};
-use dc_host::cgroup::ranks::{Limits, RankGroups};
+use dc_host::cgroup::ranks::{Limits, RankGroup, RankGroups};
 use dc_model::resources::GPU;
 use dc_model::wire::{Enforced, Hello, Host, Launch};
+
+/// Memory that a debugger needs, however little the ranks have.
+const DEBUGGER_BYTES: u64 = 512 << 20;
 
 #[derive(Debug)]
 pub struct Confinement {
@@ -19,6 +22,14 @@ impl Confinement {
     fn mem_bytes(&self, launch: &Launch) -> u64 {
         let own = launch.resources.mem_bytes;
         if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
+    }
+
+    /// A group for a process beside `count` ranks, which have `all` together.
+    pub(super) fn group_beside(&mut self, all: &Launch, count: u64) -> std::io::Result<RankGroup> {
+        let limits = self.limits(all);
+        let shared = limits.mem_bytes.saturating_mul(count);
+        let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_BYTES) };
+        self.groups.take(Limits { mem_bytes, ..limits })
     }
 
     fn limits(&self, launch: &Launch) -> Limits {

@@ -45,7 +45,7 @@ impl Starter {
                 ToStarter::Signal { signal, only, leaders_only, wants_checkpoint } => {
                     self.pass_on(signal, only, leaders_only, wants_checkpoint);
                 }
-                ToStarter::Fenced(fence) => self.on_fenced(&fence),
+                ToStarter::Fenced(piece) => self.on_fence_piece(piece),
                 ToStarter::FenceWanted(id) => {
                     self.on_fence_wanted(id);
                     self.on_round_wanted(id);
@@ -132,6 +132,7 @@ impl Starter {
         missing.into_iter().for_each(|line| self.control.notice(line));
         self.begin_confinement(hello);
         self.want_group();
+        self.listen_for_visits(hello.job);
         Ok(())
     }
 

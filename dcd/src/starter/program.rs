@@ -16,6 +16,7 @@ pub fn main() -> ExitCode {
         Some(word) if word == crate::starter::shim::protocol::SHIM_WORD => crate::starter::shim::main(),
         Some(word) if word == crate::starter::pmix::protocol::PMIX_WORD => crate::starter::pmix::main(),
         Some(word) if word == super::pty::WORD => super::pty::main(words),
+        Some(word) if word == super::visit::WORD => super::visit::main(words),
         Some(word) if word == SERVE_WORD => super::serve(words),
         Some(word) if word == SWEEP_WORD => helper::main(words),
         _ => super::serve_dcrun(),

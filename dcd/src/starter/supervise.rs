@@ -437,6 +437,7 @@ impl Starter {
         let _ = reap(Whose::Pid(pid));
         self.launcher.forget(pid);
         self.orphans.forget(pid);
+        self.visits.forget(pid);
     }
 
     pub(super) fn on_timer(&mut self, timer: Timer, now: Instant) {

@@ -1,7 +1,7 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
 use super::forget::{self, Forget};
-use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, standing};
+use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, standing, visit};
 use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
 use dc_model::cluster::client::REASON_BYTES_MAX;
@@ -46,6 +46,12 @@ enum Command {
         /// A job's number or uuid, or the name of a node or a provider
         #[arg(required = true, value_name = "JOB|NODE")]
         what: Vec<String>,
+    },
+    /// Print where the ranks of a running job are, equal backtraces together
+    Stacks {
+        /// A job's number, uuid or directory [default: your jobs that were started on this host]
+        #[arg(value_name = "JOB")]
+        job: Option<std::ffi::OsString>,
     },
     /// Keep waiting jobs from starting
     Hold {
@@ -104,6 +110,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Resume { nodes } => drain(&cli.sched, said, &nodes, false, String::new()),
         Command::Forget(given) => forget::run(&cli.sched, said, &given),
         Command::Explain { what } => explain(&cli.sched, said, what),
+        Command::Stacks { job } => visit::stacks(&cli.sched, said, job),
         Command::Hold { jobs } => change::hold(&cli.sched, said, &jobs, Hold::ByUser),
         Command::Release { jobs } => change::hold(&cli.sched, said, &jobs, Hold::No),
         Command::Requeue { jobs, hold } => change::requeue(&cli.sched, said, &jobs, hold),

@@ -18,6 +18,7 @@ pub mod queue;
 mod standing;
 mod table;
 mod times;
+pub mod visit;
 
 pub use columns::Column;
 pub use table::draw;
@@ -48,11 +49,14 @@ impl SchedArgs {
         self.target_in(&Surroundings::of_environment())
     }
 
-    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
+    fn find(&self, surroundings: &Surroundings) -> Result<Option<Target>, Failed> {
         let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
-        found.ok_or_else(|| {
+        Ok(Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?)
+    }
+
+    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
+        self.find(surroundings)?.ok_or_else(|| {
             Failed::own(
                 "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
                  [scheduler], see dc.toml(5)"

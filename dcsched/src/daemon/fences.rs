@@ -1,9 +1,10 @@
 //! Fences of MPI jobs, before their ranks can communicate: each node sends a part (addresses of its ranks), and
 //! when all have, each gets the parts of all.
 //!
-//! Nothing here is durable, and answers are not kept. A node without an answer repeats its part; the other nodes
-//! are then asked for theirs, and the exchange is completed again (docs/starter-states.md).
+//! Nothing here is durable. A node without an answer repeats its part; the other nodes are then asked for theirs,
+//! and the exchange is completed again (docs/starter-states.md). Long answers are sent by `long_answers.rs`.
 
+use super::long_answers::{LongAnswers, PIECE_BYTES};
 use super::{Daemon, clock};
 use dc_model::wire::{Fence, FenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
@@ -15,22 +16,24 @@ const REQUESTS_APART_NS: u64 = 1_000_000_000;
 
 #[derive(Default, Debug)]
 struct Exchange {
-    parts: BTreeMap<NodeId, Vec<u8>>,
+    parts: BTreeMap<NodeId, Fence>,
     next_request: Tick,
 }
 
-/// The incomplete exchanges.
 #[derive(Default, Debug)]
 pub struct Fences {
+    /// The incomplete exchanges.
     jobs: BTreeMap<JobUuid, BTreeMap<FenceId, Exchange>>,
+    pub long: LongAnswers,
 }
 
 impl Fences {
     pub fn on_ended(&mut self, job: JobUuid) {
         self.jobs.remove(&job);
+        self.long.forget(job, |_| true);
     }
 
-    /// Takes the part of one of a job's `nodes`. Returns a message, and its receivers.
+    /// Takes the part of one of a job's `nodes`. Returns a short message, and its receivers.
     fn on_part(
         &mut self,
         now: Tick,
@@ -39,23 +42,37 @@ impl Fences {
         node: NodeId,
         part: Fence,
     ) -> Option<(ToStarter, Vec<NodeId>)> {
-        let (id, open) = (part.id, self.jobs.entry(job).or_default());
+        if self.long.repeat(job, node, &part) {
+            return None;
+        }
+        let (id, count, open) = (part.id, part.nodes, self.jobs.entry(job).or_default());
         let exchange = open.entry(id).or_default();
-        if exchange.parts.insert(node, part.bytes).is_some() && now >= exchange.next_request {
+        if exchange.parts.insert(node, part).is_some() && now >= exchange.next_request {
             exchange.next_request = now + REQUESTS_APART_NS;
             let missing = nodes.iter().copied().filter(|node| !exchange.parts.contains_key(node));
             return Some((ToStarter::FenceWanted(id), missing.collect()));
         }
-        if exchange.parts.len() < part.nodes as usize {
+        if exchange.parts.len() < count as usize {
             return None;
         }
         let parts = std::mem::take(&mut exchange.parts);
-        open.retain(|other, _| *other > id || (other.attempt == id.attempt && other.group != id.group));
+        let is_over =
+            |other: FenceId| other <= id && (other.attempt != id.attempt || other.group == id.group);
+        open.retain(|other, _| !is_over(*other));
+        self.long.forget(job, is_over);
         let receivers = parts.keys().copied().collect();
-        if parts.values().map(Vec::len).sum::<usize>() > Fence::BYTES_MAX {
+        let takes_pieces = parts.values().all(|part| part.takes_pieces);
+        let bytes: Vec<&[u8]> = parts.values().map(|part| &part.bytes[..]).collect();
+        let length: usize = bytes.iter().map(|bytes| bytes.len()).sum();
+        if length > if takes_pieces { Fence::BYTES_MAX } else { Fence::WHOLE_BYTES_MAX } {
             return Some((ToStarter::FenceTooLarge(id), receivers));
         }
-        Some((ToStarter::Fenced(Fence { bytes: parts.into_values().flatten().collect(), ..part }), receivers))
+        let answer = Fence::whole(id, count, bytes.concat());
+        if length <= PIECE_BYTES {
+            return Some((ToStarter::Fenced(answer), receivers));
+        }
+        self.long.add(job, answer, &parts);
+        None
     }
 }
 
@@ -81,11 +98,11 @@ mod tests {
     type Sent = Option<(ToStarter, Vec<NodeId>)>;
 
     fn send(fences: &mut Fences, now: Tick, node: NodeId, id: FenceId, text: &str) -> Sent {
-        fences.on_part(now, JOB, &[7, 9].into(), node, Fence { id, nodes: 2, bytes: text.into() })
+        fences.on_part(now, JOB, &[7, 9].into(), node, Fence::whole(id, 2, text.into()))
     }
 
     fn answer(id: FenceId, text: &str) -> Sent {
-        Some((ToStarter::Fenced(Fence { id, nodes: 2, bytes: text.into() }), vec![7, 9]))
+        Some((ToStarter::Fenced(Fence::whole(id, 2, text.into())), vec![7, 9]))
     }
 
     #[test]
@@ -118,7 +135,7 @@ mod tests {
     #[test]
     fn an_answer_that_fits_no_message_is_refused() {
         let fences = &mut Fences::default();
-        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(Fence::BYTES_MAX)), None);
+        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(Fence::WHOLE_BYTES_MAX)), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), Some((ToStarter::FenceTooLarge(FIRST), vec![7, 9])));
     }
 }

@@ -138,6 +138,12 @@ impl Link {
         !self.backlog.is_empty() || self.conn.session().queued_bytes() > CONGESTED_BYTES
     }
 
+    /// Whether the socket has taken all messages.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.backlog.is_empty() && !self.conn.want_write()
+    }
+
     /// Sends a message, or queues it until there is room.
     fn send(&mut self, kind: u8, body: Vec<u8>, now_ns: u64) -> Result<(), Overrun> {
         self.sent_ns = now_ns;

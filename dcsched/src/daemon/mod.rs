@@ -25,6 +25,7 @@ mod known;
 mod links;
 mod listeners;
 mod listing;
+mod long_answers;
 mod metrics;
 mod nodes;
 mod noted;

@@ -46,7 +46,9 @@ impl Daemon {
     pub fn run(mut self) -> Result<(), Failed> {
         let (mut ready, mut turned) = (Vec::new(), clock::now());
         loop {
-            let wait = if self.again.is_empty() { self.wait_ns() } else { Some(0) };
+            // Pieces are written at the end of the next turn.
+            let has_pieces = self.send_pieces();
+            let wait = if self.again.is_empty() && !has_pieces { self.wait_ns() } else { Some(0) };
             self.poller
                 .wait(wait, &mut ready)
                 .map_err(|errno| Failed::System(format!("epoll: {}", errno.desc())))?;

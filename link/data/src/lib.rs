@@ -3,6 +3,7 @@
 //! - [`client`] for a job's output and standard input.
 //! - [`fetch`] for results.
 //! - [`push`] for a file for many nodes, which forward it along a [`tree`].
+//! - [`pipe`] for the streams of a command that runs beside a job.
 //! - [`dial`] connects, through a [`relay`] if necessary. [`mod@line`] carries blocking messages for both sides.
 
 pub mod client;
@@ -10,6 +11,7 @@ pub mod clock;
 pub mod dial;
 pub mod fetch;
 pub mod line;
+pub mod pipe;
 pub mod push;
 pub mod relay;
 pub mod tree;

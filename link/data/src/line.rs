@@ -67,6 +67,9 @@ impl Message for ToData {
     }
 }
 
+/// A descriptor with the events to wait for, or none.
+pub type Awaited<'a> = Option<(BorrowedFd<'a>, PollFlags)>;
+
 pub struct Line<'a> {
     conn: &'a mut Conn,
     /// The keepalive kind of this side.
@@ -99,7 +102,7 @@ impl<'a> Line<'a> {
             if now >= end {
                 return Err(LineError::Late(within_ns / 1_000_000_000));
             }
-            line.pump(end, None)?;
+            line.pump(end, [])?;
         }
         Ok(line)
     }
@@ -119,7 +122,7 @@ impl<'a> Line<'a> {
     fn say_raw(&mut self, kind: u8, body: &[u8]) -> Result<(), LineError> {
         while self.conn.session().is_congested() {
             // Ends by the link's own timeout if the peer stops reading.
-            self.pump(u64::MAX, None)?;
+            self.pump(u64::MAX, [])?;
             self.take_events()?;
         }
         self.conn.send(kind, body)?;
@@ -150,19 +153,48 @@ impl<'a> Line<'a> {
     pub fn hear<M: Message>(&mut self, within_ns: u64) -> Result<M, LineError> {
         let end = clock::boottime_ns().saturating_add(within_ns);
         loop {
-            if self.ahead.is_empty() {
-                self.take_one()?;
-            }
-            if let Some((kind, body)) = self.ahead.pop_front() {
-                return Ok(M::read(kind, &body)?);
+            if let Some(message) = self.try_hear()? {
+                return Ok(message);
             }
             let now = clock::boottime_ns();
             if now >= end {
                 return Err(LineError::Late(within_ns / 1_000_000_000));
             }
             self.maybe_say_alive(now)?;
-            self.pump(end, None)?;
+            self.pump(end, [])?;
         }
+    }
+
+    /// The next message, if it has arrived. Never blocks.
+    pub fn try_hear<M: Message>(&mut self) -> Result<Option<M>, LineError> {
+        while self.ahead.is_empty() && self.take_one()? {}
+        Ok(self.ahead.pop_front().map(|(kind, body)| M::read(kind, &body)).transpose()?)
+    }
+
+    /// Does the connection's I/O after waiting for it or for one of `others`, at most for this time. Returns which
+    /// of those are ready. Call it when [`Line::try_hear`] has no more messages.
+    pub fn poll<const N: usize>(
+        &mut self,
+        others: [Awaited<'_>; N],
+        within_ns: u64,
+    ) -> Result<[bool; N], LineError> {
+        let now = clock::boottime_ns();
+        self.maybe_say_alive(now)?;
+        self.pump(now.saturating_add(within_ns), others)
+    }
+
+    /// What to wait for, while another line is polled.
+    #[must_use]
+    pub fn awaited(&self) -> Awaited<'_> {
+        let mut flags = PollFlags::empty();
+        flags.set(PollFlags::POLLIN, self.conn.want_read());
+        flags.set(PollFlags::POLLOUT, self.conn.want_write());
+        Some((self.conn.as_fd(), flags))
+    }
+
+    /// The newest version of the other side.
+    pub fn their_version(&mut self) -> u16 {
+        self.conn.session().theirs().map_or(0, |theirs| theirs.newest)
     }
 
     /// Sends a keepalive if one is due: for callers busy with something else.
@@ -223,32 +255,31 @@ impl<'a> Line<'a> {
             self.take_events()?;
             let now = clock::boottime_ns();
             self.maybe_say_alive(now)?;
-            if now >= end || self.pump(end, other)? {
+            if now >= end || self.pump(end, [other.map(|fd| (fd, PollFlags::POLLIN))])? == [true] {
                 return Ok(());
             }
         }
     }
 
-    /// Waits until the socket or `other` is ready or the time is over, and does the connection's I/O. Returns
-    /// whether `other` is readable.
-    fn pump(&mut self, until_ns: u64, other: Option<BorrowedFd<'_>>) -> Result<bool, LineError> {
+    /// Waits until the socket or one of `others` is ready or the time is over, and does the connection's I/O.
+    fn pump<const N: usize>(
+        &mut self,
+        until_ns: u64,
+        others: [Awaited<'_>; N],
+    ) -> Result<[bool; N], LineError> {
         let now = clock::boottime_ns();
         let alive = self.said_ns.saturating_add(ALIVE_NS);
         let deadline = [self.conn.deadline_ns(), Some(until_ns), Some(alive.max(now + 1_000_000))];
         let at = deadline.into_iter().flatten().min().unwrap_or(until_ns);
         let ms = at.saturating_sub(now).div_ceil(1_000_000).min(ALIVE_NS / 1_000_000);
-        let mut flags = PollFlags::empty();
-        flags.set(PollFlags::POLLIN, self.conn.want_read());
-        flags.set(PollFlags::POLLOUT, self.conn.want_write());
-        let ready = {
-            let mut fds = vec![PollFd::new(self.conn.as_fd(), flags)];
-            fds.extend(other.map(|other| PollFd::new(other, PollFlags::POLLIN)));
+        let (ready, others) = {
+            let all = self.awaited().into_iter().chain(others.into_iter().flatten());
+            let mut fds: Vec<_> = all.map(|(fd, flags)| PollFd::new(fd, flags)).collect();
             let count = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)).unwrap_or(0);
-            let ready = |fd: &PollFd<'_>| fd.revents().filter(|_| count > 0).unwrap_or(PollFlags::empty());
-            fds.iter().map(ready).collect::<Vec<_>>()
+            let mut events = fds.iter().map(|fd| fd.revents().filter(|_| count > 0));
+            let mut next = || events.next().flatten().unwrap_or(PollFlags::empty());
+            (next(), others.map(|other| other.is_some() && !next().is_empty()))
         };
-        let (own, other) = (ready.first().copied(), ready.get(1).copied());
-        let ready = own.unwrap_or(PollFlags::empty());
         let now = clock::boottime_ns();
         self.conn.on_tick(now)?;
         if ready.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
@@ -257,6 +288,6 @@ impl<'a> Line<'a> {
         if ready.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
             self.conn.on_readable(now)?;
         }
-        Ok(other.is_some_and(|flags| !flags.is_empty()))
+        Ok(others)
     }
 }

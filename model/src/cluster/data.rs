@@ -1,5 +1,6 @@
 //! Messages between a command or node and a node's dcd, for data that is no stream: results that a command
-//! fetches, copies of checkpoints that nodes keep for each other, files that are passed on to all nodes.
+//! fetches, copies of checkpoints that nodes keep for each other, files that are passed on to all nodes,
+//! and visits to a running job: its ranks' stacks, or a command beside them.
 //!
 //! Long data comes in pieces ([`FromData::Piece`], [`ToData::Piece`]), one after another without a gap; the
 //! receiver checks them against the length and checksum announced before. Pieces are not acknowledged: TCP's
@@ -9,7 +10,7 @@
 //! path: jobs, subtasks, attempts and steps are numbers, files to be passed on are named by their content.
 
 use super::Kind;
-use crate::{Attempt, JobUuid, Restart, ResultMeta, SubtaskId};
+use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 /// The most bytes of a piece.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -19,6 +20,11 @@ pub const RESULTS_MAX: usize = 4096;
 pub const COPIES_MAX: usize = 4096;
 /// The most nodes that a file is passed on to.
 pub const BELOW_MAX: usize = 65_536;
+/// The most frames of a backtrace, and the longest text of one, in bytes.
+pub const FRAMES_MAX: usize = 256;
+pub const FRAME_BYTES_MAX: usize = 500;
+/// The longest body of [`FromData::Run`], in bytes.
+pub const RUN_BYTES_MAX: usize = 128 << 10;
 
 /// What the connecting side may send.
 pub const FROM_DATA: &[Kind] = &[
@@ -32,6 +38,10 @@ pub const FROM_DATA: &[Kind] = &[
     (0xa7, "forget", 16),
     (0xa8, "put file", 512),
     (0xa9, "watch copies", 16),
+    (0xaa, "stacks", 64),
+    (0xab, "run", RUN_BYTES_MAX),
+    (0xac, "signal", 64),
+    (0xad, "written", 64),
 ];
 
 /// What the accepting node may send.
@@ -44,6 +54,10 @@ pub const TO_DATA: &[Kind] = &[
     (0xb5, "length", 16),
     (0xb6, "passed on", 8 << 20),
     (0xb7, "no", 8 << 10),
+    (0xb8, "backtrace", (FRAMES_MAX + 8) * (FRAME_BYTES_MAX + 4)),
+    (0xb9, "errors", PIECE_BYTES_MAX + 4),
+    (0xba, "written", 64),
+    (0xbb, "exited", 64),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +78,21 @@ pub struct NodeAddress {
     pub address: String,
     /// Its key's fingerprint, as text; empty when it has no key.
     pub fingerprint: String,
+}
+
+/// The stack of one thread of a rank's process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Backtrace {
+    pub rank: Rank,
+    pub subtask: SubtaskId,
+    pub pid: u32,
+    pub program: String,
+    /// Whether this is the process's first thread.
+    pub is_main: bool,
+    /// The innermost first, without addresses; at most [`FRAMES_MAX`].
+    pub frames: Vec<String>,
+    /// Why there are no frames.
+    pub error: String,
 }
 
 /// Messages from the connecting side to a node's dcd.
@@ -134,6 +163,21 @@ pub enum FromData {
     WatchCopies {
         job: JobUuid,
     },
+    /// Requests a [`ToData::Backtrace`] of each thread of the job's ranks on this node, then [`ToData::Done`].
+    /// This message and those below are of version 6.
+    Stacks {
+        job: JobUuid,
+    },
+    /// Runs a command beside the job's ranks until [`ToData::Exited`]. Its standard input follows in pieces, of
+    /// which an empty one is the last. Each side sends one piece of a stream, and waits until that is written.
+    Run {
+        job: JobUuid,
+        argv: Vec<Vec<u8>>,
+    },
+    /// For the command's process group.
+    Signal(u8),
+    /// The last piece of the command's output or errors is written.
+    Written,
 }
 
 /// Messages from a node's dcd to the connecting side.
@@ -155,7 +199,10 @@ pub enum ToData {
     /// The next bytes of the announced data.
     Piece(Vec<u8>),
     /// The node does not have this result.
-    NoResult { index: u32, why: String },
+    NoResult {
+        index: u32,
+        why: String,
+    },
     /// All requested data is sent, or all received data is on disk.
     Done,
     /// Checkpoints that this node has.
@@ -170,4 +217,11 @@ pub enum ToData {
     },
     /// The request failed, and why. The connection can be used again.
     No(String),
+    Backtrace(Backtrace),
+    /// A piece of the command's standard error; its standard output comes as [`ToData::Piece`].
+    Errors(Vec<u8>),
+    /// The last piece of the command's input is written.
+    Written,
+    /// The command's status, as a shell shows it.
+    Exited(u8),
 }

@@ -2,7 +2,7 @@
 
 use super::data::*;
 use super::tests::check;
-use crate::{Attempt, JobUuid, Restart, ResultMeta, SubtaskId};
+use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 const JOB: JobUuid = JobUuid([7; 16]);
 const RESTART: Restart = Restart { attempt: Attempt(2), step: 9 };
@@ -38,10 +38,45 @@ fn to_data() -> Vec<ToData> {
     ]
 }
 
+fn from_data_6() -> Vec<FromData> {
+    let run = FromData::Run { job: JOB, argv: vec![b"ps".to_vec()] };
+    vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written]
+}
+
+fn to_data_6() -> Vec<ToData> {
+    let backtrace = Backtrace {
+        rank: Rank(1),
+        subtask: SubtaskId(2),
+        pid: 3,
+        program: "k".into(),
+        is_main: true,
+        frames: vec!["f".into()],
+        error: "e".into(),
+    };
+    vec![ToData::Backtrace(backtrace), ToData::Errors(vec![1]), ToData::Written, ToData::Exited(3)]
+}
+
 #[test]
 fn every_message_of_data_is_what_it_was() {
-    check(&from_data(), FROM_DATA, |m| (m.kind(), m.body()), FromData::decode);
-    check(&to_data(), TO_DATA, |m| (m.kind(), m.body()), ToData::decode);
+    check(&[from_data(), from_data_6()].concat(), FROM_DATA, |m| (m.kind(), m.body()), FromData::decode);
+    check(&[to_data(), to_data_6()].concat(), TO_DATA, |m| (m.kind(), m.body()), ToData::decode);
+}
+
+fn hex((kind, body): (u8, Vec<u8>)) -> String {
+    let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{kind:02x} {digits}\n")
+}
+
+#[test]
+fn the_bytes_of_visits_are_these() {
+    let mut text: String = from_data_6().iter().map(|m| hex((m.kind(), m.body()))).collect();
+    text.extend(to_data_6().iter().map(|m| hex((m.kind(), m.body()))));
+    let job = "07".repeat(16);
+    let backtrace = "010000000200000003000000010000006b010100000001000000660100000065";
+    let golden = format!(
+        "aa {job}\nab {job}01000000020000007073\nac 02\nad \nb8 {backtrace}\nb9 0100000001\nba \nbb 03\n"
+    );
+    assert_eq!(text, golden);
 }
 
 #[test]
@@ -62,10 +97,6 @@ fn what_is_too_much_is_refused() {
 
 #[test]
 fn the_bytes_of_data_are_these() {
-    let hex = |(kind, body): (u8, Vec<u8>)| {
-        let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{kind:02x} {digits}\n")
-    };
     let mut text: String = from_data().iter().map(|m| hex((m.kind(), m.body()))).collect();
     text.extend(to_data().iter().map(|m| hex((m.kind(), m.body()))));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/data_golden.hex");

@@ -18,6 +18,8 @@ pub enum Opening {
     /// both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There may be
     /// several such connections.
     Data,
+    /// Like [`Opening::Data`], for one request to show the ranks' stacks or to run a command. Since version 6.
+    Visit,
 }
 
 /// A position in a starter's output.

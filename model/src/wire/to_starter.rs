@@ -135,7 +135,7 @@ pub enum ToStarter {
         wants_checkpoint: bool,
     },
     /// Every node of a gang has sent its [`crate::wire::Fence`] of this number; this contains the bytes of
-    /// all of them.
+    /// all of them, or the next piece.
     Fenced(Fence),
     /// Another node waits in this exchange: the starter sends its part again, if it has one.
     FenceWanted(FenceId),

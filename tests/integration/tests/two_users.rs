@@ -9,6 +9,8 @@ mod failures;
 mod scripts;
 #[path = "two_users/site.rs"]
 mod site;
+#[path = "two_users/visits.rs"]
+mod visits;
 
 use dc_data::client::{NodeAt, Stream};
 use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};

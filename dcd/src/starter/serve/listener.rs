@@ -61,6 +61,7 @@ pub enum Incoming {
     Output(UnixStream, FrameBuffer, Option<OutputAt>),
     /// Access to the files of the job's directory.
     Data(UnixStream),
+    Visit(UnixStream),
 }
 
 #[derive(Debug)]
@@ -184,6 +185,7 @@ impl Listener {
             Ok(ToStarter::Open(Opening::Control)) => Some(Incoming::Control(socket, frames)),
             Ok(ToStarter::Open(Opening::Output { have })) => Some(Incoming::Output(socket, frames, have)),
             Ok(ToStarter::Open(Opening::Data)) if !frames.is_partial() => Some(Incoming::Data(socket)),
+            Ok(ToStarter::Open(Opening::Visit)) if !frames.is_partial() => Some(Incoming::Visit(socket)),
             Ok(_) => refuse(&socket, "the first message must say what the connection is for"),
             Err(e) => refuse(&socket, &format!("the first message {e}")),
         }

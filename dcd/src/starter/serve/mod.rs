@@ -93,6 +93,7 @@ impl Starter {
                 }
                 Incoming::Output(socket, frames, have) => self.output.join(socket, frames, have),
                 Incoming::Data(socket) => transfer::serve(socket, &dir),
+                Incoming::Visit(socket) => self.on_visit(&socket),
             }
         }
     }

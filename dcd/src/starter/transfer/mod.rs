@@ -32,7 +32,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 /// Timeout for the starter to answer a new connection, in ns.
-const UP_NS: u64 = 5_000_000_000;
+pub(crate) const UP_NS: u64 = 5_000_000_000;
 /// Timeout for the next request, in ns.
 const REQUEST_NS: u64 = 600_000_000_000;
 /// Timeout for the next piece of a file, in ns.
@@ -40,6 +40,15 @@ const PIECE_NS: u64 = 60_000_000_000;
 
 fn away(why: impl ToString) -> LineError {
     LineError::Ended(why.to_string())
+}
+
+/// The starter's side of a connection.
+pub(super) fn accepted(socket: UnixStream) -> Result<Conn, LineError> {
+    over(socket, DIALLERS, [FROM_PEER, FROM_DATA])
+}
+
+pub(super) fn dialled(socket: UnixStream) -> Result<Conn, LineError> {
+    over(socket, DIALLED, [TO_PEER, TO_DATA])
 }
 
 fn over(socket: UnixStream, from: dc_link::Parties, kinds: [&[Kind]; 2]) -> Result<Conn, LineError> {
@@ -52,9 +61,13 @@ fn over(socket: UnixStream, from: dc_link::Parties, kinds: [&[Kind]; 2]) -> Resu
 
 /// Connects to the starter of another user's job.
 pub(crate) fn dial(job_dir: &JobDir) -> Result<Conn, LineError> {
+    open(job_dir, Opening::Data)
+}
+
+pub(crate) fn open(job_dir: &JobDir, opening: Opening) -> Result<Conn, LineError> {
     let mut socket = UnixStream::from(job_dir.connect().map_err(away)?);
     let mut first = Vec::new();
-    ToStarter::Open(Opening::Data).encode(&mut first);
+    ToStarter::Open(opening).encode(&mut first);
     socket.write_all(&first).map_err(away)?;
     // Wait until the starter has sent something, so that it does not read link data as messages of its other
     // connections.
@@ -63,7 +76,7 @@ pub(crate) fn dial(job_dir: &JobDir) -> Result<Conn, LineError> {
     if poll(&mut fds, timeout) != Ok(1) {
         return Err(LineError::Late(UP_NS / 1_000_000_000));
     }
-    over(socket, DIALLED, [TO_PEER, TO_DATA])
+    dialled(socket)
 }
 
 /// The starter's side: serves in a thread of its own until the connection ends.
@@ -74,7 +87,7 @@ pub(crate) fn serve(socket: UnixStream, dir: &Path) {
 }
 
 fn try_serve(socket: UnixStream, dir: &Path) -> Result<(), LineError> {
-    let mut conn = over(socket, DIALLERS, [FROM_PEER, FROM_DATA])?;
+    let mut conn = accepted(socket)?;
     let mut line = Line::accepting(&mut conn, UP_NS)?;
     loop {
         let message = line.hear(REQUEST_NS)?;

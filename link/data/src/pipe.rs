@@ -1,0 +1,85 @@
+//! The two ends of a stream that crosses a [`crate::line::Line`] one piece at a time. A piece is read only after
+//! the one before it was written at the other end, so a slow reader never blocks the connection.
+
+use crate::line::Awaited;
+use nix::errno::Errno;
+use nix::libc::PIPE_BUF;
+use nix::poll::PollFlags;
+use nix::unistd::{read, write};
+use std::os::fd::{AsFd, OwnedFd};
+
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The end that is read; closed at its end of file.
+#[derive(Debug)]
+pub struct Source(pub Option<OwnedFd>);
+
+impl Source {
+    /// `is_free`: no piece is on its way.
+    #[must_use]
+    pub fn awaited(&self, is_free: bool) -> Awaited<'_> {
+        self.0.as_ref().filter(|_| is_free).map(|fd| (fd.as_fd(), PollFlags::POLLIN))
+    }
+
+    /// The next piece, once the descriptor is ready. The last one is empty.
+    pub fn read(&mut self) -> Option<Vec<u8>> {
+        let mut piece = vec![0; PIECE_BYTES];
+        let count = match read(self.0.as_ref()?, &mut piece) {
+            Err(Errno::EAGAIN | Errno::EINTR) => return None,
+            count => count.unwrap_or(0),
+        };
+        if count == 0 {
+            self.0 = None;
+        }
+        piece.truncate(count);
+        Some(piece)
+    }
+}
+
+/// The end that is written.
+#[derive(Debug)]
+pub struct Sink {
+    fd: Option<OwnedFd>,
+    piece: Vec<u8>,
+    written: usize,
+}
+
+impl Sink {
+    #[must_use]
+    pub fn new(fd: Option<OwnedFd>) -> Self {
+        Self { fd, piece: Vec::new(), written: 0 }
+    }
+
+    /// Takes the next piece; an empty one closes the descriptor.
+    pub fn put(&mut self, piece: Vec<u8>) {
+        if piece.is_empty() {
+            self.fd = None;
+        }
+        (self.piece, self.written) = (piece, 0);
+    }
+
+    #[must_use]
+    pub fn awaited(&self) -> Awaited<'_> {
+        self.fd
+            .as_ref()
+            .filter(|_| self.written < self.piece.len())
+            .map(|fd| (fd.as_fd(), PollFlags::POLLOUT))
+    }
+
+    /// Writes as much as a descriptor that is ready takes without blocking. Returns whether the piece is written.
+    ///
+    /// # Errors
+    /// When the write fails: the descriptor is closed.
+    pub fn write(&mut self) -> nix::Result<bool> {
+        let (Some(fd), rest) = (&self.fd, &self.piece[self.written..]) else { return Ok(false) };
+        match write(fd, &rest[..rest.len().min(PIPE_BUF)]) {
+            Ok(count) => self.written += count,
+            Err(Errno::EAGAIN | Errno::EINTR) => {}
+            Err(errno) => {
+                self.fd = None;
+                return Err(errno);
+            }
+        }
+        Ok(self.written == self.piece.len())
+    }
+}
