@@ -5,8 +5,9 @@
 mod daemon_support;
 
 use daemon_support::{DEADLINE, Daemon, Node, Told, record, uuid};
-use dc_model::cluster::FromNode;
-use dc_model::wire::{Fence, FenceId, FromStarter, ToStarter};
+use dc_model::cluster::{FromNode, ToClient, Wants};
+use dc_model::job::{GangLauncher, RunInputs};
+use dc_model::wire::{Fence, FenceId, FromStarter, Launch, ToStarter};
 use dc_model::{Attempt, MpiFamily};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -48,7 +49,7 @@ fn imitate(mut node: Node, kind: Kind, nodes: u32, all: &[u8], answered: &Atomic
     let part = FromNode::Report { job: uuid(1), starter: 1, seq: 0, frame };
     let (mut seen, mut beats, mut at) = (Seen::default(), VecDeque::new(), 0);
     let (mut waits, mut forgets) = (false, kind == Kind::Forgetful);
-    let (mut next_beat, end) = (Instant::now(), Instant::now() + 4 * DEADLINE);
+    let (mut next_beat, end) = (Instant::now(), Instant::now() + 2 * DEADLINE);
     let mut has_news = false;
     while answered.load(Ordering::Relaxed) < nodes || !beats.is_empty() {
         assert!(Instant::now() < end, "{} has {at} bytes", node.name);
@@ -67,7 +68,11 @@ fn imitate(mut node: Node, kind: Kind, nodes: u32, all: &[u8], answered: &Atomic
         for told in node.take(message, &body) {
             match told {
                 Told::Lease(_) => seen.lease_wait = seen.lease_wait.max(beats.pop_front().unwrap().elapsed()),
-                Told::Order(_, ToStarter::Gang(_)) => {
+                Told::Order(_, ToStarter::Gang(gang)) => {
+                    for &Launch { subtask, attempt, .. } in gang.ranks.iter().flatten() {
+                        node.report(uuid(1), &FromStarter::Started { subtask, attempt, pid: 1, from: None })
+                            .unwrap();
+                    }
                     waits = true;
                     node.send(&part).unwrap();
                 }
@@ -103,6 +108,10 @@ fn exchange(nodes: u32, kind: impl Fn(u32) -> Kind) -> usize {
     let (ranks, answered) = (nodes * RANKS_A_NODE, &AtomicU32::new(0));
     let mut job = record(1, ranks);
     (job.options.ranks, job.options.mpi) = (ranks, Some(MpiFamily::Pmi));
+    let launcher =
+        GangLauncher { family: MpiFamily::Pmi, path: Vec::new(), timeout_ms: 60_000, verbose: false };
+    let inputs = RunInputs { launcher: Some(launcher), ..RunInputs::default() }.encode();
+    let wants = Wants { inputs, ..daemon_support::wants() };
     let mut began = Instant::now();
     let seen: Vec<Seen> = std::thread::scope(|scope| {
         let start = |number| {
@@ -111,7 +120,7 @@ fn exchange(nodes: u32, kind: impl Fn(u32) -> Kind) -> usize {
         };
         let threads: Vec<_> = (1..=nodes).map(start).collect();
         began = Instant::now();
-        daemon.client().submitted(&job);
+        assert!(matches!(daemon.client().submit_as([1; 16], &job, wants), Ok(ToClient::Accepted { .. })));
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
     let status = std::fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();

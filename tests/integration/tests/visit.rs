@@ -1,4 +1,5 @@
 //! Ways into a hung job, `dcctl stacks` and `dcrun --overlap`: on one machine, on a cluster and inside Slurm.
+//! And an address exchange that is sent in pieces.
 
 use dc_integration::slurm::{By, Slurm};
 use dc_integration::{Ask, Cluster, Plan, Running, Scratch, Terminal, built, fixture, until};

@@ -83,9 +83,9 @@ fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, 
             line.say(&ToData::Written)?;
         }
         let filled = |piece: &Vec<u8>| !piece.is_empty();
-        let message = match (has_errors, has_output) {
-            (true, _) => stderr.read().filter(filled).map(ToData::Errors),
-            (_, true) => stdout.read().filter(filled).map(ToData::Piece),
+        let message = match (has_output, has_errors) {
+            (true, _) => stdout.read().filter(filled).map(ToData::Piece),
+            (_, true) => stderr.read().filter(filled).map(ToData::Errors),
             _ => None,
         };
         if let Some(message) = message {

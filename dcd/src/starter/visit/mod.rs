@@ -17,7 +17,7 @@ use dc_host::cgroup::ranks::RankGroup;
 use dc_host::launch::Plan;
 use dc_link::Conn;
 use dc_model::wire::Launch;
-use dc_model::{CpuSet, JobUuid};
+use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
 use std::collections::{BTreeSet, HashMap};
@@ -97,13 +97,12 @@ impl Starter {
     }
 
     pub(super) fn accept_visit(&mut self) {
-        let may = |uid: u32| uid == 0 || uid == geteuid().as_raw();
+        let may = |socket: &UnixStream| {
+            getsockopt(socket, PeerCredentials)
+                .is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid()))
+        };
         match self.visits.listener.as_ref().map(UnixListener::accept) {
-            Some(Ok((socket, _))) => {
-                if getsockopt(&socket, PeerCredentials).is_ok_and(|peer| may(peer.uid())) {
-                    self.on_visit(&socket);
-                }
-            }
+            Some(Ok((socket, _))) if may(&socket) => self.on_visit(&socket),
             // Without a free descriptor the listener would stay readable, and the loop would spin.
             Some(Err(error)) if error.raw_os_error() == Some(nix::libc::EMFILE) => {
                 self.visits.listener = None
@@ -134,13 +133,26 @@ impl Starter {
         Some(all)
     }
 
+    /// Those of MPI_Comm_spawn count for the rank whose cores they use.
+    fn running_processes(&self) -> BTreeSet<(Rank, SubtaskId, Pid)> {
+        let mut running = BTreeSet::new();
+        for key in self.table.keys() {
+            let Some(entry) = self.table.get(key).filter(|it| it.told_started && it.state.holds_cores())
+            else {
+                continue;
+            };
+            let spawned = self.gang.iter().flat_map(|gang| gang.spawned_pids(key));
+            let pids = entry.process.map(|process| process.pid).into_iter().chain(spawned);
+            running.extend(pids.map(|pid| (entry.launch.rank, entry.launch.subtask, pid)));
+        }
+        running
+    }
+
     fn launch_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
         let all = self.all_ranks();
         let Some(job) = &self.job else { return Ok(()) };
         // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
-        let running = self.table.values().filter(|entry| entry.told_started && entry.state.holds_cores());
-        let running: BTreeSet<_> =
-            running.filter_map(|it| Some((it.launch.rank, it.launch.subtask, it.process?.pid))).collect();
+        let running = self.running_processes();
         let words = ["dc-starter", ROLE_WORD, WORD].map(str::to_owned).into_iter();
         let words = words.chain([all.is_some().to_string()]);
         let words = words.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));

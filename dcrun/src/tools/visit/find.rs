@@ -149,7 +149,8 @@ fn with_steps(
     let query = Query { ids: vec![row.id], from: [NOT_ENDED, 0, 0], until_ms: NOT_ENDED, ..Query::default() };
     let entries = connection.entries(query)?.into_iter();
     let steps: Vec<u64> = entries.filter(|entry| entry.parent == row.id).map(|entry| entry.id).collect();
-    let steps = if steps.is_empty() { Vec::new() } else { connection.jobs(steps, false, &())? };
+    let steps =
+        if steps.is_empty() || tasks.is_some() { Vec::new() } else { connection.jobs(steps, false, &())? };
     let mut jobs = Vec::new();
     for row in [row].into_iter().chain(&steps) {
         // Rows have the indices of an array's tasks; starters know their positions.

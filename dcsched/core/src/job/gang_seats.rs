@@ -37,6 +37,11 @@ impl Gang {
         let work = Work { order: &order, needs: &self.needs };
         let mut most = 0;
         for part in self.parts.values_mut() {
+            // A try takes time for each rank of the gang, which may have hundreds of parts.
+            let least = Need { cells: 1, cores: 1, mem_bytes: 0 };
+            if self.may_spread && (part.slots(least) as usize) < self.needs.len() {
+                continue;
+            }
             let mut seats = vec![None; self.needs.len()];
             fill(part, work, &mut seats);
             if seats.iter().all(Option::is_some) {

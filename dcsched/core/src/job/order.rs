@@ -69,11 +69,12 @@ pub fn gang(
 #[must_use]
 pub fn in_order(nodes: &[u32]) -> Vec<u32> {
     let mut seen = std::collections::BTreeSet::new();
-    nodes.iter().copied().filter(|node| seen.insert(*node)).collect()
+    nodes.chunk_by(u32::eq).map(|run| run[0]).filter(|node| seen.insert(*node)).collect()
 }
 
 /// Each node's position in that order.
 fn indices(nodes: &[u32]) -> Vec<u32> {
     let places: std::collections::BTreeMap<u32, u32> = in_order(nodes).into_iter().zip(0..).collect();
-    nodes.iter().filter_map(|node| places.get(node).copied()).collect()
+    let runs: Vec<_> = nodes.chunk_by(u32::eq).map(|run| vec![places[&run[0]]; run.len()]).collect();
+    runs.concat()
 }
