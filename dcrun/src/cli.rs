@@ -13,7 +13,8 @@ use std::path::PathBuf;
     about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
     after_help = "Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).",
     override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
-                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]",
+                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
+                      dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
     disable_version_flag = true,
     disable_help_flag = true
 )]
@@ -184,6 +185,10 @@ pub struct Cli {
     /// Follow a job of the scheduler
     #[arg(long, value_name = "JOB", help_heading = "Cluster")]
     pub attach: Option<String>,
+
+    /// Run the command beside a running job of yours: its number, uuid or directory
+    #[arg(long, value_name = "JOB", help_heading = "Cluster")]
+    pub overlap: Option<OsString>,
 
     /// The scheduler: HOST:PORT or the path of its socket [default: DC_SCHED, dc.toml]
     #[arg(long, value_name = "ADDR", conflicts_with = "local", help_heading = "Cluster")]

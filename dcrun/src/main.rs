@@ -79,6 +79,9 @@ fn try_main(began: Instant) -> Result<u8, Error> {
         Ok(at) if mpiexec::is_called(&args) => mpiexec::read(args, at)?,
         _ => Cli::read(launchers::translate(args)?)?,
     };
+    if cli.overlap.is_some() {
+        return Ok(tools::visit::overlap(cli, &signals));
+    }
     let cli = pty::expand(cli)?;
     trace::maybe_start();
     let at = at?;

@@ -56,6 +56,7 @@ mod time_limit;
 mod timers;
 pub(crate) mod transfer;
 mod unseen_mpi;
+pub mod visit;
 
 use attempt::Event;
 use batching::Batching;
@@ -134,6 +135,7 @@ struct Starter {
     lookups: Lookups,
     orphans: Orphans,
     scripts: script::Scripts,
+    visits: visit::Visits,
     job: Option<Job>,
     /// Set once the first rank is launched.
     memory: Option<Memory>,
@@ -210,6 +212,7 @@ impl Starter {
             lookups: Lookups::new()?,
             orphans: Orphans::new(),
             scripts: script::Scripts::default(),
+            visits: visit::Visits::default(),
             job: None,
             memory: None,
             group: None,
@@ -348,6 +351,7 @@ impl Starter {
         }
         if ready.serve {
             self.on_serve_ready();
+            self.accept_visit();
         }
         Ok(None)
     }
@@ -379,7 +383,7 @@ impl Starter {
             PollFd::new(self.streams.epoll().0.as_fd(), pipes),
             maybe(self.gang.as_ref().map(|gang| gang.listener().0.as_fd()), readable),
             maybe(self.output.socket().map(AsFd::as_fd), output),
-            maybe(self.serve.as_ref().map(|serve| serve.bell().0.as_fd()), readable),
+            maybe(self.serve.as_ref().map(|serve| serve.bell().0.as_fd()).or(self.visits.socket()), readable),
         ];
         match poll(&mut fds, rounded_up(timeout)) {
             Ok(_) | Err(Errno::EINTR | Errno::EAGAIN | Errno::ENOMEM) => {}

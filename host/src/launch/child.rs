@@ -174,6 +174,8 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
             // The starter died before PR_SET_PDEATHSIG took effect.
             return Err((LaunchStage::DeathSignal, Errno::ESRCH));
         }
+        // Yama then lets the starter's other children attach: `dcctl stacks`. Without Yama the call fails.
+        let _ = call(libc::SYS_prctl, [libc::PR_SET_PTRACER as usize, orders.parent as usize, 0, 0, 0]);
         // Before the binding, which a cpuset would reset.
         for group in &orders.groups {
             enter(group).map_err(at(LaunchStage::Limits))?;

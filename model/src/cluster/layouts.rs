@@ -4,6 +4,7 @@ use super::books::{self, Query, Row};
 use super::client::{ENROL, RecordBytes, WhichJob};
 use super::cron::{self, Ask, Entry, Overlap, Table};
 use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_MAX, WantedResult};
+use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
 use super::node::{Held, Incarnation, KillMode, LimitModes, Register};
 use super::waits::AFTER_MAX;
 use super::*;
@@ -26,6 +27,7 @@ type StateWord = Text<32>;
 type KeyLines = List<Text<512>>;
 type Progress = List<Wire, PROGRESS_RANKS_MAX>;
 type Piece = List<Wire, PIECE_BYTES_MAX>;
+type FrameText = CutText<FRAME_BYTES_MAX>;
 type Filter = List<Text<{ books::TEXT_BYTES_MAX }>>;
 type BookText = CutText<{ books::TEXT_BYTES_MAX }>;
 type CronText = Text<{ cron::TEXT_BYTES_MAX }>;
@@ -279,6 +281,10 @@ layouts! { Wire;
         0xa7 => Forget { job },
         0xa8 => PutFile { name: FileName, bytes },
         0xa9 => WatchCopies { job },
+        0xaa => Stacks { job },
+        0xab => Run { job, argv },
+        0xac => Signal(signal),
+        0xad => Written,
     }
     struct WantedResult { subtask, attempt, at, meta }
     enum ToData: u8, "message" {
@@ -290,6 +296,13 @@ layouts! { Wire;
         0xb5 => Length(length),
         0xb6 => PassedOn { failed: Failures },
         0xb7 => No(why: Reason),
+        0xb8 => Backtrace(backtrace),
+        0xb9 => Errors(bytes: Piece),
+        0xba => Written,
+        0xbb => Exited(status),
+    }
+    struct Backtrace {
+        rank, subtask, pid, program: FrameText, is_main, frames: List<FrameText, FRAMES_MAX>, error: FrameText,
     }
     enum FromRelayed: u8, "message" { 0xc0 => Connect { address: Text<{ relay::ADDRESS_BYTES_MAX }> } }
     enum ToRelayed: u8, "message" { 0xd0 => Opened, 0xd1 => Refused { text: Text<{ relay::TEXT_BYTES_MAX }> } }

@@ -55,10 +55,10 @@ layouts! { Wire;
     struct Block { x0, y0, x1, y1 }
     struct Gang { family, launcher, timeout_ms, verbose, ranks, nodes }
     enum InputThen: u8, "end of input" { 0 => More, 1 => End, 2 => Lost }
-    enum Opening: u8, "kind of connection" { 1 => Control, 2 => Output { have }, 3 => Data }
+    enum Opening: u8, "kind of connection" { 1 => Control, 2 => Output { have }, 3 => Data, 4 => Visit }
     struct OutputAt { starter_inc, offset }
     struct FenceId { attempt, group, number }
-    struct Fence { id, nodes, bytes }
+    struct Fence { id, nodes, bytes; takes_pieces, before, after }
     struct LeaseTerms { on_end, outage_max_ns }
     enum OnLeaseEnd: u8, "rule for a lease's end" { 0 => Kill, 1 => Pause, 2 => Run }
     struct Versions { newest, oldest }

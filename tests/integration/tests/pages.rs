@@ -329,7 +329,11 @@ fn variables_of_a_rank() {
         stdout.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name.to_owned()).collect();
     let page = read("man/dc-kernel.7");
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
-    let of_commands = ["Set for a command that merges", "Set for the command of --notify"];
+    let of_commands = [
+        "Set for a command that merges",
+        "Set for the command of --notify",
+        "Set for the command of --overlap",
+    ];
     let of_merge = variables_in_items(&of_commands.map(|title| section(&page, "Ss", title)).concat());
     let of_mpi = variables_in_items(&section(&page, "Ss", "Set in an MPI job"));
     let of_tables = variables_in_items(&section(&page, "Ss", "Set from the columns of a table"));

@@ -66,6 +66,10 @@ impl Gang {
         self.spawned().filter(move |process| self.seats[process.host].keys.first() == Some(&key))
     }
 
+    pub(in crate::starter) fn spawned_pids(&self, key: AttemptKey) -> impl Iterator<Item = Pid> {
+        self.spawned_by(key).filter_map(|process| process.pid)
+    }
+
     pub(super) fn has_spawned(&self) -> bool {
         self.spawned().any(|process| !process.is_killed)
     }

@@ -25,7 +25,7 @@ const READ_BYTES: usize = 64 << 10;
 pub fn main() -> ExitCode {
     let failure = ExitCode::from(dc_model::exit::DC_ERROR);
     let mut socket = UnixStream::from(own(PMI));
-    let mut frames = FrameBuffer::default();
+    let (mut frames, mut message) = (FrameBuffer::default(), Vec::new());
     let mut library = Err(String::new());
     let mut bytes = vec![0; READ_BYTES];
     loop {
@@ -35,8 +35,12 @@ pub fn main() -> ExitCode {
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(_) => return failure,
         }
-        while let Ok(Some((_, body))) = frames.next_frame() {
-            match protocol::decode(body) {
+        while let Ok(Some((kind, body))) = frames.next_frame() {
+            message.extend_from_slice(body);
+            if kind == protocol::CONTINUED {
+                continue;
+            }
+            match protocol::decode(&std::mem::take(&mut message)) {
                 Ok(ToServer::Begin(job)) => {
                     let Ok(messages) = start_writer(&socket) else { return failure };
                     library = Library::begin(job, messages);

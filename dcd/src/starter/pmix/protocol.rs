@@ -1,7 +1,7 @@
 //! The messages between a starter and its PMIx server, and the requests of MPI processes that both protocols share.
 
-use dc_model::codec::{DecodeError, Format, Layout, Reader};
-use dc_model::wire::frame;
+use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
+use dc_model::wire::{FRAME_BYTES_MAX, frame};
 use dc_model::{CpuSet, layouts};
 use std::path::PathBuf;
 
@@ -178,13 +178,20 @@ layouts! { Mpi;
     }
 }
 
+/// The kind of a frame whose message goes on in the next one: the addresses of a large job.
+pub const CONTINUED: u8 = 2;
+
 #[must_use]
 pub fn encode<T>(message: &T) -> Vec<u8>
 where
     Mpi: Layout<T>,
 {
-    let mut out = Vec::new();
-    frame(&mut out, 1, |w| Mpi::put(message, w));
+    let (mut whole, mut out) = (Writer::new(), Vec::new());
+    Mpi::put(message, &mut whole);
+    let mut pieces = whole.bytes.chunks(FRAME_BYTES_MAX - 1).peekable();
+    while let Some(piece) = pieces.next() {
+        frame(&mut out, if pieces.peek().is_some() { CONTINUED } else { 1 }, |w| w.bytes.extend(piece));
+    }
     out
 }
 
