@@ -3,6 +3,7 @@
 //! - [`client`] for a job's output and standard input.
 //! - [`fetch`] for results.
 //! - [`push`] for a file for many nodes, which forward it along a [`tree`].
+//! - [`pipe`] for the streams of a command that runs beside a job.
 //! - [`dial`] connects, through a [`relay`] if necessary. [`mod@line`] carries blocking messages for both sides.
 
 pub mod client;
@@ -10,6 +11,7 @@ pub mod clock;
 pub mod dial;
 pub mod fetch;
 pub mod line;
+pub mod pipe;
 pub mod push;
 pub mod relay;
 pub mod tree;
@@ -37,5 +39,5 @@ pub fn settings(from: Parties, kinds: &[Kind]) -> Result<Settings, BadRule> {
 
 /// Who may dial a peer port.
 pub const DIALLERS: Parties = Parties::of(&[Party::Client, Party::Submit, Party::Node, Party::Local]);
-/// Who answers at one.
+/// The peer that must answer at the address.
 pub const DIALLED: Parties = Parties::of(&[Party::Node, Party::Local]);

@@ -38,9 +38,6 @@ pub enum NodeMpi {
 }
 
 impl NodeMpi {
-    /// A starter's notice for [`Self::Unexpected`], which is shown with `-q` too.
-    pub const LOADED: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as \
-                              one MPI job, --mpi=none says that they are meant to be alone";
     const WORDS: [(Self, &str); 2] =
         [(Self::Unexpected, "unexpected"), (Self::Oversubscribed, "oversubscribed")];
 }

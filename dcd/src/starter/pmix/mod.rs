@@ -51,7 +51,7 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
 /// Reads in a thread: the starter does not read while it writes, so that both sides could wait for each other.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
     let (sender, messages) = channel();
-    let (mut frames, mut bytes) = (FrameBuffer::default(), vec![0; READ_BYTES]);
+    let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; READ_BYTES], Vec::new());
     std::thread::Builder::new().spawn(move || -> Option<()> {
         loop {
             match socket.read(&mut bytes) {
@@ -59,8 +59,11 @@ fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 _ => return None,
             }
-            while let Some((_, body)) = frames.next_frame().ok()? {
-                sender.send(protocol::decode(body).ok()?).ok()?;
+            while let Some((kind, body)) = frames.next_frame().ok()? {
+                message.extend_from_slice(body);
+                if kind != protocol::CONTINUED {
+                    sender.send(protocol::decode(&std::mem::take(&mut message)).ok()?).ok()?;
+                }
             }
         }
     })?;
