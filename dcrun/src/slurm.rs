@@ -14,7 +14,10 @@ fn number(name: &str) -> Option<u64> {
 pub fn nodes() -> Option<u64> {
     let is_in_shell = number("SLURM_PTY_PORT").is_some() && number("SLURM_PROCID") == Some(0) && !is_task();
     let is_in_step = number("SLURM_STEP_NUM_TASKS").is_some() && !is_in_shell;
-    number("SLURM_JOB_NUM_NODES").filter(|nodes| *nodes > 0 && !is_in_step)
+    // A heterogeneous job has the variables once for each component.
+    let groups = 0..number("SLURM_HET_SIZE").unwrap_or(0);
+    let of_groups = groups.map_while(|group| number(&format!("SLURM_JOB_NUM_NODES_HET_GROUP_{group}")));
+    of_groups.reduce(u64::saturating_add).or(number("SLURM_JOB_NUM_NODES")).filter(|nodes| *nodes > 0 && !is_in_step)
 }
 
 /// Whether Slurm has started this very process.

@@ -11,6 +11,7 @@
 //! - [`Session`]: frames over either, as a state machine for an event loop. [`Conn`]: a session with its
 //!   socket.
 //! - [`Gate`], [`Acceptor`]: limits on the number of connections, in all and from one address.
+//! - [`private`]: what the processes of a private cluster tell each other when it starts.
 //!
 //! The threat model and the format of every file are in `docs/cluster-security.md`.
 //!
@@ -31,6 +32,7 @@ mod keys;
 mod local;
 mod names;
 mod peers;
+pub mod private;
 mod session;
 mod text;
 mod tls;

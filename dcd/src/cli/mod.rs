@@ -3,6 +3,7 @@
 mod adopt;
 mod check_config;
 mod doctor;
+mod ephemeral;
 mod join;
 mod keygen;
 mod log;
@@ -60,6 +61,8 @@ enum Command {
     Doctor(doctor::Args),
     /// Run a command that becomes the parent of the orphans among its descendants
     Adopt(adopt::Args),
+    /// Serve as a node of a private cluster, until standard input ends; dcsched starts this
+    Ephemeral(ephemeral::Args),
 }
 
 /// Parses the arguments, or returns the exit status.
@@ -79,6 +82,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Join(args)) => join::run(&args, &mut out),
         Some(Command::Doctor(args)) => doctor::run(&args, &mut out),
         Some(Command::Adopt(args)) => adopt::run(&args),
+        Some(Command::Ephemeral(args)) => ephemeral::run(&args),
         None if cli.print_topology => topology::run(&cli.node, cli.topology.as_deref(), cli.json, &mut out),
         None => match cli.check_config {
             Some(named) => check_config::run(&cli.node, named, &mut out),

@@ -8,6 +8,7 @@ pub mod agent;
 mod backoff;
 mod blocking;
 mod copies;
+pub mod ephemeral;
 mod error;
 mod facts;
 mod hook;
@@ -77,6 +78,8 @@ enum Answer {
         number: u64,
     },
     LookedUp(Result<Vec<SocketAddr>, String>),
+    /// The loop of an ephemeral node has an event of its own.
+    Woken,
 }
 
 #[derive(Debug)]
@@ -108,6 +111,8 @@ struct System {
     address: String,
     /// The variable that leads jobs to the service of `vouch.rs`.
     vouch: Option<String>,
+    /// Set on an ephemeral node.
+    guest: Option<ephemeral::Guest>,
 }
 
 /// The signals that dcd answers.
@@ -137,7 +142,7 @@ impl Daemon {
         };
         let facts = Facts::look(found, &state, &settings)?;
         let mut mask: SigSet = SIGNALS.into_iter().collect();
-        // In a Slurm job that is cancelled, dcd stays while the ranks save.
+        // A script that runs dcd in a Slurm job ignores it, so that dcd stays while the ranks save.
         if dc_host::process::ignored_signals().contains(Signal::SIGTERM) {
             mask.remove(Signal::SIGTERM);
         }
@@ -172,6 +177,7 @@ impl Daemon {
             waiting: copies::Waiting::default(),
             address: String::new(),
             vouch,
+            guest: None,
         };
         system.address = system.open_port()?;
         let mut daemon = Self { agent, system, configured: None, signals };

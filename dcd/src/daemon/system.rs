@@ -78,13 +78,15 @@ impl Host for System {
         hello: &mut Hello,
     ) -> Result<Prepared, Refusal> {
         let (uuid, own) = (hello.job, nix::unistd::geteuid().as_raw());
-        if uid != own && self.exec.is_none() {
+        let runs_any_user = self.exec.is_some() || self.guest.as_ref().is_some_and(|guest| guest.runs_any_user);
+        if uid != own && !runs_any_user {
             let why = format!(
                 "the job belongs to user {uid}, and this node's dcd runs everything as user {own}: for \
                  jobs of other users it needs node.exec"
             );
             return Err(Refusal { why, of_user: true });
         }
+        self.guest.iter().for_each(|guest| guest.localise(&mut hello.env));
         hello.env.extend(self.vouch.clone().map(String::into_bytes));
         if hello.options.resumed_job.is_some() {
             self.waiting.resumed.insert(uuid);
@@ -181,7 +183,12 @@ impl Host for System {
                     debug!("{error}");
                 }
             }
-            (ToNode::Peers { nodes }, _) => self.copies.set_peers(nodes),
+            (ToNode::Peers { mut nodes }, _) => {
+                if let Some(guest) = &mut self.guest {
+                    nodes.iter_mut().for_each(|node| guest.route(node));
+                }
+                self.copies.set_peers(nodes);
+            }
             (ToNode::Keys { all, gone, lines }, Some(own)) => {
                 let told = own.trust.on_told(all, &PeersChange { gone, lines });
                 told.map_err(|why| format!("it sent keys that cannot be read: {why}"))?;

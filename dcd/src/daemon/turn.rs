@@ -48,7 +48,7 @@ impl Daemon {
         }
     }
 
-    fn turn(&mut self) -> Option<Ending> {
+    pub(super) fn turn(&mut self) -> Option<Ending> {
         self.on_time(clock::boottime_ns());
         let ready = match self.wait() {
             Ok(ready) => ready,
@@ -105,7 +105,7 @@ impl Daemon {
     }
 
     /// Kills all starters and their ranks.
-    fn kill_all(&self) {
+    pub(super) fn kill_all(&self) {
         for (uuid, job) in &self.agent.jobs {
             if let Err(error) = job.job_dir().clean_up(true) {
                 warn!(job = %uuid, "cannot kill the job's processes: {error}");
@@ -187,6 +187,7 @@ impl Daemon {
                 Answer::Reached { job, reached } => {
                     self.agent.on_reached(&mut self.system, job, reached.map(system::control), now);
                 }
+                Answer::Woken => {}
                 Answer::Peer(ask) => self.on_peer(ask),
                 Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
                 Answer::LookedUp(found) => {

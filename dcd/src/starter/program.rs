@@ -14,7 +14,11 @@ pub fn main() -> ExitCode {
     let mut words = std::env::args_os().skip(1).skip_while(|word| word == ROLE_WORD);
     match words.next() {
         Some(word) if word == crate::starter::shim::protocol::SHIM_WORD => crate::starter::shim::main(),
-        Some(word) if word == crate::starter::pmix::protocol::PMIX_WORD => crate::starter::pmix::main(),
+        Some(word) if word == crate::starter::pmix::protocol::PMIX_WORD => {
+            // Slurm may signal all processes of a job, and ranks abort without their server.
+            let _ = nix::sys::signal::SigSet::all().thread_block();
+            crate::starter::pmix::main()
+        }
         Some(word) if word == super::pty::WORD => super::pty::main(words),
         Some(word) if word == SERVE_WORD => super::serve(words),
         Some(word) if word == SWEEP_WORD => helper::main(words),

@@ -18,6 +18,9 @@ impl Starter {
         leaders_only: bool,
         wants_checkpoint: bool,
     ) {
+        if only.is_none() && leaders_only && !wants_checkpoint && self.has_reached_ranks(signal) {
+            return;
+        }
         match i32::from(signal) {
             SIGSTOP if only.is_none() => self.is_frozen = true,
             SIGCONT if only.is_none() => self.is_frozen = false,

@@ -2,7 +2,9 @@
 
 use super::Starter;
 use super::attempt::State;
-use nix::libc::{SIGCONT, SIGTERM};
+use nix::libc::{SIGCHLD, SIGCONT, SIGTERM};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -10,6 +12,8 @@ use std::time::{Duration, Instant};
 /// Slurm ends a job with SIGCONT to all its processes, and SIGTERM within this time.
 const TERM_FOLLOWS: Duration = Duration::from_millis(200);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
+/// dcd passes on a signal of the step within this time.
+const ECHO_FOLLOWS: Duration = Duration::from_secs(2);
 
 const OF_NODE: [&str; 3] = ["SLURMD_NODENAME", "SLURM_CPUS_ON_NODE", "SLURM_TOPOLOGY_ADDR"];
 const OF_GPUS: [&str; 5] = [
@@ -21,6 +25,11 @@ const OF_GPUS: [&str; 5] = [
 ];
 
 static IS_INSIDE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some());
+
+thread_local! {
+    /// When each signal has last come to the starter itself.
+    static RECEIVED: RefCell<BTreeMap<i32, Instant>> = const { RefCell::new(BTreeMap::new()) };
+}
 
 /// A job's environment, with this node's values of the variables by which Slurm describes a node.
 pub fn localised(env: &[Vec<u8>]) -> Vec<Vec<u8>> {
@@ -54,11 +63,23 @@ impl Starter {
             match self.signals.read_signal().ok().flatten().map(|info| info.ssi_signo as i32) {
                 Some(SIGTERM) => return self.on_terminated(),
                 Some(SIGCONT) => until = until.or(Some(Instant::now() + TERM_FOLLOWS)),
-                Some(_) => {}
+                Some(SIGCHLD) => {}
+                Some(signal) => drop(RECEIVED.with_borrow_mut(|all| all.insert(signal, Instant::now()))),
                 None if until.is_some_and(|until| Instant::now() < until) => std::thread::sleep(LOOK_AGAIN),
                 None => return,
             }
         }
+    }
+
+    /// Whether Slurm has just sent this signal to all processes of the step, and so to the ranks. It signals only dcd
+    /// where it follows processes by control groups, and dcd cannot tell the difference.
+    pub(super) fn has_reached_ranks(&mut self, signal: u8) -> bool {
+        if !*IS_INSIDE {
+            return false;
+        }
+        self.on_children();
+        let received = RECEIVED.with_borrow_mut(|all| all.remove(&signal.into()));
+        received.is_some_and(|at| at.elapsed() < ECHO_FOLLOWS)
     }
 
     fn on_terminated(&mut self) {

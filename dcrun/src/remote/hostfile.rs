@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The most hosts of a file: each takes three processes here while the job runs.
+/// The most hosts of a file: each takes a process and three threads here while the job runs.
 pub const HOSTS_MAX: usize = 4096;
 /// The longest file that is read.
 pub const BYTES_MAX: u64 = 4 << 20;
@@ -11,6 +11,7 @@ const SLOTS_MAX: u32 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Host {
+    /// As the agent takes it: `n1` or `ada@n1`.
     pub name: String,
     /// Cores that may be used there; `None`: all.
     pub slots: Option<u32>,
@@ -55,7 +56,11 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
                 }
             }
         }
-        match places.get(name) {
+        let node = name.rsplit('@').next().unwrap_or(name);
+        match places.get(node) {
+            Some(place) if file.hosts[*place].name != name => {
+                return Err(at(format!("{node} is named before as {}: one user a host", file.hosts[*place].name)));
+            }
             // A repeated name is one more slot.
             Some(place) => {
                 let host: &mut Host = &mut file.hosts[*place];
@@ -64,7 +69,7 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
             }
             None if file.hosts.len() == HOSTS_MAX => return Err(format!("more than {HOSTS_MAX} hosts")),
             None => {
-                places.insert(name.to_owned(), file.hosts.len());
+                places.insert(node.to_owned(), file.hosts.len());
                 file.hosts.push(Host { name: name.to_owned(), slots, index });
             }
         }
@@ -84,20 +89,18 @@ fn shown(word: &str) -> String {
     format!("{:?}", word.chars().take(SHOWN_MAX).collect::<String>())
 }
 
-/// A name goes to the agent as a word of its command line, and is the node's name in the cluster.
+/// A name goes to the agent as a word of its command line; without the user it is the node's name in the cluster.
 fn check_name(name: &str) -> Result<(), String> {
-    let is_good = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-    if is_good {
+    let is_good = |part: &str| {
+        part.len() <= NAME_BYTES_MAX
+            && part.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && part.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+    };
+    if name.split('@').all(is_good) {
         return Ok(());
     }
-    let user = if name.contains('@') { "; set the user name in ~/.ssh/config" } else { "" };
     let name = shown(name);
-    Err(format!(
-        "{name} is not a valid host name: 1 to {NAME_BYTES_MAX} letters, digits, dots, \
-         hyphens{user}"
-    ))
+    Err(format!("{name} is not a valid host name: [USER@]HOST, each 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens"))
 }
 
 #[cfg(test)]
@@ -123,6 +126,7 @@ mod tests {
     #[test]
     fn a_repeated_name_is_one_more_slot() {
         assert_eq!(hosts("a\na\nb\na\nb slots=2\nc"), [host("a", 3), host("b", 3), host("c", None)]);
+        assert_eq!(hosts("ada@a:2\nada@a"), [host("ada@a", 3)]);
         let indexes: Vec<_> = parse("a\na\n\nb\nc").unwrap().hosts.iter().map(|host| host.index).collect();
         assert_eq!(indexes, [0, 2, 3]);
     }
@@ -136,7 +140,9 @@ mod tests {
             ("a:x", "line 1: \"x\""),
             ("a b", "line 1: \"b\": one host a line"),
             ("-oProxyCommand=x", "line 1"),
-            ("ada@n1", "~/.ssh/config"),
+            ("-l@n1", "not a valid"),
+            ("ada@", "not a valid"),
+            ("ada@n1\nbob@n1", "line 2: n1 is named before as ada@n1"),
             ("n1;ls", "not a valid host name"),
             ("a slots=99999999999", "slots must be a number"),
         ] {

@@ -144,6 +144,7 @@ fn send(
     (detached, waits): (bool, &Waits),
 ) -> Result<(Scheduler, Accepted, Option<Attached>), Error> {
     let (view, record) = (&session.view, &job.prepared.record);
+    super::hosts::check_mpi(record, &job.wants, &scheduler.nodes).map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
         scheduler = scheduler.enrolled()?;
         let reach = Nodes::of(&scheduler.target, |_| {})?;

@@ -48,11 +48,14 @@ impl SchedArgs {
         self.target_in(&Surroundings::of_environment())
     }
 
-    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
+    fn find(&self, surroundings: &Surroundings) -> Result<Option<Target>, Failed> {
         let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
-        found.ok_or_else(|| {
+        Ok(Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?)
+    }
+
+    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
+        self.find(surroundings)?.ok_or_else(|| {
             Failed::own(
                 "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
                  [scheduler], see dc.toml(5)"
@@ -61,9 +64,14 @@ impl SchedArgs {
         })
     }
 
-    /// Connects to the chosen scheduler.
+    /// Connects to the chosen scheduler, else to that of the Slurm allocation.
     fn dial(&self) -> Result<Connection, Failed> {
-        Ok(Connection::dial(&self.target()?)?)
+        let surroundings = Surroundings::of_environment();
+        let target = match self.find(&surroundings)? {
+            Some(target) => target,
+            None => Self { sched: crate::remote::socket_of_allocation().map_err(Failed::own)? }.target()?,
+        };
+        Ok(Connection::dial(&target)?)
     }
 }
 

@@ -7,6 +7,7 @@ mod dump;
 mod fsck;
 mod init;
 mod place;
+mod private;
 mod relay;
 mod restore;
 mod run;
@@ -52,6 +53,8 @@ enum Command {
     Relay(relay::Args),
     /// Vouch for the users of this host, a login node, so that they need no keys of their own making
     Vouch(vouch::Args),
+    /// Start a scheduler and nodes for this Slurm allocation or for some hosts, as dcrun does by itself
+    Private(private::Args),
     /// Make a state directory, a key and a peers file, for a new cluster
     Init(init::Args),
     /// Write state, accounting database, keys and configuration to an archive; the scheduler may be running
@@ -93,6 +96,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Run(args)) => run::run(args),
         Some(Command::Relay(args)) => relay::run(args),
         Some(Command::Vouch(args)) => vouch::run(args),
+        Some(Command::Private(args)) => private::run(args, &mut out),
         Some(Command::Init(args)) => init::run(&args, &mut out),
         Some(Command::Backup(args)) => backup::run(&args, &mut out),
         Some(Command::Restore(args)) => restore::run(&args, &mut out),

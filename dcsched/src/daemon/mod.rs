@@ -36,6 +36,7 @@ mod perform;
 mod places;
 mod poller;
 mod position;
+pub mod private;
 mod progress;
 mod providers;
 mod queues;

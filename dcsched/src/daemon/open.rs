@@ -116,10 +116,16 @@ fn raise_descriptors(settings: &Settings) {
 }
 
 pub fn open(options: Options) -> Result<Daemon, Failed> {
+    open_with(options, false)
+}
+
+/// `is_suspendable`: scheduler and nodes may be suspended together.
+pub(super) fn open_with(options: Options, is_suspendable: bool) -> Result<Daemon, Failed> {
     let system = |errno: nix::errno::Errno| Failed::System(errno.desc().to_owned());
     let signals = Signals::take().map_err(system)?;
     let config = configuration(&options)?;
-    let settings = Settings::of(&config).map_err(Failed::Begin)?;
+    let mut settings = Settings::of(&config).map_err(Failed::Begin)?;
+    settings.core.is_suspendable |= is_suspendable;
     raise_descriptors(&settings);
     let began = Instant::now();
     let huge_pages = super::HugePages::from_here();

@@ -25,6 +25,11 @@ impl Signals {
         SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK).map(Self)
     }
 
+    /// Leaves SIGHUP blocked and unread.
+    pub fn ignore_hangups(&self) {
+        let _ = self.0.set_mask(&[Signal::SIGTERM, Signal::SIGINT].into_iter().collect());
+    }
+
     /// The next signal's request.
     pub fn next_wish(&mut self) -> Option<Wish> {
         let info = self.0.read_signal().ok().flatten()?;

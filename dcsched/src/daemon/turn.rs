@@ -17,6 +17,8 @@ const SIGNALS: u64 = 1;
 const ASIDE: u64 = LINKS_FROM - 1;
 const BOOKS: u64 = LINKS_FROM - 2;
 const METRICS: u64 = LINKS_FROM - 3;
+/// Only ends the wait: a private scheduler takes its events after the turn.
+pub(super) const PRIVATE: u64 = LINKS_FROM - 4;
 
 /// The most messages taken from one connection in a turn.
 const MESSAGES_MAX: usize = 512;
@@ -36,7 +38,7 @@ enum Came {
     Ended(String),
 }
 
-enum Flow {
+pub(super) enum Flow {
     GoOn,
     End,
 }
@@ -45,17 +47,24 @@ impl Daemon {
     /// Runs until a signal ends it.
     pub fn run(mut self) -> Result<(), Failed> {
         let (mut ready, mut turned) = (Vec::new(), clock::now());
-        loop {
-            let wait = if self.again.is_empty() { self.wait_ns() } else { Some(0) };
-            self.poller
-                .wait(wait, &mut ready)
-                .map_err(|errno| Failed::System(format!("epoll: {}", errno.desc())))?;
-            let last = std::mem::replace(&mut turned, clock::now());
-            self.check_for_stall(turned.saturating_sub(last))?;
-            if matches!(self.turn(&ready)?, Flow::End) {
-                return self.end();
-            }
-        }
+        while matches!(self.wait_and_turn(&mut ready, &mut turned, u64::MAX)?, Flow::GoOn) {}
+        self.end()
+    }
+
+    /// Waits for at most `wait_ns_max`, and takes a turn. `turned` is the time of the last one.
+    pub(super) fn wait_and_turn(
+        &mut self,
+        ready: &mut Vec<Ready>,
+        turned: &mut u64,
+        wait_ns_max: u64,
+    ) -> Result<Flow, Failed> {
+        let wait = if self.again.is_empty() { self.wait_ns() } else { Some(0) };
+        self.poller
+            .wait(wait.map(|ns| ns.min(wait_ns_max)), ready)
+            .map_err(|errno| Failed::System(format!("epoll: {}", errno.desc())))?;
+        let last = std::mem::replace(turned, clock::now());
+        self.check_for_stall(turned.saturating_sub(last))?;
+        self.turn(ready)
     }
 
     /// A long time between two turns means that this process, or its host, was suspended.
@@ -104,6 +113,7 @@ impl Daemon {
                 ASIDE => self.on_checked()?,
                 BOOKS => self.on_books_done()?,
                 METRICS => self.on_scraped(),
+                PRIVATE => {}
                 SIGNALS => {
                     while let Some(wish) = self.signals.next_wish() {
                         match wish {
@@ -141,7 +151,7 @@ impl Daemon {
     }
 
     /// Ends a turn: syncs all its decisions together, then sends what is due.
-    fn close_turn(&mut self) -> Result<(), Failed> {
+    pub(super) fn close_turn(&mut self) -> Result<(), Failed> {
         self.journal.sync();
         self.look_at_keys();
         self.close_doomed()?;
@@ -350,7 +360,7 @@ impl Daemon {
 
     /// Shuts down cleanly: all decisions go to disk; ranks continue, and nodes reconnect to the next
     /// scheduler.
-    fn end(mut self) -> Result<(), Failed> {
+    pub(super) fn end(mut self) -> Result<(), Failed> {
         info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
         for link in self.links.ids() {
             if let Some(mut it) = self.links.remove(link) {

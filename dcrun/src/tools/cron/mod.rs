@@ -110,7 +110,7 @@ fn environment() -> BTreeMap<OsString, OsString> {
 impl Cli {
     /// Gives the text that the table had before.
     fn ask(&self, ask: Ask) -> Result<String, Failed> {
-        let mut connection = self.sched.dial()?;
+        let mut connection = dc_client::Connection::dial(&self.sched.target()?)?;
         connection.check_release()?;
         Ok(connection.order(|request| FromClient::Cron { request, ask })?)
     }

@@ -3,17 +3,9 @@
 use super::slurm;
 use crate::daemon::Daemon;
 use dc_config::Place;
+use dc_link::private::{Boot, Origin, Seat, program};
 use dc_link::{Fingerprint, KeyPair, Name, Peer, Role};
-use std::path::PathBuf;
 use tracing::warn;
-
-/// dc-slurm: the file that `DC_SLURM` names, else beside this program or in ../libexec/dc.
-fn program() -> Result<PathBuf, String> {
-    let own = std::env::current_exe().unwrap_or_default();
-    let beside = ["dc-slurm", "../libexec/dc/dc-slurm"].map(|name| own.with_file_name(name));
-    let mut places = std::env::var_os("DC_SLURM").map(PathBuf::from).into_iter().chain(beside);
-    places.find(|path| path.is_file()).ok_or_else(|| "dc-slurm is not installed".to_owned())
-}
 
 impl Daemon {
     /// The batch script for so many nodes, and their keys.
@@ -22,30 +14,22 @@ impl Daemon {
         index: usize,
         nodes: u32,
     ) -> Result<(String, Vec<Fingerprint>), String> {
-        let (Some(tls), Place::Tcp(at)) = (&self.listeners.tls, &self.config.scheduler.address) else {
+        let (Some(_), Place::Tcp(at)) = (&self.listeners.tls, &self.config.scheduler.address) else {
             return Err("the scheduler has no address for other hosts".to_owned());
         };
-        let peers = tls.peers.peers();
-        let mut input = format!("scheduler {} {}\npeers cluster {}\n", at.port, at.host, peers.cluster());
-        input.extend(
-            peers.iter().filter(|peer| peer.role == Role::Scheduler).map(|peer| format!("peers {peer}\n")),
-        );
         let is_for_nodes =
             |entry: &&dc_config::Entry| entry.key.table() == "checkpoints" && entry.line.is_some();
-        input.extend(
-            self.config
-                .entries
-                .iter()
-                .filter(is_for_nodes)
-                .map(|entry| format!("toml {} = {}\n", entry.name(), entry.value)),
-        );
-        let mut keys = Vec::new();
-        for node in 0..nodes {
-            let pair = KeyPair::generate().map_err(|error| error.to_string())?;
-            input += &format!("key:{node} {}", *pair.secret_line());
-            keys.push(pair.fingerprint());
-        }
-        Ok((slurm::script(&program()?, &self.providers.sources[index].config.name, &input), keys))
+        let lines = self.config.entries.iter().filter(is_for_nodes);
+        let toml = lines.map(|entry| format!("{} = {}\n", entry.name(), entry.value)).collect();
+        let pairs = (0..nodes).map(|_| KeyPair::generate().map_err(|error| error.to_string()));
+        let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
+        // The batch job fills in the hosts, the names and the origin.
+        let seat = |pair: &KeyPair| Seat { host: String::new(), name: String::new(), key: pair.secret_line().to_string() };
+        let origin = Origin::Slurm { node_mib: 0, cpu_mib: 0, batch_host: None, is_lent: true, given: Vec::new() };
+        let (hosts, peers, seats) = (vec![at.host.clone()], self.peers_of_node(), pairs.iter().map(seat).collect());
+        let boot = Boot { hosts, port: at.port, peers, seats, toml, origin };
+        let script = slurm::script(&program("dcsched"), &self.providers.sources[index].config.name, &boot.line());
+        Ok((script, pairs.iter().map(KeyPair::fingerprint).collect()))
     }
 
     pub(super) fn trust_nodes(

@@ -53,10 +53,10 @@ pub fn options(provider: &dc_config::Provider, job_name: &str, nodes: u32) -> Ve
     options
 }
 
-/// The batch script; `input` is what dc-slurm passes to each node.
+/// The batch script; `input` is the message for its nodes.
 pub fn script(program: &Path, provider: &str, input: &str) -> String {
     let program = dc_model::shell::quoted(program);
-    format!("#!/bin/bash\nexec {program} lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}end\nNODES\n")
+    format!("#!/bin/sh\nexec {program} private lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}NODES\n")
 }
 
 /// Provider and job of a node that [`script`] has named.

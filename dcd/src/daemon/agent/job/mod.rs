@@ -173,6 +173,10 @@ impl<C: Channel> Job<C> {
         self.running.len()
     }
 
+    pub fn attempts(&self) -> impl Iterator<Item = (SubtaskId, Attempt)> + '_ {
+        self.running.iter().copied()
+    }
+
     /// Whether the job can be dropped from the table.
     #[must_use]
     pub fn is_gone(&self) -> bool {

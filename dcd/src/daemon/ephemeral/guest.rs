@@ -1,0 +1,80 @@
+//! What differs on a host that dc only visits: the user, some variables, and the way to other nodes.
+
+use dc_link::private::{Origin, Tunnel, digest_of_variable};
+use dc_model::cluster::data::NodeAddress;
+use nix::unistd::{User, geteuid};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::ffi::OsStrExt;
+
+/// Prefixes of the variables that describe dcd's own task, and not the node.
+const OF_TASK: [&str; 9] = ["SLURM", "SRUN_", "PMI", "OMPI_", "DC_", "PWD=", "OLDPWD=", "SHLVL=", "_="];
+/// Variables that belong to an account.
+const OF_ACCOUNT: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME_DIR"];
+
+/// How this node reaches the scheduler's host.
+#[derive(Debug)]
+pub enum Route {
+    Direct(IpAddr),
+    Carried(Tunnel),
+}
+
+#[derive(Debug)]
+pub struct Guest {
+    /// Whether jobs run as this process's user, whatever the number of their own is.
+    pub runs_any_user: bool,
+    /// Variables that ranks get from this host: `NAME=`, and the value unless it is unset.
+    variables: Vec<(Vec<u8>, Option<OsString>)>,
+    route: Route,
+    /// The local port that leads to each port of the scheduler's host.
+    forwarded: BTreeMap<u16, u16>,
+}
+
+impl Guest {
+    /// `own` is the environment with which this process was started.
+    pub fn new(origin: &Origin, route: Route, own: Vec<(OsString, OsString)>) -> Self {
+        let prefix = |name: &[u8]| [name, b"="].concat();
+        let variables = match origin {
+            // What Slurm's plugins and the task prolog have set for this node, such as Slingshot's services.
+            Origin::Slurm { given, .. } => own
+                .into_iter()
+                .filter(|(name, value)| !given.contains(&digest_of_variable(name, value)))
+                .map(|(name, value)| (prefix(name.as_bytes()), Some(value)))
+                .filter(|(name, _)| !OF_TASK.iter().any(|begin| name.starts_with(begin.as_bytes())))
+                .collect(),
+            Origin::Host { user: (uid, name), .. } => {
+                let here = User::from_uid(geteuid()).ok().flatten();
+                let is_same = geteuid().as_raw() == *uid && here.is_none_or(|user| user.name == *name);
+                let names = OF_ACCOUNT.iter().filter(|_| !is_same);
+                names.map(|name| (prefix(name.as_bytes()), std::env::var_os(name))).collect()
+            }
+        };
+        Self { runs_any_user: matches!(origin, Origin::Host { .. }), variables, route, forwarded: BTreeMap::new() }
+    }
+
+    /// Gives a job's environment this host's values.
+    pub fn localise(&self, env: &mut Vec<Vec<u8>>) {
+        for (prefix, value) in &self.variables {
+            env.retain(|var| !var.starts_with(prefix));
+            env.extend(value.iter().map(|value| [prefix, value.as_bytes()].concat()));
+        }
+    }
+
+    /// A loopback address stands for the scheduler's host: a node runs there, or its tunnel ends there.
+    pub fn route(&mut self, node: &mut NodeAddress) {
+        let Some(told) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback()) else {
+            return;
+        };
+        let to = match &self.route {
+            Route::Direct(ip) => SocketAddr::new(*ip, told.port()),
+            Route::Carried(tunnel) => {
+                let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, told.port());
+                let Some(port) = self.forwarded.get(&told.port()).copied().or_else(|| open().ok()) else { return };
+                self.forwarded.insert(told.port(), port);
+                (Ipv4Addr::LOCALHOST, port).into()
+            }
+        };
+        node.address = to.to_string();
+    }
+}

@@ -1,0 +1,183 @@
+//! A node of a private cluster. It has no configuration and no lasting state: a [`Boot`] tells it all, its directory
+//! is temporary, and it ends with all its ranks when its standard input does.
+
+mod guest;
+mod serve;
+mod slurm;
+
+pub(super) use guest::Guest;
+
+use super::{Daemon, PeerPort, SchedulerAt, Settings};
+use dc_config::{Config, HostPort, Surroundings};
+use dc_host::topology::{Found, discover, prepare_environment};
+use dc_link::Name;
+use dc_link::private::{self, Boot, Origin, OwnDir, Ports, Report, Seat, Side, Tunnel};
+use dc_model::CpuSet;
+use dc_spool::files::shown;
+use guest::Route;
+use nix::sys::signal::SigSet;
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{AccessFlags, access};
+use serve::{Life, Wakes};
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+type Failure = Box<dyn Error>;
+
+/// How long to try the scheduler's port if there is no other way to it.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the node of the last dcrun may take to end.
+const LAST_NODE_ENDS: Duration = Duration::from_secs(2);
+
+/// Serves until the end; `from` is the file with the message, where tasks have no standard input. Returns whether
+/// the node has run. Call it while there is only one thread.
+#[must_use]
+pub fn run(from: Option<&Path>) -> bool {
+    let ended = try_run(from);
+    // Slurm may have killed the scheduler on this host.
+    OwnDir::sweep();
+    ended.inspect_err(|why| report(true, why.to_string())).is_ok()
+}
+
+fn report(is_fatal: bool, text: String) {
+    let line = format!("{}\n", Report { is_fatal, host: slurm::node(), text });
+    let _ = io::stderr().write_all(line.as_bytes());
+}
+
+fn try_run(from: Option<&Path>) -> Result<(), Failure> {
+    // Slurm's signals are for the ranks.
+    SigSet::all().thread_block()?;
+    // Starters leave their dcd; a batch system that follows processes by their parents finds them below it.
+    dc_host::sweep::become_subreaper()?;
+    umask(Mode::from_bits_truncate(0o077));
+    let variables: Vec<_> = std::env::vars_os().collect();
+    let found = discover(&prepare_environment())?;
+    let boot = match from {
+        Some(path) => {
+            let why = |error| format!("{}: {error}; all hosts must see this directory", shown(path));
+            Boot::read(&mut BufReader::new(File::open(path).map_err(why)?))?
+        }
+        None => Boot::read(&mut io::stdin().lock())?,
+    };
+    let (seat, tag) = match &boot.origin {
+        Origin::Slurm { .. } => (boot.seats.iter().find(|seat| seat.host == slurm::node()), slurm::job()),
+        Origin::Host { needs, .. } => {
+            check(needs)?;
+            claim_host();
+            (boot.seats.first(), "hosts".to_owned())
+        }
+    };
+    let seat = seat.ok_or("the scheduler does not expect this node")?;
+    let dir = OwnDir::for_jobs(&tag)?;
+    std::env::set_current_dir("/")?;
+
+    let (wakes, ports) = (Wakes::default(), Ports::default());
+    let has_tunnel = from.is_none() && matches!(boot.origin, Origin::Host { .. });
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let tunnel = has_tunnel.then(|| Tunnel::new(Side::Node, output, ports.clone()));
+    if from.is_none() {
+        wakes.at_end_of_input(tunnel.clone())?;
+    }
+    let (route, scheduler, own_host) = find_scheduler(&boot, tunnel)?;
+    let mut settings = settings(&boot, seat, dir.path(), scheduler, own_host)?;
+    let found = match boot.origin {
+        Origin::Slurm { node_mib, cpu_mib, .. } => {
+            settings.memory_max_bytes = slurm::memory_bytes(node_mib, cpu_mib);
+            // Where Slurm confines nothing, its count is all that is known.
+            let cpus = found.topology.cpus().iter().take(slurm::cpus() as usize).collect();
+            found.restricted(&cpus)?
+        }
+        Origin::Host { cores, .. } => first_cores(found, cores)?,
+    };
+    let mut daemon = Daemon::begin(settings, found)?;
+    HostPort::parse(&daemon.system.address).into_iter().for_each(|own| ports.allow(own.port));
+    daemon.system.guest = Some(Guest::new(&boot.origin, route, variables));
+    let served = daemon.serve_ephemeral(&wakes, Life::new(&boot.origin, from));
+    daemon.kill_all();
+    let _ = dc_host::sweep::kill_descendants(&[]);
+    Ok(served?)
+}
+
+fn first_cores(found: Found, count: u32) -> Result<Found, Failure> {
+    let cores = found.topology.cores.iter().take(count as usize);
+    let cpus: CpuSet = cores.flat_map(|core| core.cpus.iter()).collect();
+    Ok(found.restricted(&cpus)?)
+}
+
+/// Checks that this user can enter the job's directory and execute its kernel.
+fn check(needs: &[PathBuf]) -> Result<(), String> {
+    needs.iter().try_for_each(|path| {
+        access(path, AccessFlags::X_OK).map_err(|errno| {
+            let remedy = "the job's directory and kernel must be at the same path on all hosts (--chdir, --bcast)";
+            format!("{}: {}; {remedy}", shown(path), errno.desc())
+        })
+    })
+}
+
+/// Holds a lock of the whole host until this process ends, and warns if another node has it.
+fn claim_host() {
+    let (tell, told) = std::sync::mpsc::channel();
+    let _ = private::beside("claim", move || {
+        std::mem::forget(File::open("/dev/shm").and_then(|file| file.lock().map(|()| file)));
+        let _ = tell.send(());
+    });
+    if told.recv_timeout(LAST_NODE_ENDS).is_err() {
+        let text = "its cores are used by another dcrun --hostfile too, or under another name of this host";
+        report(false, text.to_owned());
+    }
+}
+
+/// The way to the scheduler, its address, and the host by which others are to dial this node. That is the address
+/// that has reached the scheduler: the host's name may be in no DNS.
+fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPort, String), Failure> {
+    // The client's address and port, then the server's.
+    let ssh = std::env::var("SSH_CONNECTION").ok().filter(|_| tunnel.is_some()).unwrap_or_default();
+    let ssh: Vec<String> = ssh.split(' ').map(str::to_owned).collect();
+    let is_lent = matches!(boot.origin, Origin::Slurm { is_lent: true, .. });
+    let carrier = || tunnel.clone().filter(|tunnel| tunnel.is_up(Tunnel::PROBE_TIME));
+    let mut direct = private::reach(&boot.hosts, boot.port, Tunnel::PROBE_TIME);
+    if direct.is_none() && carrier().is_none() {
+        direct = private::reach(&boot.hosts, boot.port, PATIENCE);
+    }
+    if let Some(stream) = direct {
+        let (own, theirs) = (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip());
+        // Only the nodes of a private cluster take a loopback address for the scheduler's host.
+        let own = if is_lent && own.is_loopback() { private::host_name() } else { own.to_string() };
+        // A lasting scheduler may come back at another address.
+        let host = boot.hosts.first().filter(|_| is_lent).cloned().unwrap_or_else(|| theirs.to_string());
+        return Ok((Route::Direct(theirs), HostPort { host, port: boot.port }, own));
+    }
+    let Some(tunnel) = carrier() else {
+        let host = boot.hosts.first().map_or("", String::as_str);
+        return Err(format!("cannot connect to port {} of {host}, where the scheduler is", boot.port).into());
+    };
+    let port = tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, boot.port)?;
+    let is_outward = |host: &&String| host.parse().is_ok_and(|ip: std::net::IpAddr| !ip.is_loopback());
+    let hosts = private::own_hosts();
+    let own = ssh.get(2).into_iter().chain(&hosts).find(is_outward).cloned().unwrap_or_else(private::host_name);
+    Ok((Route::Carried(tunnel), HostPort { host: Ipv4Addr::LOCALHOST.to_string(), port }, own))
+}
+
+/// Writes the key and the peers file; all else is as without a dc.toml.
+fn settings(boot: &Boot, seat: &Seat, dir: &Path, at: HostPort, own_host: String) -> Result<Settings, Failure> {
+    let config = Config::parse(&dir.join("dc.toml"), boot.toml.as_bytes(), &Surroundings::default())?;
+    let node = config.node(&Name::parse(&seat.name)?, &own_host)?;
+    let (key, peers, state_dir) = (dir.join("key"), dir.join("peers"), dir.join("state"));
+    for (path, text) in [(&key, &seat.key), (&peers, &boot.peers)] {
+        private::write_secret(path, text).map_err(|error| format!("{}: {error}", shown(path)))?;
+    }
+    Ok(Settings {
+        jobs_dir: state_dir.join("jobs"),
+        state_dir,
+        key,
+        peers,
+        scheduler: SchedulerAt::Tcp { host: at.host, port: at.port },
+        peer: Some(PeerPort { listen: node.listen.addresses(), told_host: own_host, told_port: None }),
+        ..Settings::of_node(&node, false).with_checkpoints(&config.checkpoints)
+    })
+}

@@ -1,0 +1,53 @@
+//! What Slurm tells a task about its node, and the requeue of a job that has lost its batch host.
+
+use std::process::{Command, Stdio};
+
+/// So many nodes watch for the loss of the batch host; more would flood Slurm's controller.
+const WATCHERS: u64 = 4;
+const NODES_MAX: usize = 1 << 16;
+
+fn text(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
+fn number(name: &str) -> Option<u64> {
+    text(name).parse().ok()
+}
+
+pub fn node() -> String {
+    text("SLURMD_NODENAME")
+}
+
+pub fn job() -> String {
+    number("SLURM_JOB_ID").unwrap_or(0).to_string()
+}
+
+pub fn cpus() -> u32 {
+    text("SLURM_CPUS_ON_NODE").parse().unwrap_or(u32::MAX)
+}
+
+/// The job's memory on this node; 0: all.
+pub fn memory_bytes(node_mib: u64, cpu_mib: u64) -> u64 {
+    let mib = if node_mib > 0 { node_mib } else { cpu_mib.saturating_mul(cpus().into()) };
+    mib.saturating_mul(1 << 20)
+}
+
+pub fn is_among_first() -> bool {
+    number("SLURM_NODEID").is_some_and(|index| index < WATCHERS)
+}
+
+/// With --no-kill Slurm lets a job run on whose script is lost with its host. The first remaining node requeues it,
+/// once Slurm has noticed the loss.
+pub fn requeue_if_lost(batch_host: &str) {
+    let run = |program: &str, args: &[&str]| Command::new(program).args(args).stdin(Stdio::null()).output();
+    let job = job();
+    let Ok(listed) = run("squeue", &["-h", "-t", "R", "-j", &job, "-o", "%A %N"]) else { return };
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    // The number of an array lists all its members.
+    let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{job} ")));
+    let left = list.and_then(|list| dc_model::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
+    if left.first() == Some(&node()) && left.iter().all(|name| name != batch_host) {
+        let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
+        let _ = run("scontrol", &["requeue", &member.map_or(job, |(array, index)| format!("{array}_{index}"))]);
+    }
+}

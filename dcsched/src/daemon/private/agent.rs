@@ -1,0 +1,123 @@
+//! An agent: the process of srun, ssh or PBS that runs `dcd ephemeral` on other hosts.
+
+use super::{Event, Events};
+use dc_link::private::{self, Ports, Report, Side, Tunnel, beside};
+use dc_model::shell::quoted;
+use nix::sys::signal::{SigSet, SigmaskHow};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::unistd::Pid;
+use std::io::{self, BufRead, BufReader, Read};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tracing::info;
+
+const LINE_BYTES_MAX: u64 = 4096;
+/// How long to wait for an ended agent's last line: ssh's master process keeps its standard error open.
+const LAST_LINE: Duration = Duration::from_millis(200);
+
+pub struct Agent {
+    child: Child,
+    /// Its standard input and output.
+    pub tunnel: Tunnel,
+    has_ended: Arc<AtomicBool>,
+}
+
+/// One line for a shell, which becomes the node: dcd at the path that it has here, else on PATH. The shell's
+/// arguments are passed on.
+pub fn script() -> String {
+    let dcd = private::program("dcd");
+    let failed = Report {
+        is_fatal: true,
+        host: "${SLURMD_NODENAME-}".to_owned(),
+        text: "dcd of this version is not installed there, neither at $dc_path nor on PATH: $dc_why".to_owned(),
+    };
+    format!(
+        "dc_path={}; dc_dcd=$dc_path; test -x \"$dc_dcd\" || dc_dcd=dcd; \
+         dc_why=$(\"$dc_dcd\" ephemeral --help 2>&1 >/dev/null) && exec \"$dc_dcd\" ephemeral \"$@\"; \
+         echo \"{failed}\" >&2; exit 1",
+        quoted(&dcd)
+    )
+}
+
+/// Starts a process with no signal blocked.
+pub fn spawn(command: &mut Command) -> Result<Child, String> {
+    let before = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
+    let child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let _ = before.and_then(|before| before.thread_set_mask());
+    child.map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))
+}
+
+/// The lines of an agent's standard error that are not empty; long ones in parts.
+pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
+    let mut stream = BufReader::new(stream);
+    let next = move || {
+        let mut line = Vec::new();
+        let count = (&mut stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).ok()?;
+        (count > 0).then(|| String::from_utf8_lossy(&line).trim().to_owned())
+    };
+    std::iter::from_fn(next).filter(|line| !line.is_empty())
+}
+
+impl Agent {
+    /// Starts it; its events carry `index`. Its output is served as a tunnel if the command pipes it.
+    pub fn start(command: &mut Command, index: usize, events: &Events, ports: &Ports) -> Result<Self, String> {
+        let mut child = spawn(command)?;
+        let input = child.stdin.take().ok_or("the agent has no standard input")?;
+        let tunnel = Tunnel::new(Side::Scheduler, input, ports.clone());
+        let mut agent = Self { child, tunnel, has_ended: Arc::default() };
+        let silent = format!("{} exited without an error message", command.get_program().display());
+        match agent.watch(index, events.clone(), silent) {
+            Ok(()) => Ok(agent),
+            Err(error) => {
+                agent.kill();
+                Err(format!("cannot start a thread: {error}"))
+            }
+        }
+    }
+
+    fn watch(&mut self, index: usize, events: Events, silent: String) -> io::Result<()> {
+        if let Some(output) = self.child.stdout.take() {
+            let tunnel = self.tunnel.clone();
+            beside("tunnel", move || tunnel.serve(BufReader::new(output)))?;
+        }
+        let (last, (reading, read)) = (Arc::new(Mutex::new(silent)), channel::<()>());
+        let (said, reports, errors) = (Arc::clone(&last), events.clone(), self.child.stderr.take());
+        beside("agent", move || {
+            let _reading: Sender<()> = reading;
+            for line in errors.into_iter().flat_map(lines) {
+                info!(agent = index, "{}", line.escape_debug());
+                match Report::parse(&line) {
+                    Some(report) => reports.send(Event::Reported(index, report)),
+                    None => *said.lock().unwrap_or_else(PoisonError::into_inner) = line,
+                }
+            }
+        })?;
+        let (pid, has_ended) = (Pid::from_raw(self.child.id() as i32), Arc::clone(&self.has_ended));
+        beside("agent", move || {
+            // It is reaped by `kill` alone, so that its number stays its own.
+            let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+            let _ = read.recv_timeout(LAST_LINE);
+            has_ended.store(true, Ordering::SeqCst);
+            events.send(Event::Ended(index, last.lock().unwrap_or_else(PoisonError::into_inner).clone()));
+        })
+    }
+
+    /// Writes to its standard input, without waiting for it to read.
+    pub fn send(&self, text: String) -> Result<(), String> {
+        let tunnel = self.tunnel.clone();
+        let sent = beside("agent", move || tunnel.write(text.as_bytes()));
+        sent.map_err(|error| format!("cannot start a thread: {error}"))
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
+    }
+
+    pub fn kill(mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,197 @@
+//! A Slurm allocation as its variables describe it, and the srun that starts a node on each of its hosts.
+
+use super::agent;
+use dc_link::private::{Origin, digest_of_variable};
+use dc_model::cluster::SUSPENDABLE_VARIABLE;
+use dc_model::hostlist;
+use std::process::{Command, Stdio};
+
+const NODES_MAX: usize = 1 << 16;
+
+/// Beginnings of the names of variables with which srun would give each node a task's share, or a rank's place.
+const OF_TASKS: [&str; 16] = [
+    "SRUN_CPUS_PER_TASK",
+    "SLURM_CPUS_PER_TASK",
+    "SLURM_TRES_PER_TASK",
+    "SLURM_GPUS_PER_TASK",
+    "SLURM_NTASKS",
+    "SLURM_NPROCS",
+    "SLURM_EXACT",
+    "SLURM_EXCLUSIVE",
+    "SLURM_MEM_PER_CPU",
+    "SLURM_MEM_PER_GPU",
+    "SLURM_DISTRIBUTION",
+    "SLURM_CPU_BIND",
+    "SLURM_GPU_BIND",
+    "SLURM_TRES_BIND",
+    "SLURM_PTY_",
+    "DC_CONFIG",
+];
+/// The same for the variables that would take srun's input or output elsewhere.
+const OF_STREAMS: [&str; 6] =
+    ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
+
+/// The whole job, or a component of a heterogeneous one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Component {
+    /// Its number in a heterogeneous job.
+    group: Option<u32>,
+    job: String,
+    /// The nodes, each with its CPUs; 0: not known.
+    pub nodes: Vec<(String, u32)>,
+    /// The GPUs of all nodes, as far as the variables tell.
+    pub gpus: u32,
+    /// `--gpus` for srun, where the job has asked for each task: a step would get those of its one task a node.
+    step_gpus: Option<String>,
+    /// Whether Slurm counts hardware threads that the job may not use.
+    pub hides_threads: bool,
+    node_mib: u64,
+    cpu_mib: u64,
+}
+
+/// The components of the allocation that this process is in.
+pub fn components() -> Result<Vec<Component>, String> {
+    read(&|name| std::env::var(name).ok())
+}
+
+fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<Component>, String> {
+    match var("SLURM_HET_SIZE").and_then(|size| size.parse::<u32>().ok()) {
+        Some(size @ 2..) => (0..size)
+            .map(|group| Component::read(Some(group), &|name| var(&format!("{name}_HET_GROUP_{group}"))))
+            .collect(),
+        _ => Ok(vec![Component::read(None, var)?]),
+    }
+}
+
+/// Slurm's numbers for each node: `4(x2),1` is 4, 4, 1. Ends before an entry that cannot be read.
+fn each_node(text: &str) -> impl Iterator<Item = u32> {
+    let entry = |entry: &str| {
+        let (count, times) = entry.strip_suffix(')').and_then(|it| it.split_once("(x")).unwrap_or((entry, "1"));
+        Some(std::iter::repeat_n(count.parse().ok()?, times.parse().ok()?))
+    };
+    text.split(',').map_while(entry).flatten().take(NODES_MAX)
+}
+
+/// A request such as `2` or `a100:2,v100:1`: each type with its colon, and the count.
+fn gpus_of(text: &str) -> Vec<(&str, u32)> {
+    let entry = |entry| {
+        let (kind, count) = str::split_at(entry, entry.rfind(':').map_or(0, |at| at + 1));
+        Some((kind, count.parse().ok()?))
+    };
+    text.split(',').filter_map(entry).collect()
+}
+
+impl Component {
+    fn read(group: Option<u32>, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let text = |name| var(name).unwrap_or_default();
+        let list = var("SLURM_JOB_NODELIST").ok_or("SLURM_JOB_NODELIST is not set")?;
+        let names = hostlist::parse(&list, NODES_MAX).map_err(|error| format!("SLURM_JOB_NODELIST: {error}"))?;
+        let cpus = text("SLURM_JOB_CPUS_PER_NODE");
+        let nodes: Vec<_> = names.into_iter().zip(each_node(&cpus).chain(std::iter::repeat(0))).collect();
+        let tasks = text("SLURM_NTASKS").parse().ok();
+        let tasks = tasks.or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
+        let tasks: u32 = tasks.unwrap_or(nodes.len() as u32);
+        let all = |name, times: u32| {
+            gpus_of(&text(name)).iter().fold(0u32, |sum, (_, count)| sum.saturating_add(count.saturating_mul(times)))
+        };
+        let counts = [
+            all("SLURM_GPUS", 1),
+            all("SLURM_GPUS_ON_NODE", 1),
+            all("SLURM_GPUS_PER_NODE", nodes.len() as u32),
+            all("SLURM_GPUS_PER_TASK", tasks),
+            text("SLURM_NTASKS_PER_GPU").parse().ok().and_then(|each| tasks.checked_div(each)).unwrap_or(0),
+        ];
+        let of_task = text("SLURM_GPUS_PER_TASK");
+        let of_step = gpus_of(&of_task).into_iter().map(|(kind, count)| format!("{kind}{}", count.saturating_mul(tasks)));
+        let of_step = of_step.collect::<Vec<_>>().join(",");
+        Ok(Self {
+            group,
+            job: text("SLURM_JOB_ID"),
+            nodes,
+            gpus: counts.into_iter().max().unwrap_or(0),
+            step_gpus: (!of_step.is_empty()).then(|| var("SLURM_GPUS").unwrap_or(of_step)),
+            hides_threads: var("SLURM_THREADS_PER_CORE").or_else(|| var("SLURM_HINT")).is_some(),
+            node_mib: text("SLURM_MEM_PER_NODE").parse().unwrap_or(0),
+            cpu_mib: text("SLURM_MEM_PER_CPU").parse().unwrap_or(0),
+        })
+    }
+
+    /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
+    pub fn srun(&self, is_suspendable: bool) -> Command {
+        let (mut srun, count) = (Command::new("srun"), self.nodes.len().to_string());
+        // Without both -N and -n, srun ignores --ntasks-per-node.
+        srun.args(["-Q", "-J", "dc", "-N", &count, "-n", &count, "--ntasks-per-node=1"]);
+        // All of the job's cores and memory, beside the user's own steps.
+        srun.args(["--overlap", "--cpu-bind=none", "--mem=0", "--mpi=none"]);
+        // A node that fails or is lost does not end the others.
+        srun.args(["--no-kill", "-K0", "-W0", "--export=ALL", "--chdir=/"]);
+        srun.args(self.group.map(|group| format!("--het-group={group}")));
+        srun.args(self.step_gpus.iter().map(|gpus| format!("--gpus={gpus}")));
+        srun.args(["/bin/sh", "-c", &agent::script()]).stdout(Stdio::null());
+        for (name, _) in std::env::vars_os() {
+            if OF_TASKS.iter().chain(&OF_STREAMS).any(|begin| name.to_string_lossy().starts_with(begin)) {
+                srun.env_remove(name);
+            }
+        }
+        srun.envs(is_suspendable.then_some((SUSPENDABLE_VARIABLE, "1")));
+        srun
+    }
+
+    pub fn origin(&self, is_lent: bool) -> Origin {
+        // Only the first component has the batch host among its nodes.
+        let batch_host = std::env::var("SLURMD_NODENAME").ok().filter(|_| !is_lent && self.group.unwrap_or(0) == 0);
+        let given = std::env::vars_os().map(|(name, value)| digest_of_variable(&name, &value)).collect();
+        Origin::Slurm { node_mib: self.node_mib, cpu_mib: self.cpu_mib, batch_host, is_lent, given }
+    }
+
+    /// Leaves out the nodes that the job has lost since its variables were set; returns whether there are any.
+    pub fn drop_lost_nodes(&mut self) -> bool {
+        let listed = Command::new("squeue").args(["-h", "-j", &self.job, "-o", "%A %N"]).stdin(Stdio::null()).output();
+        let listed = listed.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{} ", self.job)));
+        let left = list.and_then(|list| hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
+        let has_lost = !left.is_empty() && left.len() < self.nodes.len();
+        if has_lost {
+            self.nodes.retain(|(name, _)| left.contains(name));
+            self.step_gpus = None;
+        }
+        has_lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(variables: &str) -> Result<Vec<Component>, String> {
+        let pairs: Vec<_> = variables.split_whitespace().filter_map(|pair| pair.split_once('=')).collect();
+        read(&|name| pairs.iter().find(|(key, _)| name.strip_prefix("SLURM_") == Some(key)).map(|it| it.1.to_owned()))
+    }
+
+    #[test]
+    fn gpus_are_counted_however_they_were_asked_for() {
+        for (header, gpus, step) in [
+            ("", 0, None),
+            ("GPUS=3", 3, None),
+            ("GPUS_PER_NODE=a100:2", 4, None),
+            ("NTASKS=6 NTASKS_PER_GPU=2", 3, None),
+            ("NTASKS=6 NTASKS_PER_GPU=0", 0, None),
+            ("GPUS_PER_TASK=1", 2, Some("2")),
+            ("NTASKS_PER_NODE=4 GPUS_PER_TASK=1", 8, Some("8")),
+            ("NTASKS=3 GPUS_PER_TASK=a100:2,v100:1", 9, Some("a100:6,v100:3")),
+        ] {
+            let all = of(&format!("JOB_NODELIST=n[1-2] {header}")).unwrap();
+            assert_eq!((all[0].gpus, all[0].step_gpus.as_deref()), (gpus, step), "{header}");
+        }
+    }
+
+    #[test]
+    fn each_component_has_its_own_nodes_and_cpus() {
+        let variables = "HET_SIZE=2 JOB_NODELIST=a JOB_NODELIST_HET_GROUP_0=a JOB_NODELIST_HET_GROUP_1=b[1-4] \
+                         JOB_CPUS_PER_NODE_HET_GROUP_1=4(x2),1,x";
+        let cpus = |it: &Component| it.nodes.iter().map(|(_, cpus)| *cpus).collect::<Vec<_>>();
+        assert_eq!(of(variables).unwrap().iter().map(cpus).collect::<Vec<_>>(), [vec![0], vec![4, 4, 1, 0]]);
+        assert!(of("HET_SIZE=2 JOB_NODELIST_HET_GROUP_0=a").is_err() && of("JOB_NODELIST=n[").is_err());
+        assert_eq!(each_node("1(x99999999999)").count(), NODES_MAX);
+    }
+}

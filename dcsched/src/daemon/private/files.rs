@@ -1,0 +1,63 @@
+//! The directory of a private scheduler: its configuration, its keys and its log.
+
+use super::super::{Daemon, Options, open, settings};
+use dc_link::private::{Boot, Origin, Seat, own_hosts, write_secret};
+use dc_link::{KeyPair, Name, Peer, Role};
+use dc_spool::files::shown;
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::Path;
+
+/// Opens a scheduler in this directory that trusts these nodes; gives them their keys.
+pub fn open_in(dir: &Path, name: &str, seats: Vec<&mut Seat>, is_suspendable: bool) -> Result<Daemon, String> {
+    write(dir, name, seats).map_err(|error| format!("{}: {error}", shown(dir)))?;
+    let options = Options { config: Some(dir.join("dc.toml")) };
+    let daemon = open::open_with(options, is_suspendable).map_err(|failed| failed.to_string())?;
+    daemon.signals.ignore_hangups();
+    Ok(daemon)
+}
+
+fn write(dir: &Path, name: &str, seats: Vec<&mut Seat>) -> Result<(), Box<dyn Error>> {
+    nix::unistd::dup2_stderr(File::create(dir.join("log"))?)?;
+    let cluster = settings::cluster_id(dcsched_store::init(&dir.join("state"))?);
+    let mut peers = format!("cluster {cluster}\n");
+    let trust = |role, name: &str, peers: &mut String| {
+        let (key, name) = (KeyPair::generate()?, Name::parse(name).map_err(|bad| format!("{name:?} is {bad}"))?);
+        *peers += &format!("{}\n", Peer { fingerprint: key.fingerprint(), role, name, not_after: None, owner: None });
+        Ok::<_, Box<dyn Error>>(key.secret_line().to_string())
+    };
+    write_secret(&dir.join("key"), &trust(Role::Scheduler, "scheduler", &mut peers)?)?;
+    // dcrun looks for its own files beside the socket.
+    fs::create_dir(dir.join("client"))?;
+    write_secret(&dir.join("client/peers"), &peers)?;
+    write_secret(&dir.join("client/key"), &trust(Role::Client, "client", &mut peers)?)?;
+    for seat in seats {
+        seat.key = trust(Role::Node, &seat.name, &mut peers)?;
+    }
+    write_secret(&dir.join("peers"), &peers)?;
+    let toml = format!(
+        "[cluster]\nname = \"{name}\"\n[scheduler]\nlisten = \"*:0\"\naddress = \"./socket\"\nstate = \"state\"\n\
+         key = \"key\"\npeers = \"peers\"\nlease = \"15s\"\non_lease_end = \"kill\"\n"
+    );
+    Ok(write_secret(&dir.join("dc.toml"), &toml)?)
+}
+
+impl Daemon {
+    /// The TLS port; 0 if there is none.
+    pub(super) fn port(&self) -> u16 {
+        let mut acceptors = self.listeners.tls.iter().flat_map(|tls| &tls.acceptors);
+        acceptors.find_map(|it| it.local_addr().ok()).map_or(0, |address| address.port())
+    }
+
+    /// The content of a node's peers file.
+    pub(in crate::daemon) fn peers_of_node(&self) -> String {
+        let Some(peers) = self.listeners.tls.as_ref().map(|tls| tls.peers.peers()) else { return String::new() };
+        let schedulers = peers.iter().filter(|peer| peer.role == Role::Scheduler);
+        schedulers.fold(format!("cluster {}\n", peers.cluster()), |text, peer| format!("{text}{peer}\n"))
+    }
+
+    pub(super) fn boot(&self, seats: Vec<Seat>, origin: Origin) -> Boot {
+        let (port, peers) = (self.port(), self.peers_of_node());
+        Boot { hosts: own_hosts(), port, peers, seats, toml: String::new(), origin }
+    }
+}

@@ -1,0 +1,219 @@
+//! The scheduler of a Slurm allocation. The first dcrun starts it, all share it, and it ends with the allocation or
+//! after some time without work.
+
+use super::agent::Agent;
+use super::allocation::{self, Component};
+use super::{Crew, Event, Events, Private, S, State, Wanted, files};
+use dc_link::private::door::{self, Answer, Ready, Request};
+use dc_link::private::{ENDING, OwnDir, Ports, Seat, beside, write_secret};
+use dc_model::{StopReason, Tick};
+use dcsched_core::cluster::Event as CoreEvent;
+use nix::sys::signal::Signal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::time::Duration;
+
+/// The file beside the socket that scripts may hold locked, to keep the daemons.
+pub const USERS: &str = "users";
+const IDLE_S: u64 = 30;
+/// How long a failed start waits for the command that has asked for it.
+const FIRST_COMES: Duration = Duration::from_secs(10);
+/// The delay after a failed accept, as when descriptors have run out.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The connections of commands.
+#[derive(Default)]
+struct Users {
+    waiting: BTreeMap<u64, UnixStream>,
+    served: BTreeSet<u64>,
+    /// They wait for this process to end.
+    enders: Vec<UnixStream>,
+}
+
+impl Users {
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Came(number, stream, Request::Use) => drop(self.waiting.insert(number, stream)),
+            Event::Came(_, stream, Request::End) => self.enders.push(stream),
+            Event::Left(number) => drop((self.waiting.remove(&number), self.served.remove(&number))),
+            _ => {}
+        }
+    }
+
+    fn answer(&mut self, answer: &Answer) {
+        for (number, stream) in std::mem::take(&mut self.waiting) {
+            door::answer(&stream, answer);
+            self.served.insert(number);
+        }
+    }
+}
+
+/// Takes the allocation's name and goes on in the background, unless a scheduler has that name.
+///
+/// # Errors
+/// What has failed before that. Later failures are told to the commands.
+pub fn keep() -> Result<(), String> {
+    let allocated = allocation::components()?;
+    let Some(listener) = door::open().map_err(|error| format!("cannot make a socket: {error}"))? else {
+        return Ok(());
+    };
+    let mut crew = Crew::new()?;
+    // srun must be no descendant of the batch script: at SIGTERM it would kill the nodes before the ranks have saved.
+    nix::unistd::daemon(false, false).map_err(|errno| format!("cannot fork: {}", errno.desc()))?;
+    let events = crew.events.clone();
+    beside("door", move || accept(&listener, &events)).map_err(|error| error.to_string())?;
+    let mut users = Users::default();
+    let (served, late) = match begin(&mut crew, &allocated) {
+        Ok(mut private) => (private.serve_allocation(&mut crew, allocated, &mut users), private.end(&mut crew)),
+        Err(why) => (Err(why), crew.dismiss()),
+    };
+    late.into_iter().chain(crew.inbox.try_iter()).for_each(|event| users.on_event(event));
+    if let Err(why) = served {
+        while users.waiting.is_empty()
+            && users.enders.is_empty()
+            && let Ok(event) = crew.inbox.recv_timeout(FIRST_COMES)
+        {
+            users.on_event(event);
+        }
+        users.answer(&Answer::Failed(why));
+    }
+    Ok(())
+}
+
+fn accept(listener: &UnixListener, events: &Events) {
+    for (number, stream) in (0..).zip(listener.incoming()) {
+        let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(PAUSE)) else { continue };
+        let events = events.clone();
+        let _ = beside("door", move || {
+            let Ok((mut stream, request)) = door::request(stream) else { return };
+            let Ok(copy) = stream.try_clone() else { return };
+            events.send(Event::Came(number, copy, request));
+            let _ = io::copy(&mut stream, &mut io::sink());
+            events.send(Event::Left(number));
+        });
+    }
+}
+
+fn begin(crew: &mut Crew, allocated: &[Component]) -> Result<Private, String> {
+    let (mut nodes, mut names) = (Vec::new(), BTreeSet::new());
+    for (agent, component) in allocated.iter().enumerate() {
+        // srun takes longest, so it goes first.
+        crew.agents.push(Agent::start(&mut component.srun(true), agent, &crew.events, &Ports::default())?);
+        for (host, _) in &component.nodes {
+            // Two components may share a host.
+            let name = if names.insert(host) { host.clone() } else { format!("{host}-{agent}") };
+            let seat = Seat { host: host.clone(), name, key: String::new() };
+            nodes.push(Wanted { seat, agent, state: State::Starting });
+        }
+    }
+    let job = std::env::var("SLURM_JOB_ID").ok().and_then(|job| job.parse::<u64>().ok()).unwrap_or(0);
+    let dir = OwnDir::for_socket(&job.to_string())?;
+    write_secret(&dir.path().join(USERS), "").map_err(|error| error.to_string())?;
+    let seats = nodes.iter_mut().map(|node| &mut node.seat).collect();
+    let daemon = files::open_in(dir.path(), &format!("slurm-{job}"), seats, true)?;
+    let private = Private::new(daemon, dir, nodes, crew)?;
+    (0..).zip(allocated).try_for_each(|(agent, component)| private.boot_step(crew, agent, component))?;
+    let _ = beside("sweep", OwnDir::sweep);
+    Ok(private)
+}
+
+impl Private {
+    fn boot_step(&self, crew: &Crew, agent: usize, component: &Component) -> Result<(), String> {
+        let seats = self.nodes.iter().filter(|node| node.agent == agent).map(|node| node.seat.clone());
+        crew.agents[agent].send(self.daemon.boot(seats.collect(), component.origin(false)).line())
+    }
+
+    /// An error says why no node has started.
+    fn serve_allocation(&mut self, crew: &mut Crew, allocated: Vec<Component>, users: &mut Users) -> Result<(), String> {
+        let ready = self.await_steps(crew, &allocated, users)?;
+        let answer = Answer::Ready(ready);
+        let (mut used, mut looked, mut last_job) = (self.turned, self.turned, 0);
+        self.daemon.peers_due = Some(self.turned);
+        while users.enders.is_empty() {
+            // The next command starts new daemons.
+            if self.ending.is_none() {
+                users.answer(&answer);
+            }
+            let core = &self.daemon.core;
+            if !users.served.is_empty() || core.jobs_unended() > 0 || core.last_job() != last_job {
+                (used, last_job) = (self.turned, core.last_job());
+            }
+            // Commands that were signalled need the scheduler to stop their jobs.
+            if self.is_overdue() || self.ending.is_some() && users.served.is_empty() || self.is_idle(&mut used) {
+                break;
+            }
+            let Ok(events) = self.turn(crew) else { break };
+            if !events.is_empty() || self.turned >= looked + super::TICK_NS {
+                looked = self.turned;
+                self.stop_jobs_at_sigterm();
+            }
+            events.into_iter().for_each(|event| users.on_event(event));
+        }
+        Ok(())
+    }
+
+    /// Waits until each node has registered or failed: a job is planned for the nodes that are there.
+    fn await_steps(&mut self, crew: &mut Crew, allocated: &[Component], users: &mut Users) -> Result<Ready, String> {
+        while self.nodes.iter().any(Wanted::is_awaited) {
+            if !users.enders.is_empty() {
+                return Err("they were told to end".to_owned());
+            }
+            let events = self.turn(crew).map_err(|failed| failed.to_string())?;
+            self.arrivals().into_iter().for_each(|index| self.nodes[index].state = State::Up);
+            for event in events {
+                match event {
+                    Event::Reported(agent, report) if report.is_fatal => {
+                        let is_meant = |node: &&mut Wanted| node.agent == agent && node.seat.host == report.host;
+                        self.nodes.iter_mut().filter(is_meant).for_each(|node| node.fail(&report.text));
+                    }
+                    Event::Ended(agent, why) => self.on_step_ended(crew, agent, &allocated[agent], &why)?,
+                    other => users.on_event(other),
+                }
+            }
+        }
+        self.compare(allocated)
+    }
+
+    /// srun refuses more nodes than the job has left: it is tried once more without the lost ones.
+    fn on_step_ended(&mut self, crew: &mut Crew, agent: usize, component: &Component, why: &str) -> Result<(), String> {
+        let (mut left, is_its) = (component.clone(), |node: &Wanted| node.agent == agent);
+        let is_refused = self.nodes.iter().filter(|node| is_its(node)).all(Wanted::is_awaited);
+        if !(is_refused && left.drop_lost_nodes()) {
+            self.on_agent_ended(agent, why);
+            return Ok(());
+        }
+        let is_lost = |node: &&mut Wanted| is_its(node) && left.nodes.iter().all(|(host, _)| *host != node.seat.host);
+        self.nodes.iter_mut().filter(is_lost).for_each(|node| node.fail("the job has lost this node"));
+        let again = Agent::start(&mut left.srun(true), agent, &crew.events, &Ports::default())?;
+        std::mem::replace(&mut crew.agents[agent], again).kill();
+        self.ending = None;
+        self.boot_step(crew, agent, &left)
+    }
+
+    fn is_idle(&self, used: &mut Tick) -> bool {
+        let is_held = || File::open(self.dir.path().join(USERS)).is_ok_and(|file| file.try_lock().is_err());
+        if self.turned > *used + IDLE_S * S && is_held() {
+            *used = self.turned;
+        }
+        self.turned > *used + IDLE_S * S
+    }
+
+    /// Preemption's warning is a SIGTERM to the steps alone. Jobs stop as if their dcruns had received it.
+    fn stop_jobs_at_sigterm(&mut self) {
+        let core = &self.daemon.core;
+        if core.nodes().all(|node| node.drained() != Some(ENDING)) {
+            return;
+        }
+        self.ending.get_or_insert(self.turned);
+        let runs = |job: &u64| {
+            use dcsched_core::job::JobPhase::{New, Running};
+            core.job(*job).is_some_and(|view| matches!(view.phase(), New | Running))
+        };
+        for job in core.jobs().filter(runs).collect::<Vec<_>>() {
+            // A journal that has failed ends the next turn.
+            let _ = self.daemon.step(CoreEvent::Stop { job, reason: StopReason::Signal(Signal::SIGTERM as u8) });
+        }
+    }
+}

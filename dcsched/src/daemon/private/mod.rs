@@ -1,0 +1,200 @@
+//! A private scheduler: it starts its own nodes, knows from its own state when they are there, and ends with them.
+//!
+//! `keep` is that of a Slurm allocation, `hosts` that of a host file or a PBS job, `lend` the batch job of a provider.
+//! `agent` runs srun, ssh or PBS's commands; `files` makes the directory and the keys.
+
+mod agent;
+mod allocation;
+mod files;
+mod hosts;
+mod keep;
+mod lend;
+mod routes;
+mod shortfall;
+
+pub use hosts::{Host, HostPlan, serve_hosts};
+pub use keep::{USERS, keep};
+pub use lend::lend;
+
+use super::poller::{Interest, Ready};
+use super::turn::{Flow, PRIVATE};
+use super::{Daemon, Failed, clock};
+use agent::Agent;
+use dc_link::private::door::Request;
+use dc_link::private::{OwnDir, Report, Seat};
+use dc_model::Tick;
+use dcsched_core::cluster::NodeView;
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use nix::sys::signal::SigSet;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+const S: u64 = 1_000_000_000;
+/// How long a node may take to register.
+const PATIENCE_S: u64 = 60;
+/// How long commands may still use a scheduler that has lost all its nodes, or was told to end.
+const LAST_S: u64 = 30;
+/// The longest turn, after which deadlines and the nodes' states are looked at.
+const TICK_NS: u64 = S / 4;
+
+/// What other threads tell the loop.
+enum Event {
+    /// A node's report, on the standard error of this agent.
+    Reported(usize, Report),
+    /// An agent has ended, with the last line that it has printed.
+    Ended(usize, String),
+    /// The address at which commands reach this node, or why there is none.
+    Routed(usize, Result<routes::Route, String>),
+    /// Two hosts that cannot connect to each other, if there are any.
+    Probed(Option<String>),
+    Came(u64, UnixStream, Request),
+    Left(u64),
+}
+
+#[derive(Clone)]
+struct Events {
+    queue: Sender<Event>,
+    bell: Arc<EventFd>,
+}
+
+impl Events {
+    fn send(&self, event: Event) {
+        let _ = self.queue.send(event);
+        let _ = self.bell.write(1);
+    }
+}
+
+/// The agents and their events.
+struct Crew {
+    events: Events,
+    inbox: Receiver<Event>,
+    agents: Vec<Agent>,
+    /// How long agents may take to end; they wait for lost hosts much longer.
+    patience: Duration,
+}
+
+impl Crew {
+    /// Blocks all signals: those of a terminal or of Slurm are for dcrun and the ranks.
+    fn new() -> Result<Self, String> {
+        SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+        let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let (bell, (queue, inbox)) = (Arc::new(bell.map_err(|errno| errno.to_string())?), channel());
+        Ok(Self { events: Events { queue, bell }, inbox, agents: Vec::new(), patience: Duration::from_secs(4) })
+    }
+
+    fn have_all_ended(&self) -> bool {
+        self.agents.iter().all(Agent::has_ended)
+    }
+
+    /// Ends the nodes, and returns the events that have come meanwhile.
+    fn dismiss(&mut self) -> Vec<Event> {
+        self.agents.iter().for_each(|agent| agent.tunnel.close());
+        let (end, mut events) = (Instant::now() + self.patience, Vec::new());
+        while !self.have_all_ended()
+            && let Ok(event) = self.inbox.recv_timeout(end.saturating_duration_since(Instant::now()))
+        {
+            events.push(event);
+        }
+        self.agents.drain(..).for_each(Agent::kill);
+        events
+    }
+}
+
+/// A node that the scheduler waits for.
+struct Wanted {
+    seat: Seat,
+    /// The index of the agent that starts it.
+    agent: usize,
+    state: State,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum State {
+    Starting,
+    /// It has registered, and the way to its peer port is being tried.
+    Routing,
+    Up,
+    Failed(String),
+}
+
+impl Wanted {
+    fn is_awaited(&self) -> bool {
+        matches!(self.state, State::Starting | State::Routing)
+    }
+
+    /// Keeps the first reason.
+    fn fail(&mut self, why: &str) {
+        if self.is_awaited() {
+            self.state = State::Failed(why.to_owned());
+        }
+    }
+}
+
+/// The daemon, and the nodes that it has asked for.
+struct Private {
+    daemon: Daemon,
+    nodes: Vec<Wanted>,
+    began: Tick,
+    turned: Tick,
+    ready: Vec<Ready>,
+    /// Since when no new command is served.
+    ending: Option<Tick>,
+    dir: OwnDir,
+}
+
+impl Private {
+    fn new(daemon: Daemon, dir: OwnDir, nodes: Vec<Wanted>, crew: &Crew) -> Result<Self, String> {
+        daemon.poller.add(&*crew.events.bell, PRIVATE, Interest::READ).map_err(|errno| errno.to_string())?;
+        let now = clock::now();
+        Ok(Self { daemon, nodes, began: now, turned: now, ready: Vec::new(), ending: None, dir })
+    }
+
+    /// Sends what was decided since the last turn, takes a turn of the daemon's loop, and returns the events.
+    fn turn(&mut self, crew: &Crew) -> Result<Vec<Event>, Failed> {
+        self.daemon.close_turn()?;
+        let flow = self.daemon.wait_and_turn(&mut self.ready, &mut self.turned, TICK_NS)?;
+        if matches!(flow, Flow::End) || crew.have_all_ended() {
+            self.ending.get_or_insert(self.turned);
+        }
+        if self.turned > self.began + PATIENCE_S * S {
+            self.nodes.iter_mut().for_each(|node| node.fail(&format!("no answer in {PATIENCE_S} s")));
+        }
+        let _ = crew.events.bell.read();
+        Ok(crew.inbox.try_iter().collect())
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.ending.is_some_and(|since| self.turned > since + LAST_S * S)
+    }
+
+    /// The node of this index, if it has registered.
+    fn view(&self, index: usize) -> Option<NodeView<'_>> {
+        let core = &self.daemon.core;
+        core.node(core.node_by_name(&self.nodes.get(index)?.seat.name)?)
+    }
+
+    /// The nodes that have registered and are not known to be up.
+    fn arrivals(&self) -> Vec<usize> {
+        let is_new = |index: &usize| self.nodes[*index].state == State::Starting && self.view(*index).is_some();
+        (0..self.nodes.len()).filter(is_new).collect()
+    }
+
+    fn on_agent_ended(&mut self, agent: usize, why: &str) {
+        self.nodes.iter_mut().filter(|node| node.agent == agent).for_each(|node| node.fail(why));
+    }
+
+    /// Ends scheduler and nodes, and removes the directory. Returns the events that have come meanwhile.
+    fn end(self, crew: &mut Crew) -> Vec<Event> {
+        if self.daemon.core.nodes().any(|node| node.state == dc_model::cluster::NodeState::Lost) {
+            crew.patience = Duration::from_millis(500);
+        }
+        crew.agents.iter().for_each(|agent| agent.tunnel.close());
+        // Nothing reads this journal again.
+        let _ = self.daemon.end();
+        drop(self.dir);
+        crew.dismiss()
+    }
+}

@@ -1,0 +1,63 @@
+//! The ways to the peer ports of hosts that an agent has reached: directly where that works, else through the agent.
+
+use dc_config::HostPort;
+use dc_link::private::{Ports, Tunnel, own_hosts, reach};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::time::Duration;
+
+/// How long to try a port if there is no other way to it.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The most hosts that are asked to probe: a firewall is normally the same on all.
+const PROBERS_MAX: usize = 64;
+
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The address for commands on this host.
+    pub address: SocketAddr,
+    /// The names under which other hosts may reach the node, and its own port.
+    hosts: Vec<String>,
+    port: u16,
+}
+
+/// Finds the way to a node that is called `name` and has announced `told`. Blocks.
+pub fn find(name: &str, told: &str, tunnel: &Tunnel, ports: &Ports) -> Result<Route, String> {
+    let told = HostPort::parse(told).map_err(|why| format!("its address is {why}"))?;
+    let (mut hosts, port) = (vec![name.to_owned(), told.host], told.port);
+    let mut direct = reach(&hosts, port, Tunnel::PROBE_TIME);
+    if direct.is_none() && !tunnel.is_up(Tunnel::PROBE_TIME) {
+        direct = reach(&hosts, port, PATIENCE);
+    }
+    let address = match direct.and_then(|stream| stream.peer_addr().ok()) {
+        Some(address) if address.ip().is_loopback() => {
+            hosts = own_hosts();
+            address
+        }
+        Some(address) => return Ok(Route { address, hosts: vec![address.ip().to_string()], port }),
+        None if tunnel.is_up(Duration::ZERO) => {
+            // At all addresses, for the nodes that reach this host directly.
+            let any = HostPort { host: "*".to_owned(), port: 0 }.addresses();
+            let own = TcpListener::bind(&any[..]).and_then(|listener| tunnel.forward(listener, port));
+            (Ipv4Addr::LOCALHOST, own.map_err(|error| format!("cannot open a port for it: {error}"))?).into()
+        }
+        None => {
+            return Err(format!(
+                "cannot connect to its port {port}, and the agent does not pass on standard output to carry that"
+            ));
+        }
+    };
+    ports.allow(address.port());
+    Ok(Route { address, hosts, port })
+}
+
+/// Has each host connect to the next, as the ranks of an MPI job would. Names the first that cannot. Blocks.
+pub fn find_gap(ring: &[(String, Tunnel, Route)]) -> Option<String> {
+    let pairs = ring.iter().zip(ring.iter().cycle().skip(1)).filter(|(from, to)| from.0 != to.0);
+    let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBERS_MAX);
+    std::thread::scope(|scope| {
+        let probes = pairs.flat_map(|((from, tunnel, _), (to, _, route))| {
+            let is_cut = move || tunnel.probe(&route.hosts, route.port) == Some(false);
+            std::thread::Builder::new().spawn_scoped(scope, move || is_cut().then(|| format!("{from} cannot connect to {to}")))
+        });
+        probes.collect::<Vec<_>>().into_iter().find_map(|probe| probe.join().ok()?)
+    })
+}

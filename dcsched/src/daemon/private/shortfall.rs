@@ -1,0 +1,59 @@
+//! Compares what the nodes of an allocation have reported with what Slurm has allocated.
+
+use super::allocation::Component;
+use super::{Private, State};
+use dc_link::private::door::Ready;
+use dc_model::resources::GPU;
+
+impl Private {
+    /// The answer to commands, once no node is awaited. `allocated` has the same nodes, in the same order.
+    ///
+    /// # Errors
+    /// Why no node runs.
+    pub(super) fn compare(&self, allocated: &[Component]) -> Result<Ready, String> {
+        let socket = self.daemon.settings.socket.clone();
+        let mut ready = Ready { socket, notes: Vec::new(), cores: 0, threads: 0 };
+        let (mut up, mut missing_cpus, mut failure) = (0, 0u32, None);
+        let (mut idle_cpus, mut example, mut gpus, mut all_gpus) = (0u32, None, 0u32, 0u32);
+        let cpus = allocated.iter().flat_map(|it| it.nodes.iter().map(|(_, cpus)| (*cpus, it.hides_threads)));
+        for (index, (node, (cpus, hides_threads))) in self.nodes.iter().zip(cpus).enumerate() {
+            let view = self.view(index).filter(|_| node.state == State::Up);
+            let Some(view) = view else {
+                if let State::Failed(why) = &node.state {
+                    failure.get_or_insert_with(|| format!("{}: {why}", node.seat.host));
+                }
+                missing_cpus = missing_cpus.saturating_add(cpus);
+                continue;
+            };
+            let threads = self.daemon.facts.get(&view.id).map_or(0, |facts| facts.threads);
+            up += 1;
+            ready.cores = ready.cores.saturating_add(view.cores().0);
+            ready.threads = ready.threads.saturating_add(threads);
+            gpus = gpus.saturating_add(view.resources().0.get(GPU).unwrap_or(0));
+            if threads < cpus && !(hides_threads && cpus.checked_rem(threads) == Some(0)) {
+                idle_cpus = idle_cpus.saturating_add(cpus - threads);
+                example.get_or_insert_with(|| format!("{} has {threads} of {cpus}", node.seat.host));
+            }
+        }
+        if let Some(why) = failure {
+            if up == 0 {
+                return Err(why);
+            }
+            let all = self.nodes.len();
+            ready.notes.push(format!(
+                "only {up} of the allocation's {all} nodes are used, and {missing_cpus} CPUs stay idle: {why}"
+            ));
+        } else {
+            all_gpus = allocated.iter().fold(0, |sum, it| sum.saturating_add(it.gpus));
+        }
+        ready.notes.extend(example.map(|example| {
+            format!("{idle_cpus} of the allocation's CPUs stay idle: srun has not given them to dc's step ({example})")
+        }));
+        if gpus < all_gpus {
+            ready.notes.push(format!(
+                "only {gpus} of the allocation's {all_gpus} GPUs are found on its nodes; --gpus gives out no others"
+            ));
+        }
+        Ok(ready)
+    }
+}

@@ -1,0 +1,170 @@
+//! The messages of a start. Each is one line of text, because it passes through srun, ssh or a batch script.
+
+use dc_model::codec::{Format, Layout};
+use std::ffi::OsStr;
+use std::fmt::{self, Write};
+use std::io::{BufRead, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+/// The number changes with the layout: both sides are normally of one installation.
+const HEAD: &str = "dc-boot 1 ";
+const LINE_BYTES_MAX: u64 = 64 << 20;
+
+/// The reason with which a node has itself drained after SIGTERM.
+pub const ENDING: &str = "it has received SIGTERM";
+
+/// All that a node needs to join its scheduler. It holds secret keys.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Boot {
+    /// Names and addresses of the scheduler's host, to be tried in this order.
+    pub hosts: Vec<String>,
+    pub port: u16,
+    /// The content of the node's peers file.
+    pub peers: String,
+    /// One for each node that gets this message.
+    pub seats: Vec<Seat>,
+    /// Lines of dc.toml about checkpoints.
+    pub toml: String,
+    pub origin: Origin,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct Seat {
+    /// The host, as its agent names it.
+    pub host: String,
+    /// The node's name in the cluster.
+    pub name: String,
+    /// The content of its key file.
+    pub key: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// A task of srun.
+    Slurm {
+        /// The job's memory in MiB, for a node or else for a CPU; 0: not given.
+        node_mib: u64,
+        cpu_mib: u64,
+        /// The node of the batch script, if its loss is to requeue the job.
+        batch_host: Option<String>,
+        /// Whether the scheduler is a lasting one, which has borrowed the node.
+        is_lent: bool,
+        /// [`digest_of_variable`] of the environment that srun was given.
+        given: Vec<u64>,
+    },
+    /// A command of ssh or PBS.
+    Host {
+        /// The most cores to use.
+        cores: u32,
+        /// Number and name of the user on the scheduler's host.
+        user: (u32, String),
+        /// Directories and programs that the job needs.
+        needs: Vec<PathBuf>,
+    },
+}
+
+struct Bytes;
+impl Format for Bytes {}
+
+dc_model::layouts! { Bytes;
+    struct Seat { host, name, key }
+    enum Origin: u8, "origin" {
+        1 => Slurm { node_mib, cpu_mib, batch_host, is_lent, given },
+        2 => Host { cores, user, needs },
+    }
+    struct Boot { hosts, port, peers, seats, toml, origin }
+}
+
+impl Boot {
+    #[must_use]
+    pub fn line(&self) -> String {
+        let mut line = HEAD.to_owned();
+        for byte in <Bytes as Layout<Self>>::to_bytes(self) {
+            let _ = write!(line, "{byte:02x}");
+        }
+        line + "\n"
+    }
+
+    /// Reads one line, and nothing behind it.
+    ///
+    /// # Errors
+    /// One line for people.
+    pub fn read(input: &mut impl BufRead) -> Result<Self, String> {
+        let mut line = Vec::new();
+        let read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        if read.map_err(|error| format!("cannot read the scheduler's message: {error}"))? == 0 {
+            return Err("no message of the scheduler has come: the agent must pass on its standard input".into());
+        }
+        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+        let digits = line.strip_prefix(HEAD.as_bytes()).map(<[u8]>::trim_ascii_end);
+        let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
+        bytes.and_then(|bytes| <Bytes as Layout<Self>>::from_bytes(&bytes).ok()).ok_or_else(|| {
+            "the scheduler's message cannot be read: install the same version of dc on all hosts".to_owned()
+        })
+    }
+}
+
+/// Identifies a variable with its value.
+#[must_use]
+pub fn digest_of_variable(name: &OsStr, value: &OsStr) -> u64 {
+    let digest = crate::fingerprint::sha256(&[name.as_bytes(), b"=", value.as_bytes()]);
+    digest.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+/// A line on a node's standard error, among those of shells and agents.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Report {
+    /// Whether the node does not run; else this is a warning.
+    pub is_fatal: bool,
+    /// Slurm's name of the node; empty elsewhere.
+    pub host: String,
+    pub text: String,
+}
+
+impl Report {
+    const HEAD: &str = "dc-node ";
+
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Self> {
+        let (kind, rest) = line.split_once(Self::HEAD)?.1.split_once(" host=")?;
+        let (host, text) = rest.split_once(": ")?;
+        let is_fatal = [("fails", true), ("warns", false)].into_iter().find(|(word, _)| *word == kind)?.1;
+        Some(Self { is_fatal, host: host.to_owned(), text: text.trim_end().to_owned() })
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_fatal { "fails" } else { "warns" };
+        write!(f, "{}{kind} host={}: {}", Self::HEAD, self.host, self.text.replace('\n', "; "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_read_whole_or_refused() {
+        let seat = Seat { host: "ada@n1".into(), name: "n1".into(), key: "k\n".into() };
+        let origin = Origin::Host { cores: 4, user: (7, "ada".into()), needs: vec!["/a b\n".into()] };
+        let (peers, toml) = ("p\n".into(), String::new());
+        let boot = Boot { hosts: vec!["h".into()], port: 9, peers, seats: vec![seat], toml, origin };
+        let line = boot.line();
+        let text = format!("{line}rest");
+        let mut input = text.as_bytes();
+        assert!(Boot::read(&mut input) == Ok(boot) && input == b"rest");
+        for end in 0..line.len() - 2 {
+            assert!(Boot::read(&mut &line.as_bytes()[..end]).is_err(), "{end}");
+        }
+        assert!(Boot::read(&mut line.replace("boot 1", "boot 2").as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_report_is_found_behind_a_prompt() {
+        let report = Report { is_fatal: true, host: String::new(), text: "a: b".into() };
+        assert_eq!(Report::parse(&format!("Welcome{report}\r")), Some(report));
+        assert_eq!(Report::parse("srun: error: dc-node x host=a: b"), None);
+    }
+}

@@ -1,0 +1,103 @@
+//! The directory of a private scheduler or node: on this host, locked while its process lives, removed after it.
+
+use dc_spool::files::shown;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const PREFIX: &str = "dc-";
+
+/// Removed when it is dropped.
+#[derive(Debug)]
+pub struct OwnDir {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl OwnDir {
+    /// A scheduler's, in which a socket can be made. TMPDIR comes last: it is often long, or on a network.
+    ///
+    /// # Errors
+    /// One line, with the reason for each place.
+    pub fn for_socket(tag: &str) -> Result<Self, String> {
+        let mut places = places();
+        places.sort_by_key(|place| !PLACES.iter().any(|fixed| place == Path::new(fixed)));
+        Self::make(tag, &places, |dir| {
+            crate::LocalListener::bind(&dir.join("socket"), crate::LocalPolicy::Own).map(drop).map_err(io::Error::other)
+        })
+    }
+
+    /// A node's, which also takes the files of its jobs. TMPDIR comes first.
+    ///
+    /// # Errors
+    /// One line, with the reason for each place.
+    pub fn for_jobs(tag: &str) -> Result<Self, String> {
+        Self::make(tag, &places(), |_| Ok(()))
+    }
+
+    fn make(tag: &str, places: &[PathBuf], check: impl Fn(&Path) -> io::Result<()>) -> Result<Self, String> {
+        let mut reasons = Vec::new();
+        for place in places {
+            match Self::make_in(place, tag).and_then(|dir| check(&dir.path).map(|()| dir)) {
+                Ok(dir) => return Ok(dir),
+                Err(error) => reasons.push(format!("{}: {error}", shown(place))),
+            }
+        }
+        Err(format!("cannot make a directory ({}); set TMPDIR to a local one", reasons.join("; ")))
+    }
+
+    fn make_in(place: &Path, tag: &str) -> io::Result<Self> {
+        let random = u32::from_le_bytes(crate::names::random().map_err(io::Error::other)?);
+        let path = place.join(format!("{PREFIX}{tag}.{random:08x}"));
+        DirBuilder::new().mode(0o700).create(&path)?;
+        let lock = File::open(&path).inspect_err(|_| drop(fs::remove_dir(&path)))?;
+        let dir = Self { path, _lock: lock };
+        dir._lock.lock()?;
+        // Written under the lock, so that `sweep` leaves a new directory alone.
+        write_secret(&dir.path.join(mark()), "\n")?;
+        Ok(dir)
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Removes the directories of this user's daemons that were killed on this host.
+    pub fn sweep() {
+        let (uid, mark) = (nix::unistd::geteuid().as_raw(), mark());
+        let entries = places().into_iter().flat_map(fs::read_dir).flatten().flatten();
+        for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)) {
+            let path = entry.path();
+            let is_own = entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid);
+            if is_own && path.join(&mark).exists() && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
+                let _ = fs::remove_dir_all(&path);
+            }
+        }
+    }
+}
+
+impl Drop for OwnDir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+const PLACES: [&str; 2] = ["/tmp", "/dev/shm"];
+
+fn places() -> Vec<PathBuf> {
+    let named = std::env::var_os("TMPDIR").map(PathBuf::from);
+    let named = named.filter(|dir| dir.is_absolute() && PLACES.iter().all(|fixed| dir != Path::new(fixed)));
+    named.into_iter().chain(PLACES.map(PathBuf::from)).collect()
+}
+
+/// Names the host: on a shared file system the locks of other hosts may be invisible.
+fn mark() -> String {
+    format!("private-on-{}", super::host_name().replace('/', "_"))
+}
+
+/// Writes a new file for this user alone. It is not synced: nothing reads it after a crash.
+pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+}

@@ -1,0 +1,124 @@
+//! How the commands of a Slurm allocation find its scheduler: by an abstract Unix socket that is named after the
+//! job. The name needs no file system, has one owner at a time, and is free when that ends. A command holds its
+//! connection for as long as it needs the scheduler.
+
+use dc_model::codec::{Format, Layout};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::geteuid;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// A scheduler that is ending closes the connection, and the next try starts a new one.
+const TRIES: usize = 5;
+
+/// A command's request, which is one byte.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Request {
+    Use = 1,
+    End = 2,
+}
+
+/// A scheduler whose nodes have registered or failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ready {
+    pub socket: PathBuf,
+    /// Lines for the user about the parts of the allocation that cannot be used.
+    pub notes: Vec<String>,
+    /// Cores of all nodes, and their hardware threads.
+    pub cores: u32,
+    pub threads: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    Ready(Ready),
+    Failed(String),
+}
+
+struct Bytes;
+impl Format for Bytes {}
+
+dc_model::layouts! { Bytes;
+    struct Ready { socket, notes, cores, threads }
+    enum Answer: u8, "answer" { 1 => Ready(ready), 2 => Failed(why) }
+}
+
+fn address() -> io::Result<SocketAddr> {
+    let var = |name| std::env::var(name).unwrap_or_default();
+    let cluster: String = var("SLURM_CLUSTER_NAME").chars().take(40).collect();
+    let (job, run) = (var("SLURM_JOB_ID"), var("SLURM_RESTART_COUNT"));
+    SocketAddr::from_abstract_name(format!("dc-slurm-{}-{cluster}-{job}-{run}", geteuid()))
+}
+
+/// Every user can take an abstract name or connect to it, so both sides check.
+fn of_this_user(stream: UnixStream) -> io::Result<UnixStream> {
+    match getsockopt(&stream, PeerCredentials)?.uid() {
+        uid if uid == geteuid().as_raw() => Ok(stream),
+        uid => Err(io::Error::other(format!("a process of user {uid} has the name of its socket"))),
+    }
+}
+
+/// Takes the name; `None` if a scheduler has it.
+pub fn open() -> io::Result<Option<UnixListener>> {
+    match UnixListener::bind_addr(&address()?) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Reads the request of a new connection.
+pub fn request(stream: UnixStream) -> io::Result<(UnixStream, Request)> {
+    let (mut stream, mut byte) = (of_this_user(stream)?, [0]);
+    stream.read_exact(&mut byte)?;
+    Ok((stream, if byte[0] == Request::End as u8 { Request::End } else { Request::Use }))
+}
+
+/// A command that has gone needs no answer.
+pub fn answer(mut stream: &UnixStream, answer: &Answer) {
+    let _ = stream.write_all(&<Bytes as Layout<Answer>>::to_bytes(answer));
+    let _ = stream.shutdown(Shutdown::Write);
+}
+
+/// Sends a request, and reads until the scheduler has answered or ended.
+fn ask(request: Request) -> io::Result<(UnixStream, Vec<u8>)> {
+    let (mut stream, mut bytes) = (of_this_user(UnixStream::connect_addr(&address()?)?)?, Vec::new());
+    let _ = stream.write_all(&[request as u8]).and_then(|()| stream.read_to_end(&mut bytes));
+    Ok((stream, bytes))
+}
+
+/// Finds the scheduler, or starts it. It stays for as long as the connection is held.
+///
+/// # Errors
+/// One line that says why the daemons do not start.
+pub fn enter() -> Result<(UnixStream, Ready), String> {
+    for _ in 0..TRIES {
+        match ask(Request::Use) {
+            Ok((stream, bytes)) => match <Bytes as Layout<Answer>>::from_bytes(&bytes) {
+                Ok(Answer::Ready(ready)) => return Ok((stream, ready)),
+                Ok(Answer::Failed(why)) => return Err(why),
+                Err(_) => {}
+            },
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => start()?,
+            Err(error) => return Err(format!("cannot connect to the scheduler: {error}")),
+        }
+    }
+    Err("dcsched has ended without an answer".to_owned())
+}
+
+/// Returns when the name is taken: the scheduler has left this process's tree then.
+fn start() -> Result<(), String> {
+    let program = super::program("dcsched");
+    let ended = Command::new(&program).args(["private", "keep"]).stdin(Stdio::null()).output();
+    let ended = ended.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    if ended.status.success() { Ok(()) } else { Err(said.lines().next().unwrap_or("dcsched has failed").to_owned()) }
+}
+
+/// Ends the scheduler, if there is one, and returns when its files are removed.
+pub fn end() {
+    let _ = ask(Request::End);
+}

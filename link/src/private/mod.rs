@@ -1,0 +1,29 @@
+//! The start of a private cluster: a scheduler and nodes that last as long as a Slurm allocation or one dcrun.
+//!
+//! The scheduler starts `dcd ephemeral` on each host through an agent (srun, ssh, PBS) and sends it a [`Boot`].
+//! The node answers with a [`Report`] only if something is wrong: the scheduler sees it register otherwise.
+
+mod boot;
+mod dir;
+pub mod door;
+mod reach;
+mod tunnel;
+
+pub use boot::{Boot, ENDING, Origin, Report, Seat, digest_of_variable};
+pub use dir::{OwnDir, write_secret};
+pub use reach::{host_name, own_hosts, reach};
+pub use tunnel::{Ports, Side, Tunnel};
+
+use std::path::PathBuf;
+
+/// A command of dc: the one beside this program, else its name, to be found on PATH.
+#[must_use]
+pub fn program(name: &str) -> PathBuf {
+    let beside = std::env::current_exe().map(|own| own.with_file_name(name));
+    beside.ok().filter(|path| path.is_file()).unwrap_or_else(|| name.into())
+}
+
+/// Runs `work` in a thread that is never joined.
+pub fn beside(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+}

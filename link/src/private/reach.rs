@@ -1,0 +1,48 @@
+//! Finds the address at which another host answers.
+
+use std::net::{IpAddr, TcpStream, ToSocketAddrs};
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
+
+/// The head start of each name or address before the next.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+#[must_use]
+pub fn host_name() -> String {
+    nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+/// This host's name, and the addresses of its interfaces.
+#[must_use]
+pub fn own_hosts() -> Vec<String> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|it| it.address);
+    let addresses = interfaces.filter_map(|address| {
+        let v6 = address.as_sockaddr_in6().map(|it| it.ip()).filter(|ip| !ip.is_unicast_link_local());
+        address.as_sockaddr_in().map(|it| IpAddr::from(it.ip())).or(v6.map(IpAddr::from))
+    });
+    let mut hosts: Vec<String> = addresses.filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string()).collect();
+    if hosts.is_empty() {
+        hosts.push("127.0.0.1".to_owned());
+    }
+    hosts.insert(0, host_name());
+    hosts
+}
+
+/// A connection to the first of these hosts that accepts one at the port within the time.
+#[must_use]
+pub fn reach(hosts: &[String], port: u16, patience: Duration) -> Option<TcpStream> {
+    let (tell, told) = channel();
+    for host in hosts.iter().cloned() {
+        let tell = tell.clone();
+        let _ = super::beside("reach", move || {
+            let mut addresses = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
+            let _ = tell.send(addresses.find_map(|to| TcpStream::connect_timeout(&to, patience).ok()));
+        });
+        if let Ok(Some(stream)) = told.recv_timeout(HEAD_START) {
+            return Some(stream);
+        }
+    }
+    drop(tell);
+    let end = Instant::now() + patience;
+    std::iter::from_fn(|| told.recv_timeout(end.saturating_duration_since(Instant::now())).ok()).flatten().next()
+}

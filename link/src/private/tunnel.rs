@@ -1,0 +1,312 @@
+//! TCP connections over the standard input and output of an agent, for hosts that only ssh reaches.
+//!
+//! The node begins with a greeting line; the scheduler skips what shells have printed before it. Frames follow:
+//! a kind, the number of a connection, a length, and that many bytes. Each connection has a window of its own,
+//! so that output that is read slowly delays no heartbeat. The bytes are TLS from end to end.
+
+use super::{beside, reach};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufRead, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const GREETING: &[u8] = b"dc-tunnel 1\n";
+const FRAME_BYTES_MAX: usize = 64 << 10;
+/// The most bytes of a connection that the other side has not delivered yet.
+const WINDOW_BYTES: usize = 2 << 20;
+/// The delay after a failed accept, as when descriptors have run out.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The scheduler has read the greeting.
+const HELLO: u8 = 1;
+/// Connect to this port of the loopback address.
+const OPEN: u8 = 2;
+const DATA: u8 = 3;
+/// So many bytes were delivered.
+const DELIVERED: u8 = 4;
+/// No more data follows in this direction.
+const CLOSE: u8 = 5;
+/// Try to connect to a port of these hosts.
+const PROBE: u8 = 6;
+const PROBED: u8 = 7;
+
+/// The first number of a side's connections; they rise by two.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    Scheduler = 0,
+    Node = 1,
+}
+
+/// The ports of this host to which the other side may connect.
+#[derive(Clone, Default, Debug)]
+pub struct Ports(Arc<Mutex<BTreeSet<u16>>>);
+
+impl Ports {
+    pub fn allow(&self, port: u16) {
+        locked(&self.0).insert(port);
+    }
+}
+
+#[derive(Default)]
+struct State {
+    is_up: bool,
+    is_over: bool,
+    next: u32,
+    /// Received data, on its way to each connection's socket.
+    inboxes: BTreeMap<u32, Sender<Vec<u8>>>,
+    /// Bytes that each connection has sent, and that are not delivered.
+    sent: BTreeMap<u32, usize>,
+    probed: BTreeMap<u32, bool>,
+}
+
+struct Shared {
+    side: Side,
+    ports: Ports,
+    out: Mutex<Option<Box<dyn Write + Send>>>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Clone)]
+pub struct Tunnel(Arc<Shared>);
+
+impl std::fmt::Debug for Tunnel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Tunnel")
+    }
+}
+
+/// No code panics while it holds one of these locks.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Tunnel {
+    /// How long a probe waits: a lost first packet is repeated after a second.
+    pub const PROBE_TIME: Duration = Duration::from_millis(1500);
+
+    pub fn new(side: Side, out: impl Write + Send + 'static, ports: Ports) -> Self {
+        let state = Mutex::new(State { next: side as u32, ..State::default() });
+        Self(Arc::new(Shared { side, ports, out: Mutex::new(Some(Box::new(out))), state, changed: Condvar::new() }))
+    }
+
+    /// Writes bytes as they are. A failure means that the other side has ended, which its reader notices.
+    pub fn write(&self, bytes: &[u8]) {
+        if let Some(out) = locked(&self.0.out).as_mut() {
+            let _ = out.write_all(bytes);
+        }
+    }
+
+    /// Closes the output, which ends the other side. Never blocks.
+    pub fn close(&self) {
+        let this = self.clone();
+        let _ = beside("tunnel", move || drop(locked(&this.0.out).take()));
+    }
+
+    fn send(&self, kind: u8, number: u32, body: &[u8]) {
+        self.write(&[&[kind][..], &number.to_le_bytes(), &(body.len() as u32).to_le_bytes(), body].concat());
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let changed = change(&mut locked(&self.0.state));
+        self.0.changed.notify_all();
+        changed
+    }
+
+    fn wait(&self, patience: Duration, is_met: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
+        let goes_on = |state: &mut State| !state.is_over && !is_met(state);
+        let waited = self.0.changed.wait_timeout_while(locked(&self.0.state), patience, goes_on);
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    fn number(&self) -> u32 {
+        self.change(|state| {
+            state.next = state.next.wrapping_add(2);
+            state.next
+        })
+    }
+
+    /// Whether the agent carries bytes both ways; waits that long for the other side.
+    #[must_use]
+    pub fn is_up(&self, patience: Duration) -> bool {
+        let state = self.wait(patience, |state| state.is_up);
+        state.is_up && !state.is_over
+    }
+
+    /// Serves the other side until the input ends, and then ends all connections.
+    pub fn serve(&self, mut input: impl BufRead) {
+        let _ = self.greet(&mut input).and_then(|()| self.read_frames(&mut input));
+        self.change(|state| (state.is_over, state.inboxes) = (true, BTreeMap::new()));
+    }
+
+    fn greet(&self, input: &mut impl BufRead) -> io::Result<()> {
+        if self.0.side == Side::Node {
+            self.write(GREETING);
+            return Ok(());
+        }
+        let mut line = Vec::new();
+        while !line.ends_with(GREETING) {
+            line.drain(..line.len().saturating_sub(GREETING.len()));
+            if input.take(FRAME_BYTES_MAX as u64).read_until(b'\n', &mut line)? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        self.send(HELLO, 0, &[]);
+        self.change(|state| state.is_up = true);
+        Ok(())
+    }
+
+    fn read_frames(&self, input: &mut impl BufRead) -> io::Result<()> {
+        loop {
+            let mut head = [0; 9];
+            input.read_exact(&mut head)?;
+            let [kind, a, b, c, d, length @ ..] = head;
+            let (number, length) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes(length) as usize);
+            if length > FRAME_BYTES_MAX {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            let mut body = vec![0; length];
+            input.read_exact(&mut body)?;
+            self.on_frame(kind, number, body)?;
+        }
+    }
+
+    /// Never writes: both sides would wait for each other when their pipes are full.
+    fn on_frame(&self, kind: u8, number: u32, body: Vec<u8>) -> io::Result<()> {
+        let this = self.clone();
+        match (kind, &body[..]) {
+            (HELLO, _) => self.change(|state| state.is_up = true),
+            (OPEN, &[low, high]) => {
+                let (port, inbox) = (u16::from_le_bytes([low, high]), self.inbox(number));
+                let is_allowed = locked(&self.0.ports.0).contains(&port);
+                beside("tunnel", move || match is_allowed.then(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))) {
+                    Some(Ok(socket)) => this.carry(number, socket, inbox),
+                    _ => this.send(CLOSE, number, &[]),
+                })?;
+            }
+            (DATA, _) => drop(locked(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
+            (DELIVERED, &[a, b, c, d]) => self.change(|state| {
+                if let Some(sent) = state.sent.get_mut(&number) {
+                    *sent = sent.saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize);
+                }
+            }),
+            (CLOSE, _) => drop(locked(&self.0.state).inboxes.remove(&number)),
+            (PROBE, [low, high, hosts @ ..]) if self.0.side == Side::Node => {
+                let port = u16::from_le_bytes([*low, *high]);
+                let hosts: Vec<String> = String::from_utf8_lossy(hosts).lines().map(str::to_owned).collect();
+                let is_reached = move || reach(&hosts, port, Self::PROBE_TIME).is_some();
+                beside("tunnel", move || this.send(PROBED, number, &[u8::from(is_reached())]))?;
+            }
+            (PROBED, &[is_reached]) => drop(self.change(|state| state.probed.insert(number, is_reached != 0))),
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        }
+        Ok(())
+    }
+
+    fn inbox(&self, number: u32) -> Receiver<Vec<u8>> {
+        let (sender, inbox) = channel();
+        self.change(|state| (!state.is_over).then(|| state.inboxes.insert(number, sender)));
+        inbox
+    }
+
+    /// Copies between a socket and the other side until the socket's input ends.
+    fn carry(&self, number: u32, socket: TcpStream, inbox: Receiver<Vec<u8>>) {
+        let _ = socket.set_nodelay(true);
+        let socket = Arc::new(socket);
+        let (this, to) = (self.clone(), Arc::clone(&socket));
+        let delivers = beside("tunnel", move || {
+            for bytes in inbox {
+                if (&*to).write_all(&bytes).is_err() {
+                    let _ = to.shutdown(Shutdown::Both);
+                }
+                this.send(DELIVERED, number, &(bytes.len() as u32).to_le_bytes());
+            }
+            let _ = to.shutdown(Shutdown::Write);
+        });
+        let mut bytes = vec![0; FRAME_BYTES_MAX];
+        while delivers.is_ok()
+            && let Ok(count @ 1..) = (&*socket).read(&mut bytes)
+        {
+            let has_room = |state: &State| state.sent.get(&number).is_none_or(|sent| *sent < WINDOW_BYTES);
+            let mut state = self.wait(Duration::MAX, has_room);
+            if state.is_over {
+                break;
+            }
+            *state.sent.entry(number).or_default() += count;
+            drop(state);
+            self.send(DATA, number, &bytes[..count]);
+        }
+        self.change(|state| state.sent.remove(&number));
+        self.send(CLOSE, number, &[]);
+    }
+
+    /// Carries each connection to this listener to a port of the other side. Returns the listener's port.
+    pub fn forward(&self, listener: TcpListener, port: u16) -> io::Result<u16> {
+        let (this, own) = (self.clone(), listener.local_addr()?.port());
+        beside("tunnel", move || {
+            for socket in listener.incoming() {
+                let Ok(socket) = socket.inspect_err(|_| std::thread::sleep(PAUSE)) else { continue };
+                let this = this.clone();
+                let _ = beside("tunnel", move || {
+                    let number = this.number();
+                    let inbox = this.inbox(number);
+                    this.send(OPEN, number, &port.to_le_bytes());
+                    this.carry(number, socket, inbox);
+                });
+            }
+        })?;
+        Ok(own)
+    }
+
+    /// Whether the node can connect to this port of one of these hosts; `None` without an answer.
+    #[must_use]
+    pub fn probe(&self, hosts: &[String], port: u16) -> Option<bool> {
+        let number = self.number();
+        self.send(PROBE, number, &[&port.to_le_bytes()[..], hosts.join("\n").as_bytes()].concat());
+        self.wait(4 * Self::PROBE_TIME, |state| state.probed.contains_key(&number)).probed.remove(&number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::BufReader;
+    use std::os::unix::net::UnixStream;
+
+    fn listener() -> (TcpListener, u16) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        (listener, port)
+    }
+
+    #[test]
+    fn an_unread_connection_delays_no_other_and_loses_nothing() {
+        let ((near, mut far), ports) = (UnixStream::pair().unwrap(), Ports::default());
+        far.write_all(b"Welcome!\nno end of line: ").unwrap();
+        let [scheduler, _node] = [(Side::Scheduler, near), (Side::Node, far)].map(|(side, stream)| {
+            let tunnel = Tunnel::new(side, stream.try_clone().unwrap(), ports.clone());
+            let served = tunnel.clone();
+            std::thread::spawn(move || served.serve(BufReader::new(stream)));
+            tunnel
+        });
+        assert!(scheduler.is_up(Duration::from_secs(60)));
+        let (server, port) = listener();
+        let entry = scheduler.forward(listener().0, port).unwrap();
+        let dial = || TcpStream::connect((Ipv4Addr::LOCALHOST, entry)).unwrap();
+        assert_eq!(dial().read(&mut [0]).unwrap(), 0, "the port is not allowed");
+        ports.allow(port);
+
+        let bytes: Vec<u8> = (0..16 * WINDOW_BYTES).map(|at| (at % 251) as u8).collect();
+        let (mut flood, sent) = (dial(), bytes.clone());
+        let mut unread = server.accept().unwrap().0;
+        std::thread::spawn(move || flood.write_all(&sent).unwrap());
+        drop(scheduler.wait(Duration::from_secs(60), |state| state.sent.values().any(|it| *it >= WINDOW_BYTES)));
+        dial().write_all(b"beat").unwrap();
+        assert_eq!(io::read_to_string(server.accept().unwrap().0).unwrap(), "beat");
+        let mut got = Vec::new();
+        unread.read_to_end(&mut got).unwrap();
+        assert!(got == bytes);
+    }
+}
