@@ -27,6 +27,12 @@ impl Slurm {
     /// Nodes n2, n3 … of two cores; `more`: lines of slurm.conf. Prints why, if there can be none.
     #[must_use]
     pub fn start(what: &str, by: By, nodes: usize, more: &str) -> Option<Self> {
+        Self::start_with(what, by, nodes, more, &[])
+    }
+
+    /// With these executable files beside slurm.conf, whose directory is `%d` in `more`.
+    #[must_use]
+    pub fn start_with(what: &str, by: By, nodes: usize, more: &str, files: &[(&str, &str)]) -> Option<Self> {
         let is_there = |program: &str| {
             ["/usr/sbin", "/usr/bin"].iter().any(|dir| PathBuf::from(dir).join(program).exists())
         };
@@ -43,7 +49,12 @@ impl Slurm {
         }
         fs::write(dir.join("munge.key"), [7; 64]).unwrap();
         fs::set_permissions(dir.join("munge.key"), fs::Permissions::from_mode(0o400)).unwrap();
+        for (name, text) in files {
+            fs::write(dir.join(name), text).unwrap();
+            fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+        }
         let at = dir.display();
+        let more = more.replace("%d", &at.to_string());
         let first = net.host(0).name();
         let (track, task) = match by {
             By::Parents => ("linuxproc", "task/none"),
@@ -106,7 +117,7 @@ impl Slurm {
     pub fn until(&self, script: &str) {
         let tries = self.sh(&format!("until {script}; do sleep 0.1; done")).start();
         if tries.ends_within(Duration::from_secs(90)) != Some(0) {
-            let logs = self.sh("squeue -t all; tail -n 30 *.out notes state/dc/slurm-*/*log").run().out;
+            let logs = self.sh("squeue -t all; tail -n 30 *.out notes").run().out;
             panic!("waited in vain for: {script}\n{logs}");
         }
     }
@@ -149,6 +160,5 @@ impl Slurm {
             let left = host.sh("ls -d $TMPDIR/dc-[0-9]* /sys/fs/cgroup/freezer/slurm*/uid_*/job_*").run().out;
             assert_eq!(left, "", "{}", host.name());
         }
-        assert_eq!(self.sh("ls -d state/dc/slurm-*").run().out, "");
     }
 }

@@ -37,7 +37,7 @@ impl Lab {
     /// dcrun on the first host, with a host file of this text.
     fn dcrun(&self, hosts: &str) -> Order<'_> {
         let ask = self.net.host(0).ask(built("dcrun")).arg("--hostfile").arg(self.write("hosts", hosts));
-        ask.env("DC_HOSTS", root().join("contrib/hosts/dc-hosts")).env("DC_AGENT", format!("{AGENT} reach"))
+        ask.env("DC_AGENT", format!("{AGENT} reach"))
     }
 
     /// Waits until the hosts have no process and no file of a dcrun.
@@ -170,9 +170,7 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
             .words("-n 6 -- sh -c")
             .arg("echo on $(hostname)");
         let ask = ask.env("PBS_NODEFILE", &nodes).env("PBS_O_WORKDIR", &shared).env("PATH", &path);
-        let ask = ask
-            .env("DC_HOSTS", root().join("contrib/hosts/dc-hosts"))
-            .env("XDG_STATE_HOME", shared.join("home"));
+        let ask = ask.env("XDG_STATE_HOME", shared.join("home"));
         let ended = ask.env(name, value).run().ends_with(0);
         lab.nothing_is_left();
         (after("on ", &ended.out).len(), ended.err)
@@ -181,6 +179,97 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
     assert_eq!(run("--local", "PBS_TASKNUM", "1").0, 1);
     // One of several that pbsdsh has started.
     assert_eq!(run("", "PBS_TASKNUM", "2").0, 1);
+    // A rank a host with two threads each: PBS's number of threads is not the user's.
+    let ask = lab.net.host(0).ask(built("dcrun")).words("-n 2 printenv OMP_NUM_THREADS").env("PATH", &path);
+    let ask = ask.env("PBS_NODEFILE", lab.write("nodes", "n2\nn3\n")).env("PBS_O_WORKDIR", &shared);
+    let ask = ask.env("NCPUS", "2").env("OMP_NUM_THREADS", "2").env("XDG_STATE_HOME", "/dev/null").dir(&shared);
+    let ended = ask.run().ends_with(0);
+    assert!(ended.out == "1\n1\n" && ended.err.contains("-c 2 gives it 2"), "{}{}", ended.out, ended.err);
+    lab.nothing_is_left();
     let left = fs::read_dir(shared.join("home/dc")).unwrap().flatten().map(|entry| entry.file_name());
     assert!(!left.into_iter().any(|name| name.to_string_lossy().starts_with("hosts.")));
+}
+
+/// n2 and n3 with a real sshd and a user ada, whose shell prints to both outputs. Only ssh passes their firewalls.
+fn behind_firewalls(net: &Net) -> Vec<Inside> {
+    let shared = net.shared();
+    let at = shared.display();
+    let keys = "for key in host user; do ssh-keygen -qN '' -t ed25519 -f $key.key; done; chmod 644 user.key.pub";
+    let commands = format!("mkdir -m 755 bin; cp {0}/dcd {0}/dc-starter bin", directory().display());
+    net.host(0).sh(&format!("chmod 755 . ..; {keys}; {commands}; mkdir -m 777 ada work")).dir(&shared).run().ends_with(0);
+    for (name, text) in [
+        ("chatty", "echo Welcome; printf 'no end of line'; echo Modules are loaded >&2\n".to_owned()),
+        ("passwd", format!("{}ada:*:4321:4321::{at}/ada:/bin/bash\n", fs::read_to_string("/etc/passwd").unwrap())),
+        (
+            "sshd.conf",
+            format!(
+                "HostKey {at}/host.key\nAuthorizedKeysFile {at}/user.key.pub\nStrictModes no\nPidFile none\n\
+                 SetEnv BASH_ENV={at}/chatty PATH={at}/bin:/usr/bin:/bin TMPDIR={at}/ada\n"
+            ),
+        ),
+        (
+            "ssh.conf",
+            format!(
+                "Host big\nHostName n2\nHost small\nHostName n3\nHost *\nIdentityFile {at}/user.key\n\
+                 StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nKexAlgorithms curve25519-sha256\n"
+            ),
+        ),
+    ] {
+        fs::write(shared.join(name), text).unwrap();
+    }
+    let script = "set -e; mount --bind passwd /etc/passwd; mkdir /run/sshd; ip rule add pref 9 prohibit; \
+                  for end in sport dport; do ip rule add pref 8 ipproto tcp $end 22 lookup main; done; \
+                  exec /usr/sbin/sshd -D -f sshd.conf";
+    let servers = net.hosts()[1..].iter().map(|host| host.sh(script).dir(&shared).start()).collect();
+    net.hosts()[1..].iter().for_each(|host| host.listens(22));
+    servers
+}
+
+#[test]
+fn hosts_work_that_only_ssh_reaches() {
+    if !PathBuf::from("/usr/sbin/sshd").exists() {
+        dc_kit::skip!("sshd is not installed (openssh-server)");
+        return;
+    }
+    let Some(net) = Net::of_hosts("hosts behind firewalls", 3) else { return };
+    let (_servers, shared) = (behind_firewalls(&net), net.shared());
+    fs::write(shared.join("hosts"), "ada@big:1\nada@small slots=1\n").unwrap();
+    let dcrun = |words: &str| {
+        let ask = net.host(0).ask(built("dcrun")).arg("--hostfile").arg(shared.join("hosts")).words(words);
+        let ask = ask.env("DC_AGENT", format!("ssh -F {}/ssh.conf", shared.display()));
+        ask.env("BASH_ENV", shared.join("chatty")).dir(shared.join("work"))
+    };
+    let bytes: Vec<u8> = (0..3_000_000u32).map(|at| (at % 251) as u8).collect();
+    let input = net.host(0).own().join("input");
+    fs::write(net.host(0).outside(&input), &bytes).unwrap();
+    let ask = dcrun("-N 2 --result stdout --merge concat:all --bcast").arg(input).words("-- sh -c");
+    let ended = ask.arg("echo on $(hostname) $(id -u) ${HOME##*/} >&2; cat $DC_BCAST_DIR/input").run().ends_with(0);
+    assert_eq!(Vec::from_iter(after("on ", &ended.err)), ["n2 4321 ada", "n3 4321 ada"], "{}", ended.err);
+    assert!(!ended.err.contains("not on") && !ended.err.contains("Modules"), "{}", ended.err);
+    assert!(fs::read(shared.join("work/all")).unwrap() == bytes.repeat(2));
+
+    // What cannot work is refused before a rank runs.
+    let closed = shared.join("closed");
+    fs::create_dir(&closed).and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o700))).unwrap();
+    let ended = dcrun("-n 2 echo ran").dir(&closed).run().ends_with(125);
+    assert!(ended.err.contains("ada@big: no node:") && ended.err.contains("closed: Permission denied"), "{}", ended.err);
+    if let Some(kernel) = mpi_fixture("mpi_ring", "mpicc.mpich") {
+        fs::copy(kernel, shared.join("work/ring")).unwrap();
+        let ended = dcrun("-n 2 ./ring").run().ends_with(125);
+        assert!(ended.err.contains("big cannot connect to small"), "{}", ended.err);
+    }
+    net.hosts().iter().for_each(|host| host.nothing_runs(&["sshd"]));
+    assert_eq!(fs::read_dir(shared.join("ada")).unwrap().count(), 0);
+}
+
+#[test]
+fn the_released_script_starts_hosts_and_ends_with_its_input() {
+    let Some(lab) = Lab::start("dc-hosts") else { return };
+    let script = format!(
+        "coproc {} '{AGENT} reach' 2 n2 1 0 n3 1 1; read -r socket <&$COPROC; pid=$COPROC_PID; \
+         dcinfo --sched $socket -h -o name,cores | xargs; exec {{COPROC[1]}}>&-; wait $pid; test ! -e ${{socket%/*}}",
+        root().join("contrib/hosts/dc-hosts").display()
+    );
+    assert_eq!(lab.net.host(0).ask("/bin/bash").arg("-c").arg(script).run().ends_with(0).out, "n2 0/1 n3 0/1\n");
+    lab.nothing_is_left();
 }

@@ -4,6 +4,7 @@ use super::agent;
 use dc_link::private::{Origin, digest_of_variable};
 use dc_model::cluster::SUSPENDABLE_VARIABLE;
 use dc_model::hostlist;
+use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 const NODES_MAX: usize = 1 << 16;
@@ -27,11 +28,12 @@ const OF_TASKS: [&str; 16] = [
     "SLURM_PTY_",
     "DC_CONFIG",
 ];
-/// The same for the variables that would take srun's input or output elsewhere.
+const NOT_BY_NODE: [&str; 4] = ["SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_NTASKS_PER_GPU"];
+/// Beginnings of the variables that would take srun's input or output elsewhere.
 const OF_STREAMS: [&str; 6] =
     ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
 
-/// The whole job, or a component of a heterogeneous one.
+/// Nodes that one srun serves: those of a job or of a heterogeneous job's component, or some of these.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Component {
     /// Its number in a heterogeneous job.
@@ -41,8 +43,10 @@ pub struct Component {
     pub nodes: Vec<(String, u32)>,
     /// The GPUs of all nodes, as far as the variables tell.
     pub gpus: u32,
-    /// `--gpus` for srun, where the job has asked for each task: a step would get those of its one task a node.
-    step_gpus: Option<String>,
+    /// Whether the job has asked for GPUs otherwise than by node. A step of one task a node would get only some.
+    has_shared_gpus: bool,
+    /// The GPUs that srun asks for on each node.
+    node_gpus: Option<u32>,
     /// Whether Slurm counts hardware threads that the job may not use.
     pub hides_threads: bool,
     node_mib: u64,
@@ -72,13 +76,28 @@ fn each_node(text: &str) -> impl Iterator<Item = u32> {
     text.split(',').map_while(entry).flatten().take(NODES_MAX)
 }
 
-/// A request such as `2` or `a100:2,v100:1`: each type with its colon, and the count.
-fn gpus_of(text: &str) -> Vec<(&str, u32)> {
-    let entry = |entry| {
-        let (kind, count) = str::split_at(entry, entry.rfind(':').map_or(0, |at| at + 1));
-        Some((kind, count.parse().ok()?))
+/// Adds up entries such as `2` and `a100:2`.
+fn sum_of<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
+    entries.filter_map(|entry| entry.rsplit(':').next()?.parse().ok()).fold(0, u32::saturating_add)
+}
+
+/// Reads the job's lines such as `Nodes=n[1-2] CPU_IDs=0-1 Mem=0 GRES=gpu:a100:2(IDX:0,3)`. Other components and
+/// members of an array may be listed too.
+fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
+    let of_job = details.lines().skip_while(|line| !line.starts_with(&format!("JobId={job} "))).skip(1);
+    let entry = |line: &str| {
+        let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
+        let resources = rest.split_once("GRES=")?.1.split(',').filter(|it| it.starts_with("gpu:"));
+        let gpus = sum_of(resources.filter_map(|it| it.split('(').next()));
+        Some(hostlist::parse(list, NODES_MAX).ok()?.into_iter().map(move |name| (name, gpus)))
     };
-    text.split(',').filter_map(entry).collect()
+    of_job.take_while(|line| !line.starts_with("JobId=")).filter_map(entry).flatten().collect()
+}
+
+/// The output of one of Slurm's commands; empty if it fails.
+fn ask(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).stdin(Stdio::null()).output();
+    output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default()
 }
 
 impl Component {
@@ -92,7 +111,7 @@ impl Component {
         let tasks = tasks.or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
         let tasks: u32 = tasks.unwrap_or(nodes.len() as u32);
         let all = |name, times: u32| {
-            gpus_of(&text(name)).iter().fold(0u32, |sum, (_, count)| sum.saturating_add(count.saturating_mul(times)))
+            sum_of(text(name).split(',')).saturating_mul(times)
         };
         let counts = [
             all("SLURM_GPUS", 1),
@@ -101,19 +120,38 @@ impl Component {
             all("SLURM_GPUS_PER_TASK", tasks),
             text("SLURM_NTASKS_PER_GPU").parse().ok().and_then(|each| tasks.checked_div(each)).unwrap_or(0),
         ];
-        let of_task = text("SLURM_GPUS_PER_TASK");
-        let of_step = gpus_of(&of_task).into_iter().map(|(kind, count)| format!("{kind}{}", count.saturating_mul(tasks)));
-        let of_step = of_step.collect::<Vec<_>>().join(",");
         Ok(Self {
             group,
             job: text("SLURM_JOB_ID"),
             nodes,
             gpus: counts.into_iter().max().unwrap_or(0),
-            step_gpus: (!of_step.is_empty()).then(|| var("SLURM_GPUS").unwrap_or(of_step)),
+            has_shared_gpus: NOT_BY_NODE.iter().any(|name| var(name).is_some()),
+            node_gpus: None,
             hides_threads: var("SLURM_THREADS_PER_CORE").or_else(|| var("SLURM_HINT")).is_some(),
             node_mib: text("SLURM_MEM_PER_NODE").parse().unwrap_or(0),
             cpu_mib: text("SLURM_MEM_PER_CPU").parse().unwrap_or(0),
         })
+    }
+
+    /// One part for each number of GPUs that nodes have, if srun must name that number. Asks Slurm's controller then.
+    pub fn by_gpus(self) -> Vec<Self> {
+        let details = self.has_shared_gpus.then(|| ask("scontrol", &["--details", "show", "job", &self.job]));
+        self.split(&details.unwrap_or_default())
+    }
+
+    fn split(self, details: &str) -> Vec<Self> {
+        let counts = gpus_by_node(details, &self.job);
+        if counts.values().all(|gpus| *gpus == 0) {
+            return vec![self];
+        }
+        let mut parts = BTreeMap::<u32, Vec<(String, u32)>>::new();
+        for node in &self.nodes {
+            parts.entry(counts.get(&node.0).copied().unwrap_or(0)).or_default().push(node.clone());
+        }
+        let part = |(each, nodes): (u32, Vec<_>)| {
+            Self { gpus: each.saturating_mul(nodes.len() as u32), node_gpus: Some(each), nodes, ..self.clone() }
+        };
+        parts.into_iter().map(part).collect()
     }
 
     /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
@@ -126,10 +164,20 @@ impl Component {
         // A node that fails or is lost does not end the others.
         srun.args(["--no-kill", "-K0", "-W0", "--export=ALL", "--chdir=/"]);
         srun.args(self.group.map(|group| format!("--het-group={group}")));
-        srun.args(self.step_gpus.iter().map(|gpus| format!("--gpus={gpus}")));
+        if let Some(gpus) = self.node_gpus {
+            let names: Vec<&str> = self.nodes.iter().map(|(name, _)| name.as_str()).collect();
+            srun.arg(format!("--nodelist={}", names.join(",")));
+            // Slurm 22.05 spreads --gpus over several nodes wrongly, and may refuse --gres for a single one.
+            srun.arg(match (gpus, names.len()) {
+                (0, _) => "--gres=none".to_owned(),
+                (_, 1) => format!("--gpus={gpus}"),
+                _ => format!("--gres=gpu:{gpus}"),
+            });
+        }
         srun.args(["/bin/sh", "-c", &agent::script()]).stdout(Stdio::null());
         for (name, _) in std::env::vars_os() {
-            if OF_TASKS.iter().chain(&OF_STREAMS).any(|begin| name.to_string_lossy().starts_with(begin)) {
+            let of_gpus = self.node_gpus.map(|_| &"SLURM_GPUS");
+            if OF_TASKS.iter().chain(&OF_STREAMS).chain(of_gpus).any(|begin| name.to_string_lossy().starts_with(begin)) {
                 srun.env_remove(name);
             }
         }
@@ -144,18 +192,15 @@ impl Component {
         Origin::Slurm { node_mib: self.node_mib, cpu_mib: self.cpu_mib, batch_host, is_lent, given }
     }
 
-    /// Leaves out the nodes that the job has lost since its variables were set; returns whether there are any.
+    /// Leaves out the nodes that the job has lost since its variables were set; returns whether some are lost
+    /// and some are left.
     pub fn drop_lost_nodes(&mut self) -> bool {
-        let listed = Command::new("squeue").args(["-h", "-j", &self.job, "-o", "%A %N"]).stdin(Stdio::null()).output();
-        let listed = listed.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        let listed = ask("squeue", &["-h", "-j", &self.job, "-o", "%A %N"]);
         let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{} ", self.job)));
         let left = list.and_then(|list| hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
-        let has_lost = !left.is_empty() && left.len() < self.nodes.len();
-        if has_lost {
-            self.nodes.retain(|(name, _)| left.contains(name));
-            self.step_gpus = None;
-        }
-        has_lost
+        let before = self.nodes.len();
+        self.nodes.retain(|(name, _)| left.contains(name));
+        (1..before).contains(&self.nodes.len())
     }
 }
 
@@ -170,19 +215,29 @@ mod tests {
 
     #[test]
     fn gpus_are_counted_however_they_were_asked_for() {
-        for (header, gpus, step) in [
-            ("", 0, None),
-            ("GPUS=3", 3, None),
-            ("GPUS_PER_NODE=a100:2", 4, None),
-            ("NTASKS=6 NTASKS_PER_GPU=2", 3, None),
-            ("NTASKS=6 NTASKS_PER_GPU=0", 0, None),
-            ("GPUS_PER_TASK=1", 2, Some("2")),
-            ("NTASKS_PER_NODE=4 GPUS_PER_TASK=1", 8, Some("8")),
-            ("NTASKS=3 GPUS_PER_TASK=a100:2,v100:1", 9, Some("a100:6,v100:3")),
+        for (header, gpus) in [
+            ("", 0),
+            ("GPUS=3", 3),
+            ("GPUS_PER_NODE=a100:2", 4),
+            ("NTASKS=6 NTASKS_PER_GPU=2", 3),
+            ("NTASKS=6 NTASKS_PER_GPU=0", 0),
+            ("NTASKS_PER_NODE=4 GPUS_PER_TASK=1", 8),
+            ("NTASKS=3 GPUS_PER_TASK=a100:2,v100:1", 9),
         ] {
-            let all = of(&format!("JOB_NODELIST=n[1-2] {header}")).unwrap();
-            assert_eq!((all[0].gpus, all[0].step_gpus.as_deref()), (gpus, step), "{header}");
+            assert_eq!(of(&format!("JOB_NODELIST=n[1-2] {header}")).unwrap()[0].gpus, gpus, "{header}");
         }
+    }
+
+    #[test]
+    fn nodes_with_equal_gpus_share_an_srun() {
+        let details = "JobId=70 x\n  Nodes=n4 Mem=0 GRES=gpu:9\nJobId=7 x\n  NumNodes=4\n  \
+                       Nodes=n[1,3] CPU_IDs=0 Mem=0 GRES=gpu:a100:2(IDX:0,3),mps:50,gpu:t4:1(IDX:1)\n  \
+                       Nodes=n2 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:0)\n  Nodes=n4 CPU_IDs=0 Mem=0 GRES=\n\n\
+                       JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
+        let job = of("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
+        let parts: Vec<_> = job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
+        assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (2, Some(3), 6)]);
+        assert_eq!(job.clone().split("slurm_load_jobs error"), [job]);
     }
 
     #[test]

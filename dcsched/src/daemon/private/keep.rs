@@ -64,6 +64,7 @@ pub fn keep() -> Result<(), String> {
     nix::unistd::daemon(false, false).map_err(|errno| format!("cannot fork: {}", errno.desc()))?;
     let events = crew.events.clone();
     beside("door", move || accept(&listener, &events)).map_err(|error| error.to_string())?;
+    let allocated: Vec<_> = allocated.into_iter().flat_map(Component::by_gpus).collect();
     let mut users = Users::default();
     let (served, late) = match begin(&mut crew, &allocated) {
         Ok(mut private) => (private.serve_allocation(&mut crew, allocated, &mut users), private.end(&mut crew)),
