@@ -16,6 +16,8 @@ const OF_ACCOUNT: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME
 /// How this node reaches the scheduler's host.
 #[derive(Debug)]
 pub enum Route {
+    /// The cluster is a lasting one, whose addresses hold on all hosts.
+    AsTold,
     Direct(IpAddr),
     Carried(Tunnel),
 }
@@ -67,6 +69,7 @@ impl Guest {
             return;
         };
         let to = match &self.route {
+            Route::AsTold => told,
             Route::Direct(ip) => SocketAddr::new(*ip, told.port()),
             Route::Carried(tunnel) => {
                 let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, told.port());

@@ -22,7 +22,7 @@ use serve::{Life, Wakes};
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -83,7 +83,10 @@ fn try_run(from: Option<&Path>) -> Result<(), Failure> {
     if from.is_none() {
         wakes.at_end_of_input(tunnel.clone())?;
     }
-    let (route, scheduler, own_host) = find_scheduler(&boot, tunnel)?;
+    let (route, scheduler, own_host) = match boot.origin {
+        Origin::Slurm { is_lent: true, .. } => lasting_scheduler(&boot),
+        _ => find_scheduler(&boot, tunnel)?,
+    };
     let mut settings = settings(&boot, seat, dir.path(), scheduler, own_host)?;
     let found = match boot.origin {
         Origin::Slurm { node_mib, cpu_mib, .. } => {
@@ -138,7 +141,6 @@ fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPor
     // The client's address and port, then the server's.
     let ssh = std::env::var("SSH_CONNECTION").ok().filter(|_| tunnel.is_some()).unwrap_or_default();
     let ssh: Vec<String> = ssh.split(' ').map(str::to_owned).collect();
-    let is_lent = matches!(boot.origin, Origin::Slurm { is_lent: true, .. });
     let carrier = || tunnel.clone().filter(|tunnel| tunnel.is_up(Tunnel::PROBE_TIME));
     let mut direct = private::reach(&boot.hosts, boot.port, Tunnel::PROBE_TIME);
     if direct.is_none() && carrier().is_none() {
@@ -146,11 +148,8 @@ fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPor
     }
     if let Some(stream) = direct {
         let (own, theirs) = (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip());
-        // Only the nodes of a private cluster take a loopback address for the scheduler's host.
-        let own = if is_lent && own.is_loopback() { private::host_name() } else { own.to_string() };
-        // A lasting scheduler may come back at another address.
-        let host = boot.hosts.first().filter(|_| is_lent).cloned().unwrap_or_else(|| theirs.to_string());
-        return Ok((Route::Direct(theirs), HostPort { host, port: boot.port }, own));
+        let at = HostPort { host: theirs.to_string(), port: boot.port };
+        return Ok((Route::Direct(theirs), at, own.to_string()));
     }
     let Some(tunnel) = carrier() else {
         let host = boot.hosts.first().map_or("", String::as_str);
@@ -161,6 +160,19 @@ fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPor
     let hosts = private::own_hosts();
     let own = ssh.get(2).into_iter().chain(&hosts).find(is_outward).cloned().unwrap_or_else(private::host_name);
     Ok((Route::Carried(tunnel), HostPort { host: Ipv4Addr::LOCALHOST.to_string(), port }, own))
+}
+
+/// As [`find_scheduler`], without a connection: a lasting scheduler may be away for a while.
+fn lasting_scheduler(boot: &Boot) -> (Route, HostPort, String) {
+    let at = HostPort { host: boot.hosts.first().cloned().unwrap_or_default(), port: boot.port };
+    let source = |to: SocketAddr| {
+        let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        // Connecting a UDP socket sends nothing, and chooses its address.
+        UdpSocket::bind(any).and_then(|socket| socket.connect(to).and_then(|()| socket.local_addr())).ok()
+    };
+    let own = (at.host.as_str(), at.port).to_socket_addrs().into_iter().flatten().find_map(source);
+    let own = own.map(|own| own.ip()).filter(|ip| !ip.is_loopback());
+    (Route::AsTold, at, own.map_or_else(private::host_name, |ip| ip.to_string()))
 }
 
 /// Writes the key and the peers file; all else is as without a dc.toml.

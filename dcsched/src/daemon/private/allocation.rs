@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 const NODES_MAX: usize = 1 << 16;
+const SINGLE_STEPS_MAX: usize = 64;
 
 /// Beginnings of the names of variables with which srun would give each node a task's share, or a rank's place.
 const OF_TASKS: [&str; 16] = [
@@ -133,7 +134,7 @@ impl Component {
         })
     }
 
-    /// One part for each number of GPUs that nodes have, if srun must name that number. Asks Slurm's controller then.
+    /// Parts whose nodes have equally many GPUs, if srun must name that number. Asks Slurm's controller then.
     pub fn by_gpus(self) -> Vec<Self> {
         let details = self.has_shared_gpus.then(|| ask("scontrol", &["--details", "show", "job", &self.job]));
         self.split(&details.unwrap_or_default())
@@ -148,10 +149,14 @@ impl Component {
         for node in &self.nodes {
             parts.entry(counts.get(&node.0).copied().unwrap_or(0)).or_default().push(node.clone());
         }
+        // Slurm 22.05 may refuse --gres for a part of the nodes: up to a limit, each gets an srun of its own.
+        let is_singly = parts.len() > 1 && self.nodes.len() <= SINGLE_STEPS_MAX;
+        let size = if is_singly { 1 } else { NODES_MAX };
+        let parts = parts.iter().flat_map(|(each, nodes)| nodes.chunks(size).map(|nodes| (*each, nodes.to_vec())));
         let part = |(each, nodes): (u32, Vec<_>)| {
             Self { gpus: each.saturating_mul(nodes.len() as u32), node_gpus: Some(each), nodes, ..self.clone() }
         };
-        parts.into_iter().map(part).collect()
+        parts.map(part).collect()
     }
 
     /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
@@ -167,7 +172,7 @@ impl Component {
         if let Some(gpus) = self.node_gpus {
             let names: Vec<&str> = self.nodes.iter().map(|(name, _)| name.as_str()).collect();
             srun.arg(format!("--nodelist={}", names.join(",")));
-            // Slurm 22.05 spreads --gpus over several nodes wrongly, and may refuse --gres for a single one.
+            // Slurm 22.05 gives a step of several nodes fewer than its --gpus.
             srun.arg(match (gpus, names.len()) {
                 (0, _) => "--gres=none".to_owned(),
                 (_, 1) => format!("--gpus={gpus}"),
@@ -229,14 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_equal_gpus_share_an_srun() {
+    fn nodes_share_an_srun_if_all_have_equal_gpus() {
         let details = "JobId=70 x\n  Nodes=n4 Mem=0 GRES=gpu:9\nJobId=7 x\n  NumNodes=4\n  \
                        Nodes=n[1,3] CPU_IDs=0 Mem=0 GRES=gpu:a100:2(IDX:0,3),mps:50,gpu:t4:1(IDX:1)\n  \
                        Nodes=n2 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:0)\n  Nodes=n4 CPU_IDs=0 Mem=0 GRES=\n\n\
                        JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
         let job = of("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
         let parts: Vec<_> = job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
-        assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (2, Some(3), 6)]);
+        assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (1, Some(3), 3), (1, Some(3), 3)]);
+        let equal = job.clone().split("JobId=7 x\n Nodes=n[1-4] GRES=gpu:2(IDX:0-1)");
+        assert_eq!((equal.len(), equal[0].node_gpus), (1, Some(2)));
         assert_eq!(job.clone().split("slurm_load_jobs error"), [job]);
     }
 

@@ -76,6 +76,10 @@ pub fn serve_hosts(plan: &HostPlan) -> Result<bool, String> {
         Err(why) => (Err(why), None),
     };
     served.as_ref().err().into_iter().for_each(|why| lab.answer(why));
+    if served.is_err() {
+        // dcrun waits for this end, and agents that have not answered never end.
+        lab.crew.patience = Duration::from_secs(2);
+    }
     lab.letters = None;
     drop(private.map(|private| private.end(&mut lab.crew)));
     OwnDir::sweep();
