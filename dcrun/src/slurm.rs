@@ -17,7 +17,10 @@ pub fn nodes() -> Option<u64> {
     // A heterogeneous job has the variables once for each component.
     let groups = 0..number("SLURM_HET_SIZE").unwrap_or(0);
     let of_groups = groups.map_while(|group| number(&format!("SLURM_JOB_NUM_NODES_HET_GROUP_{group}")));
-    of_groups.reduce(u64::saturating_add).or(number("SLURM_JOB_NUM_NODES")).filter(|nodes| *nodes > 0 && !is_in_step)
+    of_groups
+        .reduce(u64::saturating_add)
+        .or(number("SLURM_JOB_NUM_NODES"))
+        .filter(|nodes| *nodes > 0 && !is_in_step)
 }
 
 /// Whether Slurm has started this very process.

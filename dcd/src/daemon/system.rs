@@ -78,7 +78,8 @@ impl Host for System {
         hello: &mut Hello,
     ) -> Result<Prepared, Refusal> {
         let (uuid, own) = (hello.job, nix::unistd::geteuid().as_raw());
-        let runs_any_user = self.exec.is_some() || self.guest.as_ref().is_some_and(|guest| guest.runs_any_user);
+        let runs_any_user =
+            self.exec.is_some() || self.guest.as_ref().is_some_and(|guest| guest.runs_any_user);
         if uid != own && !runs_any_user {
             let why = format!(
                 "the job belongs to user {uid}, and this node's dcd runs everything as user {own}: for \

@@ -59,7 +59,10 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
         let node = name.rsplit('@').next().unwrap_or(name);
         match places.get(node) {
             Some(place) if file.hosts[*place].name != name => {
-                return Err(at(format!("{node} is named before as {}: one user a host", file.hosts[*place].name)));
+                return Err(at(format!(
+                    "{node} is named before as {}: one user a host",
+                    file.hosts[*place].name
+                )));
             }
             // A repeated name is one more slot.
             Some(place) => {
@@ -100,7 +103,9 @@ fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     let name = shown(name);
-    Err(format!("{name} is not a valid host name: [USER@]HOST, each 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens"))
+    Err(format!(
+        "{name} is not a valid host name: [USER@]HOST, each 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens"
+    ))
 }
 
 #[cfg(test)]

@@ -57,7 +57,9 @@ pub fn start(hosts: &Hosts, job: Option<&NewJob>, at: &Surroundings) -> Result<S
 /// As [`start`], on the hosts of a PBS job; `None` outside of one, or where it has one host.
 pub fn start_in_pbs(job: Option<&NewJob>, at: &Surroundings) -> Result<Option<String>, String> {
     let Some(path) = pbs::node_file(at) else { return Ok(None) };
-    let failed = |why| format!("the hosts of this PBS job cannot be used: {why}; --local runs the job on this host alone");
+    let failed = |why| {
+        format!("the hosts of this PBS job cannot be used: {why}; --local runs the job on this host alone")
+    };
     let mut file = read(path).map_err(failed)?;
     if file.hosts.len() < 2 {
         return Ok(None);

@@ -27,7 +27,8 @@ fn of_slurm(at: &Surroundings) -> Option<(u32, u32, &'static str)> {
     // Slurm's CPUs are hardware threads on most machines that have these.
     let (cores, threads) = allocation::cores_and_threads().or_else(|| {
         let siblings = std::fs::read_to_string("/sys/devices/system/cpu/cpu0/topology/thread_siblings_list");
-        let of_core = siblings.ok().and_then(|list| CpuSet::parse(list.trim())).map_or(1, |set| set.len().max(1));
+        let of_core =
+            siblings.ok().and_then(|list| CpuSet::parse(list.trim())).map_or(1, |set| set.len().max(1));
         number("SLURM_CPUS_ON_NODE").map(|cpus| (cpus / of_core as u32, cpus))
     })?;
     Some((cores, cpus_each.saturating_mul(cores).checked_div(threads)?, "--cpus-per-task"))

@@ -11,7 +11,8 @@ fn number(at: &Surroundings, name: &str) -> Option<u32> {
 /// The path of the job's node file, if this process stands for the whole job. The batch script is task 1; what
 /// pbsdsh or an MPI has started keeps to its host.
 pub fn node_file(at: &Surroundings) -> Option<&std::path::Path> {
-    let is_task = ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
+    let is_task =
+        ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
     at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
 }
 

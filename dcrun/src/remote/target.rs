@@ -16,10 +16,16 @@ pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterE
 }
 
 /// As [`find`], for a new job: checks what hosts need for it, and names the cores that it leaves idle.
-pub fn find_for_job(job: &NewJob, sched: &Sched, view: &View, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+pub fn find_for_job(
+    job: &NewJob,
+    sched: &Sched,
+    view: &View,
+    at: &Surroundings,
+) -> Result<Option<Target>, ClusterError> {
     let target = find_with(Some(job), sched, at)?;
     let is_in_own_cores = *sched == Sched::AsFound && at.var("DC_JOB_UUID").is_none();
-    if is_in_own_cores && target.as_ref().is_none_or(|it| it.is_private) && view.verbosity > Verbosity::Quiet {
+    if is_in_own_cores && target.as_ref().is_none_or(|it| it.is_private) && view.verbosity > Verbosity::Quiet
+    {
         idle::line(job, at).iter().for_each(|line| words::say(line));
     }
     Ok(target)
@@ -56,7 +62,9 @@ fn find_with(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<O
         _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
         Sched::AsFound | Sched::Lasting => match look(Named::Elsewhere)? {
             Some(target) => Ok(Some(target)),
-            None => of_allocation(job, sched, at).map_err(ClusterError::Hosts)?.map_or(Ok(None), |it| own(&it)),
+            None => {
+                of_allocation(job, sched, at).map_err(ClusterError::Hosts)?.map_or(Ok(None), |it| own(&it))
+            }
         },
     }
 }
@@ -64,9 +72,11 @@ fn find_with(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<O
 /// The socket of a scheduler for the allocation that this process is in.
 fn of_allocation(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<Option<String>, String> {
     if job.is_some_and(|job| job.nodes.detach) && allocation::has_other_hosts() {
-        return Err("--detach: the job would be killed when this Slurm allocation ends; run dcrun in the background \
+        return Err(
+            "--detach: the job would be killed when this Slurm allocation ends; run dcrun in the background \
                     (dcrun ... &), and wait for it"
-            .to_owned());
+                .to_owned(),
+        );
     }
     match allocation::find()? {
         // The daemons of a PBS job end with this dcrun.

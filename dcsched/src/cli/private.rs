@@ -43,7 +43,8 @@ pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
     super::run::log();
     match args.what {
         None => {
-            let (_, ready) = door::enter().map_err(|why| Failed::own(format!("the daemons do not start: {why}")))?;
+            let (_, ready) =
+                door::enter().map_err(|why| Failed::own(format!("the daemons do not start: {why}")))?;
             let users = ready.socket.with_file_name(private::USERS);
             writeln!(out, "{}\n{}", ready.socket.display(), users.display())?;
             ready.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;

@@ -94,7 +94,9 @@ impl Boot {
         let mut line = Vec::new();
         let read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         if read.map_err(|error| format!("cannot read the scheduler's message: {error}"))? == 0 {
-            return Err("no message of the scheduler has come: the agent must pass on its standard input".into());
+            return Err(
+                "no message of the scheduler has come: the agent must pass on its standard input".into()
+            );
         }
         let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
         let digits = line.strip_prefix(HEAD.as_bytes()).map(<[u8]>::trim_ascii_end);

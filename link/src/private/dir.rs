@@ -24,7 +24,9 @@ impl OwnDir {
         let mut places = places();
         places.sort_by_key(|place| !PLACES.iter().any(|fixed| place == Path::new(fixed)));
         Self::make(tag, &places, |dir| {
-            crate::LocalListener::bind(&dir.join("socket"), crate::LocalPolicy::Own).map(drop).map_err(io::Error::other)
+            crate::LocalListener::bind(&dir.join("socket"), crate::LocalPolicy::Own)
+                .map(drop)
+                .map_err(io::Error::other)
         })
     }
 
@@ -71,7 +73,10 @@ impl OwnDir {
         for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)) {
             let path = entry.path();
             let is_own = entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid);
-            if is_own && path.join(&mark).exists() && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
+            if is_own
+                && path.join(&mark).exists()
+                && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok())
+            {
                 let _ = fs::remove_dir_all(&path);
             }
         }

@@ -115,7 +115,11 @@ fn start() -> Result<(), String> {
     let ended = Command::new(&program).args(["private", "keep"]).stdin(Stdio::null()).output();
     let ended = ended.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
     let said = String::from_utf8_lossy(&ended.stderr);
-    if ended.status.success() { Ok(()) } else { Err(said.lines().next().unwrap_or("dcsched has failed").to_owned()) }
+    if ended.status.success() {
+        Ok(())
+    } else {
+        Err(said.lines().next().unwrap_or("dcsched has failed").to_owned())
+    }
 }
 
 /// Ends the scheduler, if there is one, and returns when its files are removed.

@@ -44,5 +44,7 @@ pub fn reach(hosts: &[String], port: u16, patience: Duration) -> Option<TcpStrea
     }
     drop(tell);
     let end = Instant::now() + patience;
-    std::iter::from_fn(|| told.recv_timeout(end.saturating_duration_since(Instant::now())).ok()).flatten().next()
+    std::iter::from_fn(|| told.recv_timeout(end.saturating_duration_since(Instant::now())).ok())
+        .flatten()
+        .next()
 }

@@ -89,7 +89,13 @@ impl Tunnel {
 
     pub fn new(side: Side, out: impl Write + Send + 'static, ports: Ports) -> Self {
         let state = Mutex::new(State { next: side as u32, ..State::default() });
-        Self(Arc::new(Shared { side, ports, out: Mutex::new(Some(Box::new(out))), state, changed: Condvar::new() }))
+        Self(Arc::new(Shared {
+            side,
+            ports,
+            out: Mutex::new(Some(Box::new(out))),
+            state,
+            changed: Condvar::new(),
+        }))
     }
 
     /// Writes bytes as they are. A failure means that the other side has ended, which its reader notices.
@@ -181,9 +187,11 @@ impl Tunnel {
             (OPEN, &[low, high]) => {
                 let (port, inbox) = (u16::from_le_bytes([low, high]), self.inbox(number));
                 let is_allowed = locked(&self.0.ports.0).contains(&port);
-                beside("tunnel", move || match is_allowed.then(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))) {
-                    Some(Ok(socket)) => this.carry(number, socket, inbox),
-                    _ => this.send(CLOSE, number, &[]),
+                beside("tunnel", move || {
+                    match is_allowed.then(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))) {
+                        Some(Ok(socket)) => this.carry(number, socket, inbox),
+                        _ => this.send(CLOSE, number, &[]),
+                    }
                 })?;
             }
             (DATA, _) => drop(locked(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
@@ -199,7 +207,9 @@ impl Tunnel {
                 let is_reached = move || reach(&hosts, port, Self::PROBE_TIME).is_some();
                 beside("tunnel", move || this.send(PROBED, number, &[u8::from(is_reached())]))?;
             }
-            (PROBED, &[is_reached]) => drop(self.change(|state| state.probed.insert(number, is_reached != 0))),
+            (PROBED, &[is_reached]) => {
+                self.change(|state| state.probed.insert(number, is_reached != 0));
+            }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
         Ok(())
@@ -302,7 +312,10 @@ mod tests {
         let (mut flood, sent) = (dial(), bytes.clone());
         let mut unread = server.accept().unwrap().0;
         std::thread::spawn(move || flood.write_all(&sent).unwrap());
-        drop(scheduler.wait(Duration::from_secs(60), |state| state.sent.values().any(|it| *it >= WINDOW_BYTES)));
+        drop(
+            scheduler
+                .wait(Duration::from_secs(60), |state| state.sent.values().any(|it| *it >= WINDOW_BYTES)),
+        );
         dial().write_all(b"beat").unwrap();
         assert_eq!(io::read_to_string(server.accept().unwrap().0).unwrap(), "beat");
         let mut got = Vec::new();

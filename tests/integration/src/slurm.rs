@@ -90,7 +90,7 @@ impl Slurm {
             daemons.push(host.ask("/usr/sbin/slurmd").words(&words).env("SLURM_CONF", &file).start());
         }
         let slurm = Self { _daemons: daemons, conf: file, net };
-        slurm.until(&format!("test $(sinfo -h -N -t idle | wc -l) = {nodes}"));
+        slurm.until(&format!("test $(sinfo -h -N -p all -t idle | wc -l) = {nodes}"));
         Some(slurm)
     }
 

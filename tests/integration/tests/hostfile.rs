@@ -182,7 +182,8 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
     // A rank a host with two threads each: PBS's number of threads is not the user's.
     let ask = lab.net.host(0).ask(built("dcrun")).words("-n 2 printenv OMP_NUM_THREADS").env("PATH", &path);
     let ask = ask.env("PBS_NODEFILE", lab.write("nodes", "n2\nn3\n")).env("PBS_O_WORKDIR", &shared);
-    let ask = ask.env("NCPUS", "2").env("OMP_NUM_THREADS", "2").env("XDG_STATE_HOME", "/dev/null").dir(&shared);
+    let ask =
+        ask.env("NCPUS", "2").env("OMP_NUM_THREADS", "2").env("XDG_STATE_HOME", "/dev/null").dir(&shared);
     let ended = ask.run().ends_with(0);
     assert!(ended.out == "1\n1\n" && ended.err.contains("-c 2 gives it 2"), "{}{}", ended.out, ended.err);
     lab.nothing_is_left();
@@ -194,12 +195,20 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
 fn behind_firewalls(net: &Net) -> Vec<Inside> {
     let shared = net.shared();
     let at = shared.display();
-    let keys = "for key in host user; do ssh-keygen -qN '' -t ed25519 -f $key.key; done; chmod 644 user.key.pub";
+    let keys =
+        "for key in host user; do ssh-keygen -qN '' -t ed25519 -f $key.key; done; chmod 644 user.key.pub";
     let commands = format!("mkdir -m 755 bin; cp {0}/dcd {0}/dc-starter bin", directory().display());
-    net.host(0).sh(&format!("chmod 755 . ..; {keys}; {commands}; mkdir -m 777 ada work")).dir(&shared).run().ends_with(0);
+    net.host(0)
+        .sh(&format!("chmod 755 . ..; {keys}; {commands}; mkdir -m 777 ada work"))
+        .dir(&shared)
+        .run()
+        .ends_with(0);
     for (name, text) in [
         ("chatty", "echo Welcome; printf 'no end of line'; echo Modules are loaded >&2\n".to_owned()),
-        ("passwd", format!("{}ada:*:4321:4321::{at}/ada:/bin/bash\n", fs::read_to_string("/etc/passwd").unwrap())),
+        (
+            "passwd",
+            format!("{}ada:*:4321:4321::{at}/ada:/bin/bash\n", fs::read_to_string("/etc/passwd").unwrap()),
+        ),
         (
             "sshd.conf",
             format!(
@@ -243,16 +252,23 @@ fn hosts_work_that_only_ssh_reaches() {
     let input = net.host(0).own().join("input");
     fs::write(net.host(0).outside(&input), &bytes).unwrap();
     let ask = dcrun("-N 2 --result stdout --merge concat:all --bcast").arg(input).words("-- sh -c");
-    let ended = ask.arg("echo on $(hostname) $(id -u) ${HOME##*/} >&2; cat $DC_BCAST_DIR/input").run().ends_with(0);
+    let ended =
+        ask.arg("echo on $(hostname) $(id -u) ${HOME##*/} >&2; cat $DC_BCAST_DIR/input").run().ends_with(0);
     assert_eq!(Vec::from_iter(after("on ", &ended.err)), ["n2 4321 ada", "n3 4321 ada"], "{}", ended.err);
     assert!(!ended.err.contains("not on") && !ended.err.contains("Modules"), "{}", ended.err);
     assert!(fs::read(shared.join("work/all")).unwrap() == bytes.repeat(2));
 
     // What cannot work is refused before a rank runs.
     let closed = shared.join("closed");
-    fs::create_dir(&closed).and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o700))).unwrap();
+    fs::create_dir(&closed)
+        .and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o700)))
+        .unwrap();
     let ended = dcrun("-n 2 echo ran").dir(&closed).run().ends_with(125);
-    assert!(ended.err.contains("ada@big: no node:") && ended.err.contains("closed: Permission denied"), "{}", ended.err);
+    assert!(
+        ended.err.contains("ada@big: no node:") && ended.err.contains("closed: Permission denied"),
+        "{}",
+        ended.err
+    );
     if let Some(kernel) = mpi_fixture("mpi_ring", "mpicc.mpich") {
         fs::copy(kernel, shared.join("work/ring")).unwrap();
         let ended = dcrun("-n 2 ./ring").run().ends_with(125);
@@ -270,6 +286,9 @@ fn the_released_script_starts_hosts_and_ends_with_its_input() {
          dcinfo --sched $socket -h -o name,cores | xargs; exec {{COPROC[1]}}>&-; wait $pid; test ! -e ${{socket%/*}}",
         root().join("contrib/hosts/dc-hosts").display()
     );
-    assert_eq!(lab.net.host(0).ask("/bin/bash").arg("-c").arg(script).run().ends_with(0).out, "n2 0/1 n3 0/1\n");
+    assert_eq!(
+        lab.net.host(0).ask("/bin/bash").arg("-c").arg(script).run().ends_with(0).out,
+        "n2 0/1 n3 0/1\n"
+    );
     lab.nothing_is_left();
 }

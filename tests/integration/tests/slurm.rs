@@ -57,11 +57,14 @@ fn finish_requeued(slurm: &Slurm, job: &str) -> String {
 fn dcrun_uses_exactly_its_allocation() {
     in_both_setups("dcrun in an allocation", 3, |slurm, _| {
         slurm.script("where", "echo $1 $(hostname)=$SLURMD_NODENAME");
-        slurm.script("job", "dcrun -N 3 ./where on & dcrun -N 3 ./where too; wait\n\
+        slurm.script(
+            "job",
+            "dcrun -N 3 ./where on & dcrun -N 3 ./where too; wait\n\
              dcinfo -h -o name,cores,memory | xargs -L1 echo has\n\
              squeue -hs -o 'step %j'\n\
              dcrun -n 1 --local ./where here\n\
-             srun --overlap -n 2 -N 2 dcrun -n 1 ./where task");
+             srun --overlap -n 2 -N 2 dcrun -n 1 ./where task",
+        );
         let said = slurm.output_of(&slurm.submit("-N3 -n5 --mem-per-cpu=300 job"));
         let all = "n2=n2,n3=n3,n4=n4";
         let expected = [all, all, "n2 0/2 600.0M,n3 0/2 600.0M,n4 0/1 300.0M", "batch,dc", "n2=n2"];
@@ -97,7 +100,8 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     };
     let cores = "dcinfo -h -o name,cores | xargs";
     // Each of these would give dc's step one core a node, or the socket a place that is too long or closed.
-    let strange = "export SLURM_EXACT=1 SRUN_CPUS_PER_TASK=1 HOME=/dev/null/x XDG_STATE_HOME= TMPDIR=/dev/null";
+    let strange =
+        "export SLURM_EXACT=1 SRUN_CPUS_PER_TASK=1 HOME=/dev/null/x XDG_STATE_HOME= TMPDIR=/dev/null";
     assert_eq!(said("-N2 -n4", &format!("{strange}; {cores}")).0, "n2 0/2 n3 0/2\n");
     assert_eq!(said("-N1 -n1 : -N2 -n4", cores).0, "n2 0/1 n3 0/2 n4 0/2\n");
 
@@ -105,32 +109,50 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     for (header, cards) in [("-n3 --gpus-per-task=1", 3), ("--gpus=4 --ntasks-per-gpu=1", 4)] {
         let (out, _) = said(&format!("-N2 {header}"), "dcrun -N 2 ./card");
         let cards_seen = out.lines().map(|line| line.split(',').count()).sum::<usize>();
-        assert!(cards_seen == cards && out.contains("card n3 of-n3 0") && !out.contains("dcrun"), "{header}: {out}");
+        assert!(
+            cards_seen == cards && out.contains("card n3 of-n3 0") && !out.contains("dcrun"),
+            "{header}: {out}"
+        );
     }
 
     let script = "dcrun -n 2 true; dcrun -n 2 -c 2 true; dcqueue -h; dcrun --detach -n 1 true";
     let (out, status) = said("-n2 -c2", script);
     assert_eq!((out.matches("cores stay idle").count(), status), (1, 125), "{out}");
-    assert!(out.contains("2 of the allocation's 4 cores stay idle") && out.contains("--detach: the job"), "{out}");
+    assert!(
+        out.contains("2 of the allocation's 4 cores stay idle") && out.contains("--detach: the job"),
+        "{out}"
+    );
 
     // A node on which dcd fails is left out and named; without any, nothing runs on the login host.
     slurm.run("mkdir bin; echo 'test $SLURMD_NODENAME != \"$BAD\" || echo export HWLOC_XMLFILE=/none' >>slurm/prolog");
     let (out, status) = said("-N2", "BAD=n3 dcrun -n 2 hostname");
-    assert!(status == 0 && out.contains("only 1 of the allocation's 2 nodes") && out.contains("n3: HWLOC"), "{out}");
+    assert!(
+        status == 0 && out.contains("only 1 of the allocation's 2 nodes") && out.contains("n3: HWLOC"),
+        "{out}"
+    );
     slurm.script("bin/srun", "echo srun: error: closed >&2; exit 1");
     let (out, status) = said("-N2", "PATH=$PWD/bin:$PATH dcrun -n 1 echo ran");
-    assert!(status == 125 && out.contains("srun: error: closed; --local") && out.lines().count() == 1, "{out}");
+    assert!(
+        status == 125 && out.contains("srun: error: closed; --local") && out.lines().count() == 1,
+        "{out}"
+    );
     slurm.is_clean();
 }
 
 #[test]
 fn signals_of_the_step_reach_each_rank_once() {
     in_both_setups("signals of the step", 2, |slurm, _| {
-        let traps = "for s in USR1 USR2; do trap \"echo $s >>notes\" $s; done; trap 'echo TERM >>notes; exit' TERM";
-        slurm.script("catch", &format!("{traps}; echo began >>notes; while :; do sleep 0.1; done 2>/dev/null"));
-        slurm.script("job", "dcrun -N 2 ./catch; echo status $?; $DC_SLURM | head -n 1 >socket; dcrun -N 2 hostname");
+        let traps =
+            "for s in USR1 USR2; do trap \"echo $s >>notes\" $s; done; trap 'echo TERM >>notes; exit' TERM";
+        slurm.script(
+            "catch",
+            &format!("{traps}; echo began >>notes; while :; do sleep 0.1; done 2>/dev/null"),
+        );
+        slurm.script(
+            "job",
+            "dcrun -N 2 ./catch; echo status $?; $DC_SLURM | head -n 1 >socket; dcrun -N 2 hostname",
+        );
         let job = slurm.submit("-N2 job");
-        // The last one is preemption's warning.
         for (word, signal) in [("began", "USR1"), ("USR1", "USR2"), ("USR2", "TERM")] {
             slurm.until(&format!("test $(grep -c {word} notes) -ge 2"));
             slurm.run(&format!("scancel -s {signal} {job}.0"));
@@ -140,6 +162,31 @@ fn signals_of_the_step_reach_each_rank_once() {
         assert_eq!((after("status", &said).as_str(), after("n", &said).as_str()), ("143", "2,3"), "{said}");
         slurm.until("test ! -e $(dirname $(cat socket))");
     });
+}
+
+#[test]
+#[ignore = "tools/trust"]
+fn a_preempted_job_saves_in_its_grace_time_and_is_requeued() {
+    // Longer than a scheduler without nodes stays.
+    let partitions = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\n\
+                      PartitionName=low Nodes=ALL PriorityTier=0 GraceTime=35";
+    for by in [By::Parents, By::Groups] {
+        let Some(slurm) = Slurm::start("preemption", by, 3, partitions) else { return };
+        slurm.run(&format!("cp {} kernel; touch notes", linked_fixture("saver").display()));
+        let job = slurm.submit(&format!("-p low {SELDOM},CATCH=1 {CHAIN}"));
+        until_noted(&slurm, "began", 3);
+        let urgent = slurm.submit("-N3 -n6 --wrap true");
+        until_noted(&slurm, "terminated", 3);
+        assert_eq!(
+            slurm.run(&format!("squeue -h -j {job} -o %T; squeue -hs -o %j | sort | xargs")),
+            "RUNNING\nbatch dc\n"
+        );
+        slurm.output_of(&urgent);
+        let said = finish_requeued(&slurm, &job);
+        assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (3, 3), "{said}");
+        slurm.is_clean();
+    }
+    println!("trust: preemption: 2 set-ups of Slurm");
 }
 
 #[test]

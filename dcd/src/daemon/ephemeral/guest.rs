@@ -52,7 +52,12 @@ impl Guest {
                 names.map(|name| (prefix(name.as_bytes()), std::env::var_os(name))).collect()
             }
         };
-        Self { runs_any_user: matches!(origin, Origin::Host { .. }), variables, route, forwarded: BTreeMap::new() }
+        Self {
+            runs_any_user: matches!(origin, Origin::Host { .. }),
+            variables,
+            route,
+            forwarded: BTreeMap::new(),
+        }
     }
 
     /// Gives a job's environment this host's values.
@@ -73,7 +78,9 @@ impl Guest {
             Route::Direct(ip) => SocketAddr::new(*ip, told.port()),
             Route::Carried(tunnel) => {
                 let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, told.port());
-                let Some(port) = self.forwarded.get(&told.port()).copied().or_else(|| open().ok()) else { return };
+                let Some(port) = self.forwarded.get(&told.port()).copied().or_else(|| open().ok()) else {
+                    return;
+                };
                 self.forwarded.insert(told.port(), port);
                 (Ipv4Addr::LOCALHOST, port).into()
             }

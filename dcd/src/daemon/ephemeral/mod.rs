@@ -116,7 +116,8 @@ fn first_cores(found: Found, count: u32) -> Result<Found, Failure> {
 fn check(needs: &[PathBuf]) -> Result<(), String> {
     needs.iter().try_for_each(|path| {
         access(path, AccessFlags::X_OK).map_err(|errno| {
-            let remedy = "the job's directory and kernel must be at the same path on all hosts (--chdir, --bcast)";
+            let remedy =
+                "the job's directory and kernel must be at the same path on all hosts (--chdir, --bcast)";
             format!("{}: {}; {remedy}", shown(path), errno.desc())
         })
     })
@@ -158,7 +159,8 @@ fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPor
     let port = tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, boot.port)?;
     let is_outward = |host: &&String| host.parse().is_ok_and(|ip: std::net::IpAddr| !ip.is_loopback());
     let hosts = private::own_hosts();
-    let own = ssh.get(2).into_iter().chain(&hosts).find(is_outward).cloned().unwrap_or_else(private::host_name);
+    let own =
+        ssh.get(2).into_iter().chain(&hosts).find(is_outward).cloned().unwrap_or_else(private::host_name);
     Ok((Route::Carried(tunnel), HostPort { host: Ipv4Addr::LOCALHOST.to_string(), port }, own))
 }
 
@@ -176,7 +178,13 @@ fn lasting_scheduler(boot: &Boot) -> (Route, HostPort, String) {
 }
 
 /// Writes the key and the peers file; all else is as without a dc.toml.
-fn settings(boot: &Boot, seat: &Seat, dir: &Path, at: HostPort, own_host: String) -> Result<Settings, Failure> {
+fn settings(
+    boot: &Boot,
+    seat: &Seat,
+    dir: &Path,
+    at: HostPort,
+    own_host: String,
+) -> Result<Settings, Failure> {
     let config = Config::parse(&dir.join("dc.toml"), boot.toml.as_bytes(), &Surroundings::default())?;
     let node = config.node(&Name::parse(&seat.name)?, &own_host)?;
     let (key, peers, state_dir) = (dir.join("key"), dir.join("peers"), dir.join("state"));

@@ -105,6 +105,8 @@ pub struct Life {
     /// The file that stands for standard input.
     file: Option<PathBuf>,
     is_in_step: bool,
+    /// Whether the scheduler ends this node after SIGTERM, which may only be a warning.
+    is_kept: bool,
     /// The host of the batch script, if this node watches for its loss.
     watched: Option<String>,
     /// Counted in ticks, so that a suspension is no part of it.
@@ -115,10 +117,20 @@ pub struct Life {
 impl Life {
     pub fn new(origin: &Origin, file: Option<&Path>) -> Self {
         let (is_in_step, watched) = match origin {
-            Origin::Slurm { batch_host, .. } => (true, batch_host.clone().filter(|_| slurm::is_among_first())),
+            Origin::Slurm { batch_host, .. } => {
+                (true, batch_host.clone().filter(|_| slurm::is_among_first()))
+            }
             Origin::Host { .. } => (false, None),
         };
-        Self { file: file.map(Path::to_owned), is_in_step, watched, cut_off_s: 0, is_terminated: false }
+        let is_kept = matches!(origin, Origin::Slurm { is_lent: false, .. });
+        Self {
+            file: file.map(Path::to_owned),
+            is_in_step,
+            is_kept,
+            watched,
+            cut_off_s: 0,
+            is_terminated: false,
+        }
     }
 
     fn on_tick(&mut self, is_connected: bool) {
@@ -131,7 +143,7 @@ impl Life {
     fn is_over(&self, is_connected: bool, has_jobs: bool) -> bool {
         let stays_s = if self.watched.is_some() { WATCHER_STAYS_S } else { STAYS_S };
         // After SIGTERM standard input may stay open. Ranks have time to save.
-        self.is_terminated && !(is_connected && has_jobs)
+        self.is_terminated && !(is_connected && (has_jobs || self.is_kept))
             || !is_connected && self.file.as_ref().is_some_and(|file| !file.exists())
             || self.cut_off_s > stays_s
     }
@@ -173,10 +185,19 @@ impl Daemon {
     /// the ranks' first processes, as srun's tasks get them.
     fn signal_ranks(&mut self, signal: u8, now: u64) {
         for uuid in self.agent.jobs.keys().copied().collect::<Vec<_>>() {
-            let attempts: Vec<_> = self.agent.jobs.get(&uuid).into_iter().flat_map(|job| job.attempts()).collect();
+            let attempts: Vec<_> =
+                self.agent.jobs.get(&uuid).into_iter().flat_map(|job| job.attempts()).collect();
             let orders = match signal == Signal::SIGTERM as u8 {
-                true => attempts.into_iter().map(|(subtask, attempt)| ToStarter::Stop { subtask, attempt, signal }).collect(),
-                false => vec![ToStarter::Signal { signal, only: None, leaders_only: true, wants_checkpoint: false }],
+                true => attempts
+                    .into_iter()
+                    .map(|(subtask, attempt)| ToStarter::Stop { subtask, attempt, signal })
+                    .collect(),
+                false => vec![ToStarter::Signal {
+                    signal,
+                    only: None,
+                    leaders_only: true,
+                    wants_checkpoint: false,
+                }],
             };
             self.agent.pass_on(&mut self.system, uuid, orders, now);
         }

@@ -48,6 +48,7 @@ pub fn requeue_if_lost(batch_host: &str) {
     let left = list.and_then(|list| dc_model::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
     if left.first() == Some(&node()) && left.iter().all(|name| name != batch_host) {
         let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
-        let _ = run("scontrol", &["requeue", &member.map_or(job, |(array, index)| format!("{array}_{index}"))]);
+        let _ =
+            run("scontrol", &["requeue", &member.map_or(job, |(array, index)| format!("{array}_{index}"))]);
     }
 }

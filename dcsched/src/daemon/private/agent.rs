@@ -32,7 +32,8 @@ pub fn script() -> String {
     let failed = Report {
         is_fatal: true,
         host: "${SLURMD_NODENAME-}".to_owned(),
-        text: "dcd of this version is not installed there, neither at $dc_path nor on PATH: $dc_why".to_owned(),
+        text: "dcd of this version is not installed there, neither at $dc_path nor on PATH: $dc_why"
+            .to_owned(),
     };
     format!(
         "dc_path={}; dc_dcd=$dc_path; test -x \"$dc_dcd\" || dc_dcd=dcd; \
@@ -63,7 +64,12 @@ pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
 
 impl Agent {
     /// Starts it; its events carry `index`. Its output is served as a tunnel if the command pipes it.
-    pub fn start(command: &mut Command, index: usize, events: &Events, ports: &Ports) -> Result<Self, String> {
+    pub fn start(
+        command: &mut Command,
+        index: usize,
+        events: &Events,
+        ports: &Ports,
+    ) -> Result<Self, String> {
         let mut child = spawn(command)?;
         let input = child.stdin.take().ok_or("the agent has no standard input")?;
         let tunnel = Tunnel::new(Side::Scheduler, input, ports.clone());
@@ -116,8 +122,13 @@ impl Agent {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    pub fn kill(mut self) {
+    /// Kills it; its end comes as an event.
+    pub fn abort(&mut self) {
         let _ = self.child.kill();
+    }
+
+    pub fn kill(mut self) {
+        self.abort();
         let _ = self.child.wait();
     }
 }

@@ -29,7 +29,8 @@ const OF_TASKS: [&str; 16] = [
     "SLURM_PTY_",
     "DC_CONFIG",
 ];
-const NOT_BY_NODE: [&str; 4] = ["SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_NTASKS_PER_GPU"];
+const NOT_BY_NODE: [&str; 4] =
+    ["SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_NTASKS_PER_GPU"];
 /// Beginnings of the variables that would take srun's input or output elsewhere.
 const OF_STREAMS: [&str; 6] =
     ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
@@ -71,7 +72,8 @@ fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<Component>, String> 
 /// Slurm's numbers for each node: `4(x2),1` is 4, 4, 1. Ends before an entry that cannot be read.
 fn each_node(text: &str) -> impl Iterator<Item = u32> {
     let entry = |entry: &str| {
-        let (count, times) = entry.strip_suffix(')').and_then(|it| it.split_once("(x")).unwrap_or((entry, "1"));
+        let (count, times) =
+            entry.strip_suffix(')').and_then(|it| it.split_once("(x")).unwrap_or((entry, "1"));
         Some(std::iter::repeat_n(count.parse().ok()?, times.parse().ok()?))
     };
     text.split(',').map_while(entry).flatten().take(NODES_MAX)
@@ -82,17 +84,30 @@ fn sum_of<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
     entries.filter_map(|entry| entry.rsplit(':').next()?.parse().ok()).fold(0, u32::saturating_add)
 }
 
-/// Reads the job's lines such as `Nodes=n[1-2] CPU_IDs=0-1 Mem=0 GRES=gpu:a100:2(IDX:0,3)`. Other components and
-/// members of an array may be listed too.
+/// Reads the job's lines such as `Nodes=n[1-2] CPU_IDs=0-1 Mem=0 GRES=gpu:a100:2(IDX:0,3)`.
 fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
-    let of_job = details.lines().skip_while(|line| !line.starts_with(&format!("JobId={job} "))).skip(1);
     let entry = |line: &str| {
         let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
         let resources = rest.split_once("GRES=")?.1.split(',').filter(|it| it.starts_with("gpu:"));
         let gpus = sum_of(resources.filter_map(|it| it.split('(').next()));
         Some(hostlist::parse(list, NODES_MAX).ok()?.into_iter().map(move |name| (name, gpus)))
     };
-    of_job.take_while(|line| !line.starts_with("JobId=")).filter_map(entry).flatten().collect()
+    lines_of(details, job).filter_map(entry).flatten().collect()
+}
+
+/// A job's lines of `scontrol show job`, which may list other components and members of an array too.
+fn lines_of<'a>(details: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
+    let head = format!("JobId={job} ");
+    let from_head = details.lines().skip_while(move |line| !line.starts_with(&head));
+    from_head.skip(1).take_while(|line| !line.starts_with("JobId="))
+}
+
+/// Whether Slurm has chosen this job for preemption.
+pub fn is_preempted() -> bool {
+    let job = std::env::var("SLURM_JOB_ID").unwrap_or_default();
+    let details = ask("scontrol", &["show", "job", &job]);
+    let mut words = lines_of(&details, &job).flat_map(str::split_whitespace);
+    words.any(|word| word.strip_prefix("PreemptTime=").is_some_and(|time| time != "None"))
 }
 
 /// The output of one of Slurm's commands; empty if it fails.
@@ -105,15 +120,15 @@ impl Component {
     fn read(group: Option<u32>, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let text = |name| var(name).unwrap_or_default();
         let list = var("SLURM_JOB_NODELIST").ok_or("SLURM_JOB_NODELIST is not set")?;
-        let names = hostlist::parse(&list, NODES_MAX).map_err(|error| format!("SLURM_JOB_NODELIST: {error}"))?;
+        let names =
+            hostlist::parse(&list, NODES_MAX).map_err(|error| format!("SLURM_JOB_NODELIST: {error}"))?;
         let cpus = text("SLURM_JOB_CPUS_PER_NODE");
         let nodes: Vec<_> = names.into_iter().zip(each_node(&cpus).chain(std::iter::repeat(0))).collect();
         let tasks = text("SLURM_NTASKS").parse().ok();
-        let tasks = tasks.or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
+        let tasks = tasks
+            .or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
         let tasks: u32 = tasks.unwrap_or(nodes.len() as u32);
-        let all = |name, times: u32| {
-            sum_of(text(name).split(',')).saturating_mul(times)
-        };
+        let all = |name, times: u32| sum_of(text(name).split(',')).saturating_mul(times);
         let counts = [
             all("SLURM_GPUS", 1),
             all("SLURM_GPUS_ON_NODE", 1),
@@ -152,9 +167,13 @@ impl Component {
         // Slurm 22.05 may refuse --gres for a part of the nodes: up to a limit, each gets an srun of its own.
         let is_singly = parts.len() > 1 && self.nodes.len() <= SINGLE_STEPS_MAX;
         let size = if is_singly { 1 } else { NODES_MAX };
-        let parts = parts.iter().flat_map(|(each, nodes)| nodes.chunks(size).map(|nodes| (*each, nodes.to_vec())));
-        let part = |(each, nodes): (u32, Vec<_>)| {
-            Self { gpus: each.saturating_mul(nodes.len() as u32), node_gpus: Some(each), nodes, ..self.clone() }
+        let parts =
+            parts.iter().flat_map(|(each, nodes)| nodes.chunks(size).map(|nodes| (*each, nodes.to_vec())));
+        let part = |(each, nodes): (u32, Vec<_>)| Self {
+            gpus: each.saturating_mul(nodes.len() as u32),
+            node_gpus: Some(each),
+            nodes,
+            ..self.clone()
         };
         parts.map(part).collect()
     }
@@ -182,7 +201,12 @@ impl Component {
         srun.args(["/bin/sh", "-c", &agent::script()]).stdout(Stdio::null());
         for (name, _) in std::env::vars_os() {
             let of_gpus = self.node_gpus.map(|_| &"SLURM_GPUS");
-            if OF_TASKS.iter().chain(&OF_STREAMS).chain(of_gpus).any(|begin| name.to_string_lossy().starts_with(begin)) {
+            if OF_TASKS
+                .iter()
+                .chain(&OF_STREAMS)
+                .chain(of_gpus)
+                .any(|begin| name.to_string_lossy().starts_with(begin))
+            {
                 srun.env_remove(name);
             }
         }
@@ -192,7 +216,8 @@ impl Component {
 
     pub fn origin(&self, is_lent: bool) -> Origin {
         // Only the first component has the batch host among its nodes.
-        let batch_host = std::env::var("SLURMD_NODENAME").ok().filter(|_| !is_lent && self.group.unwrap_or(0) == 0);
+        let batch_host =
+            std::env::var("SLURMD_NODENAME").ok().filter(|_| !is_lent && self.group.unwrap_or(0) == 0);
         let given = std::env::vars_os().map(|(name, value)| digest_of_variable(&name, &value)).collect();
         Origin::Slurm { node_mib: self.node_mib, cpu_mib: self.cpu_mib, batch_host, is_lent, given }
     }
@@ -215,7 +240,9 @@ mod tests {
 
     fn of(variables: &str) -> Result<Vec<Component>, String> {
         let pairs: Vec<_> = variables.split_whitespace().filter_map(|pair| pair.split_once('=')).collect();
-        read(&|name| pairs.iter().find(|(key, _)| name.strip_prefix("SLURM_") == Some(key)).map(|it| it.1.to_owned()))
+        read(&|name| {
+            pairs.iter().find(|(key, _)| name.strip_prefix("SLURM_") == Some(key)).map(|it| it.1.to_owned())
+        })
     }
 
     #[test]
@@ -240,7 +267,8 @@ mod tests {
                        Nodes=n2 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:0)\n  Nodes=n4 CPU_IDs=0 Mem=0 GRES=\n\n\
                        JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
         let job = of("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
-        let parts: Vec<_> = job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
+        let parts: Vec<_> =
+            job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
         assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (1, Some(3), 3), (1, Some(3), 3)]);
         let equal = job.clone().split("JobId=7 x\n Nodes=n[1-4] GRES=gpu:2(IDX:0-1)");
         assert_eq!((equal.len(), equal[0].node_gpus), (1, Some(2)));

@@ -9,7 +9,12 @@ use std::fs::{self, File};
 use std::path::Path;
 
 /// Opens a scheduler in this directory that trusts these nodes; gives them their keys.
-pub fn open_in(dir: &Path, name: &str, seats: Vec<&mut Seat>, is_suspendable: bool) -> Result<Daemon, String> {
+pub fn open_in(
+    dir: &Path,
+    name: &str,
+    seats: Vec<&mut Seat>,
+    is_suspendable: bool,
+) -> Result<Daemon, String> {
     write(dir, name, seats).map_err(|error| format!("{}: {error}", shown(dir)))?;
     let options = Options { config: Some(dir.join("dc.toml")) };
     let daemon = open::open_with(options, is_suspendable).map_err(|failed| failed.to_string())?;
@@ -22,8 +27,12 @@ fn write(dir: &Path, name: &str, seats: Vec<&mut Seat>) -> Result<(), Box<dyn Er
     let cluster = settings::cluster_id(dcsched_store::init(&dir.join("state"))?);
     let mut peers = format!("cluster {cluster}\n");
     let trust = |role, name: &str, peers: &mut String| {
-        let (key, name) = (KeyPair::generate()?, Name::parse(name).map_err(|bad| format!("{name:?} is {bad}"))?);
-        *peers += &format!("{}\n", Peer { fingerprint: key.fingerprint(), role, name, not_after: None, owner: None });
+        let (key, name) =
+            (KeyPair::generate()?, Name::parse(name).map_err(|bad| format!("{name:?} is {bad}"))?);
+        *peers += &format!(
+            "{}\n",
+            Peer { fingerprint: key.fingerprint(), role, name, not_after: None, owner: None }
+        );
         Ok::<_, Box<dyn Error>>(key.secret_line().to_string())
     };
     write_secret(&dir.join("key"), &trust(Role::Scheduler, "scheduler", &mut peers)?)?;
@@ -51,7 +60,9 @@ impl Daemon {
 
     /// The content of a node's peers file.
     pub(in crate::daemon) fn peers_of_node(&self) -> String {
-        let Some(peers) = self.listeners.tls.as_ref().map(|tls| tls.peers.peers()) else { return String::new() };
+        let Some(peers) = self.listeners.tls.as_ref().map(|tls| tls.peers.peers()) else {
+            return String::new();
+        };
         let schedulers = peers.iter().filter(|peer| peer.role == Role::Scheduler);
         schedulers.fold(format!("cluster {}\n", peers.cluster()), |text, peer| format!("{text}{peer}\n"))
     }

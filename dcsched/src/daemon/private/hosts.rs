@@ -59,7 +59,8 @@ pub fn serve_hosts(plan: &HostPlan) -> Result<bool, String> {
     let mut crew = Crew::new()?;
     crew.patience = Duration::from_secs(10);
     let take = || {
-        let streams = (io::stdout().as_fd().try_clone_to_owned()?, io::stderr().as_fd().try_clone_to_owned()?);
+        let streams =
+            (io::stdout().as_fd().try_clone_to_owned()?, io::stderr().as_fd().try_clone_to_owned()?);
         dup2_stdout(File::create("/dev/null")?)?;
         nix::unistd::dup2_stderr(io::stdout())?;
         let events = crew.events.clone();
@@ -70,7 +71,8 @@ pub fn serve_hosts(plan: &HostPlan) -> Result<bool, String> {
         io::Result::Ok((File::from(streams.0), File::from(streams.1)))
     };
     let streams = Some(take().map_err(|error| error.to_string())?);
-    let mut lab = Lab { plan, crew, ports: Ports::default(), routes: BTreeMap::new(), letters: None, streams };
+    let mut lab =
+        Lab { plan, crew, ports: Ports::default(), routes: BTreeMap::new(), letters: None, streams };
     let (served, private) = match lab.open() {
         Ok(mut private) => (lab.start_nodes(&private).and_then(|()| lab.serve(&mut private)), Some(private)),
         Err(why) => (Err(why), None),
@@ -91,7 +93,8 @@ fn shared_directory() -> Result<TempDir, String> {
     let make = |prefix: &str, dir: &Path| {
         std::fs::create_dir_all(dir).and_then(|()| tempfile::Builder::new().prefix(prefix).tempdir_in(dir))
     };
-    let state = Surroundings::of_environment().state_home.and_then(|home| make("hosts.", &home.join("dc")).ok());
+    let state =
+        Surroundings::of_environment().state_home.and_then(|home| make("hosts.", &home.join("dc")).ok());
     let of_job = || std::path::absolute(std::env::var_os("PBS_O_WORKDIR").unwrap_or_else(|| ".".into()));
     state.map_or_else(|| make(".dc-hosts.", &of_job()?), Ok).map_err(|error| {
         format!("cannot make a directory for the nodes' keys: {error}; set XDG_STATE_HOME to one that all hosts share")
@@ -114,11 +117,20 @@ impl Lab<'_> {
     fn open(&self) -> Result<Private, String> {
         let wanted = |(agent, host): (usize, &Host)| {
             let name = host.name.rsplit('@').next().unwrap_or_default().to_owned();
-            Wanted { seat: Seat { host: host.name.clone(), name, key: String::new() }, agent, state: State::Starting }
+            Wanted {
+                seat: Seat { host: host.name.clone(), name, key: String::new() },
+                agent,
+                state: State::Starting,
+            }
         };
         let mut nodes: Vec<Wanted> = self.plan.hosts.iter().enumerate().map(wanted).collect();
         let dir = OwnDir::for_socket("hosts")?;
-        let daemon = files::open_in(dir.path(), "hosts", nodes.iter_mut().map(|node| &mut node.seat).collect(), false)?;
+        let daemon = files::open_in(
+            dir.path(),
+            "hosts",
+            nodes.iter_mut().map(|node| &mut node.seat).collect(),
+            false,
+        )?;
         self.ports.allow(daemon.port());
         Private::new(daemon, dir, nodes, &self.crew)
     }
@@ -129,10 +141,14 @@ impl Lab<'_> {
         let kind = Path::new(program).file_name().and_then(|name| name.to_str());
         // PBS gives its tasks no standard input.
         self.letters = matches!(kind, Some("pbsdsh" | "pbs_tmrsh")).then(shared_directory).transpose()?;
-        let user = (geteuid().as_raw(), User::from_uid(geteuid()).ok().flatten().map(|it| it.name).unwrap_or_default());
+        let user = (
+            geteuid().as_raw(),
+            User::from_uid(geteuid()).ok().flatten().map(|it| it.name).unwrap_or_default(),
+        );
         let script = agent::script();
         for (index, (host, node)) in self.plan.hosts.iter().zip(&private.nodes).enumerate() {
-            let origin = Origin::Host { cores: host.slots, user: user.clone(), needs: self.plan.needs.clone() };
+            let origin =
+                Origin::Host { cores: host.slots, user: user.clone(), needs: self.plan.needs.clone() };
             let boot = private.daemon.boot(vec![node.seat.clone()], origin).line();
             let mut command = Command::new(program);
             match kind {
@@ -163,7 +179,9 @@ impl Lab<'_> {
             for event in events {
                 match event {
                     Event::Left(_) => return Ok(()),
-                    Event::Reported(host, report) if report.is_fatal => private.nodes[host].fail(&report.text),
+                    Event::Reported(host, report) if report.is_fatal => {
+                        private.nodes[host].fail(&report.text)
+                    }
                     Event::Reported(host, report) => self.warn(host, &report.text),
                     Event::Ended(host, why) => private.on_agent_ended(host, &why),
                     Event::Routed(host, Err(why)) => private.nodes[host].fail(&why),
@@ -174,7 +192,10 @@ impl Lab<'_> {
                     Event::Probed(gap) => {
                         private.daemon.peers_due = Some(private.turned);
                         let socket = private.daemon.settings.socket.display();
-                        self.answer(&gap.into_iter().fold(socket.to_string(), |socket, gap| format!("{socket}\n{gap}")));
+                        self.answer(
+                            &gap.into_iter()
+                                .fold(socket.to_string(), |socket, gap| format!("{socket}\n{gap}")),
+                        );
                     }
                     _ => {}
                 }
@@ -210,7 +231,8 @@ impl Lab<'_> {
         for (host, route) in &self.routes {
             let Some(node) = private.view(*host).map(|view| view.id) else { continue };
             let address = route.address.to_string();
-            if let Some(facts) = private.daemon.facts.get_mut(&node).filter(|facts| facts.address != address) {
+            if let Some(facts) = private.daemon.facts.get_mut(&node).filter(|facts| facts.address != address)
+            {
                 facts.address = address;
                 private.daemon.followers.nodes.insert(node);
             }
@@ -224,7 +246,8 @@ impl Lab<'_> {
             self.warn(host, &format!("no node: {why}"));
             self.crew.agents[host].tunnel.close();
             if let Some(node) = private.view(host).map(|view| view.id) {
-                let drain = CoreEvent::Drain { node, drain: true, reason: crate::daemon::clients::one_line(&why) };
+                let drain =
+                    CoreEvent::Drain { node, drain: true, reason: crate::daemon::clients::one_line(&why) };
                 private.daemon.step(drain).map_err(|failed| failed.to_string())?;
             }
         }
@@ -242,7 +265,8 @@ impl Lab<'_> {
         let member = |(host, route): (&usize, &Route)| {
             (private.nodes[*host].seat.name.clone(), self.crew.agents[*host].tunnel.clone(), route.clone())
         };
-        let (ring, events): (Vec<_>, _) = (self.routes.iter().map(member).collect(), self.crew.events.clone());
+        let (ring, events): (Vec<_>, _) =
+            (self.routes.iter().map(member).collect(), self.crew.events.clone());
         let probe = move || events.send(Event::Probed(routes::find_gap(&ring)));
         beside("probe", probe).map_err(|error| format!("cannot start a thread: {error}"))
     }

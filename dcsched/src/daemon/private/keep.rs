@@ -8,6 +8,7 @@ use dc_link::private::door::{self, Answer, Ready, Request};
 use dc_link::private::{ENDING, OwnDir, Ports, Seat, beside, write_secret};
 use dc_model::{StopReason, Tick};
 use dcsched_core::cluster::Event as CoreEvent;
+use dcsched_core::job::JobPhase;
 use nix::sys::signal::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,6 +19,8 @@ use std::time::Duration;
 /// The file beside the socket that scripts may hold locked, to keep the daemons.
 pub const USERS: &str = "users";
 const IDLE_S: u64 = 30;
+/// After this time without a node, srun may be waiting for nodes that the job has lost.
+const SLOW_S: u64 = 3;
 /// How long a failed start waits for the command that has asked for it.
 const FIRST_COMES: Duration = Duration::from_secs(10);
 /// The delay after a failed accept, as when descriptors have run out.
@@ -67,7 +70,9 @@ pub fn keep() -> Result<(), String> {
     let allocated: Vec<_> = allocated.into_iter().flat_map(Component::by_gpus).collect();
     let mut users = Users::default();
     let (served, late) = match begin(&mut crew, &allocated) {
-        Ok(mut private) => (private.serve_allocation(&mut crew, allocated, &mut users), private.end(&mut crew)),
+        Ok(mut private) => {
+            (private.serve_allocation(&mut crew, allocated, &mut users), private.end(&mut crew))
+        }
         Err(why) => (Err(why), crew.dismiss()),
     };
     late.into_iter().chain(crew.inbox.try_iter()).for_each(|event| users.on_event(event));
@@ -127,10 +132,16 @@ impl Private {
     }
 
     /// An error says why no node has started.
-    fn serve_allocation(&mut self, crew: &mut Crew, allocated: Vec<Component>, users: &mut Users) -> Result<(), String> {
+    fn serve_allocation(
+        &mut self,
+        crew: &mut Crew,
+        allocated: Vec<Component>,
+        users: &mut Users,
+    ) -> Result<(), String> {
         let ready = self.await_steps(crew, &allocated, users)?;
         let answer = Answer::Ready(ready);
         let (mut used, mut looked, mut last_job) = (self.turned, self.turned, 0);
+        let (mut is_terminated, mut awaits_slurm) = (false, false);
         self.daemon.peers_due = Some(self.turned);
         while users.enders.is_empty() {
             // The next command starts new daemons.
@@ -142,22 +153,48 @@ impl Private {
                 (used, last_job) = (self.turned, core.last_job());
             }
             // Commands that were signalled need the scheduler to stop their jobs.
-            if self.is_overdue() || self.ending.is_some() && users.served.is_empty() || self.is_idle(&mut used) {
+            let has_ended =
+                self.ending.is_some() && users.served.is_empty() || self.is_overdue() && !awaits_slurm;
+            if has_ended || self.is_idle(&mut used) {
                 break;
             }
             let Ok(events) = self.turn(crew) else { break };
-            if !events.is_empty() || self.turned >= looked + super::TICK_NS {
+            if !is_terminated && (!events.is_empty() || self.turned >= looked + super::TICK_NS) {
                 looked = self.turned;
-                self.stop_jobs_at_sigterm();
+                is_terminated = self.notice_sigterm(&crew.events);
+                awaits_slurm = is_terminated;
             }
-            events.into_iter().for_each(|event| users.on_event(event));
+            for event in events {
+                match event {
+                    // Slurm does not requeue a job that ends by itself in its grace time.
+                    Event::Terminated { is_preempted: true } => {}
+                    Event::Terminated { is_preempted: false } => {
+                        (awaits_slurm, self.ending) = (false, Some(self.turned));
+                        self.stop_jobs();
+                    }
+                    other => users.on_event(other),
+                }
+            }
         }
         Ok(())
     }
 
     /// Waits until each node has registered or failed: a job is planned for the nodes that are there.
-    fn await_steps(&mut self, crew: &mut Crew, allocated: &[Component], users: &mut Users) -> Result<Ready, String> {
+    fn await_steps(
+        &mut self,
+        crew: &mut Crew,
+        allocated: &[Component],
+        users: &mut Users,
+    ) -> Result<Ready, String> {
+        let mut look = Some(self.began + SLOW_S * S);
         while self.nodes.iter().any(Wanted::is_awaited) {
+            if look.take_if(|at| *at <= self.turned).is_some() {
+                for (agent, component) in allocated.iter().enumerate() {
+                    if self.is_silent(agent) && component.clone().drop_lost_nodes() {
+                        crew.agents[agent].abort();
+                    }
+                }
+            }
             if !users.enders.is_empty() {
                 return Err("they were told to end".to_owned());
             }
@@ -166,7 +203,8 @@ impl Private {
             for event in events {
                 match event {
                     Event::Reported(agent, report) if report.is_fatal => {
-                        let is_meant = |node: &&mut Wanted| node.agent == agent && node.seat.host == report.host;
+                        let is_meant =
+                            |node: &&mut Wanted| node.agent == agent && node.seat.host == report.host;
                         self.nodes.iter_mut().filter(is_meant).for_each(|node| node.fail(&report.text));
                     }
                     Event::Ended(agent, why) => self.on_step_ended(crew, agent, &allocated[agent], &why)?,
@@ -177,15 +215,26 @@ impl Private {
         self.compare(allocated)
     }
 
-    /// srun refuses more nodes than the job has left: it is tried once more without the lost ones.
-    fn on_step_ended(&mut self, crew: &mut Crew, agent: usize, component: &Component, why: &str) -> Result<(), String> {
+    /// Whether no node of this srun has registered or failed.
+    fn is_silent(&self, agent: usize) -> bool {
+        self.nodes.iter().filter(|node| node.agent == agent).all(Wanted::is_awaited)
+    }
+
+    /// srun refuses or waits if it is asked for more nodes than the job has left: it is tried once more without the lost ones.
+    fn on_step_ended(
+        &mut self,
+        crew: &mut Crew,
+        agent: usize,
+        component: &Component,
+        why: &str,
+    ) -> Result<(), String> {
         let (mut left, is_its) = (component.clone(), |node: &Wanted| node.agent == agent);
-        let is_refused = self.nodes.iter().filter(|node| is_its(node)).all(Wanted::is_awaited);
-        if !(is_refused && left.drop_lost_nodes()) {
+        if !(self.is_silent(agent) && left.drop_lost_nodes()) {
             self.on_agent_ended(agent, why);
             return Ok(());
         }
-        let is_lost = |node: &&mut Wanted| is_its(node) && left.nodes.iter().all(|(host, _)| *host != node.seat.host);
+        let is_lost =
+            |node: &&mut Wanted| is_its(node) && left.nodes.iter().all(|(host, _)| *host != node.seat.host);
         self.nodes.iter_mut().filter(is_lost).for_each(|node| node.fail("the job has lost this node"));
         let again = Agent::start(&mut left.srun(true), agent, &crew.events, &Ports::default())?;
         std::mem::replace(&mut crew.agents[agent], again).kill();
@@ -201,20 +250,29 @@ impl Private {
         self.turned > *used + IDLE_S * S
     }
 
-    /// Preemption's warning is a SIGTERM to the steps alone. Jobs stop as if their dcruns had received it.
-    fn stop_jobs_at_sigterm(&mut self) {
-        let core = &self.daemon.core;
-        if core.nodes().all(|node| node.drained() != Some(ENDING)) {
-            return;
+    /// Whether a node has received SIGTERM; it has stopped its ranks then. Has Slurm asked for the cause.
+    fn notice_sigterm(&mut self, events: &Events) -> bool {
+        if self.daemon.core.nodes().all(|node| node.drained() != Some(ENDING)) {
+            return false;
         }
         self.ending.get_or_insert(self.turned);
+        let events = events.clone();
+        beside("scontrol", move || {
+            events.send(Event::Terminated { is_preempted: allocation::is_preempted() })
+        })
+        .is_ok()
+    }
+
+    /// Stops all jobs as if their dcruns had received SIGTERM.
+    fn stop_jobs(&mut self) {
+        let core = &self.daemon.core;
         let runs = |job: &u64| {
-            use dcsched_core::job::JobPhase::{New, Running};
-            core.job(*job).is_some_and(|view| matches!(view.phase(), New | Running))
+            core.job(*job).is_some_and(|view| matches!(view.phase(), JobPhase::New | JobPhase::Running))
         };
         for job in core.jobs().filter(runs).collect::<Vec<_>>() {
             // A journal that has failed ends the next turn.
-            let _ = self.daemon.step(CoreEvent::Stop { job, reason: StopReason::Signal(Signal::SIGTERM as u8) });
+            let _ =
+                self.daemon.step(CoreEvent::Stop { job, reason: StopReason::Signal(Signal::SIGTERM as u8) });
         }
     }
 }

@@ -49,6 +49,10 @@ enum Event {
     Routed(usize, Result<routes::Route, String>),
     /// Two hosts that cannot connect to each other, if there are any.
     Probed(Option<String>),
+    /// The nodes have received SIGTERM.
+    Terminated {
+        is_preempted: bool,
+    },
     Came(u64, UnixStream, Request),
     Left(u64),
 }
@@ -82,7 +86,12 @@ impl Crew {
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
         let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let (bell, (queue, inbox)) = (Arc::new(bell.map_err(|errno| errno.to_string())?), channel());
-        Ok(Self { events: Events { queue, bell }, inbox, agents: Vec::new(), patience: Duration::from_secs(4) })
+        Ok(Self {
+            events: Events { queue, bell },
+            inbox,
+            agents: Vec::new(),
+            patience: Duration::from_secs(4),
+        })
     }
 
     fn have_all_ended(&self) -> bool {
@@ -178,7 +187,8 @@ impl Private {
 
     /// The nodes that have registered and are not known to be up.
     fn arrivals(&self) -> Vec<usize> {
-        let is_new = |index: &usize| self.nodes[*index].state == State::Starting && self.view(*index).is_some();
+        let is_new =
+            |index: &usize| self.nodes[*index].state == State::Starting && self.view(*index).is_some();
         (0..self.nodes.len()).filter(is_new).collect()
     }
 

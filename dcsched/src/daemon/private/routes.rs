@@ -56,7 +56,8 @@ pub fn find_gap(ring: &[(String, Tunnel, Route)]) -> Option<String> {
     std::thread::scope(|scope| {
         let probes = pairs.flat_map(|((from, tunnel, _), (to, _, route))| {
             let is_cut = move || tunnel.probe(&route.hosts, route.port) == Some(false);
-            std::thread::Builder::new().spawn_scoped(scope, move || is_cut().then(|| format!("{from} cannot connect to {to}")))
+            std::thread::Builder::new()
+                .spawn_scoped(scope, move || is_cut().then(|| format!("{from} cannot connect to {to}")))
         });
         probes.collect::<Vec<_>>().into_iter().find_map(|probe| probe.join().ok()?)
     })

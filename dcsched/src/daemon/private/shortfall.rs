@@ -47,7 +47,9 @@ impl Private {
             all_gpus = allocated.iter().fold(0, |sum, it| sum.saturating_add(it.gpus));
         }
         ready.notes.extend(example.map(|example| {
-            format!("{idle_cpus} of the allocation's CPUs stay idle: dc's step does not have them ({example})")
+            format!(
+                "{idle_cpus} of the allocation's CPUs stay idle: dc's step does not have them ({example})"
+            )
         }));
         if gpus < all_gpus {
             ready.notes.push(format!(

@@ -24,11 +24,18 @@ impl Daemon {
         let pairs = (0..nodes).map(|_| KeyPair::generate().map_err(|error| error.to_string()));
         let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
         // The batch job fills in the hosts, the names and the origin.
-        let seat = |pair: &KeyPair| Seat { host: String::new(), name: String::new(), key: pair.secret_line().to_string() };
-        let origin = Origin::Slurm { node_mib: 0, cpu_mib: 0, batch_host: None, is_lent: true, given: Vec::new() };
-        let (hosts, peers, seats) = (vec![at.host.clone()], self.peers_of_node(), pairs.iter().map(seat).collect());
+        let seat = |pair: &KeyPair| Seat {
+            host: String::new(),
+            name: String::new(),
+            key: pair.secret_line().to_string(),
+        };
+        let origin =
+            Origin::Slurm { node_mib: 0, cpu_mib: 0, batch_host: None, is_lent: true, given: Vec::new() };
+        let (hosts, peers, seats) =
+            (vec![at.host.clone()], self.peers_of_node(), pairs.iter().map(seat).collect());
         let boot = Boot { hosts, port: at.port, peers, seats, toml, origin };
-        let script = slurm::script(&program("dcsched"), &self.providers.sources[index].config.name, &boot.line());
+        let script =
+            slurm::script(&program("dcsched"), &self.providers.sources[index].config.name, &boot.line());
         Ok((script, pairs.iter().map(KeyPair::fingerprint).collect()))
     }
 
