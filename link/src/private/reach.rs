@@ -32,8 +32,8 @@ pub fn own_hosts() -> Vec<String> {
 #[must_use]
 pub fn reach(hosts: &[String], port: u16, patience: Duration) -> Option<TcpStream> {
     let (tell, told) = channel();
-    for host in hosts.iter().cloned() {
-        let tell = tell.clone();
+    for host in hosts {
+        let (host, tell) = (host.clone(), tell.clone());
         let _ = super::beside("reach", move || {
             let mut addresses = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
             let _ = tell.send(addresses.find_map(|to| TcpStream::connect_timeout(&to, patience).ok()));
