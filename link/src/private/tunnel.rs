@@ -240,12 +240,10 @@ impl Tunnel {
             && let Ok(count @ 1..) = (&*socket).read(&mut bytes)
         {
             let has_room = |state: &State| state.sent.get(&number).is_none_or(|sent| *sent < WINDOW_BYTES);
-            let mut state = self.wait(Duration::MAX, has_room);
-            if state.is_over {
+            if self.wait(Duration::MAX, has_room).is_over {
                 break;
             }
-            *state.sent.entry(number).or_default() += count;
-            drop(state);
+            self.change(|state| *state.sent.entry(number).or_default() += count);
             self.send(DATA, number, &bytes[..count]);
         }
         self.change(|state| state.sent.remove(&number));
@@ -312,10 +310,8 @@ mod tests {
         let (mut flood, sent) = (dial(), bytes.clone());
         let mut unread = server.accept().unwrap().0;
         std::thread::spawn(move || flood.write_all(&sent).unwrap());
-        drop(
-            scheduler
-                .wait(Duration::from_secs(60), |state| state.sent.values().any(|it| *it >= WINDOW_BYTES)),
-        );
+        let is_full = |state: &State| state.sent.values().any(|sent| *sent >= WINDOW_BYTES);
+        assert!(is_full(&scheduler.wait(Duration::from_secs(60), is_full)));
         dial().write_all(b"beat").unwrap();
         assert_eq!(io::read_to_string(server.accept().unwrap().0).unwrap(), "beat");
         let mut got = Vec::new();
