@@ -81,7 +81,7 @@ fn try_main(began: Instant) -> Result<u8, Error> {
     };
     let cli = pty::expand(cli)?;
     trace::maybe_start();
-    let at = at?;
+    let at = remote::without_pbs_threads(at?);
     let Request { view, sched, mut task } =
         Request::check(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR))?;
     let is_plan = matches!(task, Task::Plan { .. });
@@ -121,7 +121,7 @@ fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine)
         |option| Ok::<_, Error>(remote::find(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?);
     match task {
         Task::Run { mut job, spool } => {
-            if let Some(target) = remote::find(sched, at)? {
+            if let Some(target) = remote::find_for_job(&job, sched, &session.view, at)? {
                 return remote::submit(with_events(session)?, target, &job, spool.as_deref());
             }
             request::on_one_machine(&mut job, &history::host())?;

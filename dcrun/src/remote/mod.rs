@@ -8,8 +8,10 @@ mod descriptors;
 mod home;
 mod hostfile;
 mod hosts;
+mod idle;
 mod on;
 mod output;
+mod pbs;
 mod results;
 mod resume;
 mod saved;
@@ -18,9 +20,10 @@ mod target;
 
 pub use allocation::leave as leave_allocation;
 pub use hosts::Hosts;
+pub use pbs::forget_threads as without_pbs_threads;
 pub use resume::{resume_directory, resume_job};
 pub use submit::{offer, submit};
-pub use target::{find, find_for_directory};
+pub use target::{find, find_for_directory, find_for_job, socket_of_allocation};
 
 use crate::error::Error;
 use crate::run::{self, Session, Start};

@@ -10,7 +10,7 @@ mod edited;
 mod error;
 mod fit;
 mod interpreter;
-mod kernel;
+pub mod kernel;
 pub mod learned;
 mod machine;
 mod merge_target;
