@@ -18,6 +18,9 @@ impl Starter {
         leaders_only: bool,
         wants_checkpoint: bool,
     ) {
+        if only.is_none() && leaders_only && !wants_checkpoint && self.has_reached_ranks(signal) {
+            return;
+        }
         match i32::from(signal) {
             SIGSTOP if only.is_none() => self.is_frozen = true,
             SIGCONT if only.is_none() => self.is_frozen = false,
@@ -28,6 +31,7 @@ impl Starter {
         let mut left = Vec::new();
         for key in self.table.keys() {
             let Some(entry) = self.table.get(key).filter(is_meant) else { continue };
+            self.signal_spawned(key, signal);
             if entry.state.is_left() {
                 left.push(key);
             }

@@ -65,9 +65,14 @@ impl SchedArgs {
         })
     }
 
-    /// Connects to the chosen scheduler.
+    /// Connects to the chosen scheduler, else to that of the Slurm allocation.
     fn dial(&self) -> Result<Connection, Failed> {
-        Ok(Connection::dial(&self.target()?)?)
+        let surroundings = Surroundings::of_environment();
+        let target = match self.find(&surroundings)? {
+            Some(target) => target,
+            None => Self { sched: crate::remote::socket_of_allocation().map_err(Failed::own)? }.target()?,
+        };
+        Ok(Connection::dial(&target)?)
     }
 }
 

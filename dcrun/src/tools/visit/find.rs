@@ -4,7 +4,7 @@
 use super::super::{Failed, NOT_ALL, SchedArgs, filter};
 use super::{Job, Site};
 use crate::history;
-use crate::setup::{Surroundings, state_directory};
+use crate::setup::Surroundings;
 use dc_client::nodes::Nodes;
 use dc_client::report::State;
 use dc_client::{Connection, Target, enrol_for};
@@ -66,28 +66,16 @@ fn by_uuid(sched: &SchedArgs, uuid: JobUuid, title: String) -> Result<Vec<Job>, 
 
 /// The sockets of the schedulers that dcrun has started. Inside a Slurm job, only that job's.
 fn private_sockets() -> Vec<PathBuf> {
-    let prefix = std::env::var("SLURM_JOB_ID").map(|id| format!("slurm-{id}-")).unwrap_or_default();
-    let all = state_directory(|name| std::env::var_os(name)).and_then(|dir| dir.read_dir().ok());
-    let own = all.into_iter().flatten().flatten().filter(|entry| {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        !name.starts_with("slurm-") || name.starts_with(&prefix)
-    });
-    own.map(|entry| entry.path().join("state/socket")).filter(|socket| socket.exists()).collect()
+    let tag = std::env::var("SLURM_JOB_ID").map(|id| format!("{id}.")).unwrap_or_default();
+    let sockets = dc_link::private::OwnDir::all(&tag).map(|directory| directory.join("socket"));
+    sockets.filter(|socket| socket.exists()).collect()
 }
 
 /// A private scheduler keeps its user's key beside its socket.
 fn with_private_key(target: Target) -> Target {
-    let client = Path::new(&target.shown()).with_file_name("client");
-    if !client.is_absolute() || !client.join("key").exists() {
-        return target;
-    }
-    Target {
-        key: client.join("key"),
-        peers: client.join("peers"),
-        key_of_job: None,
-        is_private: true,
-        ..target
-    }
+    let socket = PathBuf::from(target.shown());
+    let has_key = socket.is_absolute() && socket.with_file_name("client/key").exists();
+    if has_key { crate::remote::private(target, &socket) } else { target }
 }
 
 fn at_schedulers(
