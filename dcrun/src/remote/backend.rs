@@ -78,6 +78,8 @@ pub struct Remote {
     pub(super) asked_at_ns: u64,
     /// What the job waits for, as last reported.
     pub(super) waits: Option<String>,
+    /// Answers in a row by which the remaining nodes cannot run the job.
+    pub(super) stranded: u32,
     pub(super) has_checkpoints: bool,
     /// Reports about attempts that are not running here, with their nodes: the launch's record may still come.
     pub(super) early: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
@@ -130,6 +132,7 @@ impl Remote {
             mailbox,
             asked_at_ns: 0,
             waits: None,
+            stranded: 0,
             has_checkpoints: false,
             reach,
             streams,

@@ -108,6 +108,7 @@ impl Remote {
 
     /// The job's state, as in the scheduler's lists.
     fn on_row(&mut self, row: &JobRow) {
+        self.stop_if_stranded(row);
         if JobState::of(row) != JobState::Waiting || row.reason.is_empty() || self.runs_something() {
             return;
         }

@@ -109,7 +109,13 @@ fn a_resume_takes_only_what_may_change() {
     let request = check("--resume d -t 5 -q -l --json --fill 0 --force --keep").unwrap();
     assert_eq!(
         request.task,
-        Task::Resume { spool: Some("d".into()), force: true, merges: vec![], nodes: Nodes::default() }
+        Task::Resume {
+            spool: Some("d".into()),
+            force: true,
+            merges: vec![],
+            nodes: Nodes::default(),
+            typed: None
+        }
     );
     assert_eq!(request.view.time_limit, Some(Duration::from_secs(300)));
     assert_eq!(check("--resume d k"), Err(RequestError::KernelWithResume));

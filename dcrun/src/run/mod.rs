@@ -5,6 +5,7 @@ mod backend;
 mod leave;
 mod merging;
 mod partial;
+mod requeue;
 
 pub use backend::{Backend, Drain, Due, Finish, Left, Results, Verdict};
 
@@ -121,7 +122,7 @@ pub fn run<B: Backend>(
     let front = run.backend.front();
     let (requeues, of_job) = (front.is_requeue_due, front.job.end_state());
     let status = run.leave(finish);
-    if requeues && status != exit::OK {
+    if requeues && status != exit::OK && requeue::is_worthwhile(&spool, at) {
         slurm::requeue();
     } else if let Some(notify) = notify {
         notify.send(status, of_job);

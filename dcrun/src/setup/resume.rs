@@ -195,7 +195,7 @@ fn other_targets(
 
 /// Only a job's own user may resume it: another one would run that user's kernel with rights that it was not
 /// given, and leave files that the owner cannot use. Checked before anything in the directory is opened.
-fn check_owner(directory: &Path) -> Result<(), SetupError> {
+pub(super) fn check_owner(directory: &Path) -> Result<(), SetupError> {
     let me = nix::unistd::geteuid();
     for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB)] {
         // A missing or unreadable directory is reported when it is read.

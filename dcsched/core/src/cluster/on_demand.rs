@@ -1,6 +1,6 @@
 //! The cluster's side of nodes on demand: what waiting jobs lack, and how long such nodes stay.
 
-use super::{Cluster, JobId, NodeId};
+use super::{Cluster, JobId, NodeId, Submission};
 use crate::job::{JobSpec, Most};
 use crate::provider::{Demand, Rules};
 use dc_model::Tick;
@@ -13,6 +13,7 @@ const DEMANDS_MAX: usize = 1000;
 pub(super) struct OnDemand {
     /// Cores and memory in bytes of each node that providers can supply.
     pub sizes: Vec<(u32, u64)>,
+    providers: Vec<Rules>,
     /// When nodes end, as known at `seen`.
     ends: BTreeMap<NodeId, Tick>,
     seen: Tick,
@@ -21,9 +22,51 @@ pub(super) struct OnDemand {
 impl Cluster {
     /// Accepts jobs that need this provider's nodes.
     pub fn add_provider(&mut self, rules: &Rules) {
+        self.on_demand.providers.push(*rules);
         self.on_demand
             .sizes
             .extend(std::iter::repeat_n((rules.cores, rules.memory_bytes), rules.nodes_max as usize));
+    }
+
+    /// Refuses a job that no provider would ever be asked for, unless a node that stays could run a part of it.
+    pub(super) fn check_providers(
+        &self,
+        job: &Submission,
+        spec: &JobSpec,
+        queue: usize,
+    ) -> Result<(), String> {
+        let holds = job.wants.holds.as_ref();
+        if self.sizes_on_demand(queue).is_empty() || holds.is_none() && job.wants.allocation.is_some() {
+            return Ok(());
+        }
+        let wants = holds.map_or(&job.wants.nodes, |holds| &holds.nodes);
+        let limit_ns = holds.and_then(|holds| holds.time_limit_ns).or(job.wants.time_limit_ns);
+        let demand =
+            Demand { time_ns: limit_ns.unwrap_or(0), nodes_min: wants.nodes_min, ..Demand::default() };
+        let demand = match holds {
+            Some(holds) => Demand { pieces: 1, cores: holds.cores, ..demand },
+            None => {
+                of_all_ranks(spec, Most::of(&spec.needs), Demand { per_node: wants.ranks_per_node, ..demand })
+            }
+        };
+        // A node that has not registered since a restart may have any size.
+        let could_help = |id: NodeId| {
+            let cores = self.nodes.get(&id).map(|node| &node.cores).filter(|cores| cores.all() > 0);
+            !self.on_demand.ends.contains_key(&id)
+                && cores.is_none_or(|it| it.all() >= demand.cores && it.memory_bytes() >= demand.mem_bytes)
+        };
+        if self.nodes_of(queue).any(could_help) {
+            return Ok(());
+        }
+        if let Some(name) = wants.only.iter().find(|name| !self.durable.by_name.contains_key(*name)) {
+            return Err(format!(
+                "no node is called {name}, and a provider cannot be asked for a certain one"
+            ));
+        }
+        let reasons = self.on_demand.providers.iter().map(|rules| rules.fit(&demand).err());
+        let Some(mut reasons) = reasons.collect::<Option<Vec<_>>>() else { return Ok(()) };
+        reasons.dedup();
+        Err(format!("no provider can serve it: {}; see [[provider]] in dc.toml", reasons.join(", or ")))
     }
 
     /// Sets when nodes end. A job with a time limit gets only nodes that outlast it.

@@ -287,6 +287,6 @@ impl Cluster {
                 if allocation.is_some() { known } else { self.sizes_for(queue, wants, (largest, there)) };
             super::gang::check_layout(spec, wants, sizes, of)?;
         }
-        Ok(())
+        self.check_providers(job, spec, queue)
     }
 }
