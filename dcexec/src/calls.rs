@@ -4,8 +4,12 @@
 //! like its parent, and nothing reads the environment while it is cleared.
 #![allow(unsafe_code)]
 
+use nix::dir::Dir;
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::libc::{self, c_int, c_long, c_ulong};
+use nix::sys::stat::Mode;
+use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 use nix::unistd::{ForkResult, fork};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -47,10 +51,61 @@ pub fn reset_signals() -> nix::Result<()> {
 pub fn close_from(first: u32, at_exec: bool) -> nix::Result<()> {
     let flags: c_ulong = if at_exec { 4 } else { 0 };
     // SAFETY: the arguments are plain numbers; the caller owns none of the closed descriptors.
-    Errno::result(unsafe {
-        libc::syscall(libc::SYS_close_range, c_ulong::from(first), c_ulong::from(u32::MAX), flags)
-    })
-    .map(drop)
+    let closed =
+        unsafe { libc::syscall(libc::SYS_close_range, c_ulong::from(first), c_ulong::from(u32::MAX), flags) };
+    match Errno::result(closed) {
+        // The call came with Linux 5.9, and its flag with 5.11.
+        Err(Errno::ENOSYS | Errno::EINVAL) => close_listed(first, at_exec),
+        closed => closed.map(drop),
+    }
+}
+
+/// Fails unless the kernel itself lists the descriptors: no limit on their numbers can be trusted.
+fn close_listed(first: u32, at_exec: bool) -> nix::Result<()> {
+    let mut listing = Dir::open("/proc/self/fd", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
+    if fstatfs(&listing)?.filesystem_type() != PROC_SUPER_MAGIC {
+        return Err(Errno::ENOSYS);
+    }
+    let own = listing.as_raw_fd();
+    for entry in listing.iter() {
+        let number = entry?.file_name().to_str().ok().and_then(|name| name.parse::<c_int>().ok());
+        let Some(fd) = number.filter(|fd| *fd as u32 >= first && *fd != own) else { continue };
+        if at_exec {
+            // SAFETY: plain numbers.
+            Errno::result(unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) })?;
+        } else {
+            // SAFETY: as in `close_from`. Linux closes the descriptor whatever it returns.
+            unsafe { libc::close(fd) };
+        }
+    }
+    Ok(())
+}
+
+/// The commands of bpf(2) that dc uses.
+#[derive(Clone, Copy)]
+pub(crate) enum Bpf {
+    Load = 5,
+    Attach = 8,
+    Detach = 9,
+    FdById = 13,
+    Query = 16,
+}
+
+/// `fields` is the beginning of `union bpf_attr`. Addresses in it must be of memory that outlives the call.
+pub(crate) fn bpf(command: Bpf, fields: &mut [u32]) -> nix::Result<c_long> {
+    // The kernel writes answers to later fields too, whatever size it is told.
+    let mut whole = [0_u32; 32];
+    whole[..fields.len()].copy_from_slice(fields);
+    // SAFETY: the kernel accesses this array, and what devices.rs, the only caller, has put addresses of into it.
+    let result =
+        unsafe { libc::syscall(libc::SYS_bpf, command as c_int, whole.as_mut_ptr(), size_of_val(&whole)) };
+    fields.copy_from_slice(&whole[..fields.len()]);
+    Errno::result(result)
+}
+
+/// Like [`bpf`], for a command that returns a descriptor.
+pub(crate) fn bpf_fd(command: Bpf, fields: &mut [u32]) -> nix::Result<OwnedFd> {
+    bpf(command, fields).map(|fd| own(fd as c_int))
 }
 
 /// Forks a child that runs `work` and exits with its result; returns its exit status, -1 after a signal.

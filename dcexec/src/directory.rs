@@ -8,7 +8,7 @@ use crate::stage::{Refused, Stage};
 use crate::trusted::{self, Kind, Owners};
 use nix::NixPath;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2, renameat};
 use nix::libc;
 use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{fchown, fsync};
@@ -109,5 +109,51 @@ pub fn beneath<P: ?Sized + NixPath>(
     let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW).resolve(resolve);
     // The kernel returns EAGAIN when something was renamed meanwhile.
     let mut tries = (0..TRIES_MAX).map(|_| openat2(directory, name, how));
-    tries.find(|opened| !matches!(opened, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN))
+    match tries.find(|opened| !matches!(opened, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN)) {
+        Err(Errno::ENOSYS) => name.with_nix_path(|name| walk(directory, name.to_bytes(), flags))?,
+        opened => opened,
+    }
+}
+
+/// [`beneath`] before Linux 5.6: one part of the path at a time.
+fn walk(directory: BorrowedFd<'_>, path: &[u8], flags: OFlag) -> nix::Result<OwnedFd> {
+    let (name, rest) = match path.iter().position(|byte| *byte == b'/') {
+        Some(at) => (&path[..at], Some(&path[at + 1..])),
+        None => (path, None),
+    };
+    if name.is_empty() || name == b".." {
+        return Err(Errno::EXDEV);
+    }
+    let own = if rest.is_some() { OFlag::O_PATH | OFlag::O_DIRECTORY } else { flags };
+    let fd = openat(directory, name, own | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW, Mode::empty())?;
+    // "." is never renamed, but the kernel compares the mounts first. Device numbers would miss a bind mount.
+    if own.contains(OFlag::O_DIRECTORY) && renameat(directory, ".", &fd, ".") == Err(Errno::EXDEV) {
+        return Err(Errno::EXDEV);
+    }
+    match rest {
+        Some(rest) => walk(fd.as_fd(), rest, flags),
+        None => Ok(fd),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, File};
+
+    #[test]
+    fn the_walk_stays_beneath_like_openat2() {
+        let top = tempfile::tempdir().unwrap();
+        fs::create_dir(top.path().join("in")).unwrap();
+        fs::write(top.path().join("in/file"), "").unwrap();
+        std::os::unix::fs::symlink("in", top.path().join("way")).unwrap();
+        std::os::unix::fs::symlink("file", top.path().join("in/link")).unwrap();
+        let opens = |dir: &File, path: &str| walk(dir.as_fd(), path.as_bytes(), OFlag::O_RDONLY).map(drop);
+        let dir = File::open(top.path()).unwrap();
+        assert_eq!(opens(&dir, "in/file"), Ok(()));
+        for path in ["way/file", "in/link", "..", "in/../..", "/etc", ""] {
+            assert!(opens(&dir, path).is_err(), "{path}");
+        }
+        assert_eq!(opens(&File::open("/").unwrap(), "proc/version"), Err(Errno::EXDEV));
+    }
 }

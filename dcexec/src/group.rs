@@ -13,7 +13,9 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 use nix::sys::statfs::{CGROUP_SUPER_MAGIC, CGROUP2_SUPER_MAGIC, fstatfs};
-use nix::unistd::{UnlinkatFlags, fchown, read, unlinkat, write};
+use nix::unistd::{Pid, UnlinkatFlags, fchown, read, unlinkat, write};
+use std::fs::File;
+use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The files a user must be able to write to make groups below a delegated one.
@@ -58,8 +60,8 @@ impl Groups {
         // A dead starter may have divided the group, and a divided one of version 2 takes no process.
         let is_empty =
             |group: OwnedFd| text(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
-        if self.find(request, user)?.is_some_and(is_empty) {
-            self.remove(request, user)?;
+        if self.find(request)?.is_some_and(is_empty) {
+            self.remove(request)?;
         }
         match mkdirat(&self.fd, name.as_str(), Mode::from_bits_truncate(0o755)) {
             Ok(()) | Err(Errno::EEXIST) => {}
@@ -95,13 +97,13 @@ impl Groups {
     }
 
     /// The job's group, if there is one and it is the user's.
-    pub fn find(&self, request: &Request, user: &Account) -> Result<Option<OwnedFd>, Refused> {
+    pub fn find(&self, request: &Request) -> Result<Option<OwnedFd>, Refused> {
         let name = name_of(request);
         let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
         match beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(group) => {
                 let owner = fstat(&group).map_err(say("look at"))?.st_uid;
-                Ok((owner == user.uid.as_raw()).then_some(group))
+                Ok((owner == request.uid).then_some(group))
             }
             Err(Errno::ENOENT) => Ok(None),
             Err(errno) => Err(say("open")(errno)),
@@ -109,8 +111,8 @@ impl Groups {
     }
 
     /// Removes the job's group, in which nothing may run any more.
-    pub fn remove(&self, request: &Request, user: &Account) -> Result<(), Refused> {
-        let Some(group) = self.find(request, user)? else { return Ok(()) };
+    pub fn remove(&self, request: &Request) -> Result<(), Refused> {
+        let Some(group) = self.find(request)? else { return Ok(()) };
         let name = name_of(request);
         let all = remove_below(group, 0).and_then(|()| remove_one(self.fd.as_fd(), name.as_str()));
         all.map_err(Refused::by(
@@ -118,6 +120,30 @@ impl Groups {
             format!("cannot remove {name}: what runs in it must end first"),
         ))
     }
+}
+
+/// The processes of a group, and of all groups below it.
+pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
+    let mut list = String::new();
+    // A threaded group lists none, and a group may vanish meanwhile.
+    if let Ok(file) = beneath(group.as_fd(), "cgroup.procs", OFlag::O_RDONLY) {
+        let _ = File::from(file).read_to_string(&mut list);
+    }
+    let pids = list.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1);
+    let mut pids: Vec<Pid> = pids.map(Pid::from_raw).collect();
+    for entry in Dir::openat(group, ".", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?.iter() {
+        let name = entry?.file_name().to_owned();
+        if [&b"."[..], b".."].contains(&name.as_bytes()) {
+            continue;
+        }
+        match beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+            Ok(_) if depth == DEPTH_MAX => return Err(Errno::ELOOP),
+            Ok(below) => pids.extend(processes(&below, depth + 1)?),
+            Err(Errno::ENOTDIR | Errno::ENOENT) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(pids)
 }
 
 /// Reads a short file of a group.

@@ -1,4 +1,4 @@
-//! Signals a job's processes. A single process is named by the caller's pidfd and signalled as the user, so
+//! Signals a job's processes. A single process is named by the caller's descriptor and signalled as the user, so
 //! that the kernel checks the permission. A whole job is killed by its control group, which only root can
 //! make and name.
 
@@ -6,18 +6,24 @@ use crate::account::Account;
 use crate::calls;
 use crate::config::Config;
 use crate::directory::beneath;
-use crate::group::Groups;
+use crate::group::{Groups, processes};
 use crate::request::Request;
 use crate::stage::{Refused, Stage};
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::libc;
-use nix::unistd::write;
-use std::os::fd::{AsFd, BorrowedFd};
+use nix::sys::signal::Signal;
+use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
+use nix::unistd::{Pid, read, write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::time::Duration;
 
-/// The descriptor that may hold a pidfd.
+/// The descriptor that may hold a pidfd, or a process's directory in /proc.
 pub const PIDFD: i32 = 3;
+/// Without cgroup.kill: how often a group's processes are listed and killed, and the pause between.
+const PASSES_MAX: u32 = 500;
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sends the request's signal.
 ///
@@ -31,24 +37,66 @@ pub fn kill(
     pidfd: Option<BorrowedFd<'_>>,
 ) -> Result<(), Refused> {
     let group = match Groups::open(config, caller)?.iter().find(|groups| groups.is_v2) {
-        Some(groups) if request.signal == libc::SIGKILL => groups.find(request, user)?,
+        Some(groups) if request.signal == libc::SIGKILL => groups.find(request)?,
         _ => None,
     };
-    let all = group.map(|group| beneath(group.as_fd(), "cgroup.kill", OFlag::O_WRONLY));
-    let all = all.transpose().map_err(Refused::by(Stage::Kill, "cgroup.kill"))?;
-    become_user(user, config.no_new_privs)?;
-    if let Some(all) = &all {
-        write(all, b"1").map_err(Refused::by(Stage::Kill, "cgroup.kill"))?;
+    if let Some(group) = &group {
+        match beneath(group.as_fd(), "cgroup.kill", OFlag::O_WRONLY) {
+            Err(Errno::ENOENT) => kill_each(config, user, group)?,
+            all => {
+                all.and_then(|all| write(all, b"1")).map_err(Refused::by(Stage::Kill, "cgroup.kill"))?;
+            }
+        }
     }
+    become_user(user, config.no_new_privs)?;
     match pidfd {
-        Some(pidfd) => match calls::pidfd_signal(pidfd, request.signal) {
+        Some(pidfd) => match signal(pidfd, request.signal) {
             // A process that has ended already is a success.
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
             Err(errno) => Err(Refused::by(Stage::Kill, format!("signal {}", request.signal))(errno)),
         },
-        None if all.is_some() => Ok(()),
+        None if group.is_some() => Ok(()),
         None => {
             Err(Refused::rule(Stage::Kill, "no control group of the job's, and no pidfd as descriptor 3"))
         }
     }
+}
+
+/// Before Linux 5.1 the process is signalled by the pid that its directory in /proc gives.
+fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
+    match calls::pidfd_signal(process, signal) {
+        Err(Errno::ENOSYS) if fstatfs(process)?.filesystem_type() == PROC_SUPER_MAGIC => {
+            let mut stat = [0; 16];
+            let count = read(beneath(process, "stat", OFlag::O_RDONLY)?, &mut stat)?;
+            let pid =
+                String::from_utf8_lossy(&stat[..count]).split(' ').next().and_then(|pid| pid.parse().ok());
+            let pid = pid.filter(|pid| *pid > 1).ok_or(Errno::EBADF)?;
+            nix::sys::signal::kill(Pid::from_raw(pid), Signal::try_from(signal)?)
+        }
+        sent => sent,
+    }
+}
+
+/// For Linux before 5.14. Root lists the processes and the user kills them, so a reused pid harms no other user.
+fn kill_each(config: &Config, user: &Account, group: &OwnedFd) -> Result<(), Refused> {
+    for _ in 0..PASSES_MAX {
+        let pids =
+            processes(group, 0).map_err(Refused::by(Stage::Kill, "cannot list the job's processes"))?;
+        if pids.is_empty() {
+            return Ok(());
+        }
+        let killed = calls::in_child(|| {
+            become_user(user, config.no_new_privs).map_or(1, |()| {
+                for pid in &pids {
+                    let _ = nix::sys::signal::kill(*pid, Signal::SIGKILL);
+                }
+                0
+            })
+        });
+        if !matches!(killed, Ok(0)) {
+            return Err(Refused::rule(Stage::Kill, "cannot kill the job's processes as its user"));
+        }
+        std::thread::sleep(PAUSE);
+    }
+    Err(Refused::rule(Stage::Kill, "processes of the job's control group do not end"))
 }

@@ -3,6 +3,7 @@
 use crate::account;
 use crate::calls;
 use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, Config};
+use crate::devices::restrict;
 use crate::directory::Jobs;
 use crate::group::Groups;
 use crate::hand;
@@ -23,7 +24,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep\n\
+const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
 const FAILED: u8 = 125;
@@ -131,17 +132,19 @@ fn try_serve(verb: Verb, answer: &Answer, pidfd: Option<BorrowedFd<'_>>) -> Resu
     let config = read_config()?;
     let caller = account::check_caller(&config, uid)?;
     let request = read_request(verb)?;
-    let user = account::find(&config, request.uid, caller)?;
+    let user = || account::find(&config, request.uid, caller);
     match verb {
-        Verb::Start => start(&config, &request, &user, caller, answer).map(|()| End::Done),
-        Verb::Sweep => sweep(&config, &request, &user, caller, answer).map(|()| End::Done),
-        Verb::Kill => kill(&config, &request, &user, caller, pidfd).map(|()| End::Done),
+        Verb::Start => start(&config, &request, &user()?, caller, answer).map(|()| End::Done),
+        Verb::Sweep => sweep(&config, &request, &user()?, caller, answer).map(|()| End::Done),
+        Verb::Kill => kill(&config, &request, &user()?, caller, pidfd).map(|()| End::Done),
         Verb::Remove => {
-            let answered = remove(&config, &request, &user, caller, answer)?;
+            let answered = remove(&config, &request, &user()?, caller, answer)?;
             Ok(if answered { End::Answered } else { End::Done })
         }
-        Verb::Open => hand::open(&config, &request, &user, caller).map(End::Handed),
-        Verb::Connect => hand::connect(&config, &request, &user, caller).map(End::Handed),
+        Verb::Open => hand::open(&config, &request, &user()?, caller).map(End::Handed),
+        Verb::Connect => hand::connect(&config, &request, &user()?, caller).map(End::Handed),
+        // dcd's loop waits for this one, so no directory service is asked: only a start makes the user's group.
+        Verb::Devices => restrict(&config, &request, caller).map(|()| End::Done),
     }
 }
 

@@ -32,7 +32,7 @@ pub fn remove(
     let jobs = Jobs::open(config, caller)?;
     let found = jobs.find(request, user)?;
     for groups in Groups::open(config, caller)? {
-        groups.remove(request, user)?;
+        groups.remove(request)?;
     }
     alarm::cancel();
     if let Some(directory) = found {

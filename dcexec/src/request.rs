@@ -1,16 +1,16 @@
-//! The request: one record of a fixed layout, followed by a name for one verb. It is canonical: each meaning
+//! The request: one record of a fixed layout, followed by a name for two verbs. It is canonical: each meaning
 //! has one encoding, and no bytes may follow.
 //!
 //! ```text
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
-//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect
+//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (open), else 0
+//!    64  u32      length of the name (open, devices), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), else 0
 //!    72  ...      the name
 //! ```
@@ -41,11 +41,13 @@ pub enum Verb {
     Connect = 5,
     /// Checks whether the starter lives, or kills all that it left: by the starter's program, as the user.
     Sweep = 6,
+    /// Sets which GPUs the job may open.
+    Devices = 7,
 }
 
 impl Verb {
-    pub const ALL: [Self; 6] =
-        [Self::Start, Self::Kill, Self::Remove, Self::Open, Self::Connect, Self::Sweep];
+    pub const ALL: [Self; 7] =
+        [Self::Start, Self::Kill, Self::Remove, Self::Open, Self::Connect, Self::Sweep, Self::Devices];
 
     /// As it stands on the command line.
     #[must_use]
@@ -57,6 +59,7 @@ impl Verb {
             Self::Open => "open",
             Self::Connect => "connect",
             Self::Sweep => "sweep",
+            Self::Devices => "devices",
         }
     }
 }
@@ -72,7 +75,7 @@ pub struct Request {
     pub digest: [u8; 32],
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
-    /// For open: the file below the job's directory; else empty.
+    /// For open: the file below the job's directory; for devices: their list; else empty.
     pub name: String,
 }
 
@@ -148,7 +151,11 @@ impl Request {
             return Err(RequestError::Signal);
         }
         let name = std::str::from_utf8(name).map_err(|_| RequestError::Name)?;
-        let name_belongs = if verb == Verb::Open { is_name(name) } else { name.is_empty() };
+        let name_belongs = match verb {
+            Verb::Open => is_name(name),
+            Verb::Devices => crate::Access::parse(name).is_some(),
+            _ => name.is_empty(),
+        };
         if !name_belongs {
             return Err(RequestError::Name);
         }

@@ -50,8 +50,10 @@ const FAULTS: &[(&str, &str, Stage)] = &[
     ("prctl", "error=EINVAL:when=3", Stage::NoNewPrivs),
     ("prctl", "error=EINVAL:when=4", Stage::Descriptors),
     ("dup2,dup3", "error=EBADF:when=1", Stage::Descriptors),
-    ("close_range", "error=ENOSYS:when=1", Stage::Descriptors),
-    ("close_range", "error=ENOSYS:when=2", Stage::Descriptors),
+    ("close_range", "error=EPERM:when=1", Stage::Descriptors),
+    ("close_range", "error=EPERM:when=2", Stage::Descriptors),
+    // Without the call, and without a list of descriptors.
+    ("close_range,getdents64", "error=ENOSYS", Stage::Descriptors),
     ("execveat", "error=ENOMEM:when=1", Stage::Exec),
     // Calls that report success but do nothing: only the later verification notices.
     ("setgroups", "retval=0:when=1", Stage::Verify),
@@ -86,6 +88,37 @@ fn each_step_that_fails_is_told_and_nothing_starts() {
     for stage in of_start.filter(|stage| !elsewhere.contains(stage)) {
         assert!(seen.contains(stage), "{stage:?} was never made to fail");
     }
+}
+
+#[test]
+fn on_linux_4_18_a_job_is_started_signalled_and_killed() {
+    use dc_exec::Verb;
+    use nix::libc::{SIGKILL, SIGSTOP};
+    use std::os::fd::AsFd;
+    let (true, Some(host), Some(top)) = (is_there(), host(), common::cgroup2()) else { return };
+    let parent = format!("{top}/dc-exec-old-{}", std::process::id());
+    fs::create_dir(&parent).unwrap();
+    host.configure(&format!("cgroup = {parent}\n"));
+    let (came, _) = host.start(&start(ANN));
+    let state = || fs::read_to_string(format!("/proc/{}/stat", came.pid)).unwrap();
+    let kill = |uid, signal| Request { signal, ..common::request(Verb::Kill, uid, 1) };
+
+    let old =
+        "/usr/bin/strace -qq -u dc -o /dev/null -e inject=openat2,close_range,pidfd_send_signal:error=ENOSYS";
+    let old: Vec<String> = old.split(' ').map(str::to_owned).collect();
+    let process = fs::File::open(format!("/proc/{}", came.pid)).unwrap();
+    let stop = |uid| host.ask_by(&old, &kill(uid, SIGSTOP), &[], Some(process.as_fd()));
+    assert!(stop(common::BOB).text().contains("not permitted"));
+    assert!(matches!(stop(ANN).told, Told::Done(None)));
+    common::until("the stop", || state().contains(") T").then_some(()));
+
+    // The first openat2 opens the job's group, the second cgroup.kill.
+    let without = ["-o", "/dev/null", "-e", "inject=openat2:error=ENOENT:when=2"];
+    let killed = strace(&host, &without, &kill(ANN, SIGKILL));
+    assert!(matches!(killed.told, Told::Done(None)) && state().contains(") Z"), "{killed:?}");
+    let removed = host.ask_by(&old, &common::request(Verb::Remove, ANN, 1), &[], None);
+    assert!(matches!(removed.told, Told::Done(None)), "{removed:?}");
+    fs::remove_dir(&parent).unwrap();
 }
 
 #[test]

@@ -219,19 +219,9 @@ fn a_second_start_and_what_a_crash_left_are_no_obstacles() {
     assert_eq!(words(seen.one("status Uid:")), ["4202"; 4]);
 }
 
-/// The version 2 hierarchy, where it is mounted.
-fn cgroup2() -> Option<String> {
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
-    let mount = mounts.lines().map(words).find(|words| words[2] == "cgroup2" && words[3].starts_with("rw"));
-    if mount.is_none() {
-        dc_kit::skip!("no control groups of version 2 that can be written");
-    }
-    mount.map(|words| words[1].to_owned())
-}
-
 #[test]
 fn it_lives_in_a_delegated_group_that_kills_all_and_is_removed() {
-    let (Some(host), Some(top)) = (host(), cgroup2()) else { return };
+    let (Some(host), Some(top)) = (host(), common::cgroup2()) else { return };
     let parent = format!("{top}/dc-exec-test-{}", std::process::id());
     fs::create_dir(&parent).unwrap();
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| in_group(&host, &parent)));

@@ -11,6 +11,15 @@ use std::path::{Path, PathBuf};
 
 /// The variable that names another directory than / to look for proc, sys and dev in.
 const ROOT_VARIABLE: &str = "DC_GPU_ROOT";
+pub const INTEL_SELECTOR: &str = "ZE_AFFINITY_MASK";
+/// The variables by which runtimes select GPUs. AMD's obeys the first four, in this order.
+pub const SELECTORS: [&str; 5] = [
+    "ROCR_VISIBLE_DEVICES",
+    "HIP_VISIBLE_DEVICES",
+    "CUDA_VISIBLE_DEVICES",
+    "GPU_DEVICE_ORDINAL",
+    INTEL_SELECTOR,
+];
 const AMD_VENDOR: &str = "0x1002";
 
 /// The resources of a host, for the core and for starters.
@@ -40,8 +49,13 @@ pub fn find(declared: &Counts) -> Inventory {
     let (nvidia, amd) = (nvidia(&root), amd(&root));
     let are_gpus_amd = nvidia.is_empty() && !amd.is_empty();
     let mut cards = if are_gpus_amd { amd } else { nvidia };
-    if let Ok(visible) = std::env::var(selector(are_gpus_amd)) {
-        cards = selected(&cards, &visible);
+    let var = |name: &&str| std::env::var(name).ok();
+    let selectors = if are_gpus_amd { &SELECTORS[..4] } else { &[selector(false)] };
+    if let Some(visible) = selectors.iter().find_map(var) {
+        let of_slurm = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var).unwrap_or_default();
+        cards = selected(&cards, &visible, &of_slurm);
+    } else if let Some(mask) = var(&INTEL_SELECTOR).filter(|mask| cards.is_empty() && !mask.is_empty()) {
+        cards.extend((0..mask.split(',').count()).map(|index| unseen(&index.to_string())));
     } else if cards.is_empty() {
         cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| unseen(&index.to_string())));
     }
@@ -74,10 +88,18 @@ fn unseen(id: &str) -> Card {
 }
 
 /// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed
-/// on unchanged, because the runtime may count in another order than the bus.
-fn selected(cards: &[Card], visible: &str) -> Vec<Card> {
+/// on unchanged, because the runtime may count in another order than the bus. Where Slurm confines a job, they
+/// count from 0 among its cards, and `of_slurm` has the host's numbers of these.
+fn selected(cards: &[Card], visible: &str, of_slurm: &str) -> Vec<Card> {
+    let numbers =
+        |list: &str| list.split(',').filter_map(|id| id.trim().parse().ok()).collect::<Vec<usize>>();
+    let of_slurm = numbers(of_slurm);
+    let is_renumbered = numbers(visible).iter().any(|index| !of_slurm.contains(index));
+    let on_host = |index: usize| of_slurm.get(index).copied().filter(|_| is_renumbered).unwrap_or(index);
     let card = |id: &str| match id.parse::<usize>() {
-        Ok(index) => Some(Card { gpu: unseen(id).gpu, ..cards.get(index).cloned().unwrap_or_default() }),
+        Ok(index) => {
+            Some(Card { gpu: unseen(id).gpu, ..cards.get(on_host(index)).cloned().unwrap_or_default() })
+        }
         Err(_) if id.starts_with("GPU-") || id.starts_with("MIG-") => {
             Some(cards.iter().find(|card| card.gpu.id.starts_with(id)).cloned().unwrap_or_else(|| unseen(id)))
         }

@@ -185,7 +185,10 @@ impl Daemon {
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
                 Answer::Reached { job, reached } => {
-                    self.agent.on_reached(&mut self.system, job, reached.map(system::control), now);
+                    let host = &self.system.facts.inventory.host;
+                    let gate = self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_gate(host));
+                    let reached = reached.map(|socket| system::control(socket).with_gate(gate));
+                    self.agent.on_reached(&mut self.system, job, reached, now);
                 }
                 Answer::Peer(ask) => self.on_peer(ask),
                 Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),

@@ -112,7 +112,7 @@ fn what_is_needed_is_bad_and_the_rest_weak() {
         ("namespaces", Level::Weak, "user.max_user_namespaces", |f| {
             f.namespaces = Namespaces::Forbidden("user.max_user_namespaces");
         }),
-        ("pidfd", Level::Bad, "pidfd_open", |f| f.has_pidfd = false),
+        ("pidfd", Level::Weak, "pidfd_open", |f| f.has_pidfd = false),
         ("clone3", Level::Weak, "no clone3", |f| f.has_clone3 = false),
         ("clock", Level::Bad, "CLOCK_BOOTTIME", |f| f.has_boottime = false),
         // 64 for itself and 8 for each of 128 ranks: 1088.

@@ -112,8 +112,9 @@ pub(super) fn pidfd(facts: &Facts) -> Finding {
     if facts.has_pidfd {
         return Finding::good(CHECK, "processes are tracked by pidfd, so a reused pid does no harm");
     }
-    let says = format!("Linux {} has no pidfd_open, or a filter of system calls forbids it", facts.kernel);
-    Finding::bad(
+    let says =
+        format!("Linux {} has no pidfd_open, so ends of processes are polled for in /proc", facts.kernel);
+    Finding::weak(
         CHECK,
         says,
         "use Linux 5.3 or newer; in a container allow pidfd_open in its seccomp profile",

@@ -3,7 +3,7 @@
 use super::{Cores, Facts, Namespaces, Owned, Port, probe_disk, syscalls};
 use dc_config::Node;
 use dc_host::abilities;
-use dc_host::process::calls::PidFd;
+use dc_host::process::calls::pidfd_open;
 use dc_host::topology::{Source, discover};
 use dc_link::{KeyError, KeyPair};
 use dc_model::CpuSet;
@@ -31,7 +31,7 @@ pub fn probe(node: &Node, source: &Source, path: Option<&OsStr>) -> Facts {
         groups: abilities::probe(),
         kill: node.kill,
         namespaces: namespaces(uid),
-        has_pidfd: PidFd::open(Pid::this()).is_ok(),
+        has_pidfd: pidfd_open(Pid::this()).is_ok(),
         has_clone3: syscalls::has_clone3(),
         has_boottime: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC).is_ok(),
         files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft),

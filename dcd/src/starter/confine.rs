@@ -78,6 +78,11 @@ impl Starter {
         {
             self.control.notice(format!("rank {} runs without a control group: {error}", entry.launch.rank));
         }
+        if let Some(errno) = group.as_ref().ok().and_then(|group| group.devices_error)
+            && !std::mem::replace(&mut confinement.has_failed, true)
+        {
+            self.control.notice(format!("ranks can open other GPUs than their own: bpf: {}", errno.desc()));
+        }
         entry.group = group.ok();
     }
 

@@ -4,7 +4,7 @@
 use super::compat;
 use super::position::Position;
 use super::python;
-use dc_host::devices::selector;
+use dc_host::devices::{INTEL_SELECTOR, SELECTORS, selector};
 use dc_model::resources::GPU;
 use dc_model::wire::{Hello, Host, Launch, OpenMp, Resources};
 use dc_model::{CpuSet, Restart};
@@ -59,8 +59,8 @@ pub struct Environment {
     /// Whether other launchers' variables are set too.
     compat: bool,
     host: Host,
-    /// The user's own selection of GPUs, for ranks that are given none.
-    selection: Option<CString>,
+    /// The user's own selection of GPUs, by all runtimes' variables, for ranks that are given none.
+    selection: Vec<CString>,
 }
 
 impl Environment {
@@ -102,11 +102,10 @@ impl Environment {
                 shared.push(CString::new(format!("{name}={value}"))?);
             }
         }
-        let selects = format!("{}=", selector(hello.host.are_gpus_amd));
-        let at = shared
-            .iter()
-            .position(|var| !hello.host.gpus.is_empty() && var.to_bytes().starts_with(selects.as_bytes()));
-        let selection = at.map(|at| shared.remove(at));
+        let selects = |var: &CString| {
+            !hello.host.gpus.is_empty() && SELECTORS.iter().any(|name| value(var, name).is_some())
+        };
+        let (selection, shared) = shared.into_iter().partition(selects);
         Ok(Self { host: hello.host.clone(), selection, shared, here, allowed, openmp, compat })
     }
 
@@ -162,13 +161,24 @@ impl Environment {
             let indices: Vec<String> = same.iter().map(|device| device.index.to_string()).collect();
             set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
         }
-        let gpus = given.devices.iter().filter(|device| device.kind == GPU);
-        let ids: Vec<&str> =
-            gpus.filter_map(|gpu| Some(&*self.host.gpus.get(gpu.index as usize)?.id)).collect();
-        if self.host.hides_gpus || !ids.is_empty() {
-            return set(format!("{}={}", selector(self.host.are_gpus_amd), ids.join(",")));
+        let gpus: Vec<usize> =
+            given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index as usize).collect();
+        let among =
+            |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
+        let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();
+        // The other variables are left out: a runtime would apply them to what the first has left.
+        if self.host.hides_gpus || !among(&ids).is_empty() {
+            // Intel's cards are known by number only.
+            let outer = self.selection.iter().find_map(|var| value(var, INTEL_SELECTOR));
+            let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
+            let of_intel =
+                outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
+            if let Some(all) = of_intel.or(numbers).filter(|_| !gpus.is_empty() && !self.host.are_gpus_amd) {
+                set(format!("{INTEL_SELECTOR}={}", among(&all)))?;
+            }
+            return set(format!("{}={}", selector(self.host.are_gpus_amd), among(&ids)));
         }
-        own.extend(self.selection.clone());
+        own.extend_from_slice(&self.selection);
         Ok(())
     }
 
@@ -225,6 +235,11 @@ impl Environment {
         }
         Ok(own)
     }
+}
+
+/// The value of a variable, if it has this name.
+fn value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
+    var.to_str().ok()?.strip_prefix(name)?.strip_prefix('=')
 }
 
 /// Whether the user has set one of the variables that dc would set to match the CPUs.

@@ -274,3 +274,16 @@ pub fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         std::thread::sleep(Duration::from_millis(2));
     }
 }
+
+/// The version 2 hierarchy, where it is mounted.
+pub fn cgroup2() -> Option<String> {
+    let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+    let mount = mounts
+        .lines()
+        .map(|line| line.split(' ').collect::<Vec<_>>())
+        .find(|words| words[2] == "cgroup2" && words[3].starts_with("rw"));
+    if mount.is_none() {
+        dc_kit::skip!("no control groups of version 2 that can be written");
+    }
+    mount.map(|words| words[1].to_owned())
+}

@@ -7,7 +7,7 @@ use nix::unistd::{AccessFlags, Pid, access, getpid};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// This controller exists in cgroup v1 only.
+/// This controller exists in version 1 only; version 2 restricts devices by programs.
 pub const DEVICES: &str = "devices";
 /// In version 2 a group with processes cannot limit its subgroups, so dc's own processes live in a subgroup of
 /// this name, beside those of the ranks.

@@ -7,6 +7,7 @@ use crate::abilities::{CPUSET, MEMORY};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
 use std::ffi::CString;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +39,8 @@ pub struct RankGroup {
     pub entrances: Vec<CString>,
     /// The files with the count of OOM kills, and with the memory in use.
     memory_files: Option<[PathBuf; 2]>,
+    /// Why other GPUs could not be denied, though this process is root.
+    pub devices_error: Option<nix::errno::Errno>,
 }
 
 /// The groups of one starter.
@@ -166,6 +169,9 @@ impl RankGroup {
         }
         for (major, minor) in limits.denied.iter().filter(|_| devices) {
             set("devices.deny", &format!("c {major}:{minor} rwm"))?;
+        }
+        if home.is_v2 && !limits.denied.is_empty() && nix::unistd::geteuid().is_root() {
+            self.devices_error = dc_exec::deny_devices(fs::File::open(&dir)?.as_fd(), &limits.denied).err();
         }
         // A thread that moves itself by `tasks` does not stop the forks of the whole system.
         let entrance = dir.join(if home.is_v2 { "cgroup.procs" } else { "tasks" });

@@ -10,7 +10,7 @@ use super::child::{self, NODE_WORDS, Orders, Report};
 use super::raw::can_hold;
 use super::stack::Stack;
 use super::{Launched, Plan, Refused};
-use crate::process::calls::{PidFd, reap_blocking, signal_process};
+use crate::process::calls::{pidfd_open, reap_blocking, signal_process};
 use dc_model::{CpuSet, LaunchStage};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
@@ -142,7 +142,7 @@ impl Room {
         &mut self,
         plan: &Plan<'_>,
         parent: libc::pid_t,
-        forerunner: Option<&PidFd>,
+        forerunner: Option<&std::os::fd::OwnedFd>,
     ) -> Result<(), Refused> {
         self.argv.clear();
         self.argv.push(null());
@@ -173,7 +173,7 @@ impl Room {
         orders.mask = *plan.mask.as_ref();
         orders.files_max = plan.files_max;
         orders.shares_files_from = None;
-        orders.forerunner = forerunner.map(|pidfd| pidfd.as_fd().as_raw_fd());
+        orders.forerunner = forerunner.map(|pidfd| pidfd.as_raw_fd());
         orders.report.reset(u32::from(forerunner.is_some()));
         Ok(())
     }
@@ -220,7 +220,7 @@ impl Launcher {
         let parent = nix::unistd::getpid().as_raw();
         Ok(Self {
             parent,
-            can_hold: can_hold(),
+            can_hold: can_hold() && pidfd_open(nix::unistd::getpid()).is_ok(),
             room: Room::new()?,
             held: HashMap::new(),
             spare: Vec::new(),
@@ -270,7 +270,7 @@ impl Launcher {
         if !self.can_hold {
             return Err(refused(Errno::ENOSYS));
         }
-        let forerunner = PidFd::open(forerunner).map_err(refused)?;
+        let forerunner = pidfd_open(forerunner).map_err(refused)?;
         let mut room = match self.spare.pop() {
             Some(room) => room,
             None => Room::new().map_err(refused)?,

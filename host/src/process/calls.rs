@@ -4,16 +4,16 @@
 //! Unsafe because they are bare calls into libc. Each takes plain numbers, or memory that lives in this file.
 #![allow(unsafe_code)]
 
+pub use super::pidfd::PidFd;
 use dc_model::CpuSet;
 use dc_model::cpuset::CPUS_MAX;
 use dc_model::wire::Usage;
 use nix::errno::Errno;
 use nix::libc;
-use nix::poll::{PollFd, PollFlags, poll};
 use nix::unistd::Pid;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
@@ -133,55 +133,18 @@ pub fn signal_group(leader: Pid, signal: u8) -> nix::Result<()> {
     Errno::result(unsafe { libc::kill(-leader.as_raw(), libc::c_int::from(signal)) }).map(drop)
 }
 
-/// A descriptor of a process, valid even after its pid is reused.
-#[derive(Debug)]
-pub struct PidFd(OwnedFd);
-
-impl PidFd {
-    /// Opens the process that has this pid at the moment.
-    pub fn open(pid: Pid) -> nix::Result<Self> {
-        // SAFETY: plain numbers; a descriptor that is returned belongs to nobody else.
-        let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
-        let fd = Errno::result(fd)? as RawFd;
-        // SAFETY: as above.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
-    }
-
-    /// Sends SIGKILL to exactly that process.
-    pub fn kill(&self) -> nix::Result<()> {
-        self.signal(libc::SIGKILL)
-    }
-
-    pub fn signal(&self, signal: i32) -> nix::Result<()> {
-        let (fd, none) = (self.0.as_raw_fd(), std::ptr::null::<libc::siginfo_t>());
-        // SAFETY: an open descriptor, plain numbers, and no siginfo.
-        let result = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, signal, none, 0) };
-        Errno::result(result).map(drop)
-    }
-
-    /// The descriptor: readable when the process has ended.
-    #[must_use]
-    pub fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
-    }
-
-    /// Waits until that process has ended, at most so many ms.
-    pub fn wait_end(&self, ms_max: u16) {
-        let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-        let _ = poll(&mut fds, ms_max);
-    }
-
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
-        poll(&mut fds, 0u8) == Ok(1)
-    }
+/// A descriptor of the process that has this pid at the moment (Linux 5.3).
+pub fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
+    // SAFETY: plain numbers.
+    let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
+    Errno::result(fd).map(|fd| own(fd as RawFd))
 }
 
-impl AsFd for PidFd {
-    fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
-        self.0.as_fd()
-    }
+/// Signals the process of a pidfd, or of a directory in /proc (Linux 5.1).
+pub(super) fn pidfd_signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
+    let (fd, none) = (process.as_raw_fd(), std::ptr::null::<libc::siginfo_t>());
+    // SAFETY: an open descriptor, plain numbers, and no siginfo.
+    Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, signal, none, 0) }).map(drop)
 }
 
 /// Takes ownership of a descriptor that was just received.

@@ -2,6 +2,7 @@
 
 pub mod calls;
 pub mod children;
+mod pidfd;
 pub mod tag;
 pub mod work;
 

@@ -1,6 +1,7 @@
 //! The control connection: commands to a starter, and its reports.
 
 use super::connect::{ConnectError, Lost, Wire};
+use super::gpus::GpuGate;
 use dc_model::wire::{FromStarter, Opening, StarterState, ToStarter};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -42,20 +43,27 @@ pub struct Control {
     seen_seq: Option<u64>,
     /// The starter's newest version; 0 before the state.
     version: u16,
+    gpus: Option<GpuGate>,
 }
 
 impl Control {
     /// Connects to the starter of this directory. `told`: which of its reports were handled before.
     pub fn connect(dir: &Path, told: Option<Told>) -> Result<Self, ConnectError> {
         let wire = Wire::connect(dir, &ToStarter::Open(Opening::Control))?;
-        Ok(Self { wire, told, seen_seq: None, version: 0 })
+        Ok(Self { wire, told, seen_seq: None, version: 0, gpus: None })
     }
 
     /// Uses an existing connection, whose maker has checked who is at its other end.
     #[must_use]
     pub fn over(socket: OwnedFd, told: Option<Told>) -> Self {
         let wire = Wire::over(socket, &ToStarter::Open(Opening::Control));
-        Self { wire, told, seen_seq: None, version: 0 }
+        Self { wire, told, seen_seq: None, version: 0, gpus: None }
+    }
+
+    /// Has the gate follow the launches and ends on this connection.
+    #[must_use]
+    pub fn with_gate(self, gpus: Option<GpuGate>) -> Self {
+        Self { gpus, ..self }
     }
 
     #[must_use]
@@ -92,6 +100,7 @@ impl Control {
 
     /// Queues a message, and sends what the socket takes. A starter of an older release is not sent unknown messages.
     pub fn send(&mut self, message: &ToStarter) {
+        self.gpus.iter_mut().for_each(|gpus| gpus.on_order(message));
         if message.is_known_to(self.version) {
             self.wire.send(message);
         }
@@ -126,6 +135,7 @@ impl Control {
                     let seq = same.map_or(state.acked_seq, |told| told.seq.max(state.acked_seq));
                     self.told = Some(Told { starter_inc: state.starter_inc, seq });
                     self.seen_seq = Some(0);
+                    self.gpus.iter_mut().for_each(|gpus| gpus.on_state(&state));
                     return Ok(Some(Event::State(state)));
                 }
                 FromStarter::Refused { text } => return Err(self.wire.end(Lost::Refused(text))),
@@ -134,6 +144,7 @@ impl Control {
                         let why = dc_model::codec::DecodeError::Impossible("report before its state");
                         return Err(self.wire.end(Lost::Unreadable(why)));
                     };
+                    self.gpus.iter_mut().for_each(|gpus| gpus.on_report(&report));
                     if seq <= *seen_seq {
                         return Ok(Some(Event::Again { seq, report: *report }));
                     }

@@ -3,6 +3,7 @@
 //! [`JobDir::new`] may block.
 
 use super::connect::{ConnectError, socket_of};
+use super::gpus::GpuGate;
 use super::helper;
 use super::start::{StartError, Starting};
 use super::{Life, clean_up, life};
@@ -10,11 +11,12 @@ use crate::starter::client::privileged::{Owned, Privileged, PrivilegedError};
 use dc_exec::Stage;
 use dc_host::sweep::sweep_job_in;
 use dc_model::JobUuid;
+use dc_model::wire::Host;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::OFlag;
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,6 +86,12 @@ impl JobDir {
     #[must_use]
     pub fn is_other_users(&self) -> bool {
         self.by.is_some()
+    }
+
+    /// What holds another user's job to its GPUs on this host.
+    #[must_use]
+    pub fn gpu_gate(&self, host: &Host) -> Option<GpuGate> {
+        self.by.as_ref().and_then(|(exec, of)| GpuGate::new(exec, *of, host))
     }
 
     /// Creates another user's directory and starts the starter in it. `None` if the job is this user's own.
@@ -195,9 +203,7 @@ impl JobDir {
             });
         }
         let dir = super::lock::open_dir(&self.dir)?;
-        let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-        let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
-        let file = File::from(openat2(&dir, name, OpenHow::new().flags(flags).resolve(resolve))?);
+        let file = File::from(dc_exec::beneath(dir.as_fd(), name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?);
         if file.metadata()?.is_file() { Ok(file) } else { Err(Errno::EINVAL.into()) }
     }
 }

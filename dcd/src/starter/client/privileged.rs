@@ -1,8 +1,8 @@
 //! Requests from dcd, which runs as a user of its own, to `dc-exec` for other users' jobs: start a starter,
-//! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; none is on
-//! the launch path.
+//! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; only that for
+//! GPUs is on the launch path.
 
-use dc_exec::{Asked, Request, Stage, Told, Verb};
+use dc_exec::{Access, Asked, Request, Stage, Told, Verb};
 use dc_host::process::calls::{Whose, reap_blocking};
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -132,6 +132,11 @@ impl Privileged {
     /// When there is no target, or it belongs to another user.
     pub fn kill(&self, of: Owned, signal: i32, pidfd: Option<BorrowedFd<'_>>) -> Result<(), PrivilegedError> {
         self.do_it(&Request { signal, ..request(Verb::Kill, of) }, pidfd)
+    }
+
+    /// Sets which of these devices the job's processes may open.
+    pub fn restrict_devices(&self, of: Owned, list: &[Access]) -> Result<(), PrivilegedError> {
+        self.do_it(&Request { name: Access::text(list), ..request(Verb::Devices, of) }, None)
     }
 
     /// Removes the job's directory and control group.

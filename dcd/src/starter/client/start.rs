@@ -92,8 +92,8 @@ impl Starting {
     /// stop it, and that must not block this process.
     pub(super) fn or_ended_by(self, within_ms: u16, end: impl FnOnce(BorrowedFd<'_>)) -> Self {
         self.pidfd.wait_end(within_ms);
-        if !self.pidfd.has_ended() {
-            end(self.pidfd.as_fd());
+        if let Some(process) = self.pidfd.name().filter(|_| !self.pidfd.has_ended()) {
+            end(process);
         }
         self
     }

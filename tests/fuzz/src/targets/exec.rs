@@ -8,7 +8,7 @@ pub fn request(data: &[u8]) {
         assert_eq!(request.encode(), data);
         let bad = |part: &str| part.is_empty() || part.starts_with('.');
         assert!(request.name.is_empty() || !request.name.split('/').any(bad));
-        assert_eq!(request.name.is_empty(), request.verb != Verb::Open);
+        assert_eq!(request.name.is_empty(), !matches!(request.verb, Verb::Open | Verb::Devices));
         assert_eq!(request.job_text().len(), 36);
     }
     if let Ok(reply) = Reply::decode(data) {
@@ -26,6 +26,7 @@ pub fn requests() -> Vec<Vec<u8>> {
                 Verb::Start => (request.digest, request.first_lease_ms) = ([9; 32], 60_000),
                 Verb::Kill | Verb::Sweep => request.signal = 9,
                 Verb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
+                Verb::Devices => request.name = "+195:0-195:1".into(),
                 Verb::Remove | Verb::Connect => {}
             }
             request.encode()
