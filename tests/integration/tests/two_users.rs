@@ -7,6 +7,8 @@ mod enforce;
 mod failures;
 #[path = "two_users/scripts.rs"]
 mod scripts;
+#[path = "two_users/set_up.rs"]
+mod set_up;
 #[path = "two_users/site.rs"]
 mod site;
 

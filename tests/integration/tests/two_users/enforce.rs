@@ -19,9 +19,7 @@ dd if=/dev/zero bs=40M count=1 status=none | { head -c 1; touch has$DC_RANK
 /// Makes groups within the host's own, as an operator or systemd would; returns their key in exec.conf and their paths.
 fn make_groups(site: &Site, is_v2: bool) -> (&'static str, &'static str) {
     if !is_v2 {
-        let page = fs::read_to_string(root().join("contrib/systemd/README.md")).unwrap();
-        let steps = page.split("\n\n").find(|block| block.starts_with("    cd /sys/fs/cgroup")).unwrap();
-        let _ = site.host().sh(steps).run().ends_with(0);
+        let _ = site.host().ask(root().join("contrib/systemd/dc-setup")).arg("groups").run().ends_with(0);
         return ("cgroups_v1", "/sys/fs/cgroup/cpuset/dc /sys/fs/cgroup/memory/dc");
     }
     let _ = site.host().sh("cd /sys/fs/cgroup && mkdir rest dc && chown -R dc dc").run().ends_with(0);

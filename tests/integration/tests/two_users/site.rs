@@ -163,14 +163,25 @@ impl Site {
         Some(site)
     }
 
-    fn install(&self, index: usize, config: &str) {
+    /// Hosts as after the installation of the package.
+    pub fn installed(what: &str, hosts: usize) -> Option<Self> {
+        let site = Self { net: Net::of_hosts(what, hosts)?, dcsched: None, dcds: BTreeMap::new() };
+        (0..hosts).for_each(|index| site.install_files(index));
+        Some(site)
+    }
+
+    fn install_files(&self, index: usize) {
         let host = self.net.host(index);
         let built = built("dc-exec");
         let contrib = root().join("contrib/systemd");
         let order = host.sh(INSTALL).arg("install").arg(built.parent().unwrap()).arg(host.own());
         let said = order.arg(contrib).arg(std::env::current_exe().unwrap()).run().ends_with(0);
         assert!(said.out.contains("dc-exec: well: for user 4100"), "{}", said.out);
-        fs::write(host.outside("/etc/dc/dc.toml"), config).unwrap();
+    }
+
+    fn install(&self, index: usize, config: &str) {
+        self.install_files(index);
+        fs::write(self.net.host(index).outside("/etc/dc/dc.toml"), config).unwrap();
         if index == 0 {
             let _ = self.as_user("dc", "dcsched").words("init /var/lib/dc/scheduler").run().ends_with(0);
         }
