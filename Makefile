@@ -10,7 +10,7 @@ MANDIR = $(DESTDIR)$(PREFIX)/share/man
 COMPLETIONDIR = $(DESTDIR)$(PREFIX)/share/bash-completion/completions
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 
-.PHONY: build gather demo check fuzz trust soak bench deb install clean
+.PHONY: build gather demo check fuzz trust soak bench deb dist rpm install clean
 
 build:
 	@pkg-config --exists hwloc || { echo "make build: hwloc's development files are missing: install libhwloc-dev and" \
@@ -56,11 +56,19 @@ deb:
 	tools/deps --for deb
 	tools/deb
 
-# Installs what `make build` left; so that root needs no toolchain. dc-exec gets its rights by hand: contrib/systemd/README.md.
+# An archive in target/ that needs only glibc 2.28, and an rpm of the same commands.
+dist:
+	tools/dist
+
+rpm: dist
+	tools/rpm
+
+# Installs what `make build` left; so that root needs no toolchain. dc-exec gets its rights from dc-setup.
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
 	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcmpiexec $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
+	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	for mpi in mpich openmpi; do \

@@ -314,6 +314,7 @@ pub struct Cli {
     /// Start a job in this directory, or resume the one that is there
     #[arg(
         id = "continue",
+        group = "goes_on",
         long = "continue",
         value_name = "DIR",
         conflicts_with_all = ["resume", "spool", "report", "list", "attach"],
@@ -334,11 +335,11 @@ pub struct Cli {
     pub gather: Option<String>,
 
     /// Resume the job in this directory, a cluster's job by its number, or the latest that was started here
-    #[arg(long, value_name = "DIR|JOB", num_args = 0..=1, help_heading = "Files")]
+    #[arg(long, value_name = "DIR|JOB", group = "goes_on", num_args = 0..=1, help_heading = "Files")]
     pub resume: Option<Option<PathBuf>>,
 
-    /// Resume although the kernel or the domain has changed
-    #[arg(long, requires = "resume", help_heading = "Files")]
+    /// Go on with a job although the kernel, the domain or the arguments have changed
+    #[arg(long, requires = "goes_on", help_heading = "Files")]
     pub force: bool,
 
     /// Report on the job in this directory, or on the latest that was started here

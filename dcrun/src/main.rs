@@ -129,15 +129,16 @@ fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine)
             let ready = setup::new(&job, spool.as_deref(), &session.view, at, machine)?;
             local::run(session, ready)
         }
-        Task::Resume { spool: None, force, merges, nodes } => {
+        Task::Resume { spool: None, force, merges, nodes, typed } => {
             let past = history::latest(at, "resume", history::to_resume)?;
             let task = match past.id {
                 Some(id) => Task::ResumeJob { id, force, merges, detach: false },
-                None => Task::Resume { spool: Some(past.spool), force, merges, nodes },
+                None => Task::Resume { spool: Some(past.spool), force, merges, nodes, typed },
             };
             start(task, sched, session, machine)
         }
-        Task::Resume { spool: Some(spool), force, merges, nodes } => {
+        Task::Resume { spool: Some(spool), force, merges, nodes, typed } => {
+            typed.iter().try_for_each(|typed| setup::check_same_job(&spool, typed, at, machine))?;
             let changes = Changes { force, merges: &merges, files: &nodes.bcast };
             let find = if session.view.continues { remote::find } else { remote::find_for_directory };
             if let Some(target) = find(sched, at)? {

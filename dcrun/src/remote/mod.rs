@@ -13,6 +13,7 @@ mod output;
 mod results;
 mod resume;
 mod saved;
+mod stranded;
 mod submit;
 mod target;
 

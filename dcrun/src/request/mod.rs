@@ -133,6 +133,8 @@ pub enum Task {
         merges: Vec<MergeTarget>,
         /// Options for a cluster (`--continue`).
         nodes: Nodes,
+        /// The job that `--continue` would have started.
+        typed: Option<Box<NewJob>>,
     },
 }
 
@@ -269,8 +271,15 @@ impl Request {
             view.continues = true;
             if has_job(&dir) {
                 // All other options were fixed when the job was started.
-                let nodes = nodes::nodes(&cli)?;
-                let task = Task::Resume { spool: Some(dir), force: false, merges: Vec::new(), nodes };
+                let (nodes, force) = (nodes::nodes(&cli)?, cli.force);
+                let typed = match (cli.kernel.is_empty() && cli.commands.is_none()) || force {
+                    true => None,
+                    false => match new_task(cli, &view)? {
+                        Task::Run { job, .. } | Task::Plan { job, .. } => Some(Box::new(job)),
+                        _ => None,
+                    },
+                };
+                let task = Task::Resume { spool: Some(dir), force, merges: Vec::new(), nodes, typed };
                 return Ok(Self { view, sched, task });
             }
             cli.spool = Some(dir);
@@ -299,7 +308,7 @@ impl Request {
             (None, Some(spool)) => {
                 check_resume(&cli)?;
                 let (spool, force, merges) = (spool.clone(), cli.force, merges(&cli)?);
-                Task::Resume { spool, force, merges, nodes: Nodes::default() }
+                Task::Resume { spool, force, merges, nodes: Nodes::default(), typed: None }
             }
             (None, None) => {
                 check_warning(view.warning, view.time_limit)?;

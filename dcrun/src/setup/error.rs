@@ -179,6 +179,12 @@ pub enum SetupError {
         shown(path)
     )]
     KernelChanged { path: PathBuf },
+    #[error(
+        "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
+         the directory to start this one",
+        shown(dir)
+    )]
+    OtherJob { dir: PathBuf, what: &'static str, stored: String, typed: String },
     /// The domain of a resumed job is another one now.
     #[error(
         "the domain {} has changed since the job was started: its blocks would not fit it; {remedy}",

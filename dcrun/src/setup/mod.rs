@@ -23,6 +23,7 @@ mod place_of_files;
 pub mod plan;
 mod program;
 mod resume;
+mod same_job;
 mod stdin;
 mod work;
 
@@ -36,6 +37,7 @@ pub use outputs::begin_outputs;
 pub use past::read_account;
 pub use place_of_files::{cache_directory, default_directory, state_directory};
 pub use resume::{Changes, Resumption, resume};
+pub use same_job::check_same_job;
 pub use stdin::is_missed as is_stdin_missed;
 
 use crate::request::{Verbosity, View};

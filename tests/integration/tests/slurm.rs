@@ -311,8 +311,7 @@ fn borrow_nodes(by: By) {
     let first = scheduler();
     assert_eq!(slurm.run("dcinfo -h -t on-demand -o name | xargs"), "slurm+1 slurm+2 wrong+1\n");
     slurm.until("dcctl explain wrong | grep -i 'pauses.*invalid partition'");
-    let long = slurm.run("dcrun --detach -t 2h -n 1 true");
-    assert!(slurm.run(&format!("dcctl explain {long}")).contains("slurm is not asked: its nodes end before"));
+    slurm.run("dcrun --detach -t 2h -n 1 true 2>&1 | grep 'no provider can serve it: its nodes end before'");
 
     slurm.run("scontrol update PartitionName=all State=DOWN");
     let dcrun = slurm.sh("dcrun -N 2 -c 2 --result stdout --merge concat:hosts hostname").start();
@@ -324,7 +323,6 @@ fn borrow_nodes(by: By) {
     assert_eq!(slurm.run("sort hosts"), "n2\nn3\n");
     slurm.until("! { dcinfo; dcsched peers; } | grep slurm-j");
     slurm.until("test \"$(squeue -h -t all -O State,Requeue | xargs)\" = 'CANCELLED 0'");
-    assert_eq!(slurm.run("dcqueue -h -o state | xargs"), "waiting\n");
     second.kill();
     slurm.is_clean();
 }
