@@ -15,6 +15,7 @@ mod pbs;
 mod results;
 mod resume;
 mod saved;
+mod stranded;
 mod submit;
 mod target;
 
