@@ -1,22 +1,11 @@
-//! usage: transfer BYTES. dcgather's transfer with its checksums, between memory that was touched before, as gatherv.c
-//! measures MPI_Gatherv. Prints the seconds.
+//! usage: transfer BYTES. dcgather's transfer with its checksums, from memory and without files, as gatherv.c measures
+//! MPI_Gatherv. Prints the seconds.
 
 #[path = "../../gather/mpi/src/transfer.rs"]
 mod transfer;
 
 use mpi::traits::*;
-use std::slice::ChunksMut;
 use std::time::Instant;
-use transfer::{Buffers, CHUNK_BYTES, Chunk, chunks};
-
-/// The rest of each payload's place.
-struct InPlace<'a>(Vec<ChunksMut<'a, u8>>);
-
-impl Buffers for InPlace<'_> {
-    fn of(&mut self, chunks: &[Chunk]) -> Vec<&mut [u8]> {
-        chunks.iter().filter_map(|chunk| self.0[chunk.payload].next()).collect()
-    }
-}
 
 fn main() {
     let bytes: usize =
@@ -24,24 +13,23 @@ fn main() {
     let universe = mpi::initialize().expect("MPI");
     let world = universe.world();
     let size = world.size() as usize;
-    let (mut own, mut all) = (vec![7; bytes], vec![0; size * bytes]);
+    let (own, lengths) = (vec![7; bytes], vec![bytes as u64; size]);
     let wanted = vec![crc32c::crc32c(&own); size];
-    let mut gather = || {
-        let mut sums = vec![0; size];
+    let gather = || {
+        let (mut sums, mut rest) = (vec![0; size], &own[..]);
+        let fill = |buffer: &mut [u8]| {
+            buffer.copy_from_slice(&rest[..buffer.len()]);
+            rest = &rest[buffer.len()..];
+        };
         world.barrier();
         let began = Instant::now();
         if world.rank() == 0 {
-            transfer::receive(
-                &world,
-                (0..size).map(|process| chunks(process, bytes as u64)),
-                &mut InPlace(all.chunks_mut(bytes).map(|place| place.chunks_mut(CHUNK_BYTES)).collect()),
-                |chunk, buffer| buffer.copy_from_slice(&own[chunk.at as usize..][..chunk.len]),
-                |chunk, buffer| sums[chunk.payload] = crc32c::crc32c_append(sums[chunk.payload], buffer),
-            );
+            transfer::receive(&world, &lengths, fill, |from, bytes| {
+                sums[from] = crc32c::crc32c_append(sums[from], bytes)
+            });
             assert_eq!(sums, wanted);
         } else {
-            let mut buffers = InPlace(vec![own.chunks_mut(CHUNK_BYTES)]);
-            transfer::send(&world, 0, chunks(0, bytes as u64), &mut buffers, |_, _| {});
+            transfer::send(&world, 0, &lengths, fill);
         }
         began.elapsed().as_secs_f64()
     };

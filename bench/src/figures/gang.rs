@@ -20,7 +20,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
 }
 
 /// Runs the commands in turns, prints a table, and returns the median of each in seconds.
-pub(super) fn in_turns<const N: usize>(
+fn in_turns<const N: usize>(
     names: [&str; N],
     repeats: usize,
     command: impl Fn(&str) -> Result<Command, BenchError>,

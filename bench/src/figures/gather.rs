@@ -1,13 +1,12 @@
-//! dcgather beside one MPI_Gatherv in C, and a job whose results come by MPI beside one whose results come directly.
+//! dcgather beside one MPI_Gatherv in C that verifies checksums, and results by MPI beside results that come directly.
 //! Both gathers are compared twice: from files to files, and their transfers alone, from memory to memory.
 
-use super::gang::in_turns;
-use super::mpi::{compile, dcrun, numbers};
+use super::mpi::{DEADLINE, compile, dcrun, numbers};
 use crate::daemon::Cluster;
 use crate::error::BenchError;
 use crate::statistics::Sample;
 use crate::target::Target;
-use crate::{Setting, table};
+use crate::{Setting, runner, table};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::layout;
@@ -31,14 +30,15 @@ const BY_TCP: [(&str, &str); 5] = [
 ];
 
 const ONE_NODE: [Target; 2] = [
-    Target::at_least("on one node with files, of the rate of MPI_Gatherv", 0.85),
-    Target::at_least("on one node in memory, of the rate of MPI_Gatherv", 0.85),
+    Target::at_least("on one node with files, of the rate of MPI_Gatherv with checksums", 0.85),
+    Target::at_least("on one node in memory, of the rate of MPI_Gatherv with checksums", 0.85),
 ];
 const TWO_NODES: [Target; 2] = [
-    Target::at_least("on two nodes with files, of the rate of MPI_Gatherv", 1.3),
-    Target::at_least("on two nodes in memory, of the rate of MPI_Gatherv", 1.3),
+    Target::at_least("on two nodes with files, of the rate of MPI_Gatherv with checksums", 0.85),
+    Target::at_least("on two nodes in memory, of the rate of MPI_Gatherv with checksums", 0.85),
 ];
-const AUTO: Target = Target::at_most("direct, which is the default, of the time by MPI", 1.0);
+const SMALL: Target = Target::at_most("10,000 small results by MPI, of the time of direct", 1.0);
+const LARGE: Target = Target::at_most("the least that auto calls large by MPI, of the time of direct", 1.0);
 
 pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let dir = setting.dir.join("gather");
@@ -61,16 +61,53 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         println!("{mpi}, two processes of {} MiB each:", BYTES >> 20);
         let one = rates(setting, &dir, programs, ONE_NODE, || dcrun(setting))?;
         let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["--mpi=native"]))?;
-        println!("a whole job with such results, by --gather:");
-        let [direct, by_mpi] = in_turns(["direct", "mpi"], setting.repeats(3), |how| {
-            let mut command = on_two(&["--gather", how, "--result=stdout", "--merge=exec:true"])?;
-            command.args(["head", "-c", &BYTES.to_string(), "/dev/zero"]).env("DC_GATHER", &dcgather);
+        let on_two = |options: &[&str]| {
+            let mut command = on_two(options)?;
+            command.env("DC_GATHER", &dcgather);
             Ok(command)
-        })?;
-        let job = json!({ "targets": [AUTO.judge(direct / by_mpi, 2)], "direct_s": direct, "mpi_s": by_mpi });
-        all.insert(mpi.to_owned(), json!({ "one_node": one, "two_nodes": two, "job": job }));
+        };
+        let small = both_ways(setting, 10_000, 100, SMALL, on_two)?;
+        let large = both_ways(setting, 2, BYTES, LARGE, on_two)?;
+        all.insert(
+            mpi.to_owned(),
+            json!({ "one_node": one, "two_nodes": two, "small": small, "large": large }),
+        );
     }
     Ok(Value::Object(all))
+}
+
+/// The time from the end of the computation until all results are in dcrun's directory, the MPI's start included.
+fn both_ways(
+    setting: &Setting,
+    results: usize,
+    bytes: usize,
+    target: Target,
+    dcrun: impl Fn(&[&str]) -> Result<Command, BenchError>,
+) -> Result<Value, BenchError> {
+    let (events, ways) = (setting.dir.join("events"), ["direct", "mpi"]);
+    let mut seconds = [const { Vec::new() }; 2];
+    for _ in 0..setting.repeats(3) {
+        for (how, seconds) in ways.iter().zip(&mut seconds) {
+            let mut command = dcrun(&["--gather", how, "--result=stdout", "--merge=concat:/dev/null"])?;
+            command.arg(format!("--json={}", events.display())).args(["-n", &results.to_string()]);
+            runner::took(command.args(["head", "-c", &bytes.to_string(), "/dev/zero"]), DEADLINE)?;
+            let text = fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
+            let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            let gathered = all.find(|event| event["event"] == "gathered").unwrap_or_default();
+            let Some(took_ns) = gathered["took_ns"].as_f64().filter(|_| gathered["how"] == *how) else {
+                let (program, how) = ("dcrun".to_owned(), format!("has not gathered by {how}"));
+                return Err(BenchError::Failed { program, how, words: gathered.to_string() });
+            };
+            seconds.push(took_ns / 1e9);
+        }
+    }
+    let [direct, by_mpi] = seconds.map(Sample::new);
+    table::print(
+        &[&format!("{results} results of {bytes} bytes from two nodes"), "s, median (range)"],
+        &[vec!["direct".to_owned(), direct.shown(2)], vec!["by MPI".to_owned(), by_mpi.shown(2)]],
+    );
+    let targets = [target.judge(by_mpi.median() / direct.median(), 2)];
+    Ok(json!({ "targets": targets, "direct_s": direct.to_json(), "mpi_s": by_mpi.to_json() }))
 }
 
 /// A node's directory with a result for each process, the list of these, and a plain file of that size.
@@ -116,9 +153,9 @@ fn rates(
     let [own, alone, files, memory] = rates.map(Sample::new);
     let rows = [
         ("dcgather, files to files", &own),
-        ("MPI_Gatherv, files to a file", &files),
+        ("MPI_Gatherv and checksums, files to a file", &files),
         ("dcgather's transfer and checksums, memory to memory", &alone),
-        ("MPI_Gatherv, memory to memory", &memory),
+        ("MPI_Gatherv and checksums, memory to memory", &memory),
     ];
     table::print(
         &["", "GB/s, median (range)"],

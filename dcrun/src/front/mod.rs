@@ -1,6 +1,7 @@
 //! The user's side of a job, whether it runs on this machine or in a cluster: messages, events, progress and
 //! counts. It makes no decisions and handles no processes.
 
+mod gathered;
 mod limit;
 mod pulse;
 mod repeats;
@@ -8,6 +9,7 @@ mod tally;
 mod tell;
 mod watch;
 
+pub use gathered::{Gathered, NotByMpi};
 pub use limit::mind_limit;
 pub use pulse::Pulse;
 pub use tally::Tally;
@@ -39,8 +41,7 @@ pub enum Notice {
     /// Standard input was read; no bytes mean its end.
     Input(std::io::Result<Vec<u8>>),
     Merged(MergeEnd),
-    /// A line for the user.
-    Said(String),
+    Gathered(Gathered),
 }
 
 /// The user's side of a job.

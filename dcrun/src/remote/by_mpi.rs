@@ -1,116 +1,176 @@
-//! `--gather=mpi`: an MPI job with a process on each node that has results copies them into dcrun's
-//! directory. What is missing after that is fetched over dcrun's own connections.
+//! Results by MPI: a job with a process on each node that has results copies them into dcrun's directory. The scheduler
+//! starts it at once, or refuses it. What is missing afterwards is fetched over dcrun's own connections.
 
-use crate::setup::timeout_of;
-use dc_client::fetch::Located;
-use dc_host::process::calls::signal_process;
-use dc_model::JobUuid;
-use dc_model::cluster::NodeRow;
-use nix::unistd::Pid;
+use crate::front::NotByMpi;
+use crate::setup::{Gatherer, timeout_of};
+use dc_client::fetch::{Located, NodeList};
+use dc_client::follow::{Follower, Update};
+use dc_client::{Connection, Interrupt, Submission, Target};
+use dc_model::cluster::client::{FromClient, WhichJob};
+use dc_model::cluster::{NodeRow, NodeState, NodeWants, Wants};
+use dc_model::job::JobRecord;
+use dc_model::{JobUuid, exit};
+use dc_spool::files::{Dir, TMP_PREFIX};
+use dc_spool::result::Results;
+use nix::poll::poll;
+use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::io::Read;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The program, as it is installed for each MPI.
-const PROGRAMS: [&str; 2] = ["dcgather-mpich", "dcgather-openmpi"];
-/// The variable that names another program.
-const VARIABLE: &str = "DC_GATHER";
-/// How often the MPI job starts again after one of its processes was killed.
-const RESTARTS: &str = "1";
 /// The slowest network that is assumed, in bytes a second.
 const RATE_MIN: u64 = 10 << 20;
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a gather that is stopped is waited for.
+const ENDS_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_AGAIN_MS: u8 = 100;
+/// dcgather's status if no node sees the directory, and if the transfer has stalled.
+const UNSEEN: u8 = 3;
+const STALLED: u8 = 4;
 
-fn program() -> Option<PathBuf> {
-    if let Some(named) = std::env::var_os(VARIABLE).filter(|named| !named.is_empty()) {
-        return Some(PathBuf::from(named));
-    }
-    let beside = std::env::current_exe().ok()?.parent()?.to_owned();
-    let places = [beside.clone(), beside.join("../libexec/dc")];
-    places.iter().flat_map(|place| PROGRAMS.map(|name| place.join(name))).find(|program| program.is_file())
+/// The gather of one job.
+pub struct ByMpi<'a> {
+    pub job: &'a JobRecord,
+    /// The job's number at the scheduler.
+    pub id: u64,
+    pub target: &'a Arc<Target>,
+    pub nodes: &'a NodeList,
+    pub directory: &'a Path,
+    pub is_stopped: &'a dyn Fn() -> bool,
 }
 
-/// Copies results from these nodes into `directory`; an error says why some are left to other ways.
-pub fn bring(
-    directory: &Path,
-    job: JobUuid,
-    results: &[Located],
-    nodes: &std::collections::BTreeMap<u32, NodeRow>,
-    scheduler: &str,
-    is_stopped: impl Fn() -> bool,
-) -> Result<(), String> {
-    let program = program().ok_or("dcgather is not installed (make gather)")?;
-    let mut wanted = String::new();
-    let (mut bytes, mut names) = (0, BTreeSet::new());
-    for Located { subtask, attempt, meta, node } in results {
-        if let Some(node) = node.and_then(|node| nodes.get(&node)) {
+impl Interrupt for ByMpi<'_> {
+    fn interrupted(&self) -> Option<u8> {
+        (self.is_stopped)().then_some(Signal::SIGTERM as u8)
+    }
+
+    fn bell(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
+
+impl ByMpi<'_> {
+    /// Copies these results into the directory. After a success all have the journal's checksum.
+    pub fn bring(&self, gatherer: Gatherer, results: &[Located]) -> Result<(), NotByMpi> {
+        let (list, log) = (self.directory.join("wanted"), self.directory.join(format!("{TMP_PREFIX}gather")));
+        let mut wanted = String::new();
+        for Located { subtask, attempt, meta, .. } in results {
             let _ = writeln!(wanted, "{subtask} {attempt} {} {}", meta.len, meta.crc);
-            bytes += meta.len;
-            names.insert(node.name.as_str());
+        }
+        let written = std::fs::write(&list, wanted).and_then(|()| std::fs::write(&log, ""));
+        let ran = match written {
+            Ok(()) => self.run(gatherer, results, &log),
+            Err(error) => Err(format!("{}: {error}", list.display()).into()),
+        };
+        let said = complaint(&std::fs::read(&log).unwrap_or_default());
+        // They go with the directory otherwise.
+        let _ = [list, log].map(std::fs::remove_file);
+        match ran? {
+            exit::OK => self.check_present(results),
+            UNSEEN => Err(format!(
+                "no node sees {}: name a shared directory with --spool",
+                self.directory.display()
+            )
+            .into()),
+            STALLED => {
+                Err(NotByMpi { why: "dcgather has stalled (DC_MPI_TIMEOUT)".to_owned(), has_hung: true })
+            }
+            status => Err(said.unwrap_or(format!("dcgather has failed with status {status}")).into()),
         }
     }
-    if names.is_empty() {
-        return Ok(());
+
+    /// A network file system may not show the copies yet.
+    fn check_present(&self, results: &[Located]) -> Result<(), NotByMpi> {
+        let present = Results::open(&Dir::open(self.directory)?, self.job.uuid)?.list()?;
+        match results.iter().find(|one| present.binary_search(&(one.subtask, one.attempt)).is_err()) {
+            Some(one) => Err(format!("the result of subtask {} has not come", one.subtask).into()),
+            None => Ok(()),
+        }
     }
-    let patience = timeout_of(std::env::var_os("DC_MPI_TIMEOUT").as_deref())
-        .map_err(|error| error.to_string())?
-        + Duration::from_secs(bytes / RATE_MIN);
-    let list = directory.join("wanted");
-    std::fs::write(&list, wanted).map_err(|error| format!("{}: {error}", list.display()))?;
-    let count = names.len().to_string();
-    let child = Command::new(std::env::current_exe().map_err(|error| error.to_string())?)
-        .args([
-            "-q",
-            "--mpi=native",
-            "--restarts",
-            RESTARTS,
-            "--ntasks-per-node",
-            "1",
-            "-n",
-            &count,
-            "-N",
-            &count,
-        ])
-        .args(["-J", "dcgather", "-w", &names.into_iter().collect::<Vec<_>>().join(",")])
-        .args(["--sched", scheduler, "--die-with-parent", "--"])
-        .args([program.as_os_str(), directory.as_os_str(), job.to_string().as_ref()])
-        .env("DC_GRACE", "0")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| error.to_string())?;
-    let brought = wait(child, patience, is_stopped);
-    let _ = std::fs::remove_file(&list); // It goes with the directory otherwise.
-    brought
+
+    /// Gives the status of the gather's job.
+    fn run(&self, gatherer: Gatherer, results: &[Located], log: &Path) -> Result<u8, NotByMpi> {
+        let timeout = timeout_of(std::env::var_os("DC_MPI_TIMEOUT").as_deref())?;
+        let bytes: u64 = results.iter().map(|one| one.meta.len).sum();
+        let patience = timeout + Duration::from_secs(bytes / RATE_MIN);
+        let numbers: BTreeSet<u32> = results.iter().filter_map(|one| one.node).collect();
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        // This host may be the only one that sees the directory.
+        let is_here = |row: &NodeRow| row.state == NodeState::Up && host == *row.name;
+        let takes_part = |row: &NodeRow| numbers.contains(&row.number) || is_here(row);
+        let only: Vec<String> =
+            self.nodes.get().into_values().filter(takes_part).map(|row| row.name).collect();
+        let (ranks, uuid) = (only.len() as u32, self.job.uuid.to_string());
+        let (record, inputs) = gatherer.job([self.directory.as_ref(), uuid.as_ref()], ranks, log, timeout)?;
+        let wants = Wants {
+            nodes: NodeWants { nodes_min: ranks, ranks_per_node: 1, only, ..NodeWants::default() },
+            inputs: inputs.encode(),
+            allocation: Some(self.id),
+            ..Wants::default()
+        };
+        let (connection, _, attached) = Submission::new(&record, wants)?.send_and_attach(
+            Connection::dial(self.target)?,
+            self.target,
+            self,
+        )?;
+        let mut follower = Follower::new(connection, Arc::clone(self.target), record.uuid, attached)?;
+        let began = Instant::now();
+        let gives_up = || {
+            let lost = self
+                .nodes
+                .get()
+                .into_values()
+                .find(|row| row.state == NodeState::Lost && numbers.contains(&row.number));
+            if began.elapsed() > patience {
+                let why = format!("dcgather has not ended in {} s (DC_MPI_TIMEOUT)", patience.as_secs());
+                return Some(NotByMpi { why, has_hung: true });
+            }
+            let lost = lost.map(|row| format!("{} is lost", row.name).into());
+            lost.or_else(|| (self.is_stopped)().then(|| "the job is stopped".into()))
+        };
+        let ended = wait(&mut follower, gives_up);
+        if ended.is_err() {
+            stop(&mut follower, record.uuid);
+        }
+        follower.close();
+        ended
+    }
 }
 
-/// Waits for the dcrun of the MPI job, and stops it at the deadline.
-fn wait(mut child: Child, patience: Duration, is_stopped: impl Fn() -> bool) -> Result<(), String> {
-    let (pipe, deadline) = (child.stderr.take(), Instant::now() + patience);
-    // Many failing ranks say more than a pipe holds.
-    let reader = std::thread::Builder::new().spawn(move || {
-        let mut said = Vec::new();
-        let _ = pipe.map(|mut pipe| pipe.read_to_end(&mut said));
-        said
-    });
+/// Waits for the job's status.
+fn wait(follower: &mut Follower, gives_up: impl Fn() -> Option<NotByMpi>) -> Result<u8, NotByMpi> {
     loop {
-        match child.try_wait().map_err(|error| error.to_string())? {
-            Some(status) if status.success() => return Ok(()),
-            Some(_) => break,
-            None if is_stopped() || Instant::now() > deadline => {
-                let _ = signal_process(Pid::from_raw(child.id() as i32), nix::libc::SIGTERM as u8);
-                let _ = child.wait();
-                return Err(format!("dcgather has not ended in {} s (DC_MPI_TIMEOUT)", patience.as_secs()));
+        for update in follower.turn() {
+            match update {
+                Update::Ended(status) => return Ok(status),
+                Update::Failed(error) => return Err(error.into()),
+                Update::Disconnected(why) => return Err(why.into()),
+                _ => {}
             }
-            None => std::thread::park_timeout(LOOK_AGAIN),
         }
+        gives_up().map_or(Ok(()), Err)?;
+        follower.flush();
+        // Errors such as EINTR are ignored: the next turn checks what has come.
+        let _ = poll(&mut [follower.interest().0], LOOK_AGAIN_MS);
     }
-    let said = reader.ok().and_then(|reader| reader.join().ok()).unwrap_or_default();
-    let said = String::from_utf8_lossy(&said);
-    let line = said.lines().find(|line| line.contains("dcgather: ")).or_else(|| said.lines().next());
-    Err(line.unwrap_or("dcgather has failed").to_owned())
+}
+
+/// Ends the job, so that it writes no more into the directory.
+fn stop(follower: &mut Follower, job: JobUuid) {
+    const BY_SIGNAL: u8 = 3;
+    let (job, signal, began) = (WhichJob::Uuid(job), Signal::SIGTERM as u8, Instant::now());
+    follower.send(|request| FromClient::Stop { request, job, reason: BY_SIGNAL, signal });
+    if follower.is_connected() {
+        let _ = wait(follower, || (began.elapsed() > ENDS_WITHIN).then(|| "it goes on".into()));
+    }
+}
+
+/// dcgather's own first line among its errors, else the first line with a word.
+fn complaint(log: &[u8]) -> Option<String> {
+    let log = String::from_utf8_lossy(log);
+    let own = log.lines().find_map(|line| line.strip_prefix("dcgather: "));
+    let line = own.or_else(|| log.lines().find(|line| line.contains(char::is_alphabetic)))?;
+    Some(dc_model::shown::plain(line).to_string())
 }

@@ -180,7 +180,7 @@ impl<B: Backend> Run<B> {
                     let trouble = front.input.as_mut().and_then(|input| input.on_read(read));
                     trouble.into_iter().for_each(|text| front.say(text));
                 }
-                Notice::Said(text) => front.say(text),
+                Notice::Gathered(gathered) => front.tell_gathered(&gathered),
                 Notice::Merged(end) => merged = Some(end),
             }
         }

@@ -220,7 +220,8 @@ impl Daemon {
         let Some(view) = self.core.job(job) else { return };
         let uuid = view.uuid();
 
-        let memory = match view.wants().allocation.and_then(|id| self.core.job(id)?.job()) {
+        let script = view.wants().allocation.and_then(|id| self.core.job(id)).filter(|it| it.is_script());
+        let memory = match script.and_then(|script| script.job()) {
             Some(script) => ScriptMemory::OfParent(script.most().mem_bytes),
             None if view.is_script() => ScriptMemory::Own,
             None => ScriptMemory::None,

@@ -1,12 +1,14 @@
-//! The ends of a transfer: results that are read on a node, and their copies at the root.
+//! The ends of a transfer: a node's results as one stream of bytes, and their copies at the root. In the stream each result
+//! is a head, then its payload, so that a round holds many small results or a piece of a large one.
 
-use crate::transfer::{Buffers, CHUNK_BYTES, Chunk, WINDOW};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::result::{Dtype, Layout, Reader, Results, Writer};
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
+
+/// Type u8, layout u8, whether the node has the result u8, 0, values per cell u32.
+const HEAD_BYTES: usize = 8;
 
 /// A result as the job's journal has it.
 #[derive(Clone, Copy)]
@@ -16,90 +18,149 @@ pub struct Wanted {
     pub meta: ResultMeta,
 }
 
-/// A result as its file has it: length, checksum, type, layout, values per cell.
-pub type Found = [u64; 5];
+impl Wanted {
+    pub fn stream_bytes(&self) -> u64 {
+        HEAD_BYTES as u64 + self.meta.len
+    }
+}
 
 pub fn open(directory: &Path, job: JobUuid) -> Option<Results> {
     Results::open(&Dir::open(directory).ok()?, job).ok()
 }
 
-/// Buffers that all rounds share.
-pub struct Reused(Vec<u8>);
-
-impl Default for Reused {
-    fn default() -> Self {
-        Self(vec![0; WINDOW * CHUNK_BYTES])
-    }
+/// A place in the stream of these results.
+struct Cursor<'a> {
+    left: &'a [Wanted],
+    /// Bytes of the first one that have passed.
+    at: u64,
 }
 
-impl Buffers for Reused {
-    fn of(&mut self, chunks: &[Chunk]) -> Vec<&mut [u8]> {
-        self.0.chunks_mut(CHUNK_BYTES).zip(chunks).map(|(buffer, chunk)| &mut buffer[..chunk.len]).collect()
-    }
+/// Bytes of one result, from this offset on.
+enum Piece {
+    Head(usize),
+    Payload(u64),
 }
 
-/// The results on this node.
-pub struct Source {
-    results: Option<Results>,
-    current: Option<Reader>,
-}
-
-impl Source {
-    pub fn new(results: Option<Results>) -> Self {
-        Self { results, current: None }
-    }
-
-    fn reader(&self, one: &Wanted) -> Option<Reader> {
-        self.results.as_ref()?.reader(one.subtask, one.attempt).ok()
-    }
-
-    pub fn find(&self, one: &Wanted) -> Option<Found> {
-        let reader = self.reader(one)?;
-        let (meta, head) = (reader.meta(), reader.head());
-        Some([meta.len, meta.crc.into(), head.dtype as u64, head.layout as u64, head.values_per_cell.into()])
-    }
-
-    pub fn read(&mut self, one: &Wanted, chunk: Chunk, buffer: &mut [u8]) -> Result<(), Box<dyn Error>> {
-        if chunk.at == 0 {
-            self.current = self.reader(one);
+impl Cursor<'_> {
+    /// Passes at most `most` bytes of a head or a payload. Gives their result, place and number, and whether they end it.
+    fn next(&mut self, most: usize) -> (Wanted, Piece, usize, bool) {
+        let one = self.left[0];
+        let (piece, end) = match self.at.checked_sub(HEAD_BYTES as u64) {
+            None => (Piece::Head(self.at as usize), HEAD_BYTES as u64),
+            Some(at) => (Piece::Payload(at), one.stream_bytes()),
+        };
+        let len = (end - self.at).min(most as u64);
+        self.at += len;
+        let is_last = self.at == one.stream_bytes();
+        if is_last {
+            (self.left, self.at) = (&self.left[1..], 0);
         }
-        Ok(self.current.as_ref().ok_or("it is gone")?.read_at(chunk.at, buffer)?)
+        (one, piece, len as usize, is_last)
     }
 }
 
-/// The root's directory. A copy gets its name when it is complete and has the journal's checksum.
-pub struct Copies {
-    results: Results,
-    unfinished: BTreeMap<usize, Writer>,
+/// Reads the stream of this node. A result that cannot be read keeps its place, and the root refuses it.
+pub struct Source<'a> {
+    results: Option<Results>,
+    cursor: Cursor<'a>,
+    reader: Option<Reader>,
 }
 
-impl Copies {
-    pub fn new(results: Results) -> Self {
-        Self { results, unfinished: BTreeMap::new() }
+impl<'a> Source<'a> {
+    pub fn new(results: Option<Results>, share: &'a [Wanted]) -> Self {
+        Self { results, cursor: Cursor { left: share, at: 0 }, reader: None }
     }
 
-    fn begin(&self, one: &Wanted, [.., dtype, layout, values]: Found) -> Result<Writer, Box<dyn Error>> {
-        let kind = Dtype::from_number(dtype as u8).zip(Layout::from_number(layout as u8));
-        let (dtype, layout) = kind.ok_or("its type is not known")?;
-        Ok(self.results.writer(one.subtask, one.attempt, dtype, layout, values as u32)?)
+    pub fn fill(&mut self, mut buffer: &mut [u8]) {
+        while !buffer.is_empty() {
+            let (one, piece, len, _) = self.cursor.next(buffer.len());
+            let out;
+            (out, buffer) = buffer.split_at_mut(len);
+            match piece {
+                Piece::Head(at) => {
+                    if at == 0 {
+                        let reader =
+                            self.results.as_ref().and_then(|it| it.reader(one.subtask, one.attempt).ok());
+                        self.reader = reader.filter(|reader| reader.meta() == one.meta);
+                    }
+                    out.copy_from_slice(&self.head()[at..][..len]);
+                }
+                Piece::Payload(at) => {
+                    if self.reader.as_ref().is_none_or(|reader| reader.read_at(at, out).is_err()) {
+                        out.fill(0);
+                    }
+                }
+            }
+        }
     }
 
-    pub fn write(
+    fn head(&self) -> [u8; HEAD_BYTES] {
+        let Some(head) = self.reader.as_ref().map(Reader::head) else { return [0; HEAD_BYTES] };
+        let [a, b, c, d] = head.values_per_cell.to_le_bytes();
+        [head.dtype as u8, head.layout as u8, 1, 0, a, b, c, d]
+    }
+}
+
+/// Writes the stream of one node into the root's directory. A copy gets its name when it is complete and has the
+/// journal's checksum.
+pub struct Copies<'a> {
+    results: &'a Results,
+    cursor: Cursor<'a>,
+    head: [u8; HEAD_BYTES],
+    /// `None` for the rest of a result that has failed.
+    writer: Option<Writer>,
+}
+
+impl<'a> Copies<'a> {
+    pub fn new(results: &'a Results, share: &'a [Wanted]) -> Self {
+        Self { results, cursor: Cursor { left: share, at: 0 }, head: [0; HEAD_BYTES], writer: None }
+    }
+
+    /// `failed` is told of each result that is left out.
+    pub fn take(&mut self, mut bytes: &[u8], mut failed: impl FnMut(SubtaskId, &dyn Error)) {
+        while !bytes.is_empty() {
+            let (one, piece, len, is_last) = self.cursor.next(bytes.len());
+            let taken;
+            (taken, bytes) = bytes.split_at(len);
+            if let Err(why) = self.write(one, piece, taken, is_last) {
+                self.writer = None;
+                failed(one.subtask, &*why);
+            }
+        }
+    }
+
+    fn write(
         &mut self,
-        one: &Wanted,
-        found: Found,
-        chunk: Chunk,
+        one: Wanted,
+        piece: Piece,
         bytes: &[u8],
+        is_last: bool,
     ) -> Result<(), Box<dyn Error>> {
-        let mut writer = self.unfinished.remove(&chunk.payload).map_or_else(|| self.begin(one, found), Ok)?;
-        writer.append(bytes)?;
-        if writer.meta().len < one.meta.len {
-            self.unfinished.insert(chunk.payload, writer);
-        } else if writer.meta() == one.meta {
+        match (piece, &mut self.writer) {
+            (Piece::Head(at), _) => {
+                self.head[at..][..bytes.len()].copy_from_slice(bytes);
+                if at + bytes.len() == HEAD_BYTES {
+                    self.writer = Some(self.begin(one)?);
+                }
+            }
+            (Piece::Payload(_), Some(writer)) => writer.append(bytes)?,
+            (Piece::Payload(_), None) => {}
+        }
+        if let Some(writer) = self.writer.take_if(|_| is_last) {
+            if writer.meta() != one.meta {
+                return Err("it has arrived with a wrong checksum".into());
+            }
             writer.finish_hint()?;
-        } else {
-            return Err("it has arrived with a wrong checksum".into());
         }
         Ok(())
+    }
+
+    fn begin(&self, one: Wanted) -> Result<Writer, Box<dyn Error>> {
+        let [dtype, layout, 1, _, values @ ..] = self.head else {
+            return Err("its node cannot read it as it was committed".into());
+        };
+        let kind = Dtype::from_number(dtype).zip(Layout::from_number(layout));
+        let (dtype, layout) = kind.ok_or("its type is not known")?;
+        Ok(self.results.writer(one.subtask, one.attempt, dtype, layout, u32::from_le_bytes(values))?)
     }
 }

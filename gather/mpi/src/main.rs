@@ -1,23 +1,28 @@
 //! dcgather collects the results of a job in one directory by MPI. One process runs on each node that has
-//! results; the one that can access the directory receives them, and compares length and checksum of each
+//! results; one that can access the directory receives them, and compares length and checksum of each
 //! with the job's journal.
 //!
-//! usage: dcgather DIRECTORY JOB, as `dcrun --gather=mpi` starts it. DIRECTORY/wanted lists what is wanted, a line each: subtask,
-//! attempt, length and checksum.
+//! usage: dcgather DIRECTORY JOB, as dcrun starts it. DIRECTORY/wanted lists what is wanted, a line each: subtask,
+//! attempt, length and checksum. Status: 0 if all results have come, 1 if not, [`UNSEEN`], [`STALLED`].
 
 mod files;
 mod transfer;
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use files::{Copies, Found, Reused, Source, Wanted};
+use dc_spool::result::Results;
+use files::{Copies, Source, Wanted};
 use mpi::collective::SystemOperation;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Instant;
-use transfer::Chunk;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
 
+/// No process sees the directory.
+const UNSEEN: u8 = 3;
+/// Nothing has moved for `DC_MPI_TIMEOUT` seconds.
+const STALLED: u8 = 4;
 /// The root's bid for a result that it has itself; the other processes bid their ranks, and the lowest bid wins.
 const AT_ROOT: i32 = -1;
 /// The owner of a result that no process has.
@@ -29,70 +34,83 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let job = arguments.get(1).and_then(|job| JobUuid::parse(job.to_str()?));
     let ([directory, _], Some(job), Some(spool)) = (&arguments[..], job, std::env::var_os("DC_SPOOL")) else {
-        eprintln!("usage: dcgather DIRECTORY JOB; it is meant to be started by dcrun --gather=mpi");
+        eprintln!("usage: dcgather DIRECTORY JOB; it is meant to be started by dcrun");
         return ExitCode::from(2);
     };
+    let moved = watch();
     let Some(universe) = mpi::initialize() else {
         eprintln!("dcgather: MPI is initialized already");
         return ExitCode::FAILURE;
     };
     let world = universe.world();
     // The spool directories of all jobs on a node have the same parent.
-    let own = Path::new(&spool).with_file_name(job.to_string());
-    if let Err(why) = gather(&world, Source::new(files::open(&own, job)), Path::new(directory), job) {
-        abort(&world, &why);
+    let own = files::open(&Path::new(&spool).with_file_name(job.to_string()), job);
+    match gather(&world, own, (Path::new(directory), job), &moved) {
+        Ok(status) => ExitCode::from(status),
+        Err(why) => {
+            eprintln!("dcgather: {why}");
+            // The other processes would wait for this one.
+            world.abort(1)
+        }
     }
-    ExitCode::SUCCESS
 }
 
-/// Ends all processes, which would wait for this one otherwise.
-fn abort(world: &SimpleCommunicator, why: &str) -> ! {
-    eprintln!("dcgather: {why}");
-    world.abort(1)
+/// Ends this process if it sends nothing for too long: an MPI on a network that drops its packets waits for ever.
+/// `false` ends the watch.
+fn watch() -> SyncSender<bool> {
+    let timeout = std::env::var("DC_MPI_TIMEOUT").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
+    let (moved, signs) = sync_channel(1);
+    let _ = std::thread::Builder::new().spawn(move || {
+        loop {
+            match signs.recv_timeout(Duration::from_secs(timeout)) {
+                Ok(true) => std::thread::park_timeout(Duration::from_millis(100)),
+                Err(RecvTimeoutError::Timeout) => std::process::exit(STALLED.into()),
+                _ => return,
+            }
+        }
+    });
+    moved
 }
 
+/// Gives this process's status.
 fn gather(
     world: &SimpleCommunicator,
-    mut source: Source,
-    directory: &Path,
-    job: JobUuid,
-) -> Result<(), String> {
-    let me = world.rank();
-    let text = std::fs::read_to_string(directory.join("wanted")).ok();
+    own: Option<Results>,
+    (directory, job): (&Path, JobUuid),
+    moved: &SyncSender<bool>,
+) -> Result<u8, String> {
+    let (me, list) = (world.rank(), directory.join("wanted"));
     let mut root = NOBODY;
-    world.all_reduce_into(&if text.is_some() { me } else { NOBODY }, &mut root, SystemOperation::min());
+    world.all_reduce_into(&if list.is_file() { me } else { NOBODY }, &mut root, SystemOperation::min());
     if root == NOBODY {
-        return Err(format!("no node sees {}", directory.display()));
+        return Ok(UNSEEN);
     }
     let began = Instant::now();
-    let wanted = &tell_wanted(world, root, text.filter(|_| me == root))?;
-    let mut found: Vec<_> = wanted.iter().map(|one| source.find(one)).collect();
-    let shares = share_out(world, root, &found);
-    gather_found(world, root, &shares, &mut found);
-
-    let chunks_of = |process: i32| {
-        shares[process as usize].iter().flat_map(|at| transfer::chunks(*at, wanted[*at].meta.len))
-    };
-    let check = |chunk: Chunk, done| {
-        if let Err(why) = done {
-            abort(world, &format!("the result of subtask {}: {why}", wanted[chunk.payload].subtask));
-        }
-    };
-    let read =
-        |chunk: Chunk, buffer: &mut [u8]| check(chunk, source.read(&wanted[chunk.payload], chunk, buffer));
+    let text = (me == root).then(|| std::fs::read_to_string(&list)).transpose();
+    let wanted = tell_wanted(world, root, text.map_err(|error| format!("{}: {error}", list.display()))?)?;
+    let (shares, lost) = share_out(world, root, &wanted, own.as_ref());
+    let lengths: Vec<u64> = shares.iter().map(|share| share.iter().map(Wanted::stream_bytes).sum()).collect();
+    let mut source = Source::new(own, &shares[me as usize]);
     if me != root {
-        transfer::send(world, root, chunks_of(me), &mut Reused::default(), read);
-        return Ok(());
+        // It may wait long for its turn; the root watches over the rest.
+        let _ = moved.send(false);
+        transfer::send(world, root, &lengths, |buffer| source.fill(buffer));
+        return Ok(0);
     }
-    let found = wanted.iter().zip(found).map(as_committed).collect::<Result<Vec<_>, _>>()?;
-    let mut copies = Copies::new(files::open(directory, job).ok_or("the directory cannot be opened")?);
-    let write = |chunk: Chunk, bytes: &[u8]| {
-        check(chunk, copies.write(&wanted[chunk.payload], found[chunk.payload], chunk, bytes));
+    let results = files::open(directory, job).ok_or("the directory cannot be opened")?;
+    let mut copies: Vec<_> = shares.iter().map(|share| Copies::new(&results, share)).collect();
+    let mut failure = lost.map(|subtask| format!("no node has the result of subtask {subtask}"));
+    let take = |process: usize, bytes: &[u8]| {
+        let _ = moved.try_send(true);
+        copies[process].take(bytes, |subtask, why| {
+            failure.get_or_insert_with(|| format!("the result of subtask {subtask}: {why}"));
+        });
     };
-    transfer::receive(world, (0..world.size()).map(chunks_of), &mut Reused::default(), read, write);
+    transfer::receive(world, &lengths, |buffer| source.fill(buffer), take);
     let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
     println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
-    Ok(())
+    failure.iter().for_each(|why| eprintln!("dcgather: {why}"));
+    Ok(failure.is_some().into())
 }
 
 fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> Result<Vec<Wanted>, String> {
@@ -114,38 +132,26 @@ fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> R
     Ok(all.chunks_exact(FIELDS).map(wanted).collect())
 }
 
-/// The results that each process reads, as indices. With a shared directory several have the same ones.
-fn share_out(world: &SimpleCommunicator, root: i32, found: &[Option<Found>]) -> Vec<Vec<usize>> {
+/// The results that each process reads, and the first that none has. With a shared directory several have the same ones.
+fn share_out(
+    world: &SimpleCommunicator,
+    root: i32,
+    wanted: &[Wanted],
+    own: Option<&Results>,
+) -> (Vec<Vec<Wanted>>, Option<SubtaskId>) {
     let bid = if world.rank() == root { AT_ROOT } else { world.rank() };
-    let bids: Vec<_> = found.iter().map(|found| found.map_or(NOBODY, |_| bid)).collect();
+    let present = own.and_then(|own| own.list().ok()).unwrap_or_default();
+    let bid_for = |one: &Wanted| present.binary_search(&(one.subtask, one.attempt)).map_or(NOBODY, |_| bid);
+    let bids: Vec<_> = wanted.iter().map(bid_for).collect();
     let mut owners = vec![NOBODY; bids.len()];
     world.all_reduce_into(&bids[..], &mut owners[..], SystemOperation::min());
-    let mut shares = vec![Vec::new(); world.size() as usize];
-    for (at, owner) in owners.into_iter().enumerate().filter(|(_, owner)| *owner != NOBODY) {
-        shares[if owner == AT_ROOT { root } else { owner } as usize].push(at);
-    }
-    shares
-}
-
-/// Adds the sizes and checksums of the other processes' shares to the root's, by one MPI_Gather.
-fn gather_found(world: &SimpleCommunicator, root: i32, shares: &[Vec<usize>], found: &mut [Option<Found>]) {
-    let others = shares.iter().enumerate().filter(|(process, _)| *process != root as usize);
-    let longest = others.clone().map(|(_, share)| share.len()).max().unwrap_or(0).max(1);
-    let mut own: Vec<_> = shares[world.rank() as usize].iter().filter_map(|at| found[*at]).collect();
-    own.resize(longest, Found::default());
-    if world.rank() != root {
-        return world.process_at_rank(root).gather_into(own.as_flattened());
-    }
-    let mut all = vec![Found::default(); longest * shares.len()];
-    world.this_process().gather_into_root(own.as_flattened(), all.as_flattened_mut());
-    for (process, share) in others {
-        for (at, one) in share.iter().zip(&all[process * longest..]) {
-            found[*at] = Some(*one);
+    let (mut shares, mut lost) = (vec![Vec::new(); world.size() as usize], None);
+    for (one, owner) in wanted.iter().zip(owners) {
+        match owner {
+            NOBODY => lost = lost.or(Some(one.subtask)),
+            AT_ROOT => shares[root as usize].push(*one),
+            _ => shares[owner as usize].push(*one),
         }
     }
-}
-
-fn as_committed((one, found): (&Wanted, Option<Found>)) -> Result<Found, String> {
-    let found = found.filter(|[len, crc, ..]| (*len, *crc) == (one.meta.len, one.meta.crc.into()));
-    found.ok_or_else(|| format!("no node has the committed result of subtask {}", one.subtask))
+    (shares, lost)
 }

@@ -1,105 +1,88 @@
-//! Moves payloads to the root in chunks. Both sides know all lengths, so that receives are posted ahead, and the root
-//! works on one chunk while the next ones are on their way.
+//! Moves a stream of bytes from each process to the root, in rounds of MPI_Igatherv. All processes know all lengths, and
+//! so the counts of each round. The root works on one round while the next ones are on their way.
 
+use mpi::datatype::PartitionMut;
 use mpi::request::scope;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
-use std::collections::VecDeque;
 
-/// Small enough that a chunk is checksummed while it is still in the cache.
-pub const CHUNK_BYTES: usize = 256 << 10;
-/// The most chunks on their way at once.
-pub const WINDOW: usize = 8;
+/// The most that a process sends in a round: small enough to be checksummed while it is still in the cache.
+const SLICE_BYTES: usize = 256 << 10;
+/// The most that the root receives in a round. Later processes wait for their turn, which limits the root's open files.
+const ROUND_BYTES: usize = 16 * SLICE_BYTES;
+/// The most rounds on their way at once.
+const WINDOW: usize = 4;
 
-/// A piece of a payload.
-#[derive(Clone, Copy)]
-pub struct Chunk {
-    pub payload: usize,
-    pub at: u64,
-    pub len: usize,
+/// The bytes of each process in each round.
+fn rounds(mut left: Vec<u64>) -> impl Iterator<Item = Vec<i32>> {
+    std::iter::from_fn(move || {
+        let mut room = ROUND_BYTES;
+        let mut take = |left: &mut u64| {
+            let count = (*left).min(room.min(SLICE_BYTES) as u64);
+            (*left, room) = (*left - count, room - count as usize);
+            count as i32
+        };
+        let counts = left.iter_mut().map(&mut take).collect();
+        (room < ROUND_BYTES).then_some(counts)
+    })
 }
 
-/// The chunks of a payload; an empty one has one.
-pub fn chunks(payload: usize, len: u64) -> impl Iterator<Item = Chunk> {
-    let chunk = move |at| Chunk { payload, at, len: (len - at).min(CHUNK_BYTES as u64) as usize };
-    (0..len.max(1)).step_by(CHUNK_BYTES).map(chunk)
+fn windows(lengths: &[u64]) -> impl Iterator<Item = Vec<Vec<i32>>> {
+    let mut rounds = rounds(lengths.to_vec());
+    std::iter::from_fn(move || {
+        Some(rounds.by_ref().take(WINDOW).collect::<Vec<_>>()).filter(|it| !it.is_empty())
+    })
 }
 
-pub trait Buffers {
-    /// A buffer for each of at most [`WINDOW`] chunks.
-    fn of(&mut self, chunks: &[Chunk]) -> Vec<&mut [u8]>;
-}
-
-/// Sends this process's chunks, each after `fill` has read it.
-pub fn send(
-    world: &SimpleCommunicator,
-    root: i32,
-    chunks: impl Iterator<Item = Chunk>,
-    buffers: &mut impl Buffers,
-    mut fill: impl FnMut(Chunk, &mut [u8]),
-) {
-    let mut chunks = chunks.peekable();
-    while chunks.peek().is_some() {
-        let round: Vec<_> = chunks.by_ref().take(WINDOW).collect();
-        let buffers = buffers.of(&round);
+/// Sends this process's stream. `fill` reads its next bytes.
+pub fn send(world: &SimpleCommunicator, root: i32, lengths: &[u64], mut fill: impl FnMut(&mut [u8])) {
+    let (root, mut buffers) = (world.process_at_rank(root), vec![0; WINDOW * SLICE_BYTES]);
+    for window in windows(lengths) {
         scope(|scope| {
             let mut requests = Vec::new();
-            for (chunk, buffer) in round.iter().zip(buffers) {
-                fill(*chunk, buffer);
-                requests.push(world.process_at_rank(root).immediate_send(scope, &*buffer));
+            for (counts, buffer) in window.iter().zip(buffers.chunks_mut(SLICE_BYTES)) {
+                let slice = &mut buffer[..counts[world.rank() as usize] as usize];
+                fill(slice);
+                requests.push(root.immediate_gather_varcount_into(scope, &*slice));
             }
             requests.into_iter().for_each(|request| request.wait_without_status());
         });
     }
 }
 
-/// Gives the chunks of all processes to `take`, those of each in their order. `fill` reads the root's own.
+/// Gives `take` the next bytes of each process's stream. `fill` reads those of the root's own, which do not travel.
 pub fn receive(
     world: &SimpleCommunicator,
-    by_process: impl Iterator<Item = impl Iterator<Item = Chunk>>,
-    buffers: &mut impl Buffers,
-    mut fill: impl FnMut(Chunk, &mut [u8]),
-    mut take: impl FnMut(Chunk, &[u8]),
+    lengths: &[u64],
+    mut fill: impl FnMut(&mut [u8]),
+    mut take: impl FnMut(usize, &[u8]),
 ) {
-    let mut turns = in_turns(by_process).peekable();
-    while turns.peek().is_some() {
-        let (senders, round): (Vec<_>, Vec<_>) = turns.by_ref().take(WINDOW).unzip();
-        let buffers = buffers.of(&round);
+    let (root, me) = (world.this_process(), world.rank() as usize);
+    let (mut buffers, mut own) = (vec![0; WINDOW * ROUND_BYTES], vec![0; SLICE_BYTES]);
+    for mut window in windows(lengths) {
+        let own_counts: Vec<_> = window.iter_mut().map(|counts| std::mem::take(&mut counts[me])).collect();
+        let places = window.iter().zip(buffers.chunks_mut(ROUND_BYTES));
+        let mut partitions: Vec<_> =
+            places.map(|(counts, buffer)| PartitionMut::new(buffer, &counts[..], offsets(counts))).collect();
         scope(|scope| {
-            let (mut own, mut requests) = (Vec::new(), Vec::new());
-            for ((sender, chunk), buffer) in senders.into_iter().zip(round).zip(buffers) {
-                if sender == world.rank() {
-                    own.push((chunk, buffer));
-                } else {
-                    requests
-                        .push((chunk, world.process_at_rank(sender).immediate_receive_into(scope, buffer)));
-                }
+            let post = |partition| root.immediate_gather_varcount_into_root(scope, &[0u8; 0][..], partition);
+            let requests: Vec<_> = partitions.iter_mut().map(post).collect();
+            for count in own_counts.into_iter().filter(|count| *count > 0) {
+                fill(&mut own[..count as usize]);
+                take(me, &own[..count as usize]);
             }
-            for (chunk, buffer) in own {
-                fill(chunk, buffer);
-                take(chunk, buffer);
-            }
-            for (chunk, request) in requests {
-                take(chunk, request.wait_for_data());
-            }
+            requests.into_iter().for_each(|request| request.wait_without_status());
         });
+        for (counts, mut rest) in window.iter().zip(buffers.chunks(ROUND_BYTES)) {
+            for (process, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+                let slice;
+                (slice, rest) = rest.split_at(*count as usize);
+                take(process, slice);
+            }
+        }
     }
 }
 
-/// Alternates between [`WINDOW`] processes at a time, which limits the root's open files.
-fn in_turns(
-    by_process: impl Iterator<Item = impl Iterator<Item = Chunk>>,
-) -> impl Iterator<Item = (i32, Chunk)> {
-    let mut later = (0..).zip(by_process);
-    let mut active: VecDeque<_> = later.by_ref().take(WINDOW).collect();
-    std::iter::from_fn(move || {
-        loop {
-            let (process, mut chunks) = active.pop_front()?;
-            if let Some(chunk) = chunks.next() {
-                active.push_back((process, chunks));
-                return Some((process, chunk));
-            }
-            active.extend(later.next());
-        }
-    })
+fn offsets(counts: &[i32]) -> Vec<i32> {
+    counts.iter().scan(0, |end, count| Some(std::mem::replace(end, *end + count))).collect()
 }

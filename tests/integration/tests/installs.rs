@@ -56,6 +56,8 @@ mkdir /clean
 cd /clean
 sh -eu /job dcrun
 dpkg -V dcrun
+dpkg -s dcrun | grep Depends
+ls /usr/libexec/dc
 /usr/bin/python3 -c "import dcspool; dcspool.result(b\"x\")"
 printf "#include <dcspool.h>\nint main(void) { return dc_progress(0) != 0; }\n" >k.c
 gcc k.c -ldcspool -o k
@@ -84,8 +86,33 @@ fn the_package_in_a_clean_root() {
     fs::create_dir(place.path("clean")).unwrap();
     let unshare = place.ask("unshare").words("-m sh -eu -c").arg(IN_CLEAN_ROOT).arg("sh");
     let done = unshare.arg(place.path("clean")).arg(package).arg(MAIN_JOB).run().ends_with(0);
+    for name in ["dcgather-mpich", "dcgather-openmpi"] {
+        assert_eq!(done.out().contains(name), directory().join(name).exists(), "{done}");
+    }
+    assert!(done.out().lines().any(|line| line.starts_with("Depends") && !line.contains("mpi")), "{done}");
     assert!(done.out().contains("completes drain\n"), "{done}");
     assert!(done.out().contains("completes --restart-on --restarts --result --resume\n"), "{done}");
+}
+
+/// As `make build` runs tools/gather, with only these programs on PATH.
+#[test]
+fn dcgather_that_cannot_be_built_costs_one_line() {
+    let place = Scratch::new();
+    let links = "mkdir bin && ln -s $(which bash dirname mkdir rm grep cat) bin";
+    place.ask("sh").arg("-c").arg(links).run().ends_with(0);
+    let build = |wanted: &str| {
+        let gather =
+            place.ask(root().join("tools/gather")).arg("--if-possible").env("PATH", place.path("bin"));
+        gather.env("CARGO_TARGET_DIR", place.path("target")).run().ends_with(0).says_in_a_line(&[wanted]);
+    };
+    build("no MPI is found");
+    place.script("bin/mpicc", "exit 1");
+    build("mpicc does not compile");
+    place.script("bin/mpicc", "echo '#define OPEN_MPI 1'");
+    place.script("bin/cargo", "echo 'Unable to find libclang' >&2; exit 101");
+    build("install libclang-dev");
+    place.script("bin/cargo", "exit 101");
+    build("release-openmpi.log has the compiler's messages");
 }
 
 /// Installs the module with pip from `source`, and hands over a result with it.

@@ -93,6 +93,35 @@ fn the_field_has_the_same_bits_however_it_is_computed() {
     }
 }
 
+/// Installs the built commands, and types the README's cluster and its MPI job in a copy of the sources.
+#[test]
+fn the_readme_from_the_installation_to_results_by_mpi() {
+    let place = Scratch::new();
+    let commands = dc_integration::commands::directory();
+    if !commands.join("dcgather-mpich").exists() {
+        dc_kit::skip!("the README's MPI job: tools/gather --debug builds dcgather");
+        return;
+    }
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let cluster = readme.split("## A cluster").nth(1).unwrap();
+    let blocks: Vec<_> =
+        cluster.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    let before = r#"mkdir -p examples/shallow spool/capi target && ln -s "$2" target/release
+        cp "$1"/examples/shallow/{Makefile,*.[ch]} examples/shallow
+        ln -s "$1/examples/ocean" examples && ln -s "$1/spool/capi/include" spool/capi
+        make -sC "$1" install RELEASE="$2" PREFIX="$HOME/.local"
+        PATH=$HOME/.local/bin:$PATH
+        unset CARGO_TARGET_DIR
+        trap 'kill $(jobs -p); wait' EXIT"#;
+    // A user types slowly enough for the daemons to start.
+    let lines =
+        blocks[..2].concat().replacen("\ndcrun ", "\nuntil dcrun -q -N 2 true; do :; done\ndcrun ", 1);
+    let typed = place.ask("bash").words("-eu -c").arg(format!("{before}\n{lines}"));
+    let done = typed.arg("bash").arg(root()).arg(commands).env("CFLAGS", "-O1").run().ends_with(0);
+    done.says(&["came from 2 nodes by MPI (", "/.local/libexec/dc/dcgather-"]);
+    assert_eq!(npy::read(&place.path("h.npy")).values.len(), 360 * 180);
+}
+
 /// Kills a rank once every subtask has a checkpoint. Returns whether it was still running then.
 fn run_with_a_kill(place: &Scratch, mask: &Path, model: &Path, hours: &str) -> bool {
     let rough = run(place, "-n 2 --split 3", mask, "rough.npy", model).arg(hours);

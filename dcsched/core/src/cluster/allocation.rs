@@ -40,7 +40,9 @@ impl LiveAllocation {
 impl Cluster {
     /// The pools that a job in an allocation takes cores from, by node.
     pub(super) fn pools(&self, id: JobId, allocation: JobId) -> Option<&BTreeMap<NodeId, Cores>> {
-        let live = self.allocations.get(&allocation)?;
+        let Some(live) = self.allocations.get(&allocation) else {
+            return self.gathers.get(&allocation).map(|gather| &gather.pools);
+        };
         Some(if id == allocation { &live.own } else { &live.cores })
     }
 
@@ -64,7 +66,9 @@ impl Cluster {
     pub(super) fn pool_mut(&mut self, id: JobId, node: NodeId) -> Option<&mut Cores> {
         match self.allocation_of(id) {
             Some(allocation) => {
-                let live = self.allocations.get_mut(&allocation)?;
+                let Some(live) = self.allocations.get_mut(&allocation) else {
+                    return self.gathers.get_mut(&allocation)?.pools.get_mut(&node);
+                };
                 if id == allocation { &mut live.own } else { &mut live.cores }.get_mut(&node)
             }
             None => self.nodes.get_mut(&node).map(|node| &mut node.cores),

@@ -258,6 +258,7 @@ impl Cluster {
             self.leave_node(id, part.node);
             self.note_room(part.node);
         }
+        self.end_gather(now, id, out);
         self.leave_allocation(now, id, out);
         self.note_other_ended(id);
         self.is_dirty = true;

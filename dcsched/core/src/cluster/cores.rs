@@ -126,6 +126,17 @@ impl Cores {
         carved
     }
 
+    /// A pool of one core that is not taken from this one: the last free core, else the last of all.
+    pub fn one_shared(&self) -> Option<Self> {
+        let free = self.is_free.iter().rposition(|is_free| *is_free).map(|core| core as u32);
+        let core = free.or(self.carved.last().copied()).or(self.all().checked_sub(1))?;
+        let mut all = Self { stock: Stock::default(), ..self.with_memory(self.memory_bytes) };
+        if free.is_none() {
+            all.give_back(&[core], 0);
+        }
+        Some(all.carve(&[core]))
+    }
+
     /// Takes back a pool made by `carve`. All its cores become free: jobs that had some have lost them.
     pub fn join_again(&mut self, carved: &Self) {
         self.give_back(&carved.carved, carved.memory_bytes);

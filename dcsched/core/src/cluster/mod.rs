@@ -23,6 +23,7 @@ mod extent;
 mod gang;
 mod gang_plan;
 mod gate;
+mod gather;
 mod history;
 mod incidents;
 mod job;
@@ -155,6 +156,8 @@ pub struct Cluster {
     jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
+    /// By the job whose results they bring.
+    gathers: BTreeMap<JobId, gather::Gather>,
     /// Allocations asked for, on their way to the disk.
     allocated: Vec<(u64, Request, JobId)>,
     order: Order,
@@ -214,6 +217,7 @@ impl Cluster {
             jobs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
+            gathers: BTreeMap::new(),
             allocated: Vec::new(),
             order: Order::default(),
             rooms: BTreeSet::new(),

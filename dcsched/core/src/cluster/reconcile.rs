@@ -36,6 +36,7 @@ impl Cluster {
             self.take_up(now, id, out);
         }
         self.go_on_freeing(now, out);
+        self.stop_gathers(now, out);
         self.take_up_order(out);
         for id in self.uncertain.clone() {
             self.give_up_unknown(now, id, None, out);
@@ -196,7 +197,12 @@ impl Cluster {
         let mut all: Vec<u32> = Vec::new();
         let mut of_each: Vec<(Held, Vec<u32>)> = Vec::new();
         for held in held {
-            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else { return };
+            let (subtask, attempt) = (held.subtask, held.attempt);
+            let kill = Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL };
+            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else {
+                out.push(kill);
+                continue;
+            };
             let need = live.job.as_ref().and_then(|job| job.spec().needs.get(held.subtask.index()));
             let wanted = need.map_or(1, |need| need.cores.max(1));
             let cores = if held.cpus.is_empty() {
@@ -210,8 +216,7 @@ impl Cluster {
                 all.extend(cores.iter().filter(|core| !all.contains(core)).copied().collect::<Vec<_>>());
                 of_each.push((held, cores));
             } else {
-                let (subtask, attempt) = (held.subtask, held.attempt);
-                out.push(Action::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+                out.push(kill);
             }
         }
         all.sort_unstable();

@@ -2,6 +2,7 @@
 
 use super::allocation::LiveAllocation;
 use super::durable::Kept;
+use super::gather::Gather;
 use super::outage::DEFERRAL_NS;
 use super::{Action, Cluster, JobId, NodeId, Request, Submission, Told};
 use crate::job::{Event as JobEvent, Job, JobPhase, Most};
@@ -34,7 +35,14 @@ impl Cluster {
             ));
             return;
         }
-        let allocation = job.wants.allocation.map_or(Ok(()), |id| self.check_allocation(id, job.uid));
+        let mut gather = None;
+        let allocation = match job.wants.allocation {
+            Some(of) if self.is_merging(of) => {
+                self.admit_gather(of, &mut job).map(|pools| gather = Some((of, pools)))
+            }
+            Some(id) => self.check_allocation(id, job.uid),
+            None => Ok(()),
+        };
         let waits = || self.check_waits(&job.wants.waits.after, JobId::MAX);
         let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit(&mut job));
         if let Err(text) = admitted.and_then(|()| self.check_fits(&job)) {
@@ -80,6 +88,7 @@ impl Cluster {
         if self.durable.begin_allocation(id) {
             self.allocations.insert(id, LiveAllocation::default());
         }
+        self.gathers.extend(gather.map(|(of, pools)| (of, Gather { id, pools })));
         self.append(record, 0, out);
         self.submitted.push_back((self.seq, request, id));
         match told {

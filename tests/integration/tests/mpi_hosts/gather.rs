@@ -1,11 +1,13 @@
-//! `dcrun --gather=mpi`, with the dcgather that `make gather` has built for each MPI.
+//! Results that come by MPI, with the dcgather that `tools/gather --debug` has built for each MPI.
 
+use dc_integration::cluster::field;
 use dc_integration::commands::directory;
 use dc_integration::hosts::{Inside, Order};
 use dc_integration::random::{Random, count};
 use dc_integration::wait::until;
-use dc_integration::{Cluster, Plan, process};
+use dc_integration::{Cluster, Plan, mpi_fixture, process};
 use nix::sys::signal::Signal;
+use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,13 +20,17 @@ const KERNEL: &str =
 const BYTES: usize = 9_000_000;
 
 fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
+    start_hosts(what, 2, 2)
+}
+
+fn start_hosts(what: &str, hosts: usize, cores: usize) -> Option<(Cluster, [PathBuf; 2])> {
     let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("dcgather-{mpi}")));
     if programs.iter().any(|program| !program.exists()) {
         dc_kit::skip!("{what}: tools/gather --debug builds dcgather");
         return None;
     }
     // From a shared directory the receiver would read all results itself.
-    Some((Cluster::start(what, Plan::new(2, 2).keep("local").lease_ms(60_000))?, programs))
+    Some((Cluster::start(what, Plan::new(hosts, cores).keep("local").lease_ms(60_000))?, programs))
 }
 
 fn job<'a>(cluster: &'a Cluster, program: &Path, bytes: usize) -> Order<'a> {
@@ -58,9 +64,102 @@ fn assert_both_hosts_had_data(said: &str) {
     }
 }
 
+/// The event `gathered` of the last run with `--json=events`.
+fn gathered(cluster: &Cluster) -> Value {
+    let events = fs::read_to_string(cluster.net.shared().join("events")).unwrap();
+    let mut events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    events.find(|event| event["event"] == "gathered").unwrap()
+}
+
+/// Waits until the latest job of this name is in this state; gives its number.
+fn until_job(cluster: &Cluster, name: &str, state: &str) -> String {
+    until(&format!("{name} is {state}"), || {
+        let job = cluster
+            .jobs()?
+            .into_iter()
+            .filter(|job| job["name"] == name)
+            .max_by_key(|job| job["id"].as_u64());
+        job.filter(|job| job["state"] == state).map(|job| field(&job, "id"))
+    })
+}
+
+#[test]
+fn an_mpi_job_gathers_by_its_mpi_while_the_next_job_has_all_cores() {
+    let Some((cluster, programs)) = start_hosts("a gather on a full cluster", 2, 1) else { return };
+    let endless = |name: &str| {
+        let dcrun = cluster.ask(0, "dcrun").words("-q --detach -n 2 -o /dev/null -e /dev/null -J").arg(name);
+        dcrun.words("tail -f /dev/null").run().ends_with(0);
+    };
+    let cancel = |name: &str| {
+        cluster.ask(0, "dccancel").arg(until_job(&cluster, name, "running")).run().ends_with(0);
+    };
+    let mut before = "first";
+    endless(before);
+    for (mpicc, program) in ["mpicc.mpich", "mpicc.openmpi"].into_iter().zip(programs) {
+        let Some(kernel) = mpi_fixture("mpi_ring", mpicc) else { continue };
+        let options = "-v --json=events -J ring -n 2 --result=stdout --merge concat:merged";
+        let dcrun = cluster.ask(0, "dcrun").words(options).arg(kernel).start();
+        until_job(&cluster, "ring", "waiting");
+        endless(mpicc);
+        cancel(std::mem::replace(&mut before, mpicc));
+        let said = dcrun.finish().ends_with(0).err;
+        assert!(said.contains(&format!("came from 2 nodes by MPI ({})", program.display())), "{said}");
+        let event = gathered(&cluster);
+        assert!(event["how"] == "mpi" && event["results"] == 2 && event["why"].is_null(), "{event}");
+        assert!(fs::read_to_string(cluster.net.shared().join("merged")).unwrap().contains("total"));
+    }
+    cancel(before);
+    until("the end of all jobs", || {
+        cluster.jobs()?.iter().all(|job| job["state"] != "running").then_some(())
+    });
+    let listed = cluster.ask(0, "dcrun").arg("--list").run().ends_with(0).out;
+    assert!(!listed.contains("dcgather"), "--resume would take it for the latest job: {listed}");
+}
+
+/// dcrun's host has no results, and only it sees dcrun's directory.
+#[test]
+fn results_of_all_sizes_come_to_another_node_or_directly() {
+    let Some((cluster, _)) = start_hosts("a gather to a node without results", 3, 1) else { return };
+    // The first result of each node ends within the head of the next, at the end of a round.
+    let kernel = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? 262144 - 8 - 3 : DC_SUBTASK % 5 * 30011))";
+    let length = |at: usize| if at < 2 { 262_144 - 8 - 3 } else { at % 5 * 30_011 };
+    let result = |at| format!("{at}\n").into_bytes().into_iter().cycle().take(length(at));
+    let run = |options: &str, subtasks: usize| {
+        let options = format!(
+            "-q --json=events -w n2,n3 -N 2 -n {subtasks} --result=stdout --merge concat:merged {options}"
+        );
+        let said =
+            cluster.ask(0, "dcrun").words(options.trim()).words("sh -c").arg(kernel).run().ends_with(0).err;
+        let merged = fs::read(cluster.net.shared().join("merged")).unwrap();
+        assert!(
+            merged.into_iter().eq((0..subtasks).flat_map(result)) && said.is_empty(),
+            "{options}: {said}"
+        );
+        let event = gathered(&cluster);
+        [field(&event, "how"), event["why"].as_str().unwrap_or_default().to_owned()]
+    };
+    assert_eq!(run("--gather=mpi", 40), ["mpi", ""]);
+    assert_eq!(run("", 2), ["direct", ""], "small results of a job without MPI");
+    assert_eq!(run("--mpi=native --gather=direct", 2), ["direct", ""]);
+    cluster.ask(0, "dcctl").words("drain n1").run().ends_with(0);
+    let [how, why] = run("--mpi=native", 2);
+    assert!(how == "direct" && why.contains("no node sees"), "{how}: {why}");
+    cluster.ends_clean();
+}
+
+#[test]
+fn large_results_of_a_batch_script_come_by_mpi() {
+    let Some((cluster, _)) = start_hosts("a gather in a batch script", 2, 1) else { return };
+    let dcrun = "dcrun --json=events -N 2 -n 2 --result=stdout --merge 'exec:wc -c' head -c 128M /dev/zero";
+    cluster.ask(0, "dcbatch").words("-W -N 2 --exclusive -o out --wrap").arg(dcrun).run().ends_with(0);
+    let (event, out) = (gathered(&cluster), fs::read_to_string(cluster.net.shared().join("out")).unwrap());
+    assert!(event["how"] == "mpi" && out.contains(&format!("{}\n", 256 << 20)), "{event}: {out}");
+    cluster.ends_clean();
+}
+
 #[test]
 fn a_gather_that_fails_or_hangs_costs_no_result() {
-    let Some((cluster, _)) = start("a gather that fails") else { return };
+    let Some((mut cluster, _)) = start("a gather that fails") else { return };
     let said = finish(&cluster, job(&cluster, Path::new("/bin/false"), BYTES).start());
     assert!(said.contains(FALLBACK), "{said}");
     let hangs = cluster.net.shared().join("hangs");
@@ -68,6 +167,16 @@ fn a_gather_that_fails_or_hangs_costs_no_result() {
     fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
     let said = finish(&cluster, job(&cluster, &hangs, BYTES).env("DC_MPI_TIMEOUT", "1").start());
     assert!(said.contains(FALLBACK) && said.contains("DC_MPI_TIMEOUT"), "{said}");
+    let dcrun = job(&cluster, &hangs, BYTES).start();
+    until("the gather", || {
+        cluster.net.hosts().iter().all(|host| !host.called("sleep").is_empty()).then_some(())
+    });
+    cluster.restart_dcsched();
+    let said = finish(&cluster, dcrun);
+    assert!(said.contains(FALLBACK) && !said.contains("DC_MPI_TIMEOUT"), "{said}");
+    until("the end of the gather", || {
+        cluster.net.hosts().iter().all(|host| host.called("sleep").is_empty()).then_some(())
+    });
     cluster.ends_clean();
 }
 
