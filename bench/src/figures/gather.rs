@@ -1,12 +1,12 @@
 //! dcgather beside one MPI_Gatherv in C that verifies checksums, and results by MPI beside results that come directly.
 //! Both gathers are compared twice: from files to files, and their transfers alone, from memory to memory.
 
-use super::mpi::{DEADLINE, compile, dcrun, numbers};
+use super::mpi::{compile, dcrun, numbers};
 use crate::daemon::Cluster;
 use crate::error::BenchError;
 use crate::statistics::Sample;
 use crate::target::Target;
-use crate::{Setting, runner, table};
+use crate::{Setting, table};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::layout;
@@ -46,7 +46,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let cluster = Cluster::start(setting, 2, 1, 60)?;
     let on_two = |options: &[&str]| {
         let mut command = cluster.command("dcrun")?;
-        command.args(["-q", "-N", "2"]).args(options).envs(BY_TCP).stdin(Stdio::null());
+        command.arg("-q").args(options).envs(BY_TCP).stdin(Stdio::null());
         Ok(command)
     };
     let mut all = Map::new();
@@ -60,14 +60,14 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         let programs = [&*dcgather, &transfer, &compile(&format!("mpicc.{mpi}"), "gatherv", "", setting)?];
         println!("{mpi}, two processes of {} MiB each:", BYTES >> 20);
         let one = rates(setting, &dir, programs, ONE_NODE, || dcrun(setting))?;
-        let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["--mpi=native"]))?;
-        let on_two = |options: &[&str]| {
-            let mut command = on_two(options)?;
+        let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["-N", "2", "--mpi=native"]))?;
+        let with_it = || {
+            let mut command = on_two(&[])?;
             command.env("DC_GATHER", &dcgather);
             Ok(command)
         };
-        let small = both_ways(setting, 10_000, 100, SMALL, on_two)?;
-        let large = both_ways(setting, 2, BYTES, LARGE, on_two)?;
+        let small = both_ways(setting, 10_000, 100, SMALL, with_it)?;
+        let large = both_ways(setting, 2, BYTES, LARGE, with_it)?;
         all.insert(
             mpi.to_owned(),
             json!({ "one_node": one, "two_nodes": two, "small": small, "large": large }),
@@ -76,25 +76,35 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     Ok(Value::Object(all))
 }
 
-/// The time from the end of the computation until all results are in dcrun's directory, the MPI's start included.
+/// The time until all results are in dcrun's directory, the MPI's start included. The results are computed once: their
+/// merge fails, and the job is resumed for each run.
 fn both_ways(
     setting: &Setting,
     results: usize,
     bytes: usize,
     target: Target,
-    dcrun: impl Fn(&[&str]) -> Result<Command, BenchError>,
+    dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
-    let (events, ways) = (setting.dir.join("events"), ["direct", "mpi"]);
+    let events = setting.dir.join("events");
+    // Gives the job's number, and the event `gathered`.
+    let run = |options: &str| {
+        let mut command = dcrun()?;
+        command.arg(format!("--json={}", events.display())).args(options.split(' ')).stderr(Stdio::null());
+        command.status().map_err(BenchError::io("run dcrun for", &events))?;
+        let text = fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
+        let all: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+        let event = |name: &str| all.iter().find(|event| event["event"] == name).cloned().unwrap_or_default();
+        Ok::<_, BenchError>((event("job")["id"].clone(), event("gathered")))
+    };
+    let (mut id, _) = run(&format!(
+        "-N 2 -n {results} --gather=direct --result=stdout --merge=exec:false head -c {bytes} /dev/zero"
+    ))?;
     let mut seconds = [const { Vec::new() }; 2];
-    for _ in 0..setting.repeats(3) {
-        for (how, seconds) in ways.iter().zip(&mut seconds) {
-            let mut command = dcrun(&["--gather", how, "--result=stdout", "--merge=concat:/dev/null"])?;
-            command.arg(format!("--json={}", events.display())).args(["-n", &results.to_string()]);
-            runner::took(command.args(["head", "-c", &bytes.to_string(), "/dev/zero"]), DEADLINE)?;
-            let text = fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
-            let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            let gathered = all.find(|event| event["event"] == "gathered").unwrap_or_default();
-            let Some(took_ns) = gathered["took_ns"].as_f64().filter(|_| gathered["how"] == *how) else {
+    for _ in 0..setting.repeats(5) {
+        for (how, seconds) in ["direct", "mpi"].into_iter().zip(&mut seconds) {
+            let gathered;
+            (id, gathered) = run(&format!("--resume {id} --gather={how}"))?;
+            let Some(took_ns) = gathered["took_ns"].as_f64().filter(|_| gathered["how"] == how) else {
                 let (program, how) = ("dcrun".to_owned(), format!("has not gathered by {how}"));
                 return Err(BenchError::Failed { program, how, words: gathered.to_string() });
             };

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The variable that names another program.
 const VARIABLE: &str = "DC_GATHER";
 /// The names of libraries with MPICH's binary interface.
-const LIKE_MPICH: [&str; 2] = ["libmpi.so.12", "libmpich.so.12"];
+const LIKE_MPICH: [&str; 3] = ["libmpi.so.12", "libmpich.so.12", "libmpi.so.0"];
 /// Runs a command. Its errors go to the file `$1` on the nodes that see it.
 const LOGGED: &str = r#"[ ! -w "$1" ] || exec 2>>"$1"; shift; exec "$@""#;
 

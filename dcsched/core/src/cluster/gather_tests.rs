@@ -11,7 +11,7 @@ use dc_model::{JobUuid, MpiFamily, Outcome, ResultMeta, SubtaskId};
 
 /// The job's number, or the text of its refusal.
 fn submit(world: &mut World, key: u8, uid: u32, spec: JobSpec, wants: Wants) -> Result<JobId, String> {
-    let (uuid, record) = (JobUuid([key; 16]), vec![1; spec.needs.len()]);
+    let (uuid, record) = (JobUuid([key; 16]), vec![1; spec.needs.len()].into());
     let job = Submission { uuid, key: [key; 16], uid, wants: Box::new(wants), record, told: Told::of(spec) };
     world.step(Event::Submit { request: key.into(), job: Box::new(job) });
     world.sync();
