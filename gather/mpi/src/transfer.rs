@@ -6,12 +6,12 @@ use mpi::request::scope;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
 
-/// The most that a process sends in a round: small enough to be checksummed while it is still in the cache.
-const SLICE_BYTES: usize = 256 << 10;
+/// The most that a process sends in a round.
+const SLICE_BYTES: usize = 1 << 20;
 /// The most that the root receives in a round. Later processes wait for their turn, which limits the root's open files.
-const ROUND_BYTES: usize = 16 * SLICE_BYTES;
-/// The most rounds on their way at once.
-const WINDOW: usize = 4;
+const ROUND_BYTES: usize = 4 * SLICE_BYTES;
+/// The most rounds on their way at once. On a core that is shared, each window may wait for a time slice.
+const WINDOW: usize = 16;
 
 /// The bytes of each process in each round.
 fn rounds(mut left: Vec<u64>) -> impl Iterator<Item = Vec<i32>> {

@@ -121,8 +121,8 @@ fn an_mpi_job_gathers_by_its_mpi_while_the_next_job_has_all_cores() {
 fn results_of_all_sizes_come_to_another_node_or_directly() {
     let Some((cluster, _)) = start_hosts("a gather to a node without results", 3, 1) else { return };
     // The first result of each node ends within the head of the next, at the end of a round.
-    let kernel = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? 262144 - 8 - 3 : DC_SUBTASK % 5 * 30011))";
-    let length = |at: usize| if at < 2 { 262_144 - 8 - 3 } else { at % 5 * 30_011 };
+    let kernel = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? 1048576 - 8 - 3 : DC_SUBTASK % 5 * 30011))";
+    let length = |at: usize| if at < 2 { 1_048_576 - 8 - 3 } else { at % 5 * 30_011 };
     let result = |at| format!("{at}\n").into_bytes().into_iter().cycle().take(length(at));
     let run = |options: &str, subtasks: usize| {
         let options = format!(
