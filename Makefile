@@ -16,8 +16,9 @@ build:
 	@pkg-config --exists hwloc || { echo "make build: hwloc's development files are missing: install libhwloc-dev and" \
 		"pkg-config, or as root run tools/deps" >&2; exit 1; }
 	cargo build --locked --release
+	@tools/gather --if-possible
 
-# dcgather, which brings results home by MPI: one for each MPI that is installed.
+# dcgather as by `make build`, and the Rust example and the benchmark that need an MPI.
 gather:
 	tools/deps --for gather
 	tools/gather
@@ -49,6 +50,7 @@ soak:
 bench:
 	tools/deps --for build
 	cargo build --locked --release --workspace
+	-tools/gather
 	$(RELEASE)/dc-bench $(BENCH)
 
 # A Debian package in target/ of what `make build` left.
@@ -66,6 +68,8 @@ install:
 	for mpi in mpich openmpi; do \
 		[ ! -e $(RELEASE)/dcgather-$$mpi ] || install -m 755 $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \
 	done
+	@[ -e $(RELEASE)/dcgather-mpich ] || [ -e $(RELEASE)/dcgather-openmpi ] || \
+		echo "make install: without dcgather, so results come without MPI: make build needs an mpicc and libclang-dev for it" >&2
 	install -m 644 spool/capi/include/dcspool.h spool/capi/include/dcspool.f90 $(INCLUDEDIR)
 	install -m 644 $(RELEASE)/libdcspool.a $(LIBDIR)
 	! command -v strip >/dev/null || strip --strip-debug -R .llvmbc -R .llvmcmd $(LIBDIR)/libdcspool.a

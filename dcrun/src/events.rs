@@ -153,6 +153,19 @@ pub enum Event<'a> {
     StarterLost {
         pid: i32,
     },
+    /// Results have come from the nodes of a cluster.
+    Gathered {
+        /// `mpi` or `direct`.
+        how: &'a str,
+        results: u64,
+        bytes: u64,
+        nodes: u64,
+        /// The dcgather that has brought them.
+        program: Option<&'a str>,
+        /// Why they did not come by MPI, if that was chosen.
+        why: Option<&'a str>,
+        took_ns: u64,
+    },
     /// The merged file is in place.
     Merged {
         file: &'a str,

@@ -134,6 +134,18 @@ fn a_run() {
         (Event::Signal { signal: 10 }, "\"signal\",\"signal\":10"),
         (Event::Starter { pid: 5 }, "\"starter\",\"pid\":5"),
         (Event::StarterLost { pid: 6 }, "\"starter_lost\",\"pid\":6"),
+        (
+            Event::Gathered {
+                how: "mpi",
+                results: 4,
+                bytes: 9,
+                nodes: 2,
+                program: Some("/g"),
+                why: None,
+                took_ns: 7,
+            },
+            "\"gathered\",\"how\":\"mpi\",\"results\":4,\"bytes\":9,\"nodes\":2,\"program\":\"/g\",\"why\":null,\"took_ns\":7",
+        ),
         (Event::Merged { file: "/f" }, "\"merged\",\"file\":\"/f\""),
         (
             Event::Report {

@@ -77,8 +77,8 @@ pub struct View {
     pub dies_with_parent: bool,
     /// The shell command for the job's end.
     pub notify: Option<String>,
-    /// Whether results come from a cluster's nodes by MPI.
-    pub gathers_by_mpi: bool,
+    /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
+    pub gathers_by_mpi: Option<bool>,
     /// Starts the job, or resumes the one in its directory.
     pub continues: bool,
     /// SIGUSR1 stops the job, and Slurm queues the batch job again.
@@ -462,10 +462,11 @@ fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
     .into_iter()
 }
 
-fn gathers_by_mpi(given: Option<&str>) -> Result<bool, RequestError> {
+fn gathers_by_mpi(given: Option<&str>) -> Result<Option<bool>, RequestError> {
     match given {
-        None | Some("auto" | "direct") => Ok(false),
-        Some("mpi") => Ok(true),
+        None | Some("auto") => Ok(None),
+        Some("direct") => Ok(Some(false)),
+        Some("mpi") => Ok(Some(true)),
         Some(given) => Err(RequestError::Gather { given: given.to_owned() }),
     }
 }

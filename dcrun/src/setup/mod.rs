@@ -29,6 +29,7 @@ mod work;
 pub use claim::Claimed;
 pub use error::SetupError;
 pub use machine::{Crew, Machine};
+pub use mpi::gather::Gatherer;
 pub use mpi::{find_parts, timeout_of};
 pub use new::{Planned, new, plan_only};
 pub use offer::Offer;

@@ -2,6 +2,7 @@
 //! programs, unless the user says so.
 
 mod elf;
+pub mod gather;
 mod launcher;
 mod libraries;
 mod programs;
