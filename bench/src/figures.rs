@@ -10,6 +10,7 @@ pub mod gather;
 pub mod held;
 pub mod kills;
 pub mod launch;
+pub mod learned;
 pub mod many;
 pub mod mask;
 pub mod mpi;

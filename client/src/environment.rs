@@ -58,6 +58,7 @@ const STRIPPED: &[&str] = &[
     "ALPS_APP_*",
     // An outer dcrun.
     "DC_COMPAT_ENV",
+    "DC_MPI_TIME",
     "DC_ALLOCATION",
     "DC_VOUCH",
     "DC_RESUMED_JOB",

@@ -1,4 +1,6 @@
-//! Sums over measured times, from which the core estimates a kernel's cost; dc-spool keeps them between runs.
+//! Measured times and sums over them, from which the core estimates a kernel's cost; dc-spool keeps them between runs.
+
+use crate::Block;
 
 /// Observations are counted in units of 1/4096, so that old ones can be given less weight without loss of
 /// precision.
@@ -82,6 +84,76 @@ impl CostSums {
                 *sum /= 2;
             }
         }
+    }
+}
+
+/// The time that one rank took for its work.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Timing {
+    /// Identifies a subtask without a block from run to run.
+    pub key: u64,
+    /// Its block, or those of a rank of an MPI job; none without a domain.
+    pub blocks: Vec<Block>,
+    /// The time multiplied by the rank's cores, in ns.
+    pub ns: u64,
+    /// Identifies the node and the first CPU of the rank; 0 if it was not bound.
+    pub core: u64,
+    /// A slow core may be the cause of its length.
+    pub is_doubted: bool,
+}
+
+/// The most times that are kept of a kernel on one domain or list, and the most runs.
+pub const TIMINGS_MAX: usize = 1 << 16;
+pub const RUNS_MAX: usize = 6;
+
+/// What the last runs of a kernel on one domain or list have shown.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Measurements {
+    /// The oldest first.
+    pub runs: Vec<Vec<Timing>>,
+    /// `None`: the domain's own weights explain the times.
+    pub field: Option<CostField>,
+    /// The standard deviation of a time, in thousandths of it.
+    pub noise_permille: u32,
+    /// The time of a rank without cells.
+    pub start_ns: u64,
+    /// How much longer the last run took than its times explain, as for launches and messages.
+    pub extra_ns: u64,
+    /// Identifies the last run's node and arguments.
+    pub node: u64,
+    pub arguments: u64,
+    /// When it ended, in seconds since 1970.
+    pub last_s: u64,
+}
+
+impl Measurements {
+    /// Adds a run, and drops the oldest ones beyond the limits.
+    pub fn add(&mut self, run: Vec<Timing>) {
+        self.runs.push(run);
+        while self.runs.len() > RUNS_MAX || self.runs.iter().map(Vec::len).sum::<usize>() > TIMINGS_MAX {
+            self.runs.remove(0);
+        }
+    }
+}
+
+/// The cost of a cell of weight 1 all over a grid: one value for each tile, row by row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CostField {
+    /// The width and the height of a tile, in cells.
+    pub tile: (u32, u32),
+    /// Tiles in a row.
+    pub columns: u32,
+    /// Only their ratios have a meaning. None is 0.
+    pub values: Vec<u16>,
+}
+
+impl CostField {
+    /// The value at a cell; 1 outside the tiles.
+    #[must_use]
+    pub fn at(&self, x: u32, y: u32) -> u16 {
+        let (column, row) = (x / self.tile.0.max(1), y / self.tile.1.max(1));
+        let at = row as usize * self.columns as usize + column as usize;
+        self.values.get(at).map_or(1, |value| (*value).max(1))
     }
 }
 

@@ -114,6 +114,8 @@ pub enum Record {
         /// The part of that time whose work its newest checkpoint preserves if the attempt is not done, in
         /// ns.
         kept_ns: u64,
+        /// The part of `ran_ns` that a rank of a gang spent outside MPI; 0 if that was not measured.
+        worked_ns: u64,
     },
     /// The subtask's next attempts get this much memory, or time; the other one is 0. Precedes the failure.
     Raised { subtask: SubtaskId, mem_bytes: u64, time_s: u32 },

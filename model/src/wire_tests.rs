@@ -128,7 +128,7 @@ fn from_starter() -> Vec<FromStarter> {
         progress_cells: 8,
         result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
         memory_short: true,
-        usage: Usage { age_ns: 0, paused_ns: 0, cpu_us: 1, peak_bytes: 2, kept_ns: 3 },
+        usage: Usage { age_ns: 0, paused_ns: 0, cpu_us: 1, peak_bytes: 2, kept_ns: 3, worked_ns: 0 },
     };
     let known = |phase, from| Known {
         subtask,

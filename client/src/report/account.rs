@@ -3,9 +3,10 @@
 use super::slowest::{Place, Times, slowest};
 use super::standing::{Fate, Standing};
 use super::{Report, Resized};
-use dc_model::job::Subtasks;
-use dc_model::{Record, SubtaskId};
+use dc_model::job::{JobRecord, Subtasks};
+use dc_model::{Rank, Record, SubtaskId};
 use dcsched_core::job::{Durable, Phase};
+use std::collections::BTreeMap;
 
 /// What the records tell of a subtask.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,8 +17,11 @@ struct Seen {
     ran_ns: u64,
     /// The part of `ran_ns` that a checkpoint keeps.
     kept_ns: u64,
+    /// The part of `ran_ns` outside MPI; 0 if that was not measured.
+    worked_ns: u64,
     /// Where its newest attempt runs, or ran.
     place: Place,
+    rank: u32,
     runs: bool,
     is_measured: bool,
     /// The attempt went on from a checkpoint.
@@ -25,12 +29,26 @@ struct Seen {
     is_done: bool,
 }
 
+/// The time of a subtask that one attempt has computed from its beginning.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Took {
+    pub subtask: SubtaskId,
+    pub rank: Rank,
+    pub place: Place,
+    /// In an MPI job: its share of its rank's time outside MPI.
+    pub ns: u64,
+}
+
 /// The totals of a job's records.
 #[derive(Clone, Debug)]
 pub struct Account {
     /// Cells and cores, by subtask.
     needs: Vec<(u64, u32)>,
+    /// By subtask, where earlier runs have given the job times that replace its cells; else empty.
+    expected_ns: Vec<u64>,
     seen: Vec<Seen>,
+    /// The ranks of an MPI job wait for each other, so their run times do not show their work.
+    is_gang: bool,
     host: String,
     cores: u32,
     usable: u32,
@@ -56,11 +74,18 @@ pub struct Account {
 impl Account {
     /// For a job that has not begun.
     #[must_use]
-    pub fn new(subtasks: &Subtasks) -> Self {
+    pub fn of(record: &JobRecord) -> Self {
+        let expected_ns = record.options.expected_ns.clone();
+        Self { is_gang: record.options.mpi.is_some(), expected_ns, ..Self::new(&record.subtasks) }
+    }
+
+    fn new(subtasks: &Subtasks) -> Self {
         let needs: Vec<_> = subtasks.iter().map(|subtask| (subtask.cells, subtask.cores.max(1))).collect();
         Self {
             seen: vec![Seen::default(); needs.len()],
             needs,
+            expected_ns: Vec::new(),
+            is_gang: false,
             host: String::new(),
             cores: 0,
             usable: 0,
@@ -122,17 +147,18 @@ impl Account {
                 let first = cpus.iter().next();
                 let place = first.map_or(Place::Rank(rank.0), |cpu| Place::Cpu { node: *node, cpu });
                 self.with(*subtask, |seen| {
-                    *seen = Seen { all_ns: seen.all_ns, place, runs: true, ..Seen::default() };
+                    *seen = Seen { all_ns: seen.all_ns, place, rank: rank.0, runs: true, ..Seen::default() };
                 });
             }
             Record::Started { subtask, from, .. } => {
                 self.with(*subtask, |seen| seen.is_partial = from.is_some());
             }
-            Record::Measured { subtask, ended_ns, ran_ns, kept_ns, .. } => {
+            Record::Measured { subtask, ended_ns, ran_ns, kept_ns, worked_ns, .. } => {
                 self.wall_ns = self.wall_ns.max(*ended_ns);
                 self.core_ns = self.core_ns.saturating_add(self.core_ns_of(*subtask, *ran_ns));
                 self.with(*subtask, |seen| {
                     (seen.ran_ns, seen.kept_ns, seen.is_measured) = (*ran_ns, *kept_ns, true);
+                    seen.worked_ns = *worked_ns;
                     seen.all_ns = seen.all_ns.saturating_add(*ran_ns);
                 });
             }
@@ -186,6 +212,14 @@ impl Account {
         let capacity_ns = self.capacity_before_ns + self.capacity_ns();
         let cells = self.needs.iter().map(|(cells, _)| *cells).filter(|cells| *cells > 0);
         let done = || self.seen.iter().filter(|seen| seen.is_done && seen.is_measured);
+        let (balance_time, worked) = match (self.is_gang, self.is_work_known()) {
+            (false, _) => (Some(most_over_mean(done().map(|seen| seen.all_ns))), 1.0),
+            (true, false) => (None, 1.0),
+            (true, true) => {
+                let sum = |of: fn(&Seen) -> u64| done().map(|seen| of(seen) as f64).sum::<f64>();
+                (Some(most_over_mean(self.busy_ns())), sum(|seen| seen.worked_ns) / sum(|seen| seen.ran_ns))
+            }
+        };
         Some(Report {
             standing: self.standing(false),
             runs: self.runs,
@@ -198,10 +232,14 @@ impl Account {
             wall_ns,
             predicted_ns: self.predicted_ns,
             balance: most_over_mean(cells),
-            balance_time: most_over_mean(done().map(|seen| seen.all_ns)),
+            balance_time,
             cores: self.cores,
             usable: self.usable,
-            efficiency: if capacity_ns == 0 { 0.0 } else { self.core_ns as f64 / capacity_ns as f64 },
+            efficiency: if capacity_ns == 0 {
+                0.0
+            } else {
+                worked * self.core_ns as f64 / capacity_ns as f64
+            },
             core_ns: self.core_ns,
             lost_ns: self.lost_ns,
             resized: self.resized,
@@ -215,16 +253,69 @@ impl Account {
         self.core_ns
     }
 
+    /// Whether the times of subtasks that are done show their work.
+    #[must_use]
+    pub fn is_work_known(&self) -> bool {
+        let mut done = self.seen.iter().filter(|seen| seen.is_done && seen.is_measured).peekable();
+        !self.is_gang || done.peek().is_some() && done.all(|seen| seen.worked_ns > 0)
+    }
+
+    /// The times that a later run can learn from.
+    #[must_use]
+    pub fn took(&self) -> Vec<Took> {
+        let whole = self.worked().filter(|(_, seen, _)| !seen.is_partial);
+        whole
+            .map(|(subtask, seen, ns)| Took { subtask, rank: Rank(seen.rank), place: seen.place, ns })
+            .collect()
+    }
+
+    /// The job's wall time, and the work of the rank or core that had most; `None` if the job was interrupted or has
+    /// lost work.
+    #[must_use]
+    pub fn spans(&self) -> Option<(u64, u64)> {
+        let work_ns =
+            self.worked().map(|(subtask, _, ns)| u128::from(self.core_ns_of(subtask, ns))).sum::<u128>();
+        let mean_ns = u64::try_from(work_ns / u128::from(self.usable.max(1))).unwrap_or(u64::MAX);
+        let mut on_cores: BTreeMap<Place, u64> = BTreeMap::new();
+        for (_, seen, ns) in self.worked().filter(|_| !self.is_gang) {
+            on_cores.entry(seen.place).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
+        }
+        // Ranks that share a core have more time together than the job has.
+        let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
+        let busy_ns = self.busy_ns().chain(alone).chain([mean_ns]).max().unwrap_or(0);
+        (self.runs <= 1 && self.attempts_lost == 0).then_some((self.wall_ns, busy_ns))
+    }
+
+    /// The work of each rank.
+    fn busy_ns(&self) -> impl Iterator<Item = u64> {
+        let mut ranks: BTreeMap<u32, u64> = BTreeMap::new();
+        for (_, seen, ns) in self.worked() {
+            ranks.entry(seen.rank).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
+        }
+        ranks.into_values()
+    }
+
+    /// The subtasks that are done, with the time of their work if that is known.
+    fn worked(&self) -> impl Iterator<Item = (SubtaskId, &Seen, u64)> {
+        let is_known = self.is_work_known();
+        let all = (0..).map(SubtaskId).zip(&self.seen);
+        let done = all.filter(move |(_, seen)| is_known && seen.is_done && seen.is_measured);
+        done.map(|(id, seen)| (id, seen, if self.is_gang { seen.worked_ns } else { seen.ran_ns }))
+    }
+
     fn times(&self) -> Vec<Times> {
-        let done = self.needs.iter().zip(&self.seen).enumerate().filter(|(_, (_, seen))| seen.is_done);
-        let times =
-            done.filter(|(_, (_, seen))| seen.is_measured).map(|(id, ((cells, cores), seen))| Times {
-                subtask: SubtaskId(id as u32),
-                cells: cells / u64::from(*cores),
-                ran_ns: seen.ran_ns,
+        let times = self.worked().map(|(subtask, seen, ran_ns)| {
+            let (cells, cores) = self.needs[subtask.index()];
+            let expected_ns =
+                self.expected_ns.get(subtask.index()).filter(|_| self.expected_ns.len() == self.needs.len());
+            Times {
+                subtask,
+                cells: expected_ns.map_or(cells / u64::from(cores), |ns| ns / 1000),
+                ran_ns,
                 place: seen.place,
                 is_whole: !seen.is_partial,
-            });
+            }
+        });
         times.collect()
     }
 

@@ -21,7 +21,7 @@ fn launched(subtask: u32, attempt: u32, cpu: u32) -> [Record; 2] {
 
 fn measured(subtask: u32, attempt: u32, ended_ns: u64, ran_ns: u64, kept_ns: u64) -> Record {
     let (subtask, attempt) = (SubtaskId(subtask), Attempt(attempt));
-    Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }
+    Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: 0 }
 }
 
 fn done(subtask: u32, attempt: u32) -> Record {
@@ -63,7 +63,7 @@ fn a_run_with_a_failure() {
     assert_eq!(report.core_ns, 2 * 15 * S, "two cores each");
     assert_eq!((report.lost_ns, report.attempts_lost, report.unmeasured), (2 * 2 * S, 1, 0));
     assert!((report.efficiency - 30.0 / 40.0).abs() < 1e-9);
-    assert!((report.balance - 1.5).abs() < 1e-9 && (report.balance_time - 10.0 / 7.5).abs() < 1e-9);
+    assert!((report.balance - 1.5).abs() < 1e-9 && (report.balance_time.unwrap() - 10.0 / 7.5).abs() < 1e-9);
     let slowest = report.slowest.unwrap();
     assert_eq!((slowest.subtask, slowest.why), (SubtaskId(0), Why::Unknown), "the other is a part");
 }
@@ -126,6 +126,6 @@ fn what_an_old_run_did_not_measure_is_no_time() {
     records.extend(launched(2, 1, 2));
     records.extend([measured(2, 1, 2 * S, S, 0), done(2, 1)]);
     let report = account(&subtasks, &records).report().unwrap();
-    assert!((report.balance_time - 1.0).abs() < 1e-9, "of the two that were measured: {report:?}");
+    assert!((report.balance_time.unwrap() - 1.0).abs() < 1e-9, "of the two that were measured: {report:?}");
     assert_eq!((report.done, report.unmeasured), (3, 1));
 }

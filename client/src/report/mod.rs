@@ -6,7 +6,7 @@ mod resized;
 mod slowest;
 mod standing;
 
-pub use account::Account;
+pub use account::{Account, Took};
 pub use resized::Resized;
 pub use slowest::{Place, Slowest, Why};
 pub use standing::{Standing, State};
@@ -32,13 +32,15 @@ pub struct Report {
     pub predicted_ns: Option<u64>,
     /// Cost of the most expensive subtask over the mean, in cells.
     pub balance: f64,
-    /// Run time of the longest subtask over the mean, of those done.
-    pub balance_time: f64,
+    /// Run time of the longest subtask over the mean, of those done. In an MPI job: of the ranks' times outside
+    /// MPI, and `None` if those were not measured.
+    pub balance_time: Option<f64>,
     /// Cores that could be used.
     pub cores: u32,
     /// Cores that ranks could hold at once.
     pub usable: u32,
-    /// The time that ranks held cores over the time that they could have held them.
+    /// The time that ranks held cores over the time that they could have held them. Time that was measured
+    /// inside MPI does not count as held.
     pub efficiency: f64,
     /// The time that ranks held cores, in ns, each core counted.
     pub core_ns: u64,

@@ -9,7 +9,7 @@ const SLOW_PER_MILLE: u64 = 1250;
 /// How many other subtasks must have ended to expect a time.
 const OTHERS_MIN: u64 = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
     /// The first of the CPUs that it was bound to.
     Cpu {

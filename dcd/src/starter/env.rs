@@ -120,6 +120,11 @@ impl Environment {
         python::add_path(&mut self.shared, directory);
     }
 
+    /// Lets ranks measure their time outside MPI; the error is a line for the user.
+    pub fn add_mpi_time(&mut self) -> Result<(), String> {
+        super::mpi_time::preload(&mut self.shared)
+    }
+
     /// Sets the number of ranks, here and in all: an MPI job may begin again with another number.
     pub fn set_ranks(&mut self, ranks: u32) {
         for var in &mut self.shared {

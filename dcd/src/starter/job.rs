@@ -75,6 +75,9 @@ impl Job {
         let mut env = Environment::new(hello, host, std::process::id(), allowed)?;
         let modules = std::env::current_exe().ok().and_then(|program| python::directory(&program));
         modules.iter().for_each(|modules| env.add_modules(modules));
+        if hello.options.mpi_time {
+            missing.extend(env.add_mpi_time().err());
+        }
         let files_max = raise_files_max(hello.ranks, &hello.streams, false);
         Ok(Self {
             uuid: hello.job,

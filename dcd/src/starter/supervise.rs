@@ -331,6 +331,9 @@ impl Starter {
         if let (Some((stage, errno)), false) = (entry.verdict, report.stopped) {
             report.outcome = Outcome::NotLaunched { stage, errno };
         }
+        if let Some(slots) = job.slots.as_ref().filter(|_| !job.gang.is_empty()) {
+            report.usage.worked_ns = slots.worked_ns(rank, attempt);
+        }
         let progress = job.slots.as_ref().and_then(|slots| slots.read(rank));
         if let Some(progress) = progress.filter(|p| (p.subtask, p.attempt) == (subtask, attempt)) {
             report.progress_cells = progress.cells;

@@ -320,7 +320,7 @@ impl Front {
     pub fn tell_report(&self) {
         let wants_lines = match self.view.verbosity {
             Verbosity::Quiet => false,
-            Verbosity::Normal => self.has_costs,
+            Verbosity::Normal => self.has_costs || self.record.options.node.mpi_time,
             Verbosity::Verbose => true,
         };
         if !wants_lines {

@@ -12,7 +12,7 @@ impl Local {
         subtask: SubtaskId,
         attempt: Attempt,
         outcome: Outcome,
-        ran_ns: u64,
+        (ran_ns, worked_ns): (u64, u64),
         stopped: bool,
     ) {
         if matches!(outcome, Outcome::NotLaunched { .. }) {
@@ -20,7 +20,7 @@ impl Local {
         }
         let is_done = outcome.success() && !stopped;
         let kept_ns = if is_done { 0 } else { self.kept_ns(subtask, attempt, ran_ns) };
-        self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns });
+        self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns });
     }
 
     /// The starter is gone, and its ranks' run times are taken by dcrun's own clock.
@@ -31,7 +31,7 @@ impl Local {
             let (subtask, attempt) = (running.subtask, running.attempt);
             let ran_ns = now_ns.saturating_sub(started_ns);
             let kept_ns = self.kept_ns(subtask, attempt, ran_ns);
-            self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns });
+            self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns: 0 });
         }
     }
 

@@ -96,7 +96,7 @@ impl Local {
             } => {
                 self.front.on_report(0, &message);
                 self.on_input_ended(Some(subtask));
-                self.measure(subtask, attempt, outcome, ran_ns, stopped);
+                self.measure(subtask, attempt, outcome, (ran_ns, usage.worked_ns), stopped);
                 if outcome.success() && !stopped {
                     self.events.push_back(Event::Peak { subtask, attempt, bytes: usage.peak_bytes });
                 }

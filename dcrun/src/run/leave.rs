@@ -1,5 +1,6 @@
 //! The end of a run: the rest of the output, a partial merge, the job's files, the last messages.
 
+use super::learn::tell_kept;
 use super::{Backend, Drain, Finish, Left, Run};
 use crate::input::Input;
 use crate::signals::{Wish, let_end, stop_self};
@@ -49,6 +50,7 @@ impl<B: Backend> Run<B> {
         if is_partial && cut.is_none() {
             self.merge_partial();
         }
+        let kept = self.keep_times(job_status);
         let front = self.backend.front();
         let status = cut.map_or_else(
             || front.outward_status(job_status),
@@ -56,9 +58,11 @@ impl<B: Backend> Run<B> {
         );
         let Left { status, is_kept, advice } = self.backend.finish(Some(status));
         let front = self.backend.front();
-        let status = front.last_status(status);
+        let is_unsaved = status == exit::OK && kept.unsaved.is_some();
+        let status = front.last_status(if is_unsaved { exit::DC_ERROR } else { status });
         self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept));
         front.tell_report();
+        tell_kept(front, &kept);
         front.tell_end(status, is_kept);
         if cut.is_some() {
             // The console may wait for a reader.
@@ -68,16 +72,6 @@ impl<B: Backend> Run<B> {
             advice.into_iter().for_each(|text| front.say(text));
         }
         (status, cut.is_some())
-    }
-
-    /// Keeps what this run has taught of its kernel. Only a hint: a failure to keep it is ignored.
-    fn keep_taught(&mut self) {
-        let front = self.backend.front();
-        if let Some(Err(error)) =
-            self.learning.as_ref().map(|it| it.keep(front.job.taught(), front.account.core_ns()))
-        {
-            front.tell_detail(|| format!("cannot save this run's timings for predictions: {error}"));
-        }
     }
 
     /// Waits until all output is written; gives the signal that cuts this short.

@@ -2,6 +2,7 @@
 //! end gets the job's records to the front, which shows them; signals, deadlines, the merge and the end are handled here.
 
 mod backend;
+mod learn;
 mod leave;
 mod merging;
 mod partial;

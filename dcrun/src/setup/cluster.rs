@@ -148,7 +148,7 @@ pub fn attached(
         has_costs: has_costs(&record),
         account: match before {
             Some(state) => account_of_state(&record, state, state.epoch / 2),
-            None => Account::new(&record.subtasks),
+            None => Account::of(&record),
         },
         record,
         inputs,
@@ -166,7 +166,7 @@ pub fn spec(record: &JobRecord) -> JobSpec {
 
 /// Each run but the first has two epochs: that of the hand-over, and the scheduler's.
 fn account_of_state(record: &JobRecord, state: &Durable, runs: u64) -> Account {
-    let mut account = Account::new(&record.subtasks);
+    let mut account = Account::of(record);
     account.take_state(state);
     account.add_runs(runs);
     account

@@ -1,26 +1,36 @@
 //! Run times learned from earlier runs of a kernel: read when a job begins, extended when it ends. Only a
 //! hint: whatever is wrong with it, the job runs.
 
+mod apply;
+mod keep;
+mod times;
+
+pub use apply::apply;
+pub use keep::{Kept, Learnable, Saving, check_target, save_known};
+
 use super::Surroundings;
 use super::place_of_files::state_directory;
 use dc_model::job::ContentHash;
 use dc_model::job::JobRecord;
-use dc_model::{CostSums, Topology};
+use dc_model::{CostSums, Domain, Topology};
 use dc_spool::cost::{CostDir, CostError, CostKey, KernelCost};
 use dc_spool::hash::short;
-use dcsched_core::cost::CostModel;
+use dcsched_core::cost::{CostModel, makespan};
 use std::time::{SystemTime, UNIX_EPOCH};
+use times::Times;
 
 /// Runs whose ranks ran for less than this in total are not learned from: they measure mostly overhead, and
 /// should not wait for a file.
 const TAUGHT_NS_MIN: u64 = 100_000_000;
 /// Earlier knowledge counts as at most this many observations, so that the run's own soon outweigh it.
 const KNOWN_OBSERVATIONS_MAX: u64 = 16;
+/// A larger domain is not copied for the end of the run, but read again.
+const COPIED_CELLS_MAX: u64 = 1 << 24;
 /// Directory of the cost files, beside those of jobs.
 const COST: &str = "cost";
 
 /// Which earlier runs a prediction is based on.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Source {
     /// The same kernel, on this node, with these arguments.
     Same,
@@ -50,6 +60,10 @@ pub struct Known {
     pub observations: u64,
     /// When the last of them ran, in seconds since 1970.
     pub last_s: u64,
+    /// Each subtask's time in ns, if these subtasks or their cells were measured; it replaces `model`.
+    pub subtask_ns: Vec<u64>,
+    /// How much longer than its subtasks the job takes.
+    pub extra_ns: u64,
 }
 
 /// What is known of a job's kernel, and where its new times are stored.
@@ -65,14 +79,17 @@ pub struct Learning {
     pub known: Option<Known>,
     /// Why the stored times cannot be used.
     pub trouble: Option<CostError>,
+    times: Option<Times>,
+    domain: Option<Domain>,
+    /// How the job could be cut by its times, and how many of its blocks run at a time.
+    pub learnable: Option<(Learnable, u32)>,
 }
 
 impl Learning {
     /// Looks for what is known of a job's kernel.
     #[must_use]
-    pub fn look(record: &JobRecord, topology: &Topology, at: &Surroundings) -> Self {
-        let dir = state_directory(|name| at.var(name).map(std::ffi::OsStr::to_owned))
-            .map(|state| CostDir::new(state.join(COST)));
+    pub fn look(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &Surroundings) -> Self {
+        let dir = directory(at);
         let kernel = kernel(record);
         let unit = Unit::of(record);
         let (shape, old) = (shape(topology), arguments(record));
@@ -87,7 +104,38 @@ impl Learning {
             let node = node(&shape);
             choose(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
         });
-        Self { dir, kernel, shape, arguments, known, trouble }
+        let times = Times::of(record, at);
+        let copy = domain
+            .filter(|it| times::grid(record).is_some() && it.block().area() <= COPIED_CELLS_MAX)
+            .cloned();
+        let mut learning =
+            Self { dir, kernel, shape, arguments, known, trouble, times, domain: copy, learnable: None };
+        if times::are_distinct(record) {
+            learning.recall_times(record, domain);
+        }
+        learning
+    }
+
+    /// Prefers the times of single subtasks, unless they come from runs that are less like this one.
+    fn recall_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
+        let found = match self.times.as_ref().map(Times::read) {
+            Some(Ok(found)) => found,
+            Some(Err(error)) if self.known.is_none() => return self.trouble = Some(error),
+            _ => return,
+        };
+        let Some(subtask_ns) = times::predict(&found, record, domain) else { return };
+        let source = match (found.node == node(&self.shape), found.arguments == self.arguments) {
+            (true, true) => Source::Same,
+            (true, false) => Source::OtherArguments,
+            (false, _) => Source::OtherNode,
+        };
+        if self.known.as_ref().is_none_or(|known| source <= known.source) {
+            let model = self.known.take().filter(|known| known.source == source).map(|known| known.model);
+            let (model, observations) =
+                (model.unwrap_or_default(), found.runs.iter().map(|run| run.len() as u64).sum());
+            let (last_s, extra_ns) = (found.last_s, found.extra_ns);
+            self.known = Some(Known { model, source, observations, last_s, subtask_ns, extra_ns });
+        }
     }
 
     /// What the core may use from the first subtask on: only times of the same kernel, node and arguments.
@@ -112,10 +160,30 @@ impl Learning {
         else {
             return Ok(());
         };
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let key = CostKey { node: node(&self.shape), arguments: self.arguments };
-        dir.add(self.kernel, key, taught.sums(), now_s)
+        dir.add(self.kernel, key, taught.sums(), now_s())
     }
+}
+
+fn directory(at: &Surroundings) -> Option<CostDir> {
+    state_directory(|name| at.var(name).map(std::ffi::OsStr::to_owned))
+        .map(|state| CostDir::new(state.join(COST)))
+}
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// The time until all are done if the longest start first.
+fn longest_first_ns(times_ns: &[u64], slots: u32) -> u64 {
+    let mut sorted = times_ns.to_vec();
+    sorted.sort_unstable_by(|a, b| b.cmp(a));
+    u64::try_from(makespan(sorted, slots)).unwrap_or(u64::MAX)
+}
+
+/// Whether a change saves at least a twentieth of the time, and a tenth of a second.
+fn is_worth(before_ns: u64, after_ns: u64) -> bool {
+    before_ns.saturating_sub(after_ns) >= (before_ns / 20).max(100_000_000)
 }
 
 /// The unit of a subtask's cost: times for one unit say nothing about the other.
@@ -164,7 +232,14 @@ fn choose(cost: &KernelCost, unit: Unit, keys: &[CostKey]) -> Option<Known> {
             last_s = last_s.max(entry.last_s);
         }
         let observations = model.observations();
-        (observations > 0).then_some(Known { model, source, observations, last_s })
+        (observations > 0).then_some(Known {
+            model,
+            source,
+            observations,
+            last_s,
+            subtask_ns: Vec::new(),
+            extra_ns: 0,
+        })
     })
 }
 

@@ -2,12 +2,13 @@
 //! when all of the user's input has been checked.
 
 use super::draft::{Checked, Draft, Site, spreads, uuid};
-use super::learned::Learning;
+use super::learned::{self, Learning};
 use super::machine::Machine;
 use super::plan::{Cores, Plan, predict_on_copies};
 use super::{Offer, Outlook, Ready, SetupError, Surroundings, broadcast, claim, fit, mpi};
 use crate::request::{NewJob, Verbosity, View, Work};
 use crate::show::amount::{count, counted, percent};
+use crate::show::picture;
 use crate::words;
 use dc_client::environment::Environment;
 use dc_host::topology::Found;
@@ -15,6 +16,7 @@ use dc_model::args::Entry;
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_model::wire::Hello;
 use dc_model::{Domain, JobUuid, SubtaskId};
+use dc_spool::files::NewFile;
 use dcsched_core::job::{Job, JobSpec};
 use std::path::Path;
 
@@ -130,7 +132,8 @@ pub fn plan_only(
             Cores::here(&here)
         }
     };
-    let learning = has_kernel.then(|| Learning::look(&record, &cores.shape(), at));
+    let learning = has_kernel
+        .then(|| Learning::look(&record, domain.as_ref().map(|found| &found.domain), &cores.shape(), at));
     let known = learning.as_ref().and_then(|learning| learning.known.as_ref());
     let plan = match offer.is_none() && spreads(&job) {
         true => predict_on_copies(cores.spec(), wants, known)
@@ -141,7 +144,23 @@ pub fn plan_only(
         words::say(&format!("no time is predicted: {trouble}"));
     }
     let (domain, identity) = domain.map(|found| (found.domain, found.file)).unzip();
+    if let Some(file) = &view.save_cost {
+        learned::save_known(&at.cwd.join(file), &record, domain.as_ref(), at)?;
+    }
+    if let Some((file, domain)) = job.cutting.picture.as_ref().zip(domain.as_ref()) {
+        draw(&at.cwd.join(file), &record, domain)?;
+    }
     Ok(Planned { record, plan, found, domain, source: identity.or(list) })
+}
+
+fn draw(file: &Path, record: &JobRecord, domain: &Domain) -> Result<(), SetupError> {
+    let blocks: Vec<_> =
+        record.subtasks.iter().take(record.of_first_program()).filter_map(|it| it.block).collect();
+    let mut bytes = Vec::new();
+    picture::write(domain, &blocks, &mut bytes).map_err(SetupError::system("draw the plan"))?;
+    let written =
+        NewFile::at_target(file).and_then(|mut new| new.append(&bytes).and_then(|()| new.commit_target()));
+    written.map_err(|error| SetupError::Cost(format!("--picture: {error}")))
 }
 
 fn spec_for_plan(

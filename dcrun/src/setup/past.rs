@@ -28,7 +28,7 @@ pub fn read_account(directory: &Path, at: &Surroundings) -> Result<(Subtasks, Ac
 }
 
 pub(super) fn account(record: &JobRecord, replay: &Replay) -> Account {
-    let mut account = Account::new(&record.subtasks);
+    let mut account = Account::of(record);
     record.current(&replay.records).for_each(|record| account.on_record(&record));
     account
 }

@@ -1,15 +1,15 @@
 //! The prediction for a job: which rank and which CPUs each subtask gets, how balanced it is, when it ends.
-//! Uses the core's own choice of lanes, cores and memory, with run times predicted from costs alone.
+//! Uses the core's own choice of lanes, cores and memory, with run times predicted from costs or earlier runs.
 
 use super::draft::Draft;
-use super::learned::{Known, Learning};
+use super::learned::{Known, Learnable, Learning};
 use super::{Outlook, Surroundings};
 use crate::request::View;
 use dc_model::cluster::{NodeRow, NodeWants};
 use dc_model::job::JobRecord;
 use dc_model::{Bind, Counts, CpuSet, SubtaskId, Topology};
 use dcsched_core::cluster::plan_gang;
-use dcsched_core::cost::{CostModel, order};
+use dcsched_core::cost::order;
 use dcsched_core::job::{Durable, JobSpec, Member, Most, Need, PartSpec, Spread, gang_members, gang_spread};
 use dcsched_core::seats::{Seat, Seats, Work};
 use std::borrow::Cow;
@@ -26,6 +26,8 @@ pub struct Plan {
     pub cells_total: u64,
     /// Cost of the most expensive subtask over the mean of those with a cost.
     pub balance: f64,
+    /// Whether costs are measured times, counted in cells of mean time.
+    pub is_by_time: bool,
     /// Predicted run time, in units of one core's time for a cell.
     pub makespan: u64,
     /// The ideal run time over `makespan`.
@@ -192,6 +194,11 @@ impl<'a> Cores<'a> {
         self.seats().slots(Need { cells: 1, cores, mem_bytes }).max(1)
     }
 
+    /// The same, with all ranks of an MPI job.
+    fn slots_of_all(&self) -> u32 {
+        if self.spec.is_gang() { self.spec.options.ranks } else { self.slots() }
+    }
+
     /// Simulates the job in predicted time: in cells, and with the times of earlier runs.
     #[must_use]
     pub fn predict(&self, better_split: Option<u32>, known: Option<&Known>) -> Plan {
@@ -205,16 +212,18 @@ impl<'a> Cores<'a> {
         better_split: Option<u32>,
         known: Option<&Known>,
     ) -> Plan {
-        let time = |need: Need| need.cells.div_ceil(u64::from(need.cores.max(1)));
-        let mut plan = plan_in_cells(self, better_split, play(self, gang, Places::default(), time));
+        let costs = costs(&self.spec);
+        let time = |id: SubtaskId| costs[id.index()].cells.div_ceil(costs[id.index()].cores.max(1).into());
+        let mut plan = plan_in_cells(self, &costs, better_split, play(self, gang, Places::default(), time));
         if let Some(known) = known {
-            let (model, needs) = (&known.model, &self.spec.needs);
-            let timed = play(self, gang, std::mem::take(&mut plan.places), |need| subtask_ns(model, need));
-            let subtask_ns: Vec<u64> = needs.iter().map(|need| subtask_ns(model, *need)).collect();
+            let needs = &self.spec.needs;
+            let subtask_ns: Vec<u64> =
+                (0..).zip(needs).map(|(id, need)| subtask_ns(known, id, *need)).collect();
+            let timed = play(self, gang, std::mem::take(&mut plan.places), |id| subtask_ns[id.index()]);
             let core_ns = subtask_ns.iter().zip(needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
             (plan.seats, plan.places) = (timed.seated, timed.places);
             plan.forecast = Some(Forecast {
-                makespan_ns: timed.last_end,
+                makespan_ns: timed.last_end.saturating_add(known.extra_ns),
                 core_ns: core_ns.fold(0, u64::saturating_add),
                 subtask_ns,
                 known: known.clone(),
@@ -225,11 +234,24 @@ impl<'a> Cores<'a> {
 
     /// Predicted time left, in ns, without a simulation: the mean load, but at least the longest subtask. For
     /// jobs whose plan is not shown.
-    fn predict_roughly(&self, left: impl Iterator<Item = SubtaskId>, known: &Known) -> Option<u64> {
-        let needs =
-            left.filter_map(|subtask| self.spec.needs.get(subtask.index())).filter(|need| need.cells > 0);
-        known.model.predict_end_ns(needs.map(|need| need.cells / u64::from(need.cores.max(1))), self.slots())
+    fn predict_roughly(&self, left: impl Iterator<Item = SubtaskId>, known: &Known) -> u64 {
+        let times =
+            left.filter_map(|id| Some(subtask_ns(known, id.index(), *self.spec.needs.get(id.index())?)));
+        let (sum, longest) = times.fold((0, 0), |(sum, longest), ns| (sum + u128::from(ns), ns.max(longest)));
+        let mean = u64::try_from(sum.div_ceil(self.slots().into())).unwrap_or(u64::MAX);
+        mean.max(longest).saturating_add(known.extra_ns)
     }
+}
+
+/// The subtasks' costs in cells. Measured times are scaled to the same sum.
+fn costs(spec: &JobSpec) -> Cow<'_, [Need]> {
+    let mut costs = spec.all_weighed();
+    if let Cow::Owned(costs) = &mut costs {
+        let sum = |needs: &[Need]| needs.iter().map(|need| need.cells as f64).sum::<f64>();
+        let scale = sum(&spec.needs) / sum(costs);
+        costs.iter_mut().for_each(|need| need.cells = (need.cells as f64 * scale).ceil() as u64);
+    }
+    costs
 }
 
 /// The plan of an MPI job on several machines like the spec's; `None` if it does not fit.
@@ -243,52 +265,51 @@ impl Outlook {
         if cores.count() == 0 {
             return Self::default();
         }
-        let learning = Learning::look(&draft.record, &cores.shape(), at);
+        let domain = draft.domain.as_ref().map(|found| &found.domain);
+        let mut learning = Learning::look(&draft.record, domain, &cores.shape(), at);
+        learning.learnable = Learnable::of(&draft.job).map(|it| (it, cores.slots_of_all()));
         let (known, is_shown) = (learning.known.as_ref(), view.json.is_some() || draft.job.work.has_costs());
         let plan = is_shown.then(|| cores.predict(draft.better_split, known));
         let all = (0..draft.record.subtasks.len()).map(SubtaskId);
         let predicted_ns = match plan.as_ref().and_then(|plan| plan.forecast.as_ref()) {
             Some(forecast) => Some(forecast.makespan_ns),
-            None => known.and_then(|known| cores.predict_roughly(all, known)),
+            None => known.map(|known| cores.predict_roughly(all, known)),
         };
         Self { plan, learning: Some(learning), predicted_ns }
     }
 
     /// For the subtasks that are unfinished in this state.
     pub(super) fn of_rest(record: &JobRecord, state: &Durable, cores: &Cores<'_>, at: &Surroundings) -> Self {
-        let learning = Learning::look(record, &cores.shape(), at);
+        let learning = Learning::look(record, None, &cores.shape(), at);
         let left = (0..).map(SubtaskId).zip(&state.entries).filter(|(_, entry)| entry.is_unfinished());
         let left = left.map(|(id, _)| id);
-        let predicted_ns = learning.known.as_ref().and_then(|known| cores.predict_roughly(left, known));
+        let predicted_ns = learning.known.as_ref().map(|known| cores.predict_roughly(left, known));
         Self { plan: None, learning: Some(learning), predicted_ns }
     }
 }
 
-fn subtask_ns(model: &CostModel, need: Need) -> u64 {
-    match need.cells {
-        0 => 0,
-        cells => model.predict_ns(cells / u64::from(need.cores.max(1))).unwrap_or(0),
-    }
+fn subtask_ns(known: &Known, subtask: usize, need: Need) -> u64 {
+    let by_cells = || known.model.predict_ns(need.cells / u64::from(need.cores.max(1)));
+    if need.cells == 0 { 0 } else { known.subtask_ns.get(subtask).copied().or_else(by_cells).unwrap_or(0) }
 }
 
-fn play(cores: &Cores<'_>, gang: Option<&[Member]>, places: Places, time: impl Fn(Need) -> u64) -> Play {
+fn play(cores: &Cores<'_>, gang: Option<&[Member]>, places: Places, time: impl Fn(SubtaskId) -> u64) -> Play {
     let spec = cores.spec();
-    let order = order(spec.needs.iter().map(|need| (need.cells, need.cores)));
+    let order = order(spec.all_weighed().iter().map(|need| (need.cells, need.cores)));
     let mut play = Play::new(cores, places);
     match gang {
-        Some(members) => {
-            members.iter().cloned().for_each(|member| play.start_member(member, &spec.needs, &time))
-        }
+        Some(members) => members.iter().cloned().for_each(|member| play.start_member(member, &time)),
         None => play.through(Work { order: &order, needs: &spec.needs }, time),
     }
     play
 }
 
-fn plan_in_cells(cores: &Cores<'_>, better_split: Option<u32>, play: Play) -> Plan {
+fn plan_in_cells(cores: &Cores<'_>, costs: &[Need], better_split: Option<u32>, play: Play) -> Plan {
     let (spec, makespan) = (cores.spec(), play.last_end);
     let cells_total: u64 = spec.needs.iter().map(|need| need.cells).sum();
-    let real = || spec.needs.iter().map(|need| need.cells).filter(|cells| *cells > 0);
-    let mean = cells_total as f64 / real().count().max(1) as f64;
+    let real = || costs.iter().map(|need| need.cells).filter(|cells| *cells > 0);
+    let sum = real().map(|cells| cells as f64).sum::<f64>();
+    let mean = sum / real().count().max(1) as f64;
     let dearest = real().max().unwrap_or(0) as f64;
     let used = play.most_ranked_cores;
     Plan {
@@ -297,12 +318,9 @@ fn plan_in_cells(cores: &Cores<'_>, better_split: Option<u32>, play: Play) -> Pl
         slots: cores.slots().max(play.most_ranks),
         cells_total,
         balance: if mean > 0.0 { dearest / mean } else { 1.0 },
+        is_by_time: spec.expected_ns(0).is_some(),
         makespan,
-        efficiency: if makespan == 0 {
-            1.0
-        } else {
-            cells_total as f64 / (makespan as f64 * used.max(1) as f64)
-        },
+        efficiency: if makespan == 0 { 1.0 } else { sum / (makespan as f64 * used.max(1) as f64) },
         better_split,
         forecast: None,
         seats: play.seated,
@@ -353,7 +371,7 @@ impl Play {
 
     /// Starts each subtask as soon as possible, until none waits or, which the setup excludes, none could
     /// run.
-    fn through(&mut self, work: Work<'_>, time: impl Fn(Need) -> u64) {
+    fn through(&mut self, work: Work<'_>, time: impl Fn(SubtaskId) -> u64) {
         let mut ready = self.seats.ready();
         let part = |seats: &Seats, subtask: SubtaskId| seats.class(subtask, work.needs[subtask.index()]);
         let at = |place: u32| work.order[place as usize];
@@ -365,7 +383,7 @@ impl Play {
             match self.seats.try_seat(&ready, work) {
                 Some(seat) => {
                     ready.remove(seat.place, part(&self.seats, seat.subtask));
-                    let takes = time(work.needs[seat.subtask.index()]);
+                    let takes = time(seat.subtask);
                     self.start(seat, takes);
                 }
                 None if self.end_next() => {}
@@ -375,8 +393,8 @@ impl Play {
     }
 
     /// A rank of an MPI job has its cores from the beginning, for all its subtasks.
-    fn start_member(&mut self, member: Member, needs: &[Need], time: impl Fn(Need) -> u64) {
-        let times = member.subtasks.iter().map(|subtask| time(needs[subtask.index()]));
+    fn start_member(&mut self, member: Member, time: impl Fn(SubtaskId) -> u64) {
+        let times = member.subtasks.iter().map(|subtask| time(*subtask));
         self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));
         self.most_ranks += 1;
         self.most_ranked_cores += member.placement.cores.len() as u64;
@@ -412,6 +430,7 @@ impl Play {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dcsched_core::cost::CostModel;
 
     fn predict(spec: &JobSpec, better_split: Option<u32>, known: Option<&Known>) -> Plan {
         Cores::here(spec).predict(better_split, known)
@@ -471,7 +490,14 @@ mod tests {
     fn known(a_ns: u64, b_ns: u64) -> Known {
         let mut model = CostModel::default();
         (1..=8).for_each(|i| model.observe(i * 1000, a_ns + b_ns * i * 1000));
-        Known { model, source: super::super::learned::Source::Same, observations: 8, last_s: 1 }
+        Known {
+            model,
+            source: super::super::learned::Source::Same,
+            observations: 8,
+            last_s: 1,
+            subtask_ns: Vec::new(),
+            extra_ns: 0,
+        }
     }
 
     #[test]
@@ -488,7 +514,7 @@ mod tests {
         near(forecast.subtask_ns[0], 1_020_000);
         assert_eq!(forecast.subtask_ns[4], 0);
         let left = (0..5).map(SubtaskId);
-        let roughly = Cores::here(&spec).predict_roughly(left, &known(1_000_000, 10)).unwrap();
+        let roughly = Cores::here(&spec).predict_roughly(left, &known(1_000_000, 10));
         near(roughly, (4 * 1_000_000 + 4000 * 10) / 2);
     }
 }

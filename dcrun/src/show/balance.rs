@@ -12,9 +12,10 @@ pub fn lines(plan: &Plan, subtasks: u32) -> Vec<String> {
         head.push_str(&format!(" ({} without cells, never run)", count(u64::from(subtasks) - runs)));
     }
     let mut lines = vec![format!(
-        "{head}, {}, balance {:.3} (max/mean), predicted efficiency {:.1} % at {} at a time",
+        "{head}, {}, balance {:.3} (max/mean{}), predicted efficiency {:.1} % at {} at a time",
         counted(plan.cells_total, "cell", "cells"),
         plan.balance,
+        if plan.is_by_time { " of measured times" } else { "" },
         plan.efficiency * 100.0,
         plan.slots.min(u32::try_from(runs).unwrap_or(u32::MAX)),
     )];

@@ -5,6 +5,7 @@ pub mod failure;
 pub mod jobs;
 pub mod late;
 pub mod map;
+pub mod picture;
 pub mod plan;
 pub mod progress;
 pub mod report;

@@ -13,7 +13,7 @@ use dc_model::{CpuSet, Subtask, SubtaskId, Topology, args};
 use dc_spool::files::shown;
 use std::io::{self, Write};
 
-/// The whole page: the head, the machine, then one line a subtask.
+/// The whole page: the head, the machine, one line a subtask, and the summary.
 pub fn page(
     record: &JobRecord,
     plan: &Plan,
@@ -37,13 +37,6 @@ pub fn page(
     }
     for (program, ranks) in programs(record) {
         writeln!(out, "{ranks}: {program}")?;
-    }
-    for line in balance::lines(plan, record.subtasks.len()) {
-        writeln!(out, "{line}")?;
-    }
-    writeln!(out, "predicted makespan {} a core", counted(plan.makespan, "cell", "cells"))?;
-    if let Some(forecast) = &plan.forecast {
-        writeln!(out, "{}", in_time(forecast))?;
     }
     let is_bound = record.options.bind != Some(Bind::None);
     let nodes = if plan.nodes.is_empty() { plan.node_count() } else { 0 };
@@ -82,7 +75,28 @@ pub fn page(
         let seconds = predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", seconds(ns)));
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
-    Ok(())
+    writeln!(out)?;
+    summary(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))
+}
+
+fn summary(record: &JobRecord, plan: &Plan) -> Vec<String> {
+    let mut lines = balance::lines(plan, record.subtasks.len());
+    lines.extend(largest(record));
+    lines.push(format!("predicted makespan {} a core", counted(plan.makespan, "cell", "cells")));
+    lines.extend(plan.forecast.as_ref().map(in_time));
+    lines
+}
+
+/// The largest rectangle: a kernel that allocates its whole block needs memory for that.
+fn largest(record: &JobRecord) -> Option<String> {
+    let areas = || record.subtasks.iter().filter_map(|subtask| subtask.block).map(|block| block.area());
+    let most = areas().max()?;
+    let ratio = most as f64 * areas().count() as f64 / areas().sum::<u64>() as f64;
+    let advice = if ratio >= 4.0 { "; --max-area CELLS bounds it" } else { "" };
+    Some(format!(
+        "largest rectangle {}, {ratio:.1} times the mean area{advice}",
+        counted(most, "cell", "cells")
+    ))
 }
 
 /// The load of each node of a cluster, after an empty line.

@@ -2,6 +2,7 @@
 
 use super::amount::{count, counted, measured, plural};
 use crate::events::{Event, SlowestObject};
+use crate::setup::learned::Saving;
 use dc_client::report::{Place, Report, Resized, Slowest, Standing, State, Why};
 use dc_model::job::Subtasks;
 use dc_model::size;
@@ -29,6 +30,17 @@ pub fn resized(resized: &Resized) -> impl Iterator<Item = String> {
     let time = (resized.later_time_s > 0).then(|| format!("{} s", resized.later_time_s));
     let memory = line("memory", resized.mem_raises, size::shown(resized.mem_most_bytes), memory);
     memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
+}
+
+/// What a learned split would save.
+#[must_use]
+pub fn saving(Saving { split, predicted_ns, saved_ns }: &Saving) -> String {
+    let share = *saved_ns as f64 / (saved_ns + predicted_ns) as f64;
+    format!(
+        "the next run with --split {split} would save {:.0} % and take about {}",
+        share * 100.0,
+        measured(*predicted_ns)
+    )
 }
 
 /// What became of the job.
@@ -61,14 +73,12 @@ fn first(report: &Report) -> String {
         }
         None => ", nothing was predicted".to_owned(),
     });
-    line.push_str(&format!(
-        "; balance {:.3} in cells, {:.3} in time; efficiency {:.1} % of {} {}",
-        report.balance,
-        report.balance_time,
-        report.efficiency * 100.0,
-        report.usable,
-        plural(u64::from(report.usable), "core", "cores"),
-    ));
+    line.push_str(&format!("; balance {:.3} in cells, ", report.balance));
+    line.push_str(&match report.balance_time {
+        Some(balance) => format!("{balance:.3} in time; efficiency {:.1} % of ", report.efficiency * 100.0),
+        None => "unknown in time (--mpi-time measures it); ".to_owned(),
+    });
+    line.push_str(&format!("{} {}", report.usable, plural(u64::from(report.usable), "core", "cores")));
     if report.usable < report.cores {
         line.push_str(&format!(" (of {})", report.cores));
     }
@@ -199,7 +209,7 @@ mod tests {
             wall_ns: 12_300_000_000,
             predicted_ns: Some(12_000_000_000),
             balance: 1.0071,
-            balance_time: 1.031,
+            balance_time: Some(1.031),
             cores: 48,
             usable: 48,
             efficiency: 0.9712,

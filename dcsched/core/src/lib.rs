@@ -5,6 +5,7 @@ pub mod auto_cores;
 pub mod closing;
 pub mod cluster;
 pub mod cost;
+pub mod field;
 pub mod job;
 pub mod learn;
 pub mod partition;

@@ -426,7 +426,7 @@ impl Sim {
         let ran_ns = self.random.between(1, 1_000_000);
         if self.random.chance(900) {
             let kept_ns = self.random.below(2_000_000);
-            self.tell(Event::Measured { subtask, attempt, ran_ns, kept_ns });
+            self.tell(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns: 0 });
         }
         self.tell(Event::Ended {
             subtask,

@@ -170,7 +170,8 @@ mod tests {
     fn options_of_nodes_are_encoded_as_variables() {
         let mut job = record();
         let broadcast = vec![JobFile { hash: [0xa7; 32], is_kernel: true, name: "k".into() }];
-        job.options.node = NodeOptions { compat_env: true, broadcast, resumed_job: Some(12) };
+        job.options.node =
+            NodeOptions { compat_env: true, mpi_time: false, broadcast, resumed_job: Some(12) };
         let list = format!("DC_BCAST_FILES={}:k:k", "a7".repeat(32));
         let stored = ["A=b", "DC_COMPAT_ENV=1", &list, "DC_RESUMED_JOB=12"];
         let bytes = job.encode_behind(0);

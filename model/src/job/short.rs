@@ -26,7 +26,11 @@ impl JobRecord {
             argv: Vec::new(),
             cwd: self.cwd.clone(),
             env: Vec::new(),
-            options: JobOptions { node: NodeOptions::default(), ..self.options.clone() },
+            options: JobOptions {
+                node: NodeOptions::default(),
+                expected_ns: Vec::new(),
+                ..self.options.clone()
+            },
             limits: None,
             domain: self.domain.clone().map(|domain| DomainIdentity { blocks: None, ..domain }),
             subtasks: Subtasks::plain(self.subtasks.len(), 1, 1).unwrap_or_default(),

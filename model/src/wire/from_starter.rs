@@ -16,6 +16,8 @@ pub struct Usage {
     pub age_ns: u64,
     /// How long it was paused; its run time is without that.
     pub paused_ns: u64,
+    /// For a rank of a gang: its time outside MPI.
+    pub worked_ns: u64,
 }
 
 impl Usage {

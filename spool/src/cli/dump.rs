@@ -177,8 +177,12 @@ fn object(seq: u64, record: &Record) -> Value {
         Record::Node { host, cores, usable, predicted_ns } => {
             ("node", json!({ "host": host, "cores": cores, "usable": usable, "predicted_ns": predicted_ns }))
         }
-        Record::Measured { ended_ns, ran_ns, kept_ns, .. } => {
-            ("measured", json!({ "ended_ns": ended_ns, "ran_ns": ran_ns, "kept_ns": kept_ns }))
+        Record::Measured { ended_ns, ran_ns, kept_ns, worked_ns, .. } => {
+            let mut times = json!({ "ended_ns": ended_ns, "ran_ns": ran_ns, "kept_ns": kept_ns });
+            if *worked_ns > 0 {
+                times["worked_ns"] = json!(worked_ns);
+            }
+            ("measured", times)
         }
     };
     line["v"] = json!(1);

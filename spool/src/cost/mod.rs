@@ -1,11 +1,13 @@
 //! A kernel's cost as measured by earlier runs, kept under the user's state directory in one small file per
-//! kernel. Only a hint: it is never synced, a damaged file counts as none, and nothing depends on it.
+//! kernel, and one for each of its domains and lists. Only a hint: it is never synced, a damaged file counts as none, and nothing depends on it.
 
 mod codec;
 mod store;
+mod times;
 
 pub use codec::{COST_BYTES_MAX, ENTRIES_MAX, decode, encode};
 pub use store::{CostDir, KERNELS_MAX};
+pub use times::{decode_times, encode_times};
 
 use crate::files::{FileError, shown};
 use dc_model::CostSums;

@@ -2,10 +2,12 @@
 //! other's data; read without one, because files are replaced atomically.
 
 use super::codec::{self, COST_BYTES_MAX, Refused, VERSION};
+use super::times::{self, TIMES_BYTES_MAX};
 use super::{CostError, CostKey, KernelCost};
 use crate::files::{Dir, FileError, Locked, Op, TMP_PREFIX};
 use crate::layout::{DIR_MODE, FILE_MODE};
 use dc_model::CostSums;
+use dc_model::cost::Measurements;
 use dc_model::job::ContentHash;
 use nix::errno::Errno;
 use std::ffi::OsString;
@@ -18,6 +20,9 @@ use std::time::Duration;
 
 /// The most kernels whose costs are kept; those that ran least recently are dropped.
 pub const KERNELS_MAX: usize = 256;
+
+const COST: &str = ".cost";
+const TIMES: &str = ".times";
 
 /// The lock is held only while a file of a few kilobytes is read and written. A process that finds it taken
 /// retries this often, with this pause, and then keeps nothing.
@@ -44,7 +49,21 @@ impl CostDir {
 
     /// The costs known of a kernel; `None` where there is no file.
     pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostError> {
-        let path = self.path.join(name(kernel));
+        self.read_file(&name(kernel), (COST_BYTES_MAX, VERSION), |bytes| codec::decode(kernel, bytes))
+    }
+
+    /// The times that are kept under this key; `None` where there is no file.
+    pub fn read_times(&self, key: ContentHash) -> Result<Option<Measurements>, CostError> {
+        self.read_file(&format!("{key}{TIMES}"), (TIMES_BYTES_MAX, times::VERSION), times::decode_times)
+    }
+
+    fn read_file<T>(
+        &self,
+        name: &str,
+        (bytes_max, known): (u64, u16),
+        decode: impl FnOnce(&[u8]) -> Result<T, Refused>,
+    ) -> Result<Option<T>, CostError> {
+        let path = self.path.join(name);
         let failed = |error| FileError::io(Op::Read, &path, error);
         // A single call where nothing is known, as for most short jobs.
         let file = match File::open(&path) {
@@ -52,12 +71,24 @@ impl CostDir {
             other => other.map_err(failed)?,
         };
         let mut bytes = Vec::with_capacity(512);
-        file.take(COST_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-        match codec::decode(kernel, &bytes) {
-            Ok(cost) => Ok(Some(cost)),
-            Err(Refused::Newer(found)) => Err(CostError::Newer { path, found, known: VERSION }),
+        file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(failed)?;
+        match decode(&bytes) {
+            Ok(found) => Ok(Some(found)),
+            Err(Refused::Newer(found)) => Err(CostError::Newer { path, found, known }),
             Err(Refused::Damaged) => Err(CostError::Damaged(path)),
         }
+    }
+
+    /// Replaces the times under this key.
+    ///
+    /// # Errors
+    /// When they cannot be kept; the old file then stays as it was.
+    pub fn write_times(&self, key: ContentHash, times: &Measurements) -> Result<(), CostError> {
+        let (dir, _lock) = self.open_locked()?;
+        let name = format!("{key}{TIMES}");
+        let is_new = dir.stat(name.as_ref())?.is_none();
+        self.replace(&dir, &name, &times::encode_times(times))?;
+        Ok(if is_new { prune(&dir, TIMES) } else { Ok(()) }?)
     }
 
     /// Adds a run's measurements to a kernel's file.
@@ -71,23 +102,30 @@ impl CostDir {
         taught: CostSums,
         now_s: u64,
     ) -> Result<(), CostError> {
-        let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&self.path);
-        made.map_err(|error| FileError::io(Op::MakeDir, &self.path, error))?;
-        let dir = Dir::open(&self.path)?;
-        let _lock = self.lock()?;
+        let (dir, _lock) = self.open_locked()?;
         let (mut cost, is_new) = match self.read(kernel) {
             Ok(Some(cost)) => (cost, false),
             Ok(None) | Err(CostError::Damaged(_)) => (KernelCost::new(kernel), true),
             Err(error) => return Err(error),
         };
         cost.add(key, taught, now_s);
-        let mut file = dir.new_file(FILE_MODE)?;
-        file.write_all(&codec::encode(&cost)).map_err(|e| FileError::io(Op::Write, &self.path, e))?;
-        file.commit_hint(name(kernel))?;
+        self.replace(&dir, &name(kernel), &codec::encode(&cost))?;
         if is_new {
-            prune(&dir)?;
+            prune(&dir, COST)?;
         }
         Ok(())
+    }
+
+    fn open_locked(&self) -> Result<(Dir, Locked), CostError> {
+        let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&self.path);
+        made.map_err(|error| FileError::io(Op::MakeDir, &self.path, error))?;
+        Ok((Dir::open(&self.path)?, self.lock()?))
+    }
+
+    fn replace(&self, dir: &Dir, name: &str, bytes: &[u8]) -> Result<(), FileError> {
+        let mut file = dir.new_file(FILE_MODE)?;
+        file.write_all(bytes).map_err(|e| FileError::io(Op::Write, &self.path, e))?;
+        file.commit_hint(name)
     }
 
     fn lock(&self) -> Result<Locked, CostError> {
@@ -106,17 +144,17 @@ impl CostDir {
 }
 
 fn name(kernel: ContentHash) -> String {
-    format!("{kernel}.cost")
+    format!("{kernel}{COST}")
 }
 
-/// Removes the files of the kernels that ran least recently, and interrupted writers' files. Needs the lock.
-fn prune(dir: &Dir) -> Result<(), FileError> {
+/// Removes the oldest files with this ending, and interrupted writers' files. Needs the lock.
+fn prune(dir: &Dir, ending: &str) -> Result<(), FileError> {
     let mut found: Vec<(i64, OsString)> = Vec::new();
     for entry in dir.list()? {
         let bytes = entry.name.as_bytes();
         if bytes.starts_with(TMP_PREFIX.as_bytes()) {
             dir.remove(&entry.name)?;
-        } else if bytes.ends_with(b".cost") {
+        } else if bytes.ends_with(ending.as_bytes()) {
             let changed_s = dir.stat(&entry.name)?.map_or(0, |stat| stat.st_mtime);
             found.push((changed_s, entry.name));
         }

@@ -8,7 +8,7 @@ use dc_model::{
 };
 
 /// The type numbers of records and their names, as `docs/spool-format.md` lists them.
-pub const TYPES: [(u16, &str); 17] = [
+pub const TYPES: [(u16, &str); 18] = [
     (EPOCH, "Epoch"),
     (GRANTED, "Granted"),
     (LAUNCHED, "Launched"),
@@ -22,6 +22,7 @@ pub const TYPES: [(u16, &str); 17] = [
     (ENDED, "Ended"),
     (NODE, "Node"),
     (MEASURED, "Measured"),
+    (MEASURED_WORK, "MeasuredWork"),
     (RAISED, "Raised"),
     (ADJUSTED, "Adjusted"),
     (LAUNCHED_ON, "LaunchedOn"),
@@ -41,6 +42,8 @@ const MERGED: u16 = 10;
 const ENDED: u16 = 11;
 const NODE: u16 = 80;
 const MEASURED: u16 = 81;
+/// Of a rank whose time outside MPI is known; otherwise it is [`MEASURED`].
+const MEASURED_WORK: u16 = 82;
 const RAISED: u16 = 96;
 const ADJUSTED: u16 = 97;
 /// A launch on a node of a cluster; on one machine it is [`LAUNCHED`].
@@ -67,7 +70,8 @@ layouts! { Journal;
         MERGED => Merged,
         ENDED => Ended { status },
         NODE => Node { cores, usable, predicted_ns: Fixed, host },
-        MEASURED => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns },
+        MEASURED if *worked_ns == 0 => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: Absent },
+        MEASURED_WORK => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: Positive },
         RAISED => Raised { subtask, mem_bytes, time_s },
         ADJUSTED => Adjusted(adjustment: Stored),
         RESULT_LOST => ResultLost { subtask, attempt },
@@ -78,6 +82,10 @@ layouts! { Journal;
 struct NodeNumber;
 layout!(NodeNumber: u32, 4,
     |node, w| w.u32(*node), |r| Some(r.u32()?).filter(|node| *node != 0).ok_or(DecodeError::Impossible("node")));
+
+struct Positive;
+layout!(Positive: u64, 8,
+    |ns, w| w.u64(*ns), |r| Some(r.u64()?).filter(|ns| *ns != 0).ok_or(DecodeError::Impossible("time")));
 
 /// Options and enums of a fixed length: what a value does not use is zeros.
 struct Fixed;

@@ -84,7 +84,7 @@ fn golden_bytes() {
     let node = Record::Node { host: "ab".to_owned(), cores: 4, usable: 3, predicted_ns: Some(5) };
     let expected = [4, 0, 0, 0, 3, 0, 0, 0, 1, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, b'a', b'b'];
     assert_eq!(bytes(&node), expected);
-    let measured = Record::Measured { subtask, attempt, ended_ns: 9, ran_ns: 8, kept_ns: 7 };
+    let measured = Record::Measured { subtask, attempt, ended_ns: 9, ran_ns: 8, kept_ns: 7, worked_ns: 0 };
     let mut expected = vec![2, 1, 0, 0, 3, 0, 0, 0];
     [9u64, 8, 7].iter().for_each(|ns| expected.extend(ns.to_le_bytes()));
     assert_eq!(bytes(&measured), expected);

@@ -2,8 +2,9 @@
 //! kernels map. A hint only: never journaled, never a proof of life. A rank that scribbles in it harms the display.
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
-//! 2 step of the newest checkpoint, 3 number of checkpoints, 4 to 6 zero, 7 the tag of the attempt that is asked for
-//! a checkpoint now.
+//! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
+//! it is of (both written by libdcmpitime, `spool/mpitime/`), 6 zero, 7 the tag of the attempt that is asked for a
+//! checkpoint now.
 
 mod afar;
 pub mod map;
@@ -11,7 +12,7 @@ mod slot;
 mod slots;
 
 pub use afar::Afar;
-pub use slot::Slot;
+pub use slot::{Slot, leave_worked};
 pub use slots::{Progress, Slots};
 
 use dc_model::{Attempt, SubtaskId};
@@ -25,6 +26,8 @@ const TAG: usize = 0;
 const CELLS: usize = 1;
 const STEP: usize = 2;
 const CHECKPOINTS: usize = 3;
+const WORKED: usize = 4;
+const WORKED_IN: usize = 5;
 const WANTED: usize = 7;
 
 /// Never 0 for a real attempt, since attempts count from 1.

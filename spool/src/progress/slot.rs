@@ -1,7 +1,7 @@
 //! The kernel's side: its own slot.
 
 use super::map::Words;
-use super::{CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, tag};
+use super::{CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
 use dc_model::{Attempt, Rank, Step, SubtaskId};
 use std::fs::OpenOptions;
 use std::io;
@@ -23,9 +23,7 @@ impl Slot {
     /// # Errors
     /// When it cannot be opened and mapped, or has no such slot. Callers continue without it.
     pub fn open(path: &Path, rank: Rank, subtask: SubtaskId, attempt: Attempt) -> io::Result<Self> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let first = rank.0 as usize * SLOT_WORDS;
-        let words = Words::map(&file, first + SLOT_WORDS)?;
+        let (words, first) = map(path, rank)?;
         let slot = Self { words, first, tag: tag(subtask, attempt) };
         if slot.word(TAG).load(Ordering::Acquire) != slot.tag {
             slot.take_over();
@@ -75,4 +73,22 @@ impl Slot {
     pub fn checkpoint_wanted(&self) -> bool {
         self.word(WANTED).load(Ordering::Acquire) == self.tag
     }
+}
+
+/// Leaves a rank's time outside MPI in its slot, and nothing else there changes.
+///
+/// # Errors
+/// As [`Slot::open`].
+pub fn leave_worked(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::Result<()> {
+    let (words, first) = map(path, rank)?;
+    words.words()[first + WORKED].store(ns, Ordering::SeqCst);
+    words.words()[first + WORKED_IN].store(attempt.0.into(), Ordering::SeqCst);
+    Ok(())
+}
+
+/// The file's words up to the end of a lane's slot, and the first of that.
+fn map(path: &Path, rank: Rank) -> io::Result<(Words, usize)> {
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    let first = rank.0 as usize * SLOT_WORDS;
+    Ok((Words::map(&file, first + SLOT_WORDS)?, first))
 }

@@ -1,7 +1,7 @@
 //! The starter's and dcrun's side: the file with all slots.
 
 use super::map::Words;
-use super::{CELLS, CHECKPOINTS, SLOT_BYTES, SLOT_WORDS, STEP, TAG, WANTED, tag};
+use super::{CELLS, CHECKPOINTS, SLOT_BYTES, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
 use dc_model::{Attempt, Rank, Step, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -79,6 +79,14 @@ impl Slots {
             step,
             checkpoints,
         })
+    }
+
+    /// The time outside MPI that the lane's rank has left in this attempt, in ns; 0 if it has left none.
+    #[must_use]
+    pub fn worked_ns(&self, rank: Rank, attempt: Attempt) -> u64 {
+        let slot =
+            self.slot(rank).filter(|slot| slot[WORKED_IN].load(Ordering::Acquire) == u64::from(attempt.0));
+        slot.map_or(0, |slot| slot[WORKED].load(Ordering::Acquire))
     }
 
     /// Requests a checkpoint of the attempt in this lane: its next query whether one is due returns yes.

@@ -71,19 +71,8 @@ fn blocks_that_differ_a_hundredfold_are_predicted() {
     let predicted = &only(&after, "plan")["predicted"];
     assert_eq!(predicted["source"], "same");
     assert_eq!(predicted["observations"].as_u64(), Some(CELLS.len() as u64));
-    // A least-squares fit preserves the sum of its samples; an outlier may have been clipped.
     let core_ns = ns(predicted, "core_ns");
-    assert!((ran_ns / 2..=ran_ns + ran_ns / 10).contains(&core_ns), "{core_ns} of {ran_ns}");
-    let mut times: Vec<(u64, u64)> = after
-        .iter()
-        .filter(|event| event["event"] == "subtask")
-        .map(|event| (ns(event, "cells"), ns(event, "predicted_ns")))
-        .collect();
-    times.sort_unstable();
-    assert!(
-        times.windows(2).all(|pair| pair[0].1 <= pair[1].1),
-        "the order by time is that by cells: {times:?}"
-    );
+    assert_eq!(core_ns, ran_ns, "each subtask is expected to take what it took");
 
     run(&place, "").ends_with(0);
     let second = events(&place);
@@ -184,11 +173,11 @@ fn costs_are_never_in_a_jobs_way() {
     write_list(&place);
     run(&place, "").ends_with(0);
     let costs = place.state().join("dc/cost");
-    let file = fs::read_dir(&costs).unwrap().map(|e| e.unwrap().path()).next().unwrap();
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-
-    // A damaged cost file is reported by the plan, and replaced by the next run.
-    fs::write(&file, "rubbish").unwrap();
+    // Damaged files are reported by the plan, and replaced by the next run.
+    for file in fs::read_dir(&costs).unwrap().map(|e| e.unwrap().path()) {
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        fs::write(&file, "rubbish").unwrap();
+    }
     let done = place.dcrun("--subtasks list -n 2 --plan").arg(fixture("spin")).run().ends_with(0);
     assert!(done.err().contains("no time is predicted") && done.err().contains("damaged"), "{done}");
     run(&place, "").ends_with(0);

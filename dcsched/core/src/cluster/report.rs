@@ -121,7 +121,8 @@ impl Cluster {
                 }
                 self.tell_node_memory(now, id, outcome, out);
                 let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
-                let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns: usage.kept_ns };
+                let (kept_ns, worked_ns) = (usage.kept_ns, usage.worked_ns);
+                let measured = JobEvent::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns };
                 let ended = JobEvent::Ended {
                     subtask,
                     attempt,

@@ -63,6 +63,8 @@ pub enum Event {
         ran_ns: u64,
         /// How much of that its newest checkpoint preserves, in ns.
         kept_ns: u64,
+        /// How much of it a rank of a gang spent outside MPI, in ns; 0: not measured.
+        worked_ns: u64,
     },
     /// The run ends after this time: subtasks that are predicted to take longer do not start.
     Horizon {

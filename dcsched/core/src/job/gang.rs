@@ -93,7 +93,7 @@ pub fn gang_members(spec: &JobSpec, parts: &[PartSpec]) -> Option<Vec<Member>> {
         return None;
     }
     parts.iter().for_each(|part| gang.join(part));
-    let seats = (0..).map(Rank).zip(gang.try_seats(&spec.needs)?);
+    let seats = (0..).map(Rank).zip(gang.try_seats(&spec.all_weighed())?);
     Some(
         seats
             .zip(gang.lists)
@@ -105,7 +105,7 @@ pub fn gang_members(spec: &JobSpec, parts: &[PartSpec]) -> Option<Vec<Member>> {
 /// What the fewest ranks of a gang need, if they may be on several nodes.
 #[must_use]
 pub fn gang_spread(spec: &JobSpec) -> Option<Spread> {
-    Gang::new(spec).least_spread(&spec.needs)
+    Gang::new(spec).least_spread(&spec.all_weighed())
 }
 
 impl Gang {
@@ -114,8 +114,8 @@ impl Gang {
         // No rank is without work, where there may be fewer.
         let live = spec.needs.iter().filter(|need| need.cells > 0).count() as u32;
         let ranks_max = spec.options.ranks.min(live.max(ranks_min));
-        let lists = lists(&spec.needs, ranks_max);
-        let needs = needs_of(&lists, &spec.needs);
+        let lists = lists(&spec.all_weighed(), ranks_max);
+        let needs = needs_of(&lists, &spec.all_weighed());
         let ranks =
             JobSpec { needs: needs.clone(), ..spec.clone() }.with(|options| options.ranks = ranks_max);
         let mut parts = BTreeMap::new();
@@ -164,7 +164,7 @@ impl Job {
         let rank = self.live.running(subtask).map(|running| running.rank);
         let of_rank = self.gang.as_ref().zip(rank).and_then(|(gang, rank)| gang.needs.get(rank.0 as usize));
         let Some(of_rank) = of_rank else { return ran_ns };
-        let cells = self.spec.needs[subtask.index()].cells.min(of_rank.cells);
+        let cells = self.spec.weighed(subtask.index()).cells.min(of_rank.cells);
         let share = u128::from(ran_ns) * u128::from(cells) / u128::from(of_rank.cells.max(1));
         u64::try_from(share).unwrap_or(ran_ns)
     }
@@ -209,7 +209,7 @@ impl Job {
 
     fn launch_gang(&mut self, out: &mut Vec<Action>) {
         let Some(gang) = &mut self.gang else { return };
-        let Some(seats) = gang.try_seats(&self.spec.needs) else {
+        let Some(seats) = gang.try_seats(&self.spec.all_weighed()) else {
             gang.is_homeless = true;
             if !self.spec.releases {
                 // Nothing else runs: what does not fit now never will, and the job would wait for ever.
@@ -391,7 +391,7 @@ impl Job {
         let flight = gang.flight.take()?;
         gang.lists.iter().flatten().for_each(|subtask| self.live.forget(*subtask));
         gang.give_back_all(&flight.seats);
-        gang.divide(&self.spec.needs, gang.ranks_max);
+        gang.divide(&self.spec.all_weighed(), gang.ranks_max);
         Some(flight)
     }
 }

@@ -134,7 +134,7 @@ impl Job {
         } else if open + done.len() == subtasks.len() {
             let attempt = entry(&subtasks[0]).attempt;
             let launched = subtasks.iter().filter(|subtask| entry(subtask).phase == Phase::Computing);
-            gang.take_over(launched.map(|subtask| (*subtask, entry(subtask).rank)), &self.spec.needs);
+            gang.take_over(launched.map(|subtask| (*subtask, entry(subtask).rank)), &self.spec.all_weighed());
             let flight = gang.flight.insert(Flight::new(attempt, vec![None; gang.lists.len()]));
             let success = End { outcome: Outcome::Exited(0), stopped: false, ..End::lost() };
             flight.ends.extend(done.into_iter().map(|subtask| (subtask, success.clone())));
@@ -162,7 +162,7 @@ impl Job {
         let Adopted { subtask, attempt, rank, part, cores } = adopted;
         let Some(gang) = &mut self.gang else { return false };
         if gang.rank_of(subtask) != Some(rank) {
-            gang.take_over([(subtask, rank)].into_iter(), &self.spec.needs);
+            gang.take_over([(subtask, rank)].into_iter(), &self.spec.all_weighed());
         }
         let is_its = gang.rank_of(subtask) == Some(rank);
         let (Some(flight), Some(seats)) = (&mut gang.flight, gang.parts.get_mut(&part)) else { return false };

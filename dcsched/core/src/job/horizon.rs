@@ -11,7 +11,8 @@ impl Job {
         let Some(left_ns) = live.horizon_ns.filter(|_| live.last_done_seq > 0) else { return };
         live.postpone(spec, |subtask: &SubtaskId| {
             let need = spec.needs[subtask.index()];
-            cost.predict_ns(need.cells / u64::from(need.cores.max(1))).is_some_and(|ns| ns > left_ns)
+            let by_cells = || cost.predict_ns(need.cells / u64::from(need.cores.max(1)));
+            spec.expected_ns(subtask.index()).or_else(by_cells).is_some_and(|ns| ns > left_ns)
         });
     }
 

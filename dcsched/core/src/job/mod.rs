@@ -221,12 +221,15 @@ impl Job {
                     self.commit(Record::Node { host, cores, usable, predicted_ns }, out);
                 }
             }
-            Event::Measured { subtask, attempt, ran_ns, kept_ns } => {
+            Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns } => {
                 if self.is_heard(subtask, attempt) {
                     let ended_ns = now;
-                    let [ran_ns, kept_ns] =
-                        [ran_ns, kept_ns.min(ran_ns)].map(|ns| self.share_ns(subtask, ns));
-                    self.commit(Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns }, out);
+                    let [ran_ns, kept_ns, worked_ns] =
+                        [ran_ns, kept_ns, worked_ns].map(|ns| self.share_ns(subtask, ns.min(ran_ns)));
+                    self.commit(
+                        Record::Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns },
+                        out,
+                    );
                 }
             }
             Event::Horizon { left_ns } => self.live.horizon_ns = Some(left_ns),

@@ -39,7 +39,7 @@ pub(super) struct Queue {
 
 impl Queue {
     pub fn new(spec: &JobSpec, seats: &Seats) -> Self {
-        let order = order(spec.needs.iter().map(|need| (need.cells, need.cores)));
+        let order = order(spec.all_weighed().iter().map(|need| (need.cells, need.cores)));
         let mut place_in_order = vec![0; order.len()];
         for (place, subtask) in order.iter().enumerate() {
             place_in_order[subtask.index()] = place as u32;

@@ -5,6 +5,7 @@ use crate::place::count_units;
 use dc_model::codec::{DecodeError, Reader};
 use dc_model::job::{JobOptions, JobRecord};
 use dc_model::{Bind, Device, Subtask, Topology};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// What one subtask costs and needs.
@@ -130,6 +131,35 @@ impl JobSpec {
     pub fn with(mut self, change: impl FnOnce(&mut JobOptions)) -> Self {
         change(&mut self.options);
         self
+    }
+
+    /// The subtask's time as earlier runs predict it, if the job has such times.
+    #[must_use]
+    pub fn expected_ns(&self, subtask: usize) -> Option<u64> {
+        let expected = &self.options.expected_ns;
+        expected.get(subtask).copied().filter(|_| expected.len() == self.needs.len())
+    }
+
+    /// A subtask's need for ordering and placing it: an expected time replaces its cells.
+    #[must_use]
+    pub fn weighed(&self, subtask: usize) -> Need {
+        let need = self.needs[subtask];
+        match self.expected_ns(subtask).filter(|_| need.cells > 0) {
+            // In microseconds and bounded, so that the sum over all subtasks fits.
+            Some(ns) => {
+                Need { cells: (ns / 1000).saturating_mul(need.cores.into()).clamp(1, 1 << 39), ..need }
+            }
+            None => need,
+        }
+    }
+
+    /// [`Self::weighed`] of all subtasks.
+    #[must_use]
+    pub fn all_weighed(&self) -> Cow<'_, [Need]> {
+        match self.expected_ns(0) {
+            Some(_) => (0..self.needs.len()).map(|subtask| self.weighed(subtask)).collect(),
+            None => Cow::Borrowed(&self.needs),
+        }
     }
 
     /// What ranks are bound to.

@@ -5,7 +5,9 @@
 //! vanishes. Cuts are sought together under a limit on the dearest block, which is brought down in bounded steps
 //! (`search.rs`). Costs are integers, so that every machine cuts alike.
 
+mod adjust;
 mod auto;
+mod bounded;
 mod index;
 mod numbers;
 mod region;
@@ -17,7 +19,9 @@ mod tiles;
 #[path = "partition_tests.rs"]
 mod tests;
 
+pub use adjust::nest;
 pub use auto::{Choice, GOOD_PER_MILLE};
+pub use bounded::TooFewParts;
 use dc_model::{Block, Domain};
 use region::Sums;
 pub use rest::cover_rest;
@@ -76,7 +80,26 @@ impl<'a> Splitter<'a> {
     /// The same pieces in the order of the cuts: consecutive ones form compact regions.
     #[must_use]
     pub fn split_nested(&self, parts: u32) -> Vec<Piece> {
-        let piece = |r: region::Region| Piece { block: r.block, cells: r.cost, effective: r.count };
         search::split(&self.sums, parts).into_iter().map(piece).collect()
     }
+
+    /// As [`Self::split_nested`], with no rectangle of more than `area_max` cells.
+    ///
+    /// # Errors
+    /// When that takes more blocks.
+    pub fn split_bounded(&self, parts: u32, area_max: Option<u64>) -> Result<Vec<Piece>, TooFewParts> {
+        let Some(area_max) = area_max else { return Ok(self.split_nested(parts)) };
+        Ok(bounded::split(&self.sums, parts, area_max)?.into_iter().map(piece).collect())
+    }
+
+    /// The blocks of another split of this grid with their cuts moved, in the order of the cuts; `None` if they
+    /// cannot be moved.
+    #[must_use]
+    pub fn adjust(&self, blocks: &[Block]) -> Option<Vec<Piece>> {
+        Some(adjust::adjust(&self.sums, blocks)?.into_iter().map(piece).collect())
+    }
+}
+
+fn piece(region: region::Region) -> Piece {
+    Piece { block: region.block, cells: region.cost, effective: region.count }
 }

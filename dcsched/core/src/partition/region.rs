@@ -11,6 +11,16 @@ pub(super) enum Axis {
     Y,
 }
 
+impl Axis {
+    /// Where the block begins and ends along it.
+    pub(super) fn ends(self, block: Block) -> (u32, u32) {
+        match self {
+            Self::X => (block.x0, block.x1),
+            Self::Y => (block.y0, block.y1),
+        }
+    }
+}
+
 /// A rectangle with effective cells.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Region {
@@ -114,7 +124,7 @@ impl<'a> Sums<'a> {
     pub(super) fn positions(&self, region: Region, axis: Axis, share: u32, of: u32) -> [Option<u32>; 2] {
         let wanted = u128::from(region.cost) * u128::from(share);
         let low = |at: u32| u128::from(self.cost.sum(halves(region.block, axis, at).0)) * u128::from(of);
-        let (from, to) = ends(region.block, axis);
+        let (from, to) = axis.ends(region.block);
         let next = first(from, to, |at| low(at) > wanted);
         let within = |at: u32| (at > from && at < to).then_some(at);
         let pair = [within(next - 1), within(next)];
@@ -126,13 +136,17 @@ impl<'a> Sums<'a> {
         }
     }
 
+    /// The low and the high side of a cut.
+    pub(super) fn sides(&self, region: Region, axis: Axis, at: u32) -> (Region, Region) {
+        let (low_block, high_block) = halves(region.block, axis, at);
+        let low = self.region(low_block);
+        (low, Region { block: high_block, cost: region.cost - low.cost, count: region.count - low.count })
+    }
+
     /// The cut there; parts go to the sides in proportion to their cost, at least one to each, and to none more
     /// than it has effective cells. `parts` is at least 2 and at most the region's effective cells.
     pub(super) fn cut(&self, region: Region, parts: u32, axis: Axis, at: u32) -> Cut {
-        let (low_block, high_block) = halves(region.block, axis, at);
-        let low = self.region(low_block);
-        let high =
-            Region { block: high_block, cost: region.cost - low.cost, count: region.count - low.count };
+        let (low, high) = self.sides(region, axis, at);
         let least = u64::from(parts).saturating_sub(high.count).max(1);
         let most = low.count.min(u64::from(parts - 1));
         let with = |low_parts: u64| {
@@ -144,14 +158,6 @@ impl<'a> Sums<'a> {
         let share = (u128::from(low.cost) * u128::from(parts) / u128::from(region.cost.max(1))) as u64;
         let (down, up) = (with(share), with(share + 1));
         if less(up.worst(), down.worst()) { up } else { down }
-    }
-}
-
-/// Where the block begins and ends along the axis.
-fn ends(block: Block, axis: Axis) -> (u32, u32) {
-    match axis {
-        Axis::X => (block.x0, block.x1),
-        Axis::Y => (block.y0, block.y1),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Job records, headers of record files, and cost files, decoded from memory.
 
 use crate::seal;
+use dc_model::cost::{CostField, Measurements, Timing};
 use dc_model::job::ContentHash;
 use dc_model::{Attempt, CostSums, JobUuid, SubtaskId};
 use dc_spool::cost::{self, CostEntry, CostKey, KernelCost};
@@ -65,6 +66,9 @@ pub fn cost(data: &[u8]) {
     if how % 2 == 1 {
         seal::tail(&mut file);
     }
+    if let Ok(times) = cost::decode_times(&file) {
+        assert_eq!(cost::encode_times(&times), file, "one content has one spelling");
+    }
     let Ok(cost) = cost::decode(KERNEL, &file) else { return };
     assert_eq!(cost::encode(&cost), file, "one content has one spelling");
     for entry in &cost.entries {
@@ -84,7 +88,13 @@ pub fn costs() -> Vec<Vec<u8>> {
         sums: CostSums { shift: 0, weight: 1, x, y: x, xx: x * x, xy: x * x },
     };
     let with = |entries| cost::encode(&KernelCost { kernel: KERNEL, entries });
-    [with(Vec::new()), with(vec![entry(1, 5), entry(2, 1 << 40)])]
+    let blocks = vec![dc_model::Block { x0: 0, y0: 0, x1: 2, y1: 3 }];
+    let times = Measurements {
+        runs: vec![vec![Timing { key: 1, blocks, ns: 2, core: 3, is_doubted: false }]],
+        field: Some(CostField { tile: (1, 3), columns: 2, values: vec![4, 5] }),
+        ..Measurements::default()
+    };
+    [with(Vec::new()), with(vec![entry(1, 5), entry(2, 1 << 40)]), cost::encode_times(&times)]
         .into_iter()
         .flat_map(|file| [0u8, 1].map(|how| [&[how], &file[..]].concat()))
         .collect()

@@ -1,0 +1,95 @@
+//! The first and the third run with `--split learned`, beside a run on the true weights, for a kernel whose polar cells
+//! are five times as expensive; and what `--mpi-time` adds to a call.
+
+use super::mpi::{DEADLINE, compile, dcrun, numbers};
+use super::split::read_mask;
+use super::start::find;
+use crate::error::BenchError;
+use crate::target::Target;
+use crate::{Setting, runner, table};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+
+const MPICC: &str = "mpicc.openmpi";
+/// The time of each rank in an ideal split.
+const IDEAL_NS: u64 = 4_000_000_000;
+
+const THIRD: Target = Target::at_most("the third run, of the time on the true weights", 1.05);
+const PREDICTED: Target = Target::at_most("error of its prediction, %", 10.0);
+const OVERHEAD: Target = Target::at_most("--mpi-time with a call every 20 µs, % of the time", 1.0);
+
+pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+    let plain = series(setting, ("cc", ""), 64)?;
+    if find(MPICC).is_none() {
+        println!("an MPI job: {MPICC} is not installed");
+        return Ok(json!({ "plain": plain }));
+    }
+    Ok(json!({ "plain": plain, "mpi": series(setting, (MPICC, "-DMPI"), 16)?, "calls": calls(setting)? }))
+}
+
+/// Writes the cost of `bench/mpi/uneven.c` as a PGM; returns its sum.
+fn true_weights(setting: &Setting, file: &Path) -> Result<u64, BenchError> {
+    let mask = read_mask(setting)?;
+    let (nx, ny) = (mask.nx(), mask.ny());
+    let weight = |x, y| u8::from(mask.is_effective(x, y)) * if 6 * y < ny || 6 * y >= 5 * ny { 5 } else { 1 };
+    let weights: Vec<u8> = (0..ny).flat_map(|y| (0..nx).map(move |x| weight(x, y))).collect();
+    let bytes = [format!("P5\n{nx} {ny}\n255\n").as_bytes(), &weights].concat();
+    std::fs::write(file, bytes).map_err(BenchError::io("write", file))?;
+    Ok(weights.into_iter().map(u64::from).sum())
+}
+
+fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Result<Value, BenchError> {
+    let library = setting.bin.join("libdcspool.a").display().to_string().replace('\'', r"'\''");
+    let flags = format!("{flag} -Ispool/capi/include '{library}' -lm -lpthread -ldl");
+    let program = compile(compiler, "uneven", &flags, setting)?;
+    let (weights, events) = (setting.dir.join("true.pgm"), setting.dir.join("events"));
+    let cell_ns = IDEAL_NS * ranks / true_weights(setting, &weights)?;
+    let run = |domain: &Path, split: &str| {
+        let mut command = Command::new(setting.dcrun()?);
+        command.args(["-q", "--local", "--oversubscribe", "-i", "none"]).env("XDG_STATE_HOME", &setting.dir);
+        command
+            .args(["-n", &ranks.to_string(), "--split", split])
+            .arg(format!("--json={}", events.display()));
+        runner::took(command.arg("--domain").args([domain, &program]).arg(cell_ns.to_string()), DEADLINE)?;
+        let text = std::fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
+        let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let report = all.find(|event| event["event"] == "report").unwrap_or_default();
+        Ok::<_, BenchError>(
+            ["wall_ns", "predicted_ns"].map(|name| report[name].as_f64().unwrap_or(f64::NAN) / 1e9),
+        )
+    };
+    let mask = &setting.mask;
+    let runs = [
+        run(mask, "learned")?,
+        run(mask, "learned")?,
+        run(mask, "learned")?,
+        run(&weights, &ranks.to_string())?,
+    ];
+    let [[first, _], _, [third, predicted], [best, _]] = runs;
+    println!(
+        "{ranks} {} ranks, polar cells five times as expensive:",
+        if flag.is_empty() { "plain" } else { "MPI" }
+    );
+    let row = |(name, [took, _]): (&str, [f64; 2])| {
+        vec![name.to_owned(), format!("{took:.3}"), format!("{:.3}", took / best)]
+    };
+    let rows: Vec<_> =
+        ["first run", "second run", "third run", "true weights"].into_iter().zip(runs).map(row).collect();
+    table::print(&["", "s", "of true weights"], &rows);
+    let targets = [THIRD.judge(third / best, 3), PREDICTED.judge(100.0 * (predicted / third - 1.0).abs(), 1)];
+    Ok(json!({ "targets": targets, "first_s": first, "third_s": third, "true_weights_s": best }))
+}
+
+/// By CPU time in a loop of calls: a hundredth is below the noise between two whole runs.
+fn calls(setting: &Setting) -> Result<Value, BenchError> {
+    let program = compile(MPICC, "calls", "", setting)?;
+    let call_ns = |options: &[&str]| {
+        let said = numbers(dcrun(setting)?.args(options).arg(&program))?;
+        Ok::<_, BenchError>(said.first().copied().unwrap_or(f64::NAN))
+    };
+    let (bare, timed) = (call_ns(&[])?, call_ns(&["--mpi-time"])?);
+    println!("MPI_Barrier on one rank: {bare:.0} ns, with --mpi-time {timed:.0} ns");
+    let target = OVERHEAD.judge(100.0 * (timed - bare) / 20_000.0, 2);
+    Ok(json!({ "targets": [target], "bare_ns": bare, "timed_ns": timed }))
+}

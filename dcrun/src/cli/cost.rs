@@ -1,0 +1,30 @@
+//! The options about measured cost and the shape of blocks.
+
+use clap::Args;
+use std::path::PathBuf;
+
+#[derive(Args, Debug, Default)]
+pub struct CostOptions {
+    /// The most cells of a block's rectangle, effective or not
+    #[arg(
+        long,
+        value_name = "CELLS",
+        allow_negative_numbers = true,
+        requires = "domain",
+        conflicts_with = "resume",
+        help_heading = "Work"
+    )]
+    pub max_area: Option<String>,
+
+    /// Measure each rank's time outside MPI, for the true balance
+    #[arg(long, conflicts_with_all = ["resume", "report", "list", "attach"], help_heading = "Work")]
+    pub mpi_time: bool,
+
+    /// Write the measured cost: for --domain weights:FILE.npy, or for --weights
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["detach", "report", "list", "attach"], help_heading = "Work")]
+    pub save_cost: Option<PathBuf>,
+
+    /// Draw the blocks of a plan on the map
+    #[arg(long, value_name = "FILE.png", requires_all = ["plan", "domain"], help_heading = "Placement")]
+    pub picture: Option<PathBuf>,
+}

@@ -1,0 +1,145 @@
+//! Compares a run with the field so far: does noise explain the difference, or a slow core?
+
+use super::Rate;
+use dc_model::cost::{Measurements, Timing};
+use dc_model::{Block, Domain};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bounds of the noise of a time, as the standard deviation of its logarithm.
+const NOISE: (f64, f64) = (0.01, 0.2);
+/// Fewer times than this do not show their noise; [`NOISE_ASSUMED`] is taken.
+const TIMES_MIN: usize = 16;
+const NOISE_ASSUMED: f64 = 0.04;
+/// No core is taken to be this many times slower than the others.
+const SLOWNESS_MAX: f64 = 3.5;
+
+pub(super) struct Verdict {
+    /// Whether the field may stay as it is.
+    pub is_explained: bool,
+    pub noise: f64,
+}
+
+/// Marks the times that may come from a slow core as doubted.
+pub(super) fn judge(known: &Measurements, domain: &Domain, run: &mut [Timing]) -> Verdict {
+    let rate = Rate::of(known, domain).unwrap_or_else(|| Rate::unit(known, domain));
+    let excess =
+        centred(run.iter().map(|it| (it.ns.max(1) as f64 / rate.ns(&it.blocks).max(1.0)).ln()).collect());
+    let neighbours = neighbours(domain, run);
+    let last = known.runs.last().map_or(&[][..], Vec::as_slice);
+    let repeated = repeated(last, run);
+    // The field is only a guess for blocks that were never measured: a difference is its error more often than noise.
+    let is_guess = known.field.is_some() && repeated.is_none();
+    let (mut noise, mut usual) = roughness(&excess, &neighbours);
+    if let Some(repeated) = repeated {
+        (noise, usual) = (noise.min(repeated), usual.min(repeated));
+    } else if is_guess {
+        noise = noise.min(f64::from(known.noise_permille) / 1000.0);
+    }
+    let [noise, usual] = [noise, usual].map(|it| it.clamp(NOISE.0, NOISE.1));
+    let tolerance = if is_guess { 1.2 * noise } else { usual * (1.0 + 5.0 / (run.len() as f64).sqrt()) };
+
+    let mut spikes = on_slow_core(run, &excess, 2.0 * tolerance);
+    if !is_guess {
+        let is_alone = |i: usize| neighbours[i].iter().all(|other| excess[*other] < excess[i] / 2.0);
+        spikes.extend((0..run.len()).filter(|i| excess[*i] > 2.0 * tolerance && is_alone(*i)));
+    }
+    let rest: Vec<f64> = (0..run.len()).filter(|i| !spikes.contains(i)).map(|i| excess[i]).collect();
+    if deviation(&rest) > tolerance {
+        return Verdict { is_explained: false, noise };
+    }
+    let earlier: BTreeMap<&[Block], u64> =
+        last.iter().filter(|it| it.is_doubted).map(|it| (&it.blocks[..], it.core)).collect();
+    let sound: BTreeSet<u64> = (0..run.len()).filter(|i| !spikes.contains(i)).map(|i| run[i].core).collect();
+    let mut is_explained = true;
+    for i in spikes {
+        let Timing { blocks, core, is_doubted, .. } = &mut run[i];
+        let is_again =
+            earlier.get(&blocks[..]).is_some_and(|old| *old == 0 || old != core || sound.contains(core));
+        *is_doubted = !is_again && excess[i] < SLOWNESS_MAX.ln();
+        is_explained &= *is_doubted;
+    }
+    Verdict { is_explained, noise }
+}
+
+/// The times of the slowest core, if all of them exceed the limit. A rank that was not bound counts as a core.
+fn on_slow_core(run: &[Timing], excess: &[f64], limit: f64) -> BTreeSet<usize> {
+    let mut cores: BTreeMap<(u64, usize), BTreeSet<usize>> = BTreeMap::new();
+    for (i, timing) in run.iter().enumerate() {
+        cores.entry((timing.core, if timing.core == 0 { i } else { 0 })).or_default().insert(i);
+    }
+    let least = |times: &BTreeSet<usize>| times.iter().map(|i| excess[*i]).fold(f64::MAX, f64::min);
+    let slowest = cores.into_values().max_by(|a, b| least(a).total_cmp(&least(b)));
+    slowest.filter(|times| least(times) > limit).unwrap_or_default()
+}
+
+/// The noise by how much times differ from their neighbours': a low estimate, which edges in the field do not
+/// raise, and a steadier one.
+fn roughness(excess: &[f64], neighbours: &[BTreeSet<usize>]) -> (f64, f64) {
+    let difference = |(own, others): (&f64, &BTreeSet<usize>)| {
+        let mut others: Vec<f64> = others.iter().map(|other| excess[*other]).collect();
+        others.sort_unstable_by(f64::total_cmp);
+        let middle = others.get(others.len() / 2)? + others[(others.len() - 1) / 2];
+        Some((own - middle / 2.0).abs())
+    };
+    let mut all: Vec<f64> = excess.iter().zip(neighbours).filter_map(difference).collect();
+    if all.len() < TIMES_MIN {
+        return (NOISE_ASSUMED, NOISE_ASSUMED);
+    }
+    // The quantiles of a normal distribution's absolute value, widened by the neighbours' own noise.
+    (quantile(&mut all, 4) / 0.36, quantile(&mut all, 2) / 0.77)
+}
+
+/// The noise by the difference of two runs, if they have the same blocks.
+fn repeated(last: &[Timing], run: &[Timing]) -> Option<f64> {
+    let before: BTreeMap<&[Block], u64> = last.iter().map(|it| (&it.blocks[..], it.ns)).collect();
+    let change =
+        |it: &Timing| Some((it.ns.max(1) as f64 / (*before.get(&it.blocks[..])?).max(1) as f64).ln());
+    let changes = centred(run.iter().map(change).collect::<Option<_>>()?);
+    let mut sizes: Vec<f64> = changes.iter().map(|change| change.abs()).collect();
+    let few = if run.len() < TIMES_MIN { NOISE_ASSUMED / 2.0 } else { 0.0 };
+    Some(quantile(&mut sizes, 2).max(few) / 0.675)
+}
+
+/// The times whose blocks touch each one's, as a raster of 16 points a block shows them.
+fn neighbours(domain: &Domain, run: &[Timing]) -> Vec<BTreeSet<usize>> {
+    let side = 4 * (run.len().isqrt() + 1);
+    let point =
+        |at: u32, length: u32| (u64::from(at.min(length)) * side as u64).div_ceil(length.into()) as usize;
+    let mut owners = vec![None; side * side];
+    for (i, block) in run.iter().enumerate().flat_map(|(i, it)| it.blocks.iter().map(move |block| (i, block)))
+    {
+        for y in point(block.y0, domain.ny())..point(block.y1, domain.ny()) {
+            (point(block.x0, domain.nx())..point(block.x1, domain.nx()))
+                .for_each(|x| owners[y * side + x] = Some(i));
+        }
+    }
+    let mut all = vec![BTreeSet::new(); run.len()];
+    for (at, owner) in owners.iter().enumerate() {
+        for next in [(at + 1) % side > 0, true].into_iter().zip([at + 1, at + side]).filter(|next| next.0) {
+            if let (Some(a), Some(Some(b))) = (owner, owners.get(next.1))
+                && a != b
+            {
+                all[*a].insert(*b);
+                all[*b].insert(*a);
+            }
+        }
+    }
+    all
+}
+
+/// The value that one of `of` values is below.
+fn quantile(values: &mut [f64], of: usize) -> f64 {
+    values.sort_unstable_by(f64::total_cmp);
+    values.get(values.len().saturating_sub(1) / of).copied().unwrap_or(0.0)
+}
+
+fn centred(values: Vec<f64>) -> Vec<f64> {
+    let median = quantile(&mut values.clone(), 2);
+    values.into_iter().map(|value| value - median).collect()
+}
+
+fn deviation(values: &[f64]) -> f64 {
+    let count = values.len().max(1) as f64;
+    let mean = values.iter().sum::<f64>() / count;
+    (values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count).sqrt()
+}

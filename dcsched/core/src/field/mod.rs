@@ -1,0 +1,113 @@
+//! A cost field: what the measured times of blocks say about the cost of each cell, and the split that follows.
+//!
+//! Each run is compared with the field so far (`judge.rs`). Only a run that noise and slow cores do not explain
+//! leads to a new fit (`fit.rs`), so a good split stays as it is. The fit uses floating point; its result is stored
+//! as integers, and all that is decided from it is exact.
+
+mod cut;
+mod fit;
+mod judge;
+mod solve;
+
+#[cfg(test)]
+mod tests;
+
+pub use cut::{Shape, cut};
+use dc_model::cost::{CostField, Measurements, Timing};
+use dc_model::{Block, Domain};
+use std::collections::BTreeMap;
+
+/// The most cells of a grid that gets a field: cutting by it takes about 3 bytes a cell.
+pub const CELLS_MAX: u64 = 1 << 28;
+
+/// Adds a run over this domain to what is known.
+pub fn learn(known: &mut Measurements, domain: &Domain, mut run: Vec<Timing>) {
+    let verdict = judge::judge(known, domain, &mut run);
+    known.add(run);
+    known.noise_permille = (verdict.noise * 1000.0).round() as u32;
+    if verdict.is_explained || domain.block().area() > CELLS_MAX {
+        return;
+    }
+    let mut fitted = fit::fit(domain, &known.runs, verdict.noise);
+    if fitted.is_contradictory && known.runs.len() > 1 {
+        // The cost has moved, as with other arguments.
+        known.runs.drain(..known.runs.len() - 1);
+        fitted = fit::fit(domain, &known.runs, verdict.noise);
+    }
+    (known.field, known.start_ns) = (Some(fitted.field), fitted.start_ns);
+}
+
+/// The predicted time of each block on one core, in ns: that of the last run if it had the same block, else by the
+/// field. `None` before the first run.
+#[must_use]
+pub fn predict(known: &Measurements, domain: &Domain, blocks: &[Block]) -> Option<Vec<u64>> {
+    let last = known.runs.last()?;
+    let singles = last.iter().filter(|timing| timing.blocks.len() == 1);
+    let measured: BTreeMap<Block, u64> = singles.map(|timing| (timing.blocks[0], timing.ns)).collect();
+    let same: Option<Vec<u64>> = blocks.iter().map(|block| measured.get(block).copied()).collect();
+    same.or_else(|| {
+        let rate = Rate::of(known, domain)?;
+        Some(blocks.iter().map(|block| rate.ns(std::slice::from_ref(block)) as u64).collect())
+    })
+}
+
+/// The domain with each weight multiplied by the field, and scaled to 16 bits. The same cells are effective.
+#[must_use]
+pub fn weighted(domain: &Domain, field: Option<&CostField>) -> Option<Domain> {
+    if domain.block().area() > CELLS_MAX {
+        return None;
+    }
+    let cells = || (0..domain.ny()).flat_map(|y| (0..domain.nx()).map(move |x| (x, y)));
+    let cost = |(x, y)| u64::from(domain.weight(x, y)) * u64::from(field.map_or(1, |field| field.at(x, y)));
+    let most = if domain.is_mask() { 1 } else { cells().map(cost).max()? };
+    let unit = most.div_ceil(u16::MAX.into());
+    let weights = cells().map(|cell| cost(cell).div_ceil(unit) as u16).collect();
+    Domain::from_weights(domain.nx(), domain.ny(), weights).ok()
+}
+
+/// Turns blocks into time, at the speed of the last run.
+struct Rate<'a> {
+    domain: &'a Domain,
+    field: Option<&'a CostField>,
+    start_ns: f64,
+    unit_ns: f64,
+}
+
+impl<'a> Rate<'a> {
+    /// For which a unit of cost takes a nanosecond.
+    fn unit(known: &'a Measurements, domain: &'a Domain) -> Self {
+        Self { domain, field: known.field.as_ref(), start_ns: 0.0, unit_ns: 1.0 }
+    }
+
+    fn of(known: &'a Measurements, domain: &'a Domain) -> Option<Self> {
+        let believed = || known.runs.last().into_iter().flatten().filter(|timing| !timing.is_doubted);
+        let unit = Self::unit(known, domain);
+        let cost: f64 = believed().map(|timing| unit.ns(&timing.blocks)).sum();
+        let (ns, count) = (believed().map(|timing| timing.ns as f64).sum::<f64>(), believed().count() as f64);
+        let start_ns = (known.start_ns as f64).min(ns / count / 2.0);
+        (cost > 0.0).then(|| Self { start_ns, unit_ns: (ns - start_ns * count) / cost, ..unit })
+    }
+
+    /// The time of a rank with these blocks.
+    fn ns(&self, blocks: &[Block]) -> f64 {
+        let cost = |block: &Block| match self.field {
+            Some(field) => in_tiles(*block, field.tile)
+                .map(|part| self.domain.cost_in(part) as f64 * f64::from(field.at(part.x0, part.y0)))
+                .sum(),
+            None => self.domain.cost_in(*block) as f64,
+        };
+        self.start_ns + self.unit_ns * blocks.iter().map(cost).sum::<f64>()
+    }
+}
+
+/// The parts of a block in each tile that it touches.
+fn in_tiles(block: Block, (width, height): (u32, u32)) -> impl Iterator<Item = Block> {
+    let spans = |from: u32, to: u32, step: u32| {
+        let step = step.max(1);
+        (from / step..to.div_ceil(step))
+            .map(move |i| (from.max(i * step), to.min((i * step).saturating_add(step))))
+    };
+    spans(block.y0, block.y1, height).flat_map(move |(y0, y1)| {
+        spans(block.x0, block.x1, width).map(move |(x0, x1)| Block { x0, y0, x1, y1 })
+    })
+}

@@ -1,0 +1,188 @@
+//! The numerical part of a fit: the logarithms of the tiles' costs that explain measured times and vary least.
+//!
+//! Gauss-Newton steps by conjugate gradients. Between steps, the tie between two tiles is weakened where the field is
+//! steep already (iteratively reweighted least squares), so that an edge becomes sharp and a gentle slope stays one.
+
+/// A step changes no logarithm by more than this.
+const STEP_MAX: f64 = 0.7;
+/// Slows the change of the start's cost, which no neighbour holds.
+const START_DAMPING: f64 = 10.0;
+
+/// What a field is expected to look like, and the effort to find it.
+pub(super) struct Prior {
+    /// The weight of the field's slopes against the misfit of times.
+    pub stiffness: f64,
+    /// A slope is steep from this change of the logarithm over the whole grid.
+    pub steep: f64,
+    /// A steep slope is penalised by this power of it; 2 gives a smooth field.
+    pub power: f64,
+    pub rounds: u32,
+    /// Iterations of conjugate gradients in a round.
+    pub steps: u32,
+}
+
+impl Prior {
+    /// For a first, smooth solution.
+    pub fn smooth(&self) -> Self {
+        Self { power: 2.0, rounds: 4, ..*self }
+    }
+}
+
+/// A measured time: the sum of some unknown costs, times a factor of its run.
+pub(super) struct Row {
+    pub run: usize,
+    /// Indices of unknowns, and how many of each. The last is the start.
+    pub costs: Vec<(usize, f64)>,
+    pub log_ns: f64,
+}
+
+pub(super) struct Problem {
+    pub columns: usize,
+    /// The unknowns: the tiles row by row, and then the start of a rank.
+    pub logs: Vec<f64>,
+    pub rows: Vec<Row>,
+    pub runs: usize,
+}
+
+/// The strength of the tie of each tile to the next one in its row, and in its column.
+struct Ties {
+    columns: usize,
+    right: Vec<f64>,
+    down: Vec<f64>,
+}
+
+impl Ties {
+    /// Sets `out` to the gradient of the penalty at `values`.
+    fn pull(&self, values: &[f64], out: &mut [f64]) {
+        out.fill(0.0);
+        for (ties, step) in [(&self.right, 1), (&self.down, self.columns)] {
+            for (i, tie) in ties.iter().enumerate() {
+                let force = tie * (values[i] - values[i + step]);
+                out[i] += force;
+                out[i + step] -= force;
+            }
+        }
+    }
+}
+
+impl Problem {
+    /// Improves `logs`; returns the root mean square of the logarithms of measured over fitted times.
+    pub fn solve(&mut self, prior: &Prior, noise: f64) -> f64 {
+        for _ in 0..prior.rounds {
+            let step = self.step(prior, noise);
+            // A common factor of all costs has no meaning.
+            let mean = step.iter().sum::<f64>() / step.len() as f64;
+            for (log, step) in self.logs.iter_mut().zip(step) {
+                *log += (step - mean).clamp(-STEP_MAX, STEP_MAX);
+            }
+        }
+        let (_, misfits) = self.linearised();
+        (dot(&misfits, &misfits) / misfits.len().max(1) as f64).sqrt()
+    }
+
+    /// For each row: the share of each unknown in its time, and its misfit.
+    fn linearised(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
+        let costs: Vec<f64> = self.logs.iter().map(|log| log.exp()).collect();
+        let of_row = |row: &Row| {
+            let sum: f64 = row.costs.iter().map(|(at, count)| count * costs[*at]).sum();
+            let shares = row.costs.iter().map(|(at, count)| (*at, count * costs[*at] / sum));
+            (shares.collect::<Vec<_>>(), row.log_ns - sum.ln())
+        };
+        let (shares, mut misfits): (_, Vec<f64>) = self.rows.iter().map(of_row).unzip();
+        self.centre(&mut misfits);
+        (shares, misfits)
+    }
+
+    /// Removes each run's mean: runs may differ by any factor.
+    fn centre(&self, values: &mut [f64]) {
+        let mut sums = vec![(0.0, 0.0); self.runs];
+        for (row, value) in self.rows.iter().zip(&*values) {
+            sums[row.run] = (sums[row.run].0 + value, sums[row.run].1 + 1.0);
+        }
+        self.rows.iter().zip(values).for_each(|(row, value)| *value -= sums[row.run].0 / sums[row.run].1);
+    }
+
+    fn ties(&self, prior: &Prior, noise: f64) -> Ties {
+        let (columns, tiles, logs) = (self.columns, self.logs.len() - 1, &self.logs);
+        let has_right = |i: usize| !(i + 1).is_multiple_of(columns);
+        let squared =
+            |i: usize, next: usize, is_there| if is_there { (logs[next] - logs[i]).powi(2) } else { 0.0 };
+        let mut slopes: Vec<f64> = (0..tiles)
+            .map(|i| squared(i, i + 1, has_right(i)) + squared(i, i + columns, i + columns < tiles))
+            .collect();
+        let is_profile = columns == 1 || columns == tiles;
+        if !is_profile {
+            slopes = blurred(&slopes, columns);
+        }
+        let (length, factor) =
+            if is_profile { (tiles as f64, tiles as f64) } else { ((tiles as f64).sqrt(), 1.0) };
+        let (full, steep) = (prior.stiffness * factor * noise * noise, (prior.steep / length).powi(2));
+        let all: Vec<f64> =
+            slopes.iter().map(|it| full * (1.0 + it / steep).powf(prior.power / 2.0 - 1.0)).collect();
+        let right = (0..tiles - 1).map(|i| if has_right(i) { all[i] } else { 0.0 }).collect();
+        Ties { columns, right, down: all[..tiles - columns].to_vec() }
+    }
+
+    /// The change of `logs` that minimises the linearised problem, nearly.
+    fn step(&self, prior: &Prior, noise: f64) -> Vec<f64> {
+        let (ties, (shares, misfits)) = (self.ties(prior, noise), self.linearised());
+        let (count, damping) = (self.logs.len(), START_DAMPING * noise * noise);
+        let spread = |values: &[f64], out: &mut [f64]| {
+            for (shares, value) in shares.iter().zip(values) {
+                shares.iter().for_each(|(at, share)| out[*at] += share * value);
+            }
+        };
+        let mut diagonal = vec![f64::EPSILON; count];
+        for (ties, step) in [(&ties.right, 1), (&ties.down, self.columns)] {
+            ties.iter()
+                .enumerate()
+                .for_each(|(i, tie)| [i, i + step].into_iter().for_each(|at| diagonal[at] += tie));
+        }
+        shares.iter().flatten().for_each(|(at, share)| diagonal[*at] += share * share);
+        diagonal[count - 1] += damping;
+
+        let [mut rest, mut step, mut direction, mut effect] = [(); 4].map(|()| vec![0.0; count]);
+        ties.pull(&self.logs, &mut rest);
+        rest.iter_mut().for_each(|rest| *rest = -*rest);
+        spread(&misfits, &mut rest);
+        let mut size_before = 1.0;
+        for _ in 0..prior.steps {
+            let scaled: Vec<f64> =
+                rest.iter().zip(&diagonal).map(|(rest, diagonal)| rest / diagonal).collect();
+            let size = dot(&rest, &scaled);
+            direction.iter_mut().zip(scaled).for_each(|(old, new)| *old = new + size / size_before * *old);
+            size_before = size;
+            ties.pull(&direction, &mut effect);
+            effect[count - 1] += damping * direction[count - 1];
+            let change =
+                |shares: &Vec<(usize, f64)>| shares.iter().map(|(at, share)| share * direction[*at]).sum();
+            let mut changes: Vec<f64> = shares.iter().map(change).collect();
+            self.centre(&mut changes);
+            spread(&changes, &mut effect);
+            let length = size / dot(&direction, &effect);
+            if size < 1e-14 || !length.is_finite() {
+                break;
+            }
+            for i in 0..count {
+                step[i] += length * direction[i];
+                rest[i] -= length * effect[i];
+            }
+        }
+        step
+    }
+}
+
+/// The mean of each value and the eight around it.
+fn blurred(values: &[f64], columns: usize) -> Vec<f64> {
+    let around = |at: usize, end: usize| at.saturating_sub(1)..end.min(at + 2);
+    let mean = |i: usize| {
+        let (xs, ys) = (around(i % columns, columns), around(i / columns, values.len() / columns));
+        let count = (xs.len() * ys.len()) as f64;
+        ys.map(|y| values[y * columns..][xs.clone()].iter().sum::<f64>()).sum::<f64>() / count
+    };
+    (0..values.len()).map(mean).collect()
+}
+
+fn dot(a: &[f64], b: &[f64]) -> f64 {
+    a.iter().zip(b).map(|(a, b)| a * b).sum()
+}

@@ -1,0 +1,80 @@
+//! A split whose rectangles have a bounded area. Rectangles that are too large are cut further, and the others are
+//! made fewer by as many, so that the number of blocks stays.
+
+use super::region::{Axis, Region, Sums};
+use super::search;
+
+/// The bound needs more blocks than were asked for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TooFewParts;
+
+pub(super) fn split(sums: &Sums<'_>, parts: u32, area_max: u64) -> Result<Vec<Region>, TooFewParts> {
+    let parts = parts.min(u32::try_from(sums.whole().count).unwrap_or(u32::MAX)).max(1);
+    let within = |even: u32| bounded(sums, search::split(sums, even), area_max.max(1), parts as usize);
+    if let Some(leaves) = within(parts) {
+        return Ok(leaves);
+    }
+    let (mut low, mut high, mut best) = (1, parts, within(1).ok_or(TooFewParts)?);
+    while high - low > 1 {
+        let middle = low + (high - low) / 2;
+        match within(middle) {
+            Some(leaves) => (low, best) = (middle, leaves),
+            None => high = middle,
+        }
+    }
+    while best.len() < parts as usize {
+        let divisible = best.iter().enumerate().filter(|(_, leaf)| leaf.count > 1);
+        let Some((at, &dearest)) = divisible.max_by_key(|(_, leaf)| leaf.cost) else { break };
+        let axis = longer(dearest);
+        let Some(middle) = sums.positions(dearest, axis, 1, 2).into_iter().flatten().next() else { break };
+        let (low, high) = sums.sides(dearest, axis, middle);
+        best.splice(at..=at, [sums.shrunk(low), sums.shrunk(high)]);
+    }
+    Ok(best)
+}
+
+/// Cuts the regions until none is too large; `None` if that makes more than `parts`.
+fn bounded(sums: &Sums<'_>, mut open: Vec<Region>, area_max: u64, parts: usize) -> Option<Vec<Region>> {
+    let mut leaves = Vec::with_capacity(parts);
+    open.reverse();
+    while let Some(region) = open.pop().filter(|_| leaves.len() <= parts) {
+        let needed = region.block.area().div_ceil(area_max);
+        if needed == 1 {
+            leaves.push(region);
+            continue;
+        }
+        let axis = longer(region);
+        let (from, to) = axis.ends(region.block);
+        let length = (u128::from(to - from) * u128::from(needed / 2) / u128::from(needed)) as u32;
+        // The region is shrunk, so both sides have effective cells.
+        let (low, high) = sums.sides(region, axis, from + length.max(1));
+        open.extend([sums.shrunk(high), sums.shrunk(low)]);
+    }
+    (leaves.len() <= parts).then_some(leaves)
+}
+
+fn longer(region: Region) -> Axis {
+    if region.block.width() >= region.block.height() { Axis::X } else { Axis::Y }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Splitter, nest};
+    use dc_model::Domain;
+
+    #[test]
+    fn rectangles_are_bounded_and_as_many() {
+        // A full sea on the left, and sparse lakes on the right.
+        let domain = Domain::from_mask(240, 120, |x, y| x < 80 || (x % 4 == 0 && y % 4 == 0)).unwrap();
+        let splitter = Splitter::new(&domain);
+        assert!(splitter.split(40).iter().any(|piece| piece.block.area() > 2500));
+        for area_max in [1000, 1500, 2500] {
+            let pieces = splitter.split_bounded(40, Some(area_max)).unwrap();
+            assert!(pieces.len() == 40 && pieces.iter().all(|piece| piece.block.area() <= area_max));
+            assert_eq!(pieces.iter().map(|piece| piece.cells).sum::<u64>(), domain.cost());
+            assert!(nest(&mut pieces.iter().map(|piece| piece.block).collect::<Vec<_>>()), "they overlap");
+        }
+        assert!(splitter.split_bounded(40, Some(50)).is_err());
+        assert!(splitter.split_bounded(40, Some(1)).is_err());
+    }
+}

@@ -1,0 +1,71 @@
+//! The functions of MPI that are replaced, each under its name and its `PMPI_` name, which bindings for Fortran call.
+//!
+//! Unsafe because they call the MPI's own functions, found by `dlsym`. Every argument of these is an integer or a
+//! pointer in every MPI, and is passed on as a machine word. So one library serves all MPIs, and is built without any.
+#![allow(unsafe_code)]
+
+use nix::libc::{RTLD_LAZY, RTLD_NEXT, RTLD_NOLOAD, c_void, dlopen, dlsym};
+use std::ffi::CString;
+use std::sync::OnceLock;
+
+/// The address of the function that this library hides.
+fn hidden(name: &str) -> usize {
+    let symbol = CString::new(name).unwrap_or_default();
+    // SAFETY: a C string, and a handle that is `RTLD_NEXT` or comes from `dlopen`.
+    let find =
+        |handle: *mut c_void| Some(unsafe { dlsym(handle, symbol.as_ptr()) } as usize).filter(|at| *at != 0);
+    // An MPI that was loaded by dlopen, as Python does, is not among the next libraries.
+    let loaded_later = || {
+        let maps = std::fs::read("/proc/self/maps").ok()?;
+        let maps = String::from_utf8_lossy(&maps);
+        let paths = maps.lines().filter_map(|line| line.get(line.find('/')?..));
+        paths.filter(|path| path.contains("/libmpi")).find_map(|path| {
+            let path = CString::new(path).ok()?;
+            // SAFETY: a C string; no library is loaded that was not before.
+            Some(unsafe { dlopen(path.as_ptr(), RTLD_LAZY | RTLD_NOLOAD) })
+                .filter(|it| !it.is_null())
+                .and_then(find)
+        })
+    };
+    find(RTLD_NEXT).or_else(loaded_later).unwrap_or_else(|| {
+        eprintln!("dc: no loaded library has {name}; run without --mpi-time and --split learned");
+        std::process::exit(dc_model::exit::DC_ERROR.into())
+    })
+}
+
+macro_rules! replace {
+    ($($around:ident $arguments:tt: $($name:ident)+;)+) => {
+        $($(replace!(@one "MPI_", $name, $around, $arguments); replace!(@one "PMPI_", $name, $around, $arguments);)+)+
+    };
+    (@one $prefix:literal, $name:ident, $around:ident, ($($argument:ident)*)) => {
+        const _: () = {
+            #[unsafe(export_name = concat!($prefix, stringify!($name)))]
+            unsafe extern "C" fn call($($argument: usize),*) -> i32 {
+                static HIDDEN: OnceLock<usize> = OnceLock::new();
+                type Call = unsafe extern "C" fn($($argument: usize),*) -> i32;
+                let address = *HIDDEN.get_or_init(|| hidden(concat!($prefix, stringify!($name))));
+                // SAFETY: the function of the same name, which gets the caller's own arguments.
+                crate::$around(|| unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) })
+            }
+        };
+    };
+}
+
+replace! {
+    init (a b): Init;
+    init (a b c d): Init_thread;
+    finalize (): Finalize;
+    waits (a): Barrier File_close File_sync Win_complete Win_wait Win_free Win_unlock_all Win_flush_all;
+    waits (a b): Wait Comm_dup Win_fence Win_unlock Win_flush Win_lock_all Win_test;
+    waits (a b c): Waitall Test Comm_create Win_start;
+    waits (a b c d): Waitany Testall Probe Comm_split Win_lock;
+    waits (a b c d e): Bcast Waitsome Testany Testsome Iprobe Mprobe Mrecv Comm_split_type File_open File_read_all
+        File_write_all;
+    waits (a b c d e f): Send Ssend Rsend Allreduce Scan Exscan Reduce_scatter Reduce_scatter_block Improbe Cart_create
+        Intercomm_create Win_create Win_allocate Win_allocate_shared File_set_view File_read_at_all File_write_at_all;
+    waits (a b c d e f g): Recv Reduce Allgather Alltoall Neighbor_allgather Neighbor_alltoall;
+    waits (a b c d e f g h): Gather Scatter Allgatherv Neighbor_allgatherv;
+    waits (a b c d e f g h i): Gatherv Scatterv Alltoallv Alltoallw Sendrecv_replace Neighbor_alltoallv
+        Neighbor_alltoallw;
+    waits (a b c d e f g h i j k l): Sendrecv;
+}
