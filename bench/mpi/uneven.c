@@ -1,6 +1,6 @@
-/* A kernel whose polar cells are five times as expensive: it sleeps NS nanoseconds for a cheap cell, so that any number
- * of ranks runs on any machine. With -DMPI it does so in steps, and waits for the other ranks after each. */
-#include <dcspool.h>
+/* usage: uneven WEIGHTS NS. Sleeps NS nanoseconds for each unit of its block's weights in a PGM of 8 bits, so that any
+ * number of ranks runs on any machine. With -DMPI it does so in steps, and waits for the other ranks after each. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
 #ifdef MPI
@@ -12,19 +12,19 @@
 
 int main(int argc, char **argv)
 {
-    uint32_t block[4], rows;
-    if (argc != 2 || dc_block(block) != 1 || dc_grid(NULL, &rows) != 1)
+    long x0, y0, x1, y1, columns;
+    FILE *weights = argc == 3 ? fopen(argv[1], "rb") : NULL;
+    if (!weights || fscanf(weights, "P5 %ld %*d 255", &columns) != 1 ||
+        sscanf(getenv("DC_BLOCK"), "%ld %ld %ld %ld", &x0, &y0, &x1, &y1) != 4)
         return 1;
-    const size_t width = block[2] - block[0], area = width * (block[3] - block[1]);
-    unsigned char *mask = malloc(area);
-    if (!mask || dc_mask(mask, area) < 0)
-        return 1;
+    const long first = ftell(weights) + 1;
     long long cost = 0;
-    for (size_t cell = 0; cell < area; cell++) {
-        const size_t row = block[1] + cell / width;
-        cost += mask[cell] * (6 * row < rows || 6 * row >= 5 * rows ? 5 : 1);
+    for (long y = y0; y < y1; y++) {
+        fseek(weights, first + y * columns + x0, SEEK_SET);
+        for (long x = x0; x < x1; x++)
+            cost += getc(weights);
     }
-    const long long ns = cost * atoll(argv[1]) / STEPS;
+    const long long ns = cost * atoll(argv[2]) / STEPS;
 #ifdef MPI
     MPI_Init(&argc, &argv);
 #endif

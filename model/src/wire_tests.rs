@@ -213,9 +213,19 @@ fn messages_read_what_they_write() {
         let (kind, body) = only_frame(&bytes);
         assert_eq!(FromStarter::decode(kind, &body), Ok(message.clone()));
         // A later version writes the fields of version 6 first.
-        let newer = [&body[..], &[0; 16], b"a field of a later version"].concat();
+        let newer = [&body[..], &[0; 24], b"a field of a later version"].concat();
         assert_eq!(FromStarter::decode(kind, &newer), Ok(message));
     }
+}
+
+#[test]
+fn time_outside_mpi_is_appended_to_the_usage_of_version_5() {
+    let usage = Usage { cpu_us: 1, peak_bytes: 2, kept_ns: 3, worked_ns: 4, ..Usage::default() };
+    let mut w = crate::codec::Writer::new();
+    usage.encode(&mut w);
+    assert_eq!(w.bytes, [1u64, 2, 3, 0, 0, 4].map(u64::to_le_bytes).concat());
+    let read = |bytes| Usage::decode(&mut crate::codec::Reader::new(bytes));
+    assert_eq!((read(&w.bytes), read(&w.bytes[..24])), (Ok(usage), Ok(Usage { worked_ns: 0, ..usage })));
 }
 
 #[test]

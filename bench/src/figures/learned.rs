@@ -28,7 +28,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     Ok(json!({ "plain": plain, "mpi": series(setting, (MPICC, "-DMPI"), 16)?, "calls": calls(setting)? }))
 }
 
-/// Writes the cost of `bench/mpi/uneven.c` as a PGM; returns its sum.
+/// Writes the cost of each cell as a PGM; returns its sum.
 fn true_weights(setting: &Setting, file: &Path) -> Result<u64, BenchError> {
     let mask = read_mask(setting)?;
     let (nx, ny) = (mask.nx(), mask.ny());
@@ -40,9 +40,7 @@ fn true_weights(setting: &Setting, file: &Path) -> Result<u64, BenchError> {
 }
 
 fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Result<Value, BenchError> {
-    let library = setting.bin.join("libdcspool.a").display().to_string().replace('\'', r"'\''");
-    let flags = format!("{flag} -Ispool/capi/include '{library}' -lm -lpthread -ldl");
-    let program = compile(compiler, "uneven", &flags, setting)?;
+    let program = compile(compiler, "uneven", flag, setting)?;
     let (weights, events) = (setting.dir.join("true.pgm"), setting.dir.join("events"));
     let cell_ns = IDEAL_NS * ranks / true_weights(setting, &weights)?;
     let run = |domain: &Path, split: &str| {
@@ -51,13 +49,15 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
         command
             .args(["-n", &ranks.to_string(), "--split", split])
             .arg(format!("--json={}", events.display()));
-        runner::took(command.arg("--domain").args([domain, &program]).arg(cell_ns.to_string()), DEADLINE)?;
+        runner::took(
+            command.arg("--domain").args([domain, &program, &weights]).arg(cell_ns.to_string()),
+            DEADLINE,
+        )?;
         let text = std::fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
         let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let report = all.find(|event| event["event"] == "report").unwrap_or_default();
-        Ok::<_, BenchError>(
-            ["wall_ns", "predicted_ns"].map(|name| report[name].as_f64().unwrap_or(f64::NAN) / 1e9),
-        )
+        let number = |name: &str| report[name].as_f64().unwrap_or(f64::NAN);
+        Ok::<_, BenchError>([number("wall_ns") / 1e9, number("predicted_ns") / 1e9, number("balance_time")])
     };
     let mask = &setting.mask;
     let runs = [
@@ -66,17 +66,17 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
         run(mask, "learned")?,
         run(&weights, &ranks.to_string())?,
     ];
-    let [[first, _], _, [third, predicted], [best, _]] = runs;
+    let [[first, ..], _, [third, predicted, _], [best, ..]] = runs;
     println!(
         "{ranks} {} ranks, polar cells five times as expensive:",
         if flag.is_empty() { "plain" } else { "MPI" }
     );
-    let row = |(name, [took, _]): (&str, [f64; 2])| {
-        vec![name.to_owned(), format!("{took:.3}"), format!("{:.3}", took / best)]
+    let row = |(name, [took, _, balance]): (&str, [f64; 3])| {
+        vec![name.to_owned(), format!("{took:.3}"), format!("{:.3}", took / best), format!("{balance:.3}")]
     };
     let rows: Vec<_> =
         ["first run", "second run", "third run", "true weights"].into_iter().zip(runs).map(row).collect();
-    table::print(&["", "s", "of true weights"], &rows);
+    table::print(&["", "s", "of true weights", "balance in time"], &rows);
     let targets = [THIRD.judge(third / best, 3), PREDICTED.judge(100.0 * (predicted / third - 1.0).abs(), 1)];
     Ok(json!({ "targets": targets, "first_s": first, "third_s": third, "true_weights_s": best }))
 }

@@ -45,6 +45,9 @@ fn the_table_of_types_is_whole() {
         if matches!(record, Record::Launched { node: 1.., .. }) {
             name.push_str("On");
         }
+        if matches!(record, Record::Measured { worked_ns: 1.., .. }) {
+            name.push_str("Work");
+        }
         assert!(TYPES.contains(&(number(&record), name.as_str())), "{name}");
         seen.insert(number(&record));
     }

@@ -66,5 +66,6 @@ pub fn records() -> Vec<Record> {
         mem_max_bytes: 1 << 40,
         time_s: 9,
     }));
+    records.push(Record::Measured { subtask, attempt, ended_ns: 9, ran_ns: 8, kept_ns: 0, worked_ns: 7 });
     records
 }

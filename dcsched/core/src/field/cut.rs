@@ -3,9 +3,10 @@
 
 use super::weighted;
 use crate::cost::makespan;
-use crate::partition::{Piece, Splitter};
+use crate::partition::{Piece, Splitter, nest};
 use dc_model::cost::Measurements;
 use dc_model::{Block, Domain};
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 /// What a split must keep to, besides its number of blocks.
@@ -30,31 +31,40 @@ const NEAR_PERMILLE: u128 = 1600;
 #[must_use]
 pub fn cut(known: &Measurements, domain: &Domain, plain: &[Block], shape: Shape) -> Option<Vec<Block>> {
     let weighted = weighted(domain, Some(known.field.as_ref()?))?;
-    let splitter = Splitter::new(&weighted);
-    let of = |pieces: Vec<Piece>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
     let time = |blocks: &[Block]| {
         let mut costs: Vec<u64> = blocks.iter().map(|block| weighted.cost_in(*block)).collect();
         costs.sort_unstable_by_key(|cost| Reverse(*cost));
         makespan(costs, shape.slots)
     };
-    let fresh = of(splitter.split_bounded(plain.len() as u32, shape.area_max).ok()?);
-    let best = time(&fresh);
-    let is_within = |blocks: &[Block], permille: u128| {
-        let fits = blocks.iter().all(|block| shape.area_max.is_none_or(|most| block.area() <= most));
-        fits && blocks.len() == plain.len() && time(blocks) * 1000 <= best * permille
-    };
-    if is_within(plain, KEPT_PERMILLE) {
+    let ideal = u128::from(weighted.cost()) / (shape.slots as usize).min(plain.len()).max(1) as u128;
+    let plain_time = time(plain);
+    if plain_time * 1000 <= ideal * KEPT_PERMILLE {
         return None;
     }
+    let splitter = Splitter::new(&weighted);
+    let of = |pieces: Vec<Piece>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
+    // A search takes much longer than all else here.
+    let fresh = LazyCell::new(|| splitter.split_bounded(plain.len() as u32, shape.area_max).ok().map(of));
+    let is_within = |blocks: &[Block], permille: u128| {
+        let fits = blocks.iter().all(|block| shape.area_max.is_none_or(|most| block.area() <= most));
+        let own = time(blocks) * 1000;
+        let is_fast =
+            || own <= ideal * permille || fresh.as_ref().is_none_or(|it| own <= time(it) * permille);
+        fits && blocks.len() == plain.len() && is_fast()
+    };
+    let last = last_split(known, domain).filter(|last| is_within(last, NEAR_PERMILLE));
+    let moved = last.as_ref().and_then(|last| splitter.adjust(last)).map(of);
+    let next = moved.filter(|moved| is_within(moved, MOVED_PERMILLE)).or_else(|| (*fresh).clone())?;
+    let best = time(&next);
+    let next = last.filter(|last| time(last) * 1000 <= best * SAME_PERMILLE).unwrap_or(next);
+    (plain_time * 1000 > best * KEPT_PERMILLE).then_some(next)
+}
+
+/// The blocks of the last run in the order of their cuts, if it has a time for all of them.
+fn last_split(known: &Measurements, domain: &Domain) -> Option<Vec<Block>> {
     let mut last: Vec<_> =
         known.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
     let covered = last.iter().map(|block| domain.effective_in(*block)).sum::<u64>();
     // Blocks that have an order of cuts do not overlap.
-    let is_split = covered == domain.effective() && crate::partition::nest(&mut last);
-    if !is_split || !is_within(&last, NEAR_PERMILLE) {
-        return Some(fresh);
-    }
-    let moved = splitter.adjust(&last).map(of).filter(|moved| is_within(moved, MOVED_PERMILLE));
-    let next = moved.unwrap_or(fresh);
-    Some(if time(&last) * 1000 <= time(&next) * SAME_PERMILLE { last } else { next })
+    (covered == domain.effective() && nest(&mut last)).then_some(last)
 }

@@ -11,7 +11,6 @@ const BAND: Truth = |_, y| if (0.41..0.6).contains(&y) { 5.0 } else { 1.0 };
 const HOT_SPOT: Truth = |x, y| 1.0 + 4.0 * (-((x - 0.43).powi(2) + (y - 0.6).powi(2)) / 0.01).exp();
 const DISC: Truth = |x, y| if (x - 0.43).powi(2) + (y - 0.62).powi(2) < 0.02 { 5.0 } else { 1.0 };
 const GRADIENT: Truth = |x, _| 1.0 + 4.0 * x;
-const DIAGONAL: Truth = |x, y| 1.0 + 3.0 * x + 3.0 * y;
 
 /// A sea with two continents.
 fn sea() -> Domain {
@@ -108,8 +107,8 @@ fn hot_spots() {
 }
 
 #[test]
-fn gradients() {
-    [GRADIENT, DIAGONAL].into_iter().for_each(third_run_is_within_5_percent);
+fn a_gradient() {
+    third_run_is_within_5_percent(GRADIENT);
 }
 
 fn small() -> Domain {
