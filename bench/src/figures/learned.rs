@@ -45,7 +45,9 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
     let cell_ns = IDEAL_NS * ranks / true_weights(setting, &weights)?;
     let run = |domain: &Path, split: &str| {
         let mut command = Command::new(setting.dcrun()?);
-        command.args(["-q", "--local", "--oversubscribe", "-i", "none"]).env("XDG_STATE_HOME", &setting.dir);
+        command
+            .args(["-q", "--local", "--oversubscribe", "--mpi-time", "-i", "none"])
+            .env("XDG_STATE_HOME", &setting.dir);
         command
             .args(["-n", &ranks.to_string(), "--split", split])
             .arg(format!("--json={}", events.display()));

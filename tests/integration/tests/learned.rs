@@ -47,7 +47,10 @@ fn a_dear_band_is_learned_and_saved() {
 
     let learned = planned(&place, &job("--split learned"));
     assert!(learned.len() == 4 && in_last_quarter(&learned) >= 3, "{learned:?}");
-    assert!(in_last_quarter(&planned(&place, &job("--split learned:16"))) >= 8);
+    assert!(
+        in_last_quarter(&planned(&place, "--oversubscribe -n 16 --domain sea.pbm --split learned:16 ./k"))
+            >= 8
+    );
     place.dcrun(&job("--plan --save-cost c.npy")).run().ends_with(0);
     assert!(in_last_quarter(&planned(&place, "-n 4 --domain weights:c.npy")) >= 3);
 
@@ -134,7 +137,10 @@ fn the_largest_rectangle_is_shown_drawn_and_bounded() {
     let page = place.dcrun(&format!("{job} --plan --picture p.png")).run().ends_with(0).out();
     let summary = page.rsplit("\n\n").next().unwrap();
     assert!(summary.starts_with("40 subtasks, ") && summary.contains("--max-area"), "{summary}");
-    assert!(summary.contains(&format!("largest rectangle {} cells", largest(&free))), "{summary}");
+    assert!(
+        summary.replace(',', "").contains(&format!("largest rectangle {} cells", largest(&free))),
+        "{summary}"
+    );
 
     let mut reader =
         png::Decoder::new(std::io::Cursor::new(fs::read(place.path("p.png")).unwrap())).read_info().unwrap();

@@ -32,8 +32,11 @@ pub(super) fn judge(known: &Measurements, domain: &Domain, run: &mut [Timing]) -
     let (mut noise, mut usual) = roughness(&excess, &neighbours);
     if let Some(repeated) = repeated {
         (noise, usual) = (noise.min(repeated), usual.min(repeated));
-    } else if is_guess {
-        noise = noise.min(f64::from(known.noise_permille) / 1000.0);
+    } else {
+        // Among few blocks most lie at an edge of the field, which looks like noise.
+        let most = NOISE_ASSUMED.max(0.017 * (run.len() as f64).sqrt());
+        let earlier = if is_guess { f64::from(known.noise_permille) / 1000.0 } else { most };
+        (noise, usual) = (noise.min(earlier).min(most / 2.0), usual.min(most));
     }
     let [noise, usual] = [noise, usual].map(|it| it.clamp(NOISE.0, NOISE.1));
     let tolerance = if is_guess { 1.2 * noise } else { usual * (1.0 + 5.0 / (run.len() as f64).sqrt()) };

@@ -156,6 +156,14 @@ fn a_block_that_is_slow_on_two_cores_is_believed() {
 }
 
 #[test]
+fn edges_among_few_blocks_are_no_noise() {
+    let series = Series::new(sea(), POLES, 16).after(1);
+    let (first, ideal) = series.longest_and_ideal(&series.plain);
+    let (second, _) = series.longest_and_ideal(&series.next_blocks());
+    assert!(second - ideal < (first - ideal) / 2.0, "{first} {second} {ideal}");
+}
+
+#[test]
 fn the_field_serves_other_numbers_of_ranks() {
     let known = Series::new(sea(), GRADIENT, 24).after(1).known;
     let series = Series { known, ..Series::new(sea(), GRADIENT, 50) };
