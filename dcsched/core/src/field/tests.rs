@@ -90,10 +90,9 @@ fn third_run_is_within_5_percent(truth: Truth) {
     let (third, sum) = series.longest_and_ideal(&blocks);
     let predicted =
         predict(&series.known, &series.domain, &blocks).unwrap().into_iter().max().unwrap() as f64;
-    println!("first {:.3}, third {:.3}, predicted {:.3}", first / ideal, third / ideal, predicted / ideal);
     assert!(blocks.len() == 64 && (sum / ideal - 1.0).abs() < 1e-9, "every cell is in one block");
-    assert!(first > 1.4 * ideal && third <= 1.05 * ideal);
-    assert!((predicted / third - 1.0).abs() <= 0.1);
+    assert!(first > 1.4 * ideal && third <= 1.05 * ideal, "{first} {third} {ideal}");
+    assert!((predicted / third - 1.0).abs() <= 0.1, "{predicted} {third}");
 }
 
 #[test]
