@@ -61,7 +61,7 @@ install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
 	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcmpiexec $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
-	install -m 755 $(RELEASE)/dc-starter $(LIBEXECDIR)
+	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	for mpi in mpich openmpi; do \
 		[ ! -e $(RELEASE)/dcgather-$$mpi ] || install -m 755 $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \

@@ -120,6 +120,8 @@ pub enum Figure {
     Gather,
     /// Balance of the split of the mask, and its time
     Split,
+    /// The first and third run of a learned split beside the true weights, for plain ranks and an MPI job
+    Learned,
     /// A mask of 933 million cells in 4,096 blocks: time and memory
     Mask,
     /// 64 lanes, 512 tiles of the mask, beside file order
@@ -212,6 +214,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Gang => ("gang", figures::gang::measure(&setting)?),
             Figure::Gather => ("gather", figures::gather::measure(&setting)?),
             Figure::Split => ("split", figures::split::measure(&setting)?),
+            Figure::Learned => ("learned", figures::learned::measure(&setting)?),
             Figure::Mask => ("mask", figures::mask::measure(&setting)?),
             Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),
             Figure::Kills => ("kills", figures::kills::measure(&setting)?),

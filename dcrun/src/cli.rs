@@ -1,5 +1,6 @@
 //! The command line as it is typed: names, values, help. What the values mean together is `request/mod.rs`'s business.
 
+mod cost;
 mod hosts;
 
 use clap::{ArgAction, Parser, ValueEnum};
@@ -37,15 +38,18 @@ pub struct Cli {
     )]
     pub domain: Option<PathBuf>,
 
-    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows [default: auto]
+    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; learned: by measured times [default: auto]
     #[arg(
         long,
-        value_name = "M|auto|WxH",
+        value_name = "M|auto|WxH|learned[:M]",
         allow_negative_numbers = true,
         requires = "domain",
         help_heading = "Work"
     )]
     pub split: Option<String>,
+
+    #[command(flatten)]
+    pub cost: cost::CostOptions,
 
     /// Place ranks by their costs, a number on each line of FILE
     #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands"], help_heading = "Work")]

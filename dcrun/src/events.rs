@@ -190,8 +190,8 @@ pub enum Event<'a> {
         predicted_ns: Option<u64>,
         /// Cost of the most expensive subtask over the mean, in cells.
         balance: f64,
-        /// Run time of the longest subtask over the mean.
-        balance_time: f64,
+        /// Run time of the longest subtask over the mean; none for an MPI job without a measurement.
+        balance_time: Option<f64>,
         /// Core time used over core time that ranks could have used.
         efficiency: f64,
         cores: u32,
@@ -212,6 +212,12 @@ pub enum Event<'a> {
         resized: Option<dc_client::report::Resized>,
         /// The subtask that took longest.
         slowest: Option<SlowestObject>,
+    },
+    /// A split by the measured times would be faster.
+    Learned {
+        split: &'a str,
+        predicted_ns: u64,
+        saved_ns: u64,
     },
     /// A line of dcrun's own, where events go to standard error.
     Message {

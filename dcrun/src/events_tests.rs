@@ -145,7 +145,7 @@ fn a_run() {
                 wall_ns: 5,
                 predicted_ns: None,
                 balance: 1.5,
-                balance_time: 2.5,
+                balance_time: Some(2.5),
                 efficiency: 0.5,
                 cores: 2,
                 usable: 1,

@@ -33,6 +33,7 @@ mod local_ranks;
 mod lookups;
 mod memory;
 mod messages;
+mod mpi_time;
 mod named_enum;
 mod orphans;
 mod output;

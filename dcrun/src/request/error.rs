@@ -9,6 +9,8 @@ use thiserror::Error;
 pub enum RequestError {
     #[error("{0}")]
     Resources(String),
+    #[error("{0}")]
+    Cost(String),
     #[error("{option} {}: wanted a factor from 1.1 to 100 without a unit, such as 1.5; or 1 for none", given.escape_debug())]
     Factor { option: &'static str, given: String },
     #[error("--retry-mem needs an amount to begin with: add --mem")]

@@ -1,5 +1,6 @@
 //! The user's request, checked as far as the command line alone allows, without files and machine.
 
+mod cost;
 mod error;
 mod failure;
 mod merge;
@@ -83,6 +84,8 @@ pub struct View {
     pub continues: bool,
     /// SIGUSR1 stops the job, and Slurm queues the batch job again.
     pub requeues: bool,
+    /// The file that the measured cost is written to.
+    pub save_cost: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -166,6 +169,7 @@ pub struct NewJob {
     pub options: JobOptions,
     /// Where the subtasks come from.
     pub work: Work,
+    pub cutting: cost::Cutting,
     /// The job's name, when the user gives one.
     pub name: Option<String>,
     /// The ranks' directory, when it is not dcrun's.
@@ -349,6 +353,7 @@ fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         gathers_by_mpi: gathers_by_mpi(cli.gather.as_deref())?,
         continues: false,
         requeues: cli.requeue,
+        save_cost: cli.cost.save_cost.clone(),
     })
 }
 
@@ -521,6 +526,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
     let keep_going = failure::keep_going(&cli)?;
     let growth = failure::growth(&cli)?;
     let nodes = nodes::nodes(&cli)?;
+    let cutting = cost::cutting(&mut cli)?;
     let work = match (cli.domain, cli.subtasks) {
         _ if cli.commands.is_some() => Work::Commands { file: cli.commands.unwrap_or_default() },
         (Some(given), _) => {
@@ -559,6 +565,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         ..JobOptions::default()
     };
     options.node.compat_env = cli.compat_env;
+    options.node.mpi_time = cli.cost.mpi_time || cutting.is_learned || view.save_cost.is_some();
     view.apply(&mut options);
     let job = NewJob {
         nodes,
@@ -569,6 +576,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         ranks,
         options,
         work,
+        cutting,
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,

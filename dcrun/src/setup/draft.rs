@@ -4,8 +4,8 @@ use super::machine::Machine;
 use super::place_of_files::default_directory;
 use super::work::{Made, make};
 use super::{
-    Home, Offer, Outlook, Prepared, SetupError, Surroundings, broadcast, inputs, kernel, merge_target, mpi,
-    program, stdin,
+    Home, Offer, Outlook, Prepared, SetupError, Surroundings, broadcast, inputs, kernel, learned,
+    merge_target, mpi, program, stdin,
 };
 use crate::request::{NewJob, Verbosity, View, Work};
 use crate::show::amount::counted;
@@ -92,12 +92,13 @@ impl Draft {
         checked: Checked,
         view: &View,
         at: &Surroundings,
-        site: Site<'_>,
+        mut site: Site<'_>,
     ) -> Result<Self, SetupError> {
         let Checked { kernel, programs, cwd, merges, mpi, .. } = checked;
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
-        let made = match site {
+        job.options.node.mpi_time &= job.options.mpi.is_some();
+        let made = match &mut site {
             Site::Here(machine) => make_here(&mut job, &at.cwd, machine)?,
             Site::Cluster(offer) => offer.make(&mut job, &at.cwd)?,
         };
@@ -106,14 +107,26 @@ impl Draft {
         }
         let (argv, environment) = (made.argv(&job), environment(&job, &cwd, at));
         let Made { subtasks, ranks, domain, list, piped, better_split, .. } = made;
-        let identity = domain.as_ref().map(|found| super::edited::identity(found, &subtasks, &job, view));
-        let record = JobBuilder::new(uuid, kernel, argv, cwd)
+        let mut record = JobBuilder::new(uuid, kernel, argv, cwd)
             .name(job.name.clone())
             .programs(programs)
             .process(&environment.vars, at.limits.clone())
             .options(options(&job, ranks, merges))
-            .work(subtasks, identity)
+            .work(subtasks, domain.as_ref().map(DomainFile::identity))
             .build();
+        let cores = &mut || match &mut site {
+            Site::Here(machine) => Ok(machine.topology()?.cores.len() as u32),
+            Site::Cluster(offer) => Ok(offer.machine(0, 1).cores.len() as u32),
+        };
+        let applied =
+            learned::apply(&mut record, domain.as_ref().map(|found| &found.domain), &job, at, cores)?;
+        applied.note.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|note| words::say(note));
+        let better_split = better_split.filter(|_| !applied.has_other_blocks);
+        record.domain =
+            domain.as_ref().map(|found| super::edited::identity(found, &record.subtasks, &job, view));
+        if let Some(file) = &view.save_cost {
+            learned::check_target(&at.cwd.join(file), &record, list.as_ref().map(|it| &*it.path), at)?;
+        }
         Ok(Self { job, record, domain, list, piped, better_split, environment, mpi })
     }
 
@@ -160,7 +173,7 @@ impl Draft {
         let Self { job, record, domain, environment, mpi, .. } = self;
         Prepared {
             inputs: inputs(&record, view, mpi.launcher.as_ref(), stdin),
-            account: Account::new(&record.subtasks),
+            account: Account::of(&record),
             has_costs: job.work.has_costs(),
             warnings: mpi.warning.into_iter().chain(openmp_against_cores(&environment, &job)).collect(),
             record,

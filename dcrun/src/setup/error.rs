@@ -25,6 +25,9 @@ pub enum SetupError {
     /// A new option does not fit the job.
     #[error(transparent)]
     Request(RequestError),
+    /// An option about measured cost or the shape of blocks cannot be followed.
+    #[error("{0}")]
+    Cost(String),
     /// The kernel cannot be run.
     #[error("cannot run the kernel: {0}")]
     Kernel(#[from] KernelError),

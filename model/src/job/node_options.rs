@@ -6,6 +6,7 @@ use crate::cluster::files::{self, JobFile};
 use std::borrow::Cow;
 
 const COMPAT_ENV: &str = "DC_COMPAT_ENV=";
+const MPI_TIME: &str = "DC_MPI_TIME=";
 const BROADCAST: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
 /// Reserved in a starter's first message only.
@@ -18,6 +19,8 @@ const JOB_NAME: &str = "DC_JOB_NAME=";
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
     pub compat_env: bool,
+    /// Whether ranks are given the library that measures their time outside MPI.
+    pub mpi_time: bool,
     /// The files that each node needs (`--bcast`).
     pub broadcast: Vec<JobFile>,
     /// The number of the job that this one goes on from.
@@ -29,9 +32,10 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
-        let Self { compat_env, broadcast, resumed_job } = self;
+        let Self { compat_env, mpi_time, broadcast, resumed_job } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
+            mpi_time.then(|| format!("{MPI_TIME}1")),
             (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
         ];
@@ -47,6 +51,7 @@ impl NodeOptions {
             }
             let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
             options.compat_env |= value(COMPAT_ENV) == Some("1");
+            options.mpi_time |= value(MPI_TIME) == Some("1");
             if options.broadcast.is_empty() {
                 options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
             }
@@ -83,7 +88,9 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, BROADCAST, RESUMED_JOB].iter().any(|name| entry.starts_with(name.as_bytes()))
+        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB]
+            .iter()
+            .any(|name| entry.starts_with(name.as_bytes()))
 }
 
 fn unreserved(env: &[Vec<u8>]) -> Entries<'_> {

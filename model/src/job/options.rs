@@ -31,6 +31,8 @@ options! {
         bind_verbose: bool = false;
         /// How ranks are spread over the NUMA domains.
         distribution: Distribution = Distribution::Cost, section 0x32 "distribution" Stored;
+        /// Each subtask's time in ns as earlier runs predict it, if that orders and places them instead of cells.
+        expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" Stored;
         /// Whether ranks may share cores.
         oversubscribe: bool = false;
         /// Whether each line of output begins with its rank.

@@ -87,7 +87,7 @@ layouts! { Wire;
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }
     struct ResultMeta { len, crc }
-    struct Usage { ; cpu_us | peak_bytes | kept_ns, age_ns | paused_ns }
+    struct Usage { ; cpu_us | peak_bytes | kept_ns, age_ns | paused_ns, worked_ns }
     struct StarterState if is_ordered else "number of a report" {
         starter_inc, pid, job, lease_over, acked_seq, next_seq, attempts,
     }

@@ -344,7 +344,7 @@ fn planned(place: &Scratch, options: &str) -> Vec<String> {
     let ask = place.dcrun(&format!("--plan --mpi=native {options}"));
     let out = ask.env("HWLOC_SYNTHETIC", "numa:2 core:4 pu:1").run().ends_with(0).out();
     let rows = out.lines().skip_while(|line| !line.starts_with(" subtask")).skip(1);
-    let rows = rows.map(|row| row.split_whitespace().collect::<Vec<_>>());
+    let rows = rows.take_while(|row| !row.is_empty()).map(|row| row.split_whitespace().collect::<Vec<_>>());
     rows.map(|row| row[2..row.len() - 1].join(" ")).collect()
 }
 

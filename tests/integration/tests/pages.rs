@@ -98,7 +98,7 @@ fn options_of_dcrun() {
 #[test]
 fn options_in_the_topic_pages_of_dcrun() {
     let help = options_in_help("dcrun", &[]);
-    for name in ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-clusters"] {
+    for name in ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-clusters", "dc-cost"] {
         let page = read(&format!("man/{name}.7"));
         let options = options_in_page(&page.lines().collect::<Vec<_>>());
         let unknown: Vec<_> = options.difference(&help).collect();
