@@ -1,0 +1,70 @@
+//! Chooses the blocks of the next run. Blocks that were measured are preferred, and then blocks near those: the
+//! field's errors count only where a cell changes its block.
+
+use super::weighted;
+use crate::cost::makespan;
+use crate::partition::{Piece, Splitter, nest};
+use dc_model::cost::Measurements;
+use dc_model::{Block, Domain};
+use std::cell::LazyCell;
+use std::cmp::Reverse;
+
+/// What a split must keep to, besides its number of blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shape {
+    /// Blocks that run at a time.
+    pub slots: u32,
+    /// The most cells of a rectangle.
+    pub area_max: Option<u64>,
+}
+
+/// The last run's blocks are kept unless others are predicted to be faster by this, in thousandths.
+const SAME_PERMILLE: u128 = 1010;
+/// The same for the blocks of equal cells.
+const KEPT_PERMILLE: u128 = 1030;
+/// Moved blocks are taken unless a new split is predicted to be faster by this.
+const MOVED_PERMILLE: u128 = 1050;
+/// Blocks that are worse than this would have to move too far, and lose their shape.
+const NEAR_PERMILLE: u128 = 1600;
+
+/// As many blocks as `plain` has, of equal predicted time, in the order of their cuts. `None` if `plain` is as good.
+#[must_use]
+pub fn cut(known: &Measurements, domain: &Domain, plain: &[Block], shape: Shape) -> Option<Vec<Block>> {
+    let weighted = weighted(domain, Some(known.field.as_ref()?))?;
+    let time = |blocks: &[Block]| {
+        let mut costs: Vec<u64> = blocks.iter().map(|block| weighted.cost_in(*block)).collect();
+        costs.sort_unstable_by_key(|cost| Reverse(*cost));
+        makespan(costs, shape.slots)
+    };
+    let ideal = u128::from(weighted.cost()) / (shape.slots as usize).min(plain.len()).max(1) as u128;
+    let plain_time = time(plain);
+    if plain_time * 1000 <= ideal * KEPT_PERMILLE {
+        return None;
+    }
+    let splitter = Splitter::new(&weighted);
+    let of = |pieces: Vec<Piece>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
+    // A search takes much longer than all else here.
+    let fresh = LazyCell::new(|| splitter.split_bounded(plain.len() as u32, shape.area_max).ok().map(of));
+    let is_within = |blocks: &[Block], permille: u128| {
+        let fits = blocks.iter().all(|block| shape.area_max.is_none_or(|most| block.area() <= most));
+        let own = time(blocks) * 1000;
+        let is_fast =
+            || own <= ideal * permille || fresh.as_ref().is_none_or(|it| own <= time(it) * permille);
+        fits && blocks.len() == plain.len() && is_fast()
+    };
+    let last = last_split(known, domain).filter(|last| is_within(last, NEAR_PERMILLE));
+    let moved = last.as_ref().and_then(|last| splitter.adjust(last)).map(of);
+    let next = moved.filter(|moved| is_within(moved, MOVED_PERMILLE)).or_else(|| (*fresh).clone())?;
+    let best = time(&next);
+    let next = last.filter(|last| time(last) * 1000 <= best * SAME_PERMILLE).unwrap_or(next);
+    (plain_time * 1000 > best * KEPT_PERMILLE).then_some(next)
+}
+
+/// The blocks of the last run in the order of their cuts, if it has a time for all of them.
+fn last_split(known: &Measurements, domain: &Domain) -> Option<Vec<Block>> {
+    let mut last: Vec<_> =
+        known.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
+    let covered = last.iter().map(|block| domain.effective_in(*block)).sum::<u64>();
+    // Blocks that have an order of cuts do not overlap.
+    (covered == domain.effective() && nest(&mut last)).then_some(last)
+}
