@@ -3,7 +3,7 @@
 mod cell;
 
 use crate::{MergeError, Part, StreamError};
-use cell::{fields, put, text};
+use cell::{fields, inert, put, text};
 use dc_model::Args;
 use dc_spool::files::NewFile;
 use dc_spool::result::Results;
@@ -124,11 +124,11 @@ impl Table<'_> {
         put(&mut piece, self.separator, names.iter().map(Vec::as_slice));
         for row in &self.sheet.rows {
             let text = self.text(row)?;
-            let mut cells = vec![&b""[..]; columns.names.len()];
+            let mut cells = vec![Cow::from(&b""[..]); columns.names.len()];
             for (name, value) in text.iter().flat_map(|text| fields(text)) {
                 // All names are there: a result that has changed since is refused when it is opened.
                 if let Some(cell) = columns.places.get(name).and_then(|at| cells.get_mut(*at)) {
-                    *cell = value;
+                    *cell = inert(value);
                 }
             }
             let status = match (&row.failed, &text) {
@@ -136,6 +136,7 @@ impl Table<'_> {
                 (None, None) => "no result",
                 (None, Some(_)) => "done",
             };
+            let cells = cells.iter().map(|cell| &cell[..]);
             put(&mut piece, self.separator, row.values.iter().chain(cells).chain([status.as_bytes()]));
             if piece.len() >= PIECE_BYTES {
                 take(&piece)?;

@@ -27,8 +27,9 @@ fn merged(texts: &[&str]) -> String {
 fn a_line_of_text_is_one_cell() {
     assert_eq!(merged(&["0.5\n", "  7 \r\n", ""]), "eta,result,status\n1,0.5,done\n1,7,done\n1,,done\n");
     assert_eq!(merged(&["a, \"b\"\nc\n"]), "eta,result,status\n1,\"a, \"\"b\"\"\nc\",done\n");
-    // What a spreadsheet takes for a formula stays the user's text.
-    assert_eq!(merged(&["=1+2", "-5", "@x"]), "eta,result,status\n1,=1+2,done\n1,-5,done\n1,@x,done\n");
+    // A spreadsheet must not run text as a formula.
+    let rows = merged(&["=1+2", "-5", "@x", "-1+x", "-1.0D+03 +2"]).replace(",done\n1,", ";");
+    assert_eq!(rows, "eta,result,status\n1,'=1+2;-5;'@x;'-1+x;-1.0D+03 +2,done\n");
 }
 
 #[test]
@@ -36,7 +37,7 @@ fn lines_of_name_and_value_are_columns() {
     let of = |texts: &[&str]| merged(texts).replace(",done\n", ";");
     assert_eq!(of(&["e=5\nsteps = 7\n", "steps=8\n\ne=\n"]), "eta,e,steps,status\n1,5,7;1,,8;");
     assert_eq!(of(&["e=5", "diverged"]), "eta,e,result,status\n1,5,;1,,diverged;", "each result for itself");
-    for text in ["e=5\nok", "e=5\ne=6", "2x=5", "=5", "a b=5", "https://x?y=1"] {
+    for text in ["e=5\nok", "e=5\ne=6", "2x=5", "a b=5", "https://x?y=1"] {
         assert_eq!(of(&[text]), format!("eta,result,status\n1,{};", quoted(text)));
     }
     assert_eq!(of(&["eta=5\nstatus=x=y"]), "eta,eta_2,status,status_2\n1,5,x=y;");

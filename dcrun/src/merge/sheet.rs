@@ -20,12 +20,14 @@ pub fn sheet(record: &JobRecord, entries: &[Entry]) -> Option<Sheet> {
 
 fn of(subtasks: &Subtasks, entries: &[Entry]) -> Sheet {
     let parameters = parameters(subtasks);
-    let has_name = parameters.is_empty() || subtasks.iter().any(|subtask| subtask.name.is_some());
-    let number = parameters.is_empty().then(|| b"subtask".to_vec());
+    // The memory alone tells no rows apart.
+    let has_number = parameters.iter().all(|name| name.eq_ignore_ascii_case(b"mem"));
+    let has_name = has_number || subtasks.iter().any(|subtask| subtask.name.is_some());
+    let number = has_number.then(|| b"subtask".to_vec());
     let name = has_name.then(|| b"name".to_vec());
     let columns: Vec<Vec<u8>> = number.into_iter().chain(name).chain(parameters.iter().cloned()).collect();
     let rows = (0..).map(SubtaskId).zip(subtasks.iter().zip(entries)).map(|(id, (subtask, entry))| {
-        let number = parameters.is_empty().then(|| id.to_string().into_bytes());
+        let number = has_number.then(|| id.to_string().into_bytes());
         let name = has_name.then(|| subtask.name.as_deref().unwrap_or_default().as_bytes().to_vec());
         let values = values(subtask).map(|(_, value)| value.to_vec());
         Row {

@@ -2,6 +2,7 @@
 
 use crate::{Layout, MergeError, Part, value};
 use dc_spool::result::Reader;
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::io::Read;
 
@@ -47,6 +48,18 @@ fn named(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let is_name = name.first().is_some_and(letter)
         && name.iter().all(|byte| letter(byte) || byte.is_ascii_digit() || b".-".contains(byte));
     is_name.then(|| (name, value.get(1..).unwrap_or_default().trim_ascii()))
+}
+
+/// A result's cell. Text that a spreadsheet would run as a formula gets an apostrophe before it; numbers stay.
+pub(super) fn inert(cell: &[u8]) -> Cow<'_, [u8]> {
+    // Fortran writes exponents with a D.
+    let is_number = |word: &str| word.replace(['d', 'D'], "e").parse::<f64>().is_ok();
+    let are_numbers =
+        || std::str::from_utf8(cell).is_ok_and(|text| text.split_ascii_whitespace().all(is_number));
+    match cell.first() {
+        Some(b'=' | b'+' | b'-' | b'@') if !are_numbers() => [b"'", cell].concat().into(),
+        _ => cell.into(),
+    }
 }
 
 /// Appends a row, with CSV's quotes where a cell needs them.

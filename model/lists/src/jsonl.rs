@@ -46,7 +46,7 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
         let at = |problem| ListError::Line { line, problem };
         let length = object_bytes(object).map_err(at)?;
         let (object, after) = object.split_at(length);
-        add(&mut table, object, line, std::mem::take(&mut is_first)).map_err(at)?;
+        add(&mut table, object, line, std::mem::take(&mut is_first).then_some(text)).map_err(at)?;
         line += object.iter().filter(|byte| **byte == b'\n').count() as u64;
         rest = after;
     }
@@ -80,19 +80,20 @@ fn json(column: usize, why: impl Into<String>) -> ListProblem {
     ListProblem::Json { column, why: why.into() }
 }
 
-fn add(table: &mut Table<'_>, object: &[u8], line: u64, is_first: bool) -> Result<(), ListProblem> {
+/// `all`: with the first object, the whole list.
+fn add(table: &mut Table<'_>, object: &[u8], line: u64, all: Option<&[u8]>) -> Result<(), ListProblem> {
     let Object(pairs) = serde_json::from_slice(object).map_err(|error| {
         let said = error.to_string();
         let why = said.split(" at line ").next().unwrap_or_default();
         json(error.column(), format!("invalid JSON: {}", why.escape_debug()))
     })?;
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| key.as_bytes()).collect();
-    if is_first {
+    if let Some(all) = all {
         // Later objects may have dc's optional keys even if the first one does not.
-        let others = ["name", "cells", "cores", "mem", "args"].map(str::as_bytes);
-        let others =
-            others.into_iter().filter(|known| !keys.iter().any(|key| key.eq_ignore_ascii_case(known)));
-        let optional: Vec<&[u8]> = others.filter(|known| ![&b"name"[..], b"cells"].contains(known)).collect();
+        let has_mem = all.windows(5).any(|word| word == b"\"mem\"");
+        let others = ["cores", "args"].into_iter().chain(has_mem.then_some("mem")).map(str::as_bytes);
+        let optional: Vec<&[u8]> =
+            others.filter(|known| !keys.iter().any(|key| key.eq_ignore_ascii_case(known))).collect();
         table.begin(&[keys.clone(), optional].concat())?;
     }
     let mut values: Vec<Vec<u8>> = Vec::new();

@@ -94,8 +94,18 @@ pub fn read_as(format: Format, bytes: &[u8], wishes: &Wishes) -> Result<List, Li
     }
 }
 
-/// Whether a text is a valid name of a subtask or a job: such names are safe in messages, paths and
-/// environments.
+/// The name of a subtask in a table or in quotes: any text on one line. Bytes that are not UTF-8 are taken as
+/// Latin-1, as older spreadsheets save it.
+#[must_use]
+pub fn label(text: &[u8]) -> Option<String> {
+    let latin = || text.iter().copied().map(char::from).collect();
+    let name: String = std::str::from_utf8(text).map_or_else(|_| latin(), str::to_owned);
+    let is_plain = dc_model::shown::plain(&name) == name && name.trim() == name;
+    (is_plain && (1..=NAME_BYTES_MAX).contains(&name.len())).then_some(name)
+}
+
+/// Whether a text is a valid name of a job, or of a subtask without quotes: such names are safe in messages, paths
+/// and environments.
 #[must_use]
 pub fn is_name(text: &[u8]) -> bool {
     let letters = text.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'));

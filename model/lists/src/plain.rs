@@ -6,7 +6,7 @@
 //! an argument like that must be quoted, or follow the cores.
 
 use super::commands::are_commands;
-use super::table::{Table, known};
+use super::table::{Table, known, try_name};
 use super::{List, ListError, ListProblem, Wishes, is_name, shown};
 use dc_model::Subtask;
 
@@ -74,11 +74,13 @@ fn subtask(text: &[u8], wishes: &Wishes, gaps: bool) -> Result<Option<Subtask>, 
         |column: usize| gaps && text.split(|byte| *byte == b'\t').nth(column).is_some_and(<[u8]>::is_empty);
     let mut fields = Fields::new(text);
     let Some(name) = fields.try_next()? else { return Ok(None) };
-    if !is_name(name.raw) {
+    let is_quoted = matches!(name.raw.first(), Some(b'"' | b'\''));
+    // Letters of other alphabets need no quotes.
+    let ascii: Vec<u8> = name.raw.iter().map(|byte| if byte.is_ascii() { *byte } else { b'_' }).collect();
+    if !is_quoted && !is_name(&ascii) {
         return Err(ListProblem::Name { name: shown(name.raw) });
     }
-    // A valid name is ASCII, so nothing is lost.
-    let name = String::from_utf8_lossy(name.raw).into_owned();
+    let name = try_name(&name.value)?;
     let Some(cells) = fields.try_next()?.filter(|_| !is_empty(1)) else {
         return Err(ListProblem::NoCells { name });
     };
@@ -105,7 +107,7 @@ fn try_cells(name: &str, field: &Field<'_>) -> Result<u64, ListProblem> {
         (true, Some(cells)) => Ok(cells),
         (true, None) => Err(ListProblem::CellsOverflow { name, column, cells }),
         (false, _) if negative => Err(ListProblem::CellsNegative { name, column, cells }),
-        (false, _) => Err(ListProblem::CellsNumber { name, column, cells }),
+        (false, _) => whole(field.raw).ok_or(ListProblem::CellsNumber { name, column, cells }),
     }
 }
 
@@ -116,6 +118,14 @@ fn try_cores(name: &str, field: &Field<'_>) -> Result<u32, ListProblem> {
         Some(Ok(cores)) => Ok(cores),
         _ => Err(ListProblem::CoresOverflow { name, column, cores: shown(field.raw) }),
     }
+}
+
+/// A whole number as programs write floats: 40310.0 or 4.031e+04. In 40.000 the point may separate thousands.
+pub(super) fn whole(text: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(text).ok()?;
+    let is_grouped = text.strip_suffix(".000").is_some_and(|high| high.len() <= 3 && !high.starts_with('0'));
+    let value: f64 = text.parse().ok().filter(|_| text.contains('.') || text.contains(['e', 'E']))?;
+    ((0.0..9e15).contains(&value) && value.fract() == 0.0 && !is_grouped).then_some(value as u64)
 }
 
 pub(super) fn is_number(text: &[u8]) -> bool {

@@ -1,17 +1,21 @@
 //! Builds the subtasks for every format of list: checks that names are unique and that the total number of
 //! cells fits. Classifies the columns of a table: dc's own, or parameters of the subtasks.
 
-use super::plain::{Fields, is_number, number};
-use super::{List, ListError, ListProblem, Wishes, is_name, shown};
+use super::plain::{Fields, is_number, number, whole};
+use super::{List, ListError, ListProblem, Wishes, label, shown};
 use dc_model::args::VARIABLE_MARK;
 use dc_model::{Subtask, size};
+use std::collections::BTreeSet;
 
 /// The columns that dc knows.
 const COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];
 /// If numbers of cells have fractions, cells are counted in units of 1/`PARTS`.
 const PARTS: u64 = 1000;
 /// Row names that indicate a sum of the rows above.
-const SUMS: [&str; 3] = ["total", "totals", "sum"];
+const SUMS: [&str; 9] =
+    ["total", "totals", "sum", "grand total", "subtotal", "summe", "gesamt", "totale", "totaal"];
+/// A column of this name is a parameter too: in ensembles it is the member.
+const MEM: &str = "mem";
 
 /// Maps a header's field to one of dc's columns.
 pub(super) fn known(field: &[u8]) -> Option<&'static str> {
@@ -32,6 +36,17 @@ struct Column {
     role: Role,
 }
 
+impl Column {
+    /// The prefix of its environment variable, if it has one.
+    fn variable(&self) -> Option<&[u8]> {
+        match &self.role {
+            Role::Parameter(variable) => Some(variable),
+            Role::Known(MEM) if known(&self.name) == Some(MEM) => Some(b"\0DC_PARAM_MEM="),
+            _ => None,
+        }
+    }
+}
+
 /// The fields of a row, by column.
 pub(super) struct Row<'a> {
     /// The text of each column; missing fields are empty.
@@ -50,6 +65,8 @@ pub(super) struct Table<'a> {
     /// The line of each subtask.
     lines: Vec<u64>,
     subtasks: Vec<Subtask>,
+    /// The first row that looks like a sum: its line and name.
+    sum: Option<(u64, String)>,
 }
 
 impl<'a> Table<'a> {
@@ -63,6 +80,7 @@ impl<'a> Table<'a> {
             total: 0,
             lines: Vec::new(),
             subtasks: Vec::new(),
+            sum: None,
         }
     }
 
@@ -150,6 +168,7 @@ impl<'a> Table<'a> {
     /// Adds a row of a table.
     pub fn add(&mut self, line: u64, row: Row<'_>) -> Result<(), ListProblem> {
         let value = |at: usize| row.values.get(at).copied().unwrap_or_default();
+        self.sum = self.sum.take().or_else(|| Some((line, as_sum(value(0).trim_ascii())?)));
         let of = |column: &'static str| {
             self.columns.iter().position(|it| it.role == Role::Known(column)).map(|at| value(at).trim_ascii())
         };
@@ -175,9 +194,7 @@ impl<'a> Table<'a> {
         };
         let mut args: Vec<Vec<u8>> = Vec::new();
         for (at, column) in self.columns.iter().enumerate() {
-            if let Role::Parameter(variable) = &column.role {
-                args.push([variable, value(at).trim_ascii()].concat());
-            }
+            args.extend(column.variable().map(|variable| [variable, value(at).trim_ascii()].concat()));
         }
         for word in self.wishes.kernel.get(self.shared_words..).unwrap_or_default() {
             let pieces =
@@ -206,6 +223,7 @@ impl<'a> Table<'a> {
         if self.subtasks.len() >= u32::MAX as usize {
             return Err(ListProblem::TooMany);
         }
+        self.sum = self.sum.take().or_else(|| Some((line, as_sum(subtask.name.as_deref()?.as_bytes())?)));
         self.lines.push(line);
         self.subtasks.push(subtask);
         Ok(())
@@ -251,21 +269,48 @@ impl<'a> Table<'a> {
         if let Some((line, problem)) = self.second_of_a_name() {
             return Err(ListError::Line { line, problem });
         }
-        let parameters = self.columns.into_iter().filter(|column| matches!(column.role, Role::Parameter(_)));
-        let parameters: Vec<Vec<u8>> = parameters.map(|column| column.name).collect();
+        let names = |is_wanted: fn(&Column) -> bool| {
+            self.columns.iter().filter(move |it| is_wanted(it)).map(|it| &it.name)
+        };
+        let parameters = names(|column| column.variable().is_some()).cloned().collect();
+        let listed: Vec<_> =
+            names(|column| matches!(column.role, Role::Parameter(_))).map(|name| shown(name)).collect();
         let mut notes = Vec::new();
-        if !parameters.is_empty() {
-            let shown: Vec<_> = parameters.iter().map(|name| shown(name)).collect();
-            notes.push(format!("columns taken as parameters: {}", shown.join(", ")));
+        if !listed.is_empty() {
+            notes.push(format!("columns taken as parameters: {}", listed.join(", ")));
+        }
+        for name in self.unknown_names() {
+            notes.push(format!("{{{name}}} is no column, and is given to the kernel as typed"));
         }
         if self.scale > 1 {
             notes.push(format!("some cells are fractions: all are multiplied by {PARTS}"));
         }
-        let last = self.subtasks.last().and_then(|subtask| subtask.name.as_deref());
-        if let Some(last) = last.filter(|name| SUMS.iter().any(|sum| name.eq_ignore_ascii_case(sum))) {
-            notes.push(format!("the last row, {last}, is run as a subtask: take it out if it is a sum"));
+        if let Some((line, name)) = &self.sum {
+            let row = if self.lines.last() == Some(line) {
+                "the last row".to_owned()
+            } else {
+                format!("line {line}")
+            };
+            notes.push(format!("{row}, {name}, is run as a subtask: take it out if it is a sum"));
         }
         Ok(List { subtasks: self.subtasks, shared_words: self.shared_words, parameters, notes })
+    }
+
+    /// The names in braces among the kernel's arguments that a table does not have. `${name}` is the shell's.
+    fn unknown_names(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for word in self.wishes.kernel.iter().skip(1).filter(|_| !self.columns.is_empty()) {
+            let word = String::from_utf8_lossy(word);
+            for (at, _) in word.match_indices('{').filter(|(at, _)| !word[..*at].ends_with('$')) {
+                let name = word[at + 1..].split_once('}').map_or("", |(name, _)| name);
+                let is_word = name.starts_with(char::is_alphabetic)
+                    && name.chars().all(|c| c.is_alphanumeric() || "_- ".contains(c));
+                if is_word && self.column(name.as_bytes()).is_none() {
+                    names.insert(name.to_owned());
+                }
+            }
+        }
+        names
     }
 
     /// The first subtask whose name was used before.
@@ -282,12 +327,14 @@ impl<'a> Table<'a> {
     }
 }
 
-fn try_name(text: &[u8]) -> Result<String, ListProblem> {
-    if !is_name(text) {
-        return Err(ListProblem::Name { name: shown(text) });
-    }
-    // A valid name is ASCII, so nothing is lost.
-    Ok(String::from_utf8_lossy(text).into_owned())
+pub(super) fn try_name(text: &[u8]) -> Result<String, ListProblem> {
+    label(text).ok_or_else(|| ListProblem::Label { name: shown(text) })
+}
+
+/// The text, if it names a sum of rows.
+fn as_sum(text: &[u8]) -> Option<String> {
+    let word = text.strip_suffix(b":").unwrap_or(text);
+    SUMS.iter().any(|sum| word.eq_ignore_ascii_case(sum.as_bytes())).then(|| shown(text))
 }
 
 fn wrong(name: &str, column: &'static str, text: &[u8], wanted: &'static str) -> ListProblem {
@@ -296,14 +343,14 @@ fn wrong(name: &str, column: &'static str, text: &[u8], wanted: &'static str) ->
 
 fn try_cores(name: &str, text: &[u8]) -> Result<u32, ListProblem> {
     // pandas writes whole numbers with `.0` if the column has gaps.
-    let digits = text.strip_suffix(b".0").unwrap_or(text);
-    let value = Some(digits).filter(|text| is_number(text)).and_then(number);
+    let value = if is_number(text) { number(text) } else { whole(text) };
     let value = value.and_then(|n| u32::try_from(n).ok()).filter(|n| *n > 0);
     value.ok_or_else(|| wrong(name, "cores", text, "a whole number from 1 to 4294967295"))
 }
 
 fn try_mem(name: &str, text: &[u8]) -> Result<u64, ListProblem> {
-    let value = std::str::from_utf8(text).ok().and_then(|text| size::parse(text).ok());
+    let digits = whole(text).map(|megabytes| megabytes.to_string());
+    let value = digits.as_deref().or(std::str::from_utf8(text).ok()).and_then(|text| size::parse(text).ok());
     value.ok_or_else(|| wrong(name, "mem", text, "a number of megabytes, or one with K, M, G or T"))
 }
 

@@ -26,9 +26,9 @@ fn subtask(name: &str, cells: u64, cores: u32, mem_bytes: u64, args: &[&str]) ->
 #[test]
 fn the_same_list_in_three_spellings() {
     let wanted = vec![
-        subtask("north", 40_310, 3, 4 << 30, &["--lat", "60 90", "#", ""]),
-        subtask("isle", 0, 2, 0, &[]),
-        subtask("south", 88_112, 2, 512 << 20, &["a,b", "c\"d"]),
+        subtask("north", 40_310, 3, 4 << 30, &["\0DC_PARAM_MEM=4G", "--lat", "60 90", "#", ""]),
+        subtask("isle", 0, 2, 0, &["\0DC_PARAM_MEM="]),
+        subtask("south", 88_112, 2, 512 << 20, &["\0DC_PARAM_MEM=512", "a,b", "c\"d"]),
     ];
     let table = "\u{feff}# a remark, \"open\r\n args , cells,name,cores,mem\r\n--lat '60 90' # ''\
                  ,40310,north,3,4G\r\n\r\n,0,isle,,\n\"\"\"a,b\"\" 'c\"\"d'\", 88112 ,south,,512";
@@ -41,6 +41,7 @@ fn the_same_list_in_three_spellings() {
     let mut plain = list(Format::Plain, plain).unwrap().subtasks;
     for (subtask, wanted) in plain.iter_mut().zip(&wanted) {
         subtask.mem_bytes = wanted.mem_bytes;
+        subtask.args = wanted.args.iter().take(1).chain(subtask.args.iter()).collect();
     }
     assert_eq!(plain, wanted);
     // A field over several lines, and a quote within a field.
@@ -179,7 +180,8 @@ fn columns_that_mean_nothing_here_are_parameters() {
     assert!(list.subtasks.iter().all(|subtask| subtask.name.is_none()));
     assert_eq!(list.parameters, [&b"eta"[..], b"Run no"]);
     assert_eq!(list.notes[0], "columns taken as parameters: eta, Run no");
-    assert!(list.notes[1].contains("fractions"), "{:?}", list.notes);
+    assert!(list.notes[1].starts_with("{x} is no column"), "{:?}", list.notes);
+    assert!(list.notes[2].contains("fractions"), "{:?}", list.notes);
     let wishes = Wishes { columns: vec![("cells".into(), "n".into())], ..wishes };
     let error = read_as(Format::Csv, table.as_bytes(), &wishes).unwrap_err().to_string();
     assert_eq!(error, "line 1: --columns: the header has no column n");

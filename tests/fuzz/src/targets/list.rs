@@ -1,6 +1,6 @@
 //! Lists of subtasks: plain, CSV and JSON lines. The first byte selects the format.
 
-use dc_lists::{Format, Wishes, is_name, read_as};
+use dc_lists::{Format, Wishes, is_name, label, read_as};
 use dc_model::Subtask;
 
 pub fn run(data: &[u8]) {
@@ -21,14 +21,14 @@ pub fn run(data: &[u8]) {
             subtask.args.iter().all(|arg| !arg.iter().skip(1).any(|byte| *byte == 0)),
             "a zero byte marks variables"
         );
-        assert!(subtask.name.as_deref().is_none_or(|name| is_name(name.as_bytes())));
+        assert!(subtask.name.as_deref().is_none_or(|name| label(name.as_bytes()).is_some()));
         put(&mut plain, subtask);
     }
     let total = subtasks.iter().try_fold(0u64, |sum, subtask| sum.checked_add(subtask.cells));
     assert!(total.is_some(), "the sum of all cells is a number");
     // Each subtask of a plain list is one line, and has a name.
     let fits = |subtask: &Subtask| {
-        subtask.name.is_some()
+        subtask.name.as_deref().is_some_and(|name| is_name(name.as_bytes()))
             && !subtask.args.iter().any(|arg| arg.iter().any(|byte| b"\n\r\0".contains(byte)))
     };
     if subtasks.iter().all(fits) {
