@@ -83,6 +83,8 @@ const STRIPPED: &[&str] = &[
     "DC_DOMAIN_KIND",
     "DC_DOMAIN_SELECTION",
     "DC_GRID",
+    "DC_HALO",
+    "DC_HALO_BLOCK",
     "DC_ATTEMPT",
     "DC_RESTART_FROM",
     "DC_RESTART_FROM_OLDER",

@@ -89,7 +89,19 @@ pub enum MergeError {
     TooLarge { nx: u32, ny: u32, dtype: Dtype, values: u32 },
     /// The coordinates for a NetCDF file cannot be read.
     #[error("the coordinates in the domain's file cannot be read: {0}")]
-    Coordinates(io::Error),
+    Coordinates(dc_model::domain::DomainError),
+    #[error(
+        "the result of {subtask} has the variables {own}, that of {first} has {its}; a grid needs the same in all"
+    )]
+    Variables { subtask: String, own: String, first: String, its: String },
+    #[error("the results have the variables {variables}, and an array has one type; merge into grid:FILE.nc")]
+    SeveralTypes { variables: String },
+    #[error(
+        "{count} names are given, and a cell of the results has {variables}: give a name for each, or none"
+    )]
+    Names { count: usize, variables: String },
+    #[error("no memory for the {bytes} bytes of the merged mesh; merge into concat:FILE")]
+    Memory { bytes: u64 },
     /// A table would have too many columns.
     #[error(
         "the results name more than {max} columns, {subtask} the last; in a table each has the same few names"

@@ -1,5 +1,6 @@
 //! The file formats of a grid: numpy's array, raw values, a PGM image or NetCDF; and how each encodes values.
 
+use crate::content::Content;
 use crate::fill::{Fill, fill_bytes};
 use crate::{Dtype, FillError, NetCdf, npy, value};
 
@@ -12,7 +13,7 @@ pub enum Format<'a> {
     Raw,
     /// An image: integers as they are, floats scaled onto 1 to 65535.
     Pgm,
-    /// A variable of NetCDF's classic formats, with coordinates.
+    /// Variables of NetCDF's classic formats, with coordinates.
     NetCdf(&'a NetCdf),
 }
 
@@ -38,16 +39,12 @@ pub(crate) struct Form {
     /// The encoding of a cell without a result.
     pub(crate) fill: Vec<u8>,
     pub(crate) header: Vec<u8>,
-    /// Position of the first cell in the file.
-    pub(crate) begin: u64,
     how: How,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum How {
     AsIs,
-    /// Big-endian.
-    Reversed,
     /// Integers, as big-endian ones of 2 bytes.
     Gray,
     Scaled(Scale),
@@ -57,27 +54,25 @@ impl Form {
     /// The encoding for arrays and raw values.
     pub(crate) fn array(
         format: Format<'_>,
-        shape: &[u64; 3],
+        cells: &[u64],
+        values: u32,
         dtype: Dtype,
         fill: Option<&Fill>,
     ) -> Result<Option<Self>, FillError> {
-        let values = shape[2] as usize;
+        let shape = cells.iter().copied().chain((values != 1).then_some(values.into())).collect();
+        let values = values as usize;
         let fill = fill_bytes(fill, dtype)?.repeat(values);
-        let axes = if values == 1 { &shape[..2] } else { &shape[..] };
         let header = match format {
-            Format::Npy => npy::encode(&npy::Header { dtype, shape: axes.to_vec() }).ok(),
+            Format::Npy => npy::encode(&npy::Header { dtype, shape }).ok(),
             _ => Some(Vec::new()),
         };
-        Ok(header.map(|header| {
-            let (cell_bytes, begin) = (dtype.bytes() * values, header.len() as u64);
-            Self { dtype, cell_bytes, fill, header, begin, how: How::AsIs }
+        Ok(header.map(|header| Self {
+            dtype,
+            cell_bytes: dtype.bytes() * values,
+            fill,
+            header,
+            how: How::AsIs,
         }))
-    }
-
-    /// The encoding for big-endian values from `begin` on; `fill` is one value.
-    pub(crate) fn reversed(dtype: Dtype, values: u32, fill: &[u8], header: Vec<u8>, begin: u64) -> Self {
-        let cell_bytes = dtype.bytes() * values as usize;
-        Self { dtype, cell_bytes, fill: fill.repeat(values as usize), header, begin, how: How::Reversed }
     }
 
     /// The encoding for an image with one value per cell. A scaled one takes no fill value.
@@ -109,8 +104,26 @@ impl Form {
             )
         });
         let header = format!("P5\n{comment}{nx} {ny}\n{maxval}\n").into_bytes();
-        let begin = header.len() as u64;
-        Ok(Self { dtype, cell_bytes: gray.bytes(), fill, header, begin, how })
+        Ok(Self { dtype, cell_bytes: gray.bytes(), fill, header, how })
+    }
+
+    /// As [`Form::put`], for whole cells: a value that the result declares as missing becomes the fill value.
+    pub(crate) fn put_some(
+        &self,
+        cells: &[u8],
+        content: &Content,
+        out: &mut Vec<u8>,
+    ) -> Result<(), (usize, f64)> {
+        let fill = &self.fill[..self.fill.len() / content.columns().count()];
+        for (nth, cell) in cells.chunks_exact(content.description.cell_bytes() as usize).enumerate() {
+            for (value, (_, variable)) in cell.chunks_exact(self.dtype.bytes()).zip(content.columns()) {
+                match variable.missing.as_deref() == Some(value) {
+                    true => out.extend_from_slice(fill),
+                    false => self.put(value, out).map_err(|(_, real)| (nth, real))?,
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Appends values of the results' type to `out`, encoded for the file.
@@ -120,10 +133,6 @@ impl Form {
     pub(crate) fn put(&self, values: &[u8], out: &mut Vec<u8>) -> Result<(), (usize, f64)> {
         if self.how == How::AsIs {
             out.extend_from_slice(values);
-            return Ok(());
-        }
-        if self.how == How::Reversed {
-            values.chunks_exact(self.dtype.bytes()).for_each(|value| out.extend(value.iter().rev()));
             return Ok(());
         }
         for (at, bytes) in values.chunks_exact(self.dtype.bytes()).enumerate() {

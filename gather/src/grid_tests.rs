@@ -1,6 +1,7 @@
 //! Compares grids with a reference that is assembled cell by cell.
 
 use super::*;
+use crate::Layout;
 use crate::npy::NpyReader;
 use crate::test_spool::TestSpool;
 use crate::{CheckError, check_index};
@@ -52,7 +53,15 @@ fn golden_bytes_of_a_whole_file() {
     let report = grid(&spool.target(), Format::Npy, &domain, parts, &spool.results, Some(&fill)).unwrap();
     assert_eq!(
         report,
-        GridReport { dtype: Dtype::I2, nx: 3, ny: 2, values_per_cell: 1, effective: 4, scale: None }
+        GridReport {
+            dtype: Dtype::I2,
+            nx: 3,
+            ny: 2,
+            values_per_cell: 1,
+            effective: 4,
+            scale: None,
+            renamed: Vec::new()
+        }
     );
     let mut want = b"\x93NUMPY\x01\x00\x76\x00".to_vec();
     want.extend_from_slice(b"{'descr': '<i2', 'fortran_order': False, 'shape': (2, 3), }");

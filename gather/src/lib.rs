@@ -4,6 +4,7 @@
 
 mod check;
 mod concat;
+mod content;
 mod error;
 mod fill;
 mod form;
@@ -11,6 +12,7 @@ mod grid;
 mod listing;
 mod netcdf;
 pub mod npy;
+mod out;
 mod part;
 mod reduce;
 mod table;

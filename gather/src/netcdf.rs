@@ -1,83 +1,243 @@
-//! A grid as a variable of a NetCDF file, with the coordinates that the domain's file has.
+//! A grid as variables of a NetCDF file, with the coordinates that the domain's file has. The axes of the cells come
+//! last, and types are those of CDF-1 where these hold every value: GDAL reads nothing else.
 
+use crate::content::Content;
 use crate::fill::{Fill, fill_bytes};
-use crate::form::Form;
-use crate::{Dtype, MergeError};
-use dc_model::domain::{Frame, Source};
-use dc_model::netcdf::Type;
+use crate::out::Out;
+use crate::walk::Run;
+use crate::{Dtype, MergeError, value};
+use dc_model::domain::{Dataset, Domain, Frame, Source};
+use dc_model::netcdf::{self, Attribute, Type};
 use dc_spool::files::NewFile;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
+use dc_spool::result::Variable;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 
-const PIECE_BYTES: usize = 1 << 20;
+const PIECE_BYTES: u64 = 1 << 20;
+/// The variable, if neither the user nor the kernel names it.
+const VARIABLE: &str = "result";
+/// The axis of a cell's values, if the kernel names none.
+const AXIS: &str = "value";
+
+/// A name that the user gives a variable, and its units.
+pub type Name = (String, Option<String>);
 
 /// What the file has besides the results.
 #[derive(Debug)]
 pub struct NetCdf {
     frame: Frame,
     /// Where the values of the frame's variables are.
-    source: Option<File>,
-    /// The name of the results' variable.
-    name: String,
+    source: RefCell<Option<Box<dyn Dataset>>>,
+    names: Vec<Name>,
+}
+
+/// Where each value of a cell goes.
+pub(crate) struct Planes {
+    planes: Vec<Plane>,
+    /// Variables that got another name because a coordinate has theirs: both names.
+    pub renamed: Vec<(String, String)>,
+    /// A row of a block, encoded for the file.
+    row: Vec<u8>,
+}
+
+struct Plane {
+    begin: u64,
+    stored: Dtype,
+    /// Big-endian.
+    fill: Vec<u8>,
 }
 
 impl NetCdf {
-    /// For results in a variable of this name, or of a similar one if a coordinate has it. `source` is the file that
-    /// the frame comes from; it is needed only if the frame has variables.
+    /// `source` is the file that the frame comes from. Without `names` the variables have the kernel's.
     #[must_use]
-    pub fn new(frame: Frame, source: Option<File>, name: &str) -> Self {
-        let name = frame.free_name(name);
-        Self { frame, source, name }
+    pub fn new(frame: Frame, source: Option<Box<dyn Dataset>>, names: Vec<Name>) -> Self {
+        Self { frame, source: source.into(), names }
     }
 
+    /// Parses `NAME[UNITS],NAME[UNITS]…`, in which units may be left out.
     #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
+    pub fn names(mut text: &str) -> Option<Vec<Name>> {
+        let mut names: Vec<Name> = Vec::new();
+        loop {
+            let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
+            let (name, rest) = text.split_at(end);
+            let (units, rest) = match rest.strip_prefix('[') {
+                Some(rest) => rest.split_once(']').map(|(units, rest)| (Some(units.to_owned()), rest))?,
+                None => (None, rest),
+            };
+            if !name.starts_with(|c: char| c.is_ascii_alphabetic())
+                || names.iter().any(|(other, _)| other == name)
+            {
+                return None;
+            }
+            names.push((name.to_owned(), units));
+            if rest.is_empty() {
+                return Some(names);
+            }
+            text = rest.strip_prefix(',')?;
+        }
     }
 
-    pub(crate) fn form(&self, dtype: Dtype, values: u32, fill: Option<&Fill>) -> Result<Form, MergeError> {
-        let kind = kind(dtype);
-        let default = kind.default_fill().map(|fill| fill.to_string().parse()).transpose()?;
-        let mut fill = fill_bytes(fill.or(default.as_ref()), dtype)?;
-        fill.reverse();
-        let mut frame = self.frame.clone();
-        let begin = frame.add_field(&self.name, kind, values, fill.clone());
-        Ok(Form::reversed(dtype, values, &fill, frame.header.encode(), begin))
+    /// The result's variables under the user's names. Several names divide the values of a single variable.
+    fn variables(&self, content: &Content) -> Result<Vec<Variable>, MergeError> {
+        let count = self.names.len();
+        let mut all = match content.variables() {
+            all if count == 0 || count == all.len() => all.to_vec(),
+            [one] if (one.values as usize).is_multiple_of(count) => {
+                let values = one.values / count as u32;
+                vec![Variable { values, axes: Vec::new(), attributes: Vec::new(), ..one.clone() }; count]
+            }
+            _ => return Err(MergeError::Names { count, variables: content.kind() }),
+        };
+        for (variable, (name, units)) in all.iter_mut().zip(&self.names) {
+            variable.name = Some(name.clone());
+            variable.attributes.retain(|it| units.is_none() || it.name != "units");
+            variable.attributes.extend(units.iter().map(|units| Attribute::of_text("units", units)));
+        }
+        Ok(all)
     }
 
-    /// Appends the values of all coordinates, each padded to 4 bytes.
-    pub(crate) fn copy_coordinates(&self, file: &mut NewFile) -> Result<(), MergeError> {
-        let Some(source) = &self.source else { return Ok(()) };
-        let mut piece = vec![0; PIECE_BYTES];
-        for Source { begin, piece_bytes, pieces, distance } in &self.frame.sources {
-            for nth in 0..*pieces {
-                let (mut at, mut left) = (begin.saturating_add(nth.saturating_mul(*distance)), *piece_bytes);
-                while left > 0 {
-                    let now = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-                    let bytes = piece.get_mut(..now).unwrap_or_default();
-                    source.read_exact_at(bytes, at).map_err(MergeError::Coordinates)?;
-                    file.append(bytes)?;
-                    (at, left) = (at.saturating_add(now as u64), left - now as u64);
+    /// Writes the file with fill values in place of the results. `are_exact`: whether doubles hold all their integers.
+    pub(crate) fn begin<'a>(
+        &self,
+        file: NewFile,
+        domain: &'a Domain,
+        content: &Content,
+        (fill, are_exact): (Option<&Fill>, bool),
+    ) -> Result<(Out<'a>, Planes), MergeError> {
+        let (mut frame, mut fields, mut renamed) = (self.frame.clone(), Vec::new(), Vec::new());
+        let axes = content.description.axes.iter();
+        let axes: Vec<usize> = axes
+            .map(|it| frame.add_axis(&it.name, it.length.into(), &it.values, it.attributes.clone()))
+            .collect();
+        let mut unnamed = BTreeMap::new();
+        for variable in self.variables(content)? {
+            let own = match variable.values {
+                values if values > 1 && variable.axes.is_empty() => {
+                    vec![
+                        *unnamed
+                            .entry(values)
+                            .or_insert_with(|| frame.add_axis(AXIS, values.into(), &[], Vec::new())),
+                    ]
+                }
+                _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
+            };
+            let stored = stored(variable.dtype, are_exact);
+            let default =
+                stored.in_netcdf().default_fill().map(|fill| fill.to_string().parse()).transpose()?;
+            let mut fill = fill_bytes(fill.or(default.as_ref()), stored)?;
+            fill.reverse();
+            let name = variable.name.as_deref().unwrap_or(VARIABLE);
+            let field = netcdf::Variable::new(name, stored.in_netcdf(), own, variable.attributes);
+            let nth = frame.add_field(field, fill.clone());
+            let given = &frame.header.variables[nth].name;
+            renamed.extend((given != name).then(|| (name.to_owned(), given.clone())));
+            fields.push((nth, variable.values, stored, fill));
+        }
+        let file_bytes = frame.header.settle();
+        let mut out =
+            Out::try_new(file, domain, Some(file_bytes), content.description.cell_bytes() as usize)?;
+        self.write(&frame, &mut out)?;
+        let mut planes = Vec::new();
+        for (nth, values, stored, fill) in fields {
+            let (begin, bytes) =
+                (frame.header.variables[nth].begin, domain.block().area() * stored.bytes() as u64);
+            planes.extend((0..values.into()).map(|k: u64| Plane {
+                begin: begin + k * bytes,
+                stored,
+                fill: fill.clone(),
+            }));
+        }
+        Ok((out, Planes { planes, renamed, row: Vec::new() }))
+    }
+
+    /// Appends the header, and the values of all variables, each padded to 4 bytes.
+    fn write(&self, frame: &Frame, out: &mut Out<'_>) -> Result<(), MergeError> {
+        out.append(&frame.header.encode())?;
+        for (variable, source) in frame.header.variables.iter().zip(&frame.sources) {
+            let bytes = frame.header.value_bytes(variable);
+            match *source {
+                Source::Values(ref values) => out.repeat(values, bytes)?,
+                Source::Stored { kind, begin, piece_bytes, pieces, distance } => {
+                    for begin in (0..pieces).map(|nth| begin.saturating_add(nth.saturating_mul(distance))) {
+                        self.copy(begin, piece_bytes, (kind != variable.kind).then_some(kind), out)?;
+                    }
                 }
             }
-            let padding = file.len_bytes().wrapping_neg() % 4;
-            file.append(&[0; 4][..padding as usize])?;
+            out.append(&[0; 4][..(bytes.wrapping_neg() % 4) as usize])?;
+        }
+        Ok(())
+    }
+
+    /// Appends bytes of the source; as doubles if they are `converted` from a type.
+    fn copy(
+        &self,
+        begin: u64,
+        bytes: u64,
+        converted: Option<Type>,
+        out: &mut Out<'_>,
+    ) -> Result<(), MergeError> {
+        let mut source = self.source.borrow_mut();
+        for at in (0..bytes).step_by(PIECE_BYTES as usize) {
+            let mut piece = vec![0; (bytes - at).min(PIECE_BYTES) as usize];
+            let read = source.iter_mut().try_for_each(|it| it.read_at(begin.saturating_add(at), &mut piece));
+            read.map_err(MergeError::Coordinates)?;
+            if let Some(kind) = converted {
+                piece = piece
+                    .chunks_exact(kind.bytes().into())
+                    .flat_map(|it| kind.number(it).to_be_bytes())
+                    .collect();
+            }
+            out.append(&piece)?;
         }
         Ok(())
     }
 }
 
-fn kind(dtype: Dtype) -> Type {
+impl Planes {
+    /// Writes a row of a block, from its first effective cell to its last.
+    pub(crate) fn put(
+        &mut self,
+        out: &mut Out<'_>,
+        content: &Content,
+        (y, runs, bytes): (u32, &[Run], &[u8]),
+    ) -> Result<(), MergeError> {
+        let Some(first) = runs.first().map(|(run, _)| run.start) else { return Ok(()) };
+        let (row, cell_bytes) = (&mut self.row, content.description.cell_bytes() as usize);
+        for (plane, (at, variable)) in self.planes.iter().zip(content.columns()) {
+            let (dtype, mut x) = (variable.dtype, first);
+            row.clear();
+            for (run, cells) in runs {
+                (x..run.start).for_each(|_| row.extend_from_slice(&plane.fill));
+                for value in
+                    bytes[cells.clone()].chunks_exact(cell_bytes).map(|cell| &cell[at..at + dtype.bytes()])
+                {
+                    let real = value::to_f64(dtype, value);
+                    match plane.stored {
+                        _ if real.is_nan() || variable.missing.as_deref() == Some(value) => {
+                            row.extend_from_slice(&plane.fill)
+                        }
+                        stored if stored == dtype => row.extend(value.iter().rev()),
+                        Dtype::I2 => row.extend((real as i16).to_be_bytes()),
+                        Dtype::I4 => row.extend((real as i32).to_be_bytes()),
+                        _ => row.extend(real.to_be_bytes()),
+                    }
+                }
+                x = run.end;
+            }
+            out.put(plane.begin, (first, y), plane.stored.bytes(), row)?;
+        }
+        Ok(())
+    }
+}
+
+/// The type of the file for values of this one.
+fn stored(dtype: Dtype, are_exact: bool) -> Dtype {
     match dtype {
-        Dtype::U1 => Type::UByte,
-        Dtype::I1 => Type::Byte,
-        Dtype::U2 => Type::UShort,
-        Dtype::I2 => Type::Short,
-        Dtype::U4 => Type::UInt,
-        Dtype::I4 => Type::Int,
-        Dtype::U8 => Type::UInt64,
-        Dtype::I8 => Type::Int64,
-        Dtype::F4 => Type::Float,
-        Dtype::F8 => Type::Double,
+        Dtype::U1 => Dtype::I2,
+        Dtype::U2 => Dtype::I4,
+        Dtype::U4 => Dtype::F8,
+        Dtype::I8 | Dtype::U8 if are_exact => Dtype::F8,
+        other => other,
     }
 }

@@ -1,10 +1,11 @@
 //! Finds all results that a merge would refuse, so that one more run of their subtasks repairs the merge.
 
-use crate::grid::{First, try_block, try_fits};
-use crate::{Dtype, Part};
+use crate::Part;
+use crate::content::Content;
+use crate::grid::try_block;
 use dc_model::SubtaskId;
 use dc_model::domain::Domain;
-use dc_spool::result::{Head, Results};
+use dc_spool::result::Results;
 
 /// The subtasks whose results are missing, damaged, or not the committed ones; for a grid, also those whose
 /// number of values does not fit their block, or whose type is not that of most. A result that cannot be read
@@ -12,56 +13,55 @@ use dc_spool::result::{Head, Results};
 /// either: nothing tells which one is wrong, and another merge may take them all.
 #[must_use]
 pub fn unfit(parts: &[Part], results: &Results, grid: Option<&Domain>) -> Vec<SubtaskId> {
-    let heads: Vec<(&Part, Sound)> = parts.iter().map(|part| (part, look(part, results))).collect();
-    let first = most(&heads);
-    let is_unfit = |(part, sound): &(&Part, Sound)| match (sound, grid, &first) {
+    let found: Vec<Sound> = parts.iter().map(|part| look(part, results, grid.is_some())).collect();
+    let first = most(&found);
+    let is_unfit = |(part, sound): &(&Part, &Sound)| match (sound, grid, first) {
         (Sound::No, _, _) => true,
-        (Sound::Yes(head), Some(domain), Some(first)) => {
-            let block = try_block(part, domain);
-            block.and_then(|block| try_fits(part, block, domain, *head, first)).is_err()
+        (Sound::Grid(content), Some(domain), Some(first)) => {
+            try_block(part, domain).and_then(|block| content.try_fits(block, domain, first)).is_err()
         }
         _ => false,
     };
-    heads.iter().filter(|head| is_unfit(head)).map(|(part, _)| part.subtask).collect()
+    parts.iter().zip(&found).filter(is_unfit).map(|(part, _)| part.subtask).collect()
 }
 
 /// What was found of a result.
 enum Sound {
-    Yes(Head),
+    /// It is intact, or cannot be read for the moment.
+    Perhaps,
+    Grid(Content),
     No,
-    Unknown,
 }
 
-fn look(part: &Part, results: &Results) -> Sound {
+fn look(part: &Part, results: &Results, is_grid: bool) -> Sound {
     let Some((attempt, meta)) = part.committed else { return Sound::No };
     match results.open_verified(part.subtask, attempt) {
-        Ok(reader) if reader.meta() == meta => Sound::Yes(reader.head()),
-        Ok(_) => Sound::No,
+        Ok(reader) if reader.meta() != meta => Sound::No,
+        Ok(reader) if is_grid => Content::try_new(part, &reader).map_or(Sound::No, Sound::Grid),
         Err(error) if error.is_lasting() => Sound::No,
-        Err(_) => Sound::Unknown,
+        _ => Sound::Perhaps,
     }
 }
 
-/// The type and values per cell that most results have; of equally frequent ones, the first.
-fn most(heads: &[(&Part, Sound)]) -> Option<First> {
-    let mut kinds: Vec<((Dtype, u32), usize, &Part)> = Vec::new();
-    for (part, sound) in heads {
-        let Sound::Yes(head) = sound else { continue };
-        let kind = (head.dtype, head.values_per_cell);
+/// A result with the variables that most have; of equally frequent ones, the first.
+fn most(found: &[Sound]) -> Option<&Content> {
+    let mut kinds: Vec<(String, usize, &Content)> = Vec::new();
+    for sound in found {
+        let Sound::Grid(content) = sound else { continue };
+        let kind = content.kind();
         match kinds.iter_mut().find(|(known, _, _)| *known == kind) {
             Some((_, count, _)) => *count += 1,
-            None => kinds.push((kind, 1, part)),
+            None => kinds.push((kind, 1, content)),
         }
     }
-    let most = kinds.into_iter().rev().max_by_key(|(_, count, _)| *count);
-    most.map(|((dtype, values), _, part)| First { shown: part.shown(), dtype, values })
+    kinds.into_iter().rev().max_by_key(|(_, count, _)| *count).map(|(_, _, content)| content)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Layout;
     use crate::test_spool::TestSpool;
+    use crate::{Dtype, Layout};
     use dc_model::Block;
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::{Layout, MergeError, Part};
 use dc_model::Block;
 use dc_model::domain::Domain;
-use dc_spool::result::Reader;
+use dc_spool::result::{Description, Reader};
 use std::io::{BufReader, Read};
 use std::ops::Range;
 
@@ -25,26 +25,27 @@ impl Walk {
     pub(crate) fn rows(
         &mut self,
         part: &Part,
-        reader: &Reader,
+        (reader, description): (&Reader, &Description),
         domain: &Domain,
         block: Block,
         mut each: impl FnMut(u32, &[Run], &[u8]) -> Result<(), MergeError>,
     ) -> Result<(), MergeError> {
-        let head = reader.head();
-        let cell_bytes = head.dtype.bytes() * head.values_per_cell as usize;
+        let cell_bytes = description.cell_bytes() as usize;
         let mut payload = BufReader::with_capacity(READ_BYTES, reader.payload());
+        self.read.resize(description.len_bytes as usize, 0);
+        payload.read_exact(&mut self.read).map_err(|e| part.unusable(e))?;
         for y in block.y0..block.y1 {
             self.runs.clear();
             let mut cells = 0;
             for run in domain.row_runs(y, block.x0..block.x1) {
-                let from = match head.layout {
+                let from = match description.layout {
                     Layout::Block => (run.start - block.x0) as usize,
                     _ => cells,
                 };
                 cells += run.len();
                 self.runs.push((run.clone(), from * cell_bytes..(from + run.len()) * cell_bytes));
             }
-            if head.layout == Layout::Block {
+            if description.layout == Layout::Block {
                 cells = block.width() as usize;
             }
             self.read.resize(cells * cell_bytes, 0);

@@ -1,12 +1,26 @@
-//! A domain's file, read once and piece by piece: what it holds, and its identity for a resume to compare.
+//! A domain's file, in any format: what it holds, and its identity for a resume to compare.
 
-use crate::hash::{PIECE_BYTES, each_piece};
-use dc_model::domain::{Domain, DomainError, DomainReader, Frame, Meaning, Selection, SelectionError};
+mod datasets;
+mod frame;
+pub mod library;
+mod netcdf4;
+mod raw;
+mod tiff;
+
+pub use frame::origin;
+
+use crate::hash::each_piece;
+use datasets::Opened;
+use dc_model::domain::mesh::{Cells, Mesh, Origin, Parts};
+use dc_model::domain::{
+    Dataset, Domain, DomainError, DomainReader, Meaning, Selection, SelectionError, doubt, level_axis,
+};
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
-use dc_model::netcdf::Header;
+use dc_model::shown::shown;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -27,6 +41,8 @@ pub struct DomainFile {
     pub file: FileIdentity,
     /// With the name of the variable that was taken.
     pub selection: Selection,
+    /// What the user should know of how it was read.
+    pub notes: Vec<String>,
 }
 
 impl DomainFile {
@@ -75,77 +91,121 @@ pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
 /// When it cannot be read, or is no domain.
 pub fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<DomainFile, DomainFileError> {
     let mut file = File::open(path)?;
-    let metadata = file.metadata()?;
-    if !metadata.is_file() {
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        return Ok(of_bytes(path, &bytes, meaning, selection)?);
+    if file.metadata()?.is_file() {
+        return identified(file, path, Some(path), meaning, selection);
     }
-    let mut reader = DomainReader::new(meaning, selection, metadata.len());
-    let (len_bytes, hash) = each_piece(file, |piece| reader.push(piece).map_err(DomainFileError::from))?;
-    let (domain, selection) = reader.finish()?;
-    Ok(DomainFile { domain, file: FileIdentity { path: path.to_owned(), len_bytes, hash }, selection })
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    of_bytes(path, &bytes, meaning, selection)
 }
 
 /// As [`read`], from the content of a file.
-///
-/// # Errors
-/// When it is no domain.
 pub fn of_bytes(
     path: &Path,
     bytes: &[u8],
     meaning: Meaning,
     selection: Selection,
-) -> Result<DomainFile, DomainError> {
-    let mut reader = DomainReader::new(meaning, selection, bytes.len() as u64);
-    reader.push(bytes)?;
-    let (domain, selection) = reader.finish()?;
-    Ok(DomainFile { domain, file: crate::hash::identify_bytes(path, bytes), selection })
+) -> Result<DomainFile, DomainFileError> {
+    identified(in_memory(bytes)?, path, None, meaning, selection)
 }
 
-/// Reads a domain from a regular file, and no more of it than is needed: one variable of a large file.
+/// `on_disk`: the path at which the file can be opened again.
+fn identified(
+    file: File,
+    path: &Path,
+    on_disk: Option<&Path>,
+    meaning: Meaning,
+    selection: Selection,
+) -> Result<DomainFile, DomainFileError> {
+    let identity = |(len_bytes, hash)| FileIdentity { path: path.to_owned(), len_bytes, hash };
+    let Some(mut opened) = datasets::open(&file, on_disk, &selection)? else {
+        let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
+        let file = identity(each_piece(file, |piece| reader.push(piece).map_err(DomainFileError::from))?);
+        let (domain, selection) = reader.finish()?;
+        return Ok(DomainFile { domain, file, selection, notes: Vec::new() });
+    };
+    let is_named = selection.variable.is_some() || !opened.is_netcdf;
+    let (domain, selection) = of_dataset(&mut *opened.data, meaning, selection)?;
+    let (header, name) = (opened.data.header(), selection.variable.as_deref().unwrap_or_default());
+    let notes = [
+        (!is_named).then(|| format!("the domain is its variable {}", shown(name))),
+        level_axis(header, &selection)
+            .map(|axis| format!("a cell costs the number of its effective levels along {}", shown(axis))),
+        header.variable(name).and_then(doubt),
+    ];
+    (&file).rewind()?;
+    let file = identity(each_piece(file, |_| io::Result::Ok(()))?);
+    Ok(DomainFile { domain, file, selection, notes: notes.into_iter().flatten().collect() })
+}
+
+fn of_dataset(
+    data: &mut dyn Dataset,
+    meaning: Meaning,
+    selection: Selection,
+) -> Result<(Domain, Selection), DomainError> {
+    let (mut domain, selection) = Domain::of_dataset(data, meaning, selection)?;
+    if selection == Parts::selection() {
+        Parts::order(data, &mut domain)?;
+    }
+    Ok((domain, selection))
+}
+
+fn in_memory(bytes: &[u8]) -> io::Result<File> {
+    let mut file = File::from(memfd_create(c"domain", MFdFlags::MFD_CLOEXEC)?);
+    file.write_all(bytes)?;
+    file.rewind().map(|()| file)
+}
+
+/// Reads a domain from a regular file, and no more of it than is needed: one variable of a large file. A mesh is one
+/// part.
 ///
 /// # Errors
 /// As [`read`].
 pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Result<Domain, DomainFileError> {
-    let mut file = File::open(path)?;
-    let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
-    let mut piece = vec![0; PIECE_BYTES];
-    loop {
-        let unused = reader.unused_bytes();
-        // Nothing is used from here to the end, or much of what follows.
-        if unused > PIECE_BYTES as u64 {
-            let Ok(step) = i64::try_from(unused) else { break };
-            file.seek_relative(step)?;
-            reader.skip(unused);
-        }
-        match file.read(&mut piece) {
-            Ok(0) => break,
-            Ok(n) => reader.push(piece.get(..n).unwrap_or_default())?,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error.into()),
-        }
+    let file = File::open(path)?;
+    let mut opened = datasets::open(&file, Some(path), &selection)?;
+    if let Some(mesh) = mesh_in(&file, opened.as_mut(), meaning, &selection)? {
+        let parts = Parts::new(&mesh, &vec![0; mesh.weights.len()], &Origin::default());
+        return Ok(of_bytes(path, &parts.file, Meaning::Weights, Parts::selection())?.domain);
     }
-    Ok(reader.finish()?.0)
+    match opened {
+        Some(mut opened) => Ok(of_dataset(&mut *opened.data, meaning, selection)?.0),
+        None => Ok(identified(file, path, Some(path), meaning, selection)?.domain),
+    }
 }
 
-/// What surrounds a domain's grid in its NetCDF file, which is open for the values of coordinates.
+/// The mesh that a file and a selection mean, if they mean one. `piped`: the content of a file that is no regular one.
 ///
 /// # Errors
-/// When it cannot be read, or has no such grid.
-pub fn frame(path: &Path, selection: &Selection) -> Result<(File, Frame), DomainFileError> {
-    let mut file = File::open(path)?;
-    let mut begin = Vec::new();
-    loop {
-        let wanted = PIECE_BYTES.max(begin.len()) as u64;
-        if (&mut file).take(wanted).read_to_end(&mut begin)? == 0 {
-            return Err(DomainError::NetCdfCut.into());
-        }
-        if let Some(header) = Header::parse(&begin).map_err(DomainError::from)? {
-            let frame = Frame::of(header, file.metadata()?.len(), selection)?;
-            return Ok((file, frame));
-        }
+/// As [`read`].
+pub fn mesh(
+    path: &Path,
+    piped: Option<&[u8]>,
+    meaning: Meaning,
+    selection: &Selection,
+) -> Result<Option<Mesh>, DomainFileError> {
+    let file = piped.map_or_else(|| File::open(path), in_memory)?;
+    let mut opened = datasets::open(&file, piped.is_none().then_some(path), selection)?;
+    Ok(mesh_in(&file, opened.as_mut(), meaning, selection)?)
+}
+
+fn mesh_in(
+    file: &File,
+    opened: Option<&mut Opened>,
+    meaning: Meaning,
+    selection: &Selection,
+) -> Result<Option<Mesh>, DomainError> {
+    if let Some(Opened { data, .. }) = opened {
+        let cells = Cells::find(data.header(), selection);
+        return cells.map(|cells| cells.read(&mut **data, meaning, selection)).transpose();
     }
+    if !Mesh::is_graph(&datasets::begin(file)?) {
+        return Ok(None);
+    }
+    if !selection.is_default() {
+        return Err(DomainError::NoVariables { given: selection.to_string() });
+    }
+    Mesh::of_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::io::Write;
 /// Number of masked tiles, layout, then column and row of each, counted from 1: columns and rows as in the domain's
 /// file. MOM skips comments from the third line on.
 pub fn write(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportError> {
-    let domain = export.domain.ok_or(ExportError::NoDomain)?;
+    let domain = export.domain.filter(|domain| domain.order().is_none()).ok_or(ExportError::NoDomain)?;
     let sea = Sea::of(domain)?;
     let Work::Domain { split, .. } = &export.job.work else { return Err(ExportError::NoDomain) };
     let (layout, ranks) = match *split {

@@ -2,15 +2,11 @@
 
 use super::{Failed, Merge, Merged, NPY, has_ending};
 use dc_gather::{Fill, Format, GridReport, NetCdf, Part};
-use dc_model::domain::Frame;
 use dc_model::exit;
 use dc_model::job::{MergeKind, MergeTarget};
-use dc_spool::domain_file::{self, DomainFile};
+use dc_spool::domain_file::DomainFile;
 use dc_spool::files::shown;
 use dc_spool::result::Results;
-
-/// The variable of a NetCDF file, if the user names none.
-const VARIABLE: &str = "result";
 
 impl Merge {
     pub(super) fn of_grid(&self) -> &[Part] {
@@ -21,9 +17,8 @@ impl Merge {
         let found = self.domain.as_ref().ok_or_else(|| own("a grid needs the job's domain"))?;
         let fill = target.fill.as_deref().map(str::parse::<Fill>).transpose();
         let fill = fill.map_err(own)?;
-        let wanted = target.variable.as_deref().unwrap_or(VARIABLE);
         let netcdf = match target.kind {
-            MergeKind::GridNetCdf => Some(netcdf(found, wanted)?),
+            MergeKind::GridNetCdf => Some(netcdf(found, target.variable.as_deref())?),
             _ => None,
         };
         let format = match (target.kind, &netcdf) {
@@ -37,8 +32,12 @@ impl Merge {
             grid(&target.path, format, &found.domain, self.of_grid().iter().cloned(), results, fill.as_ref());
         let report = report.map_err(Failed::merge)?;
         let note = match format {
-            Format::NetCdf(netcdf) => (netcdf.name() != wanted)
-                .then(|| format!("its variable is {}: {wanted} is a coordinate", netcdf.name())),
+            Format::NetCdf(_) => {
+                let renamed = report.renamed.iter();
+                let notes = renamed
+                    .map(|(wanted, given)| format!("its variable is {given}: {wanted} is a coordinate"));
+                notes.reduce(|all, note| format!("{all}; {note}"))
+            }
             Format::Npy => (!has_ending(&target.path, "npy")).then(|| NPY.to_owned()),
             Format::Raw | Format::Pgm => note(format, &report),
         };
@@ -50,22 +49,11 @@ fn own(why: impl std::fmt::Display) -> Failed {
     Failed { status: exit::DC_ERROR, text: why.to_string() }
 }
 
-/// What surrounds the grid in the file: what does in the domain's, if that is NetCDF and still the same.
-fn netcdf(found: &DomainFile, name: &str) -> Result<NetCdf, Failed> {
-    if found.selection.variable.is_none() {
-        return Ok(NetCdf::new(Frame::plain(found.domain.nx(), found.domain.ny()), None, name));
-    }
-    let path = &found.file.path;
-    if !dc_spool::hash::identify(path).map_err(own)?.same_content(&found.file) {
-        return Err(own(format!(
-            "the merged grid takes its coordinates from {}, which has changed since the job read it: put it back, or \
-             merge into grid:FILE.npy",
-            shown(path)
-        )));
-    }
-    let frame = domain_file::frame(path, &found.selection);
-    let (file, frame) = frame.map_err(|error| own(format!("{}: {error}", shown(path))))?;
-    Ok(NetCdf::new(frame, Some(file), name))
+/// What surrounds the results in the file.
+fn netcdf(found: &DomainFile, names: Option<&str>) -> Result<NetCdf, Failed> {
+    let (frame, source) =
+        found.frame().map_err(|error| own(format!("{}: {error}", shown(&found.file.path))))?;
+    Ok(NetCdf::new(frame, source, names.and_then(NetCdf::names).unwrap_or_default()))
 }
 
 /// What a reader of the file must know, and the file does not tell.

@@ -63,22 +63,23 @@ pub(super) fn of(given: &OsStr) -> Result<MergeTarget, RequestError> {
     Ok(MergeTarget { variable, ..MergeTarget::new(kind, path) })
 }
 
-/// Splits `FILE.nc:VARIABLE`. A name with an ending of its own, such as `a.nc:b.npy`, is a file's.
+/// Splits `FILE.nc:NAME[UNITS],…`. A name with an ending of its own, such as `a.nc:b.npy`, is a file's.
 ///
 /// # Errors
-/// The name, if no variable is called so.
+/// The text, if it names no variables.
 fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     let bytes = path.as_os_str().as_bytes();
-    let colon = bytes.iter().rposition(|byte| *byte == b':').unwrap_or(bytes.len());
-    let (file, name) = (&bytes[..colon], bytes.get(colon + 1..).unwrap_or_default());
-    let is_netcdf = file.len() > 3 && file[file.len() - 3..].eq_ignore_ascii_case(b".nc");
-    if colon == bytes.len() || !is_netcdf || name.contains(&b'.') || name.contains(&b'/') {
+    let Some(at) = bytes.windows(4).rposition(|end| end.eq_ignore_ascii_case(b".nc:")).filter(|at| *at > 0)
+    else {
         return Ok((path, None));
+    };
+    let (file, names) =
+        (Path::new(OsStr::from_bytes(&bytes[..at + 3])), String::from_utf8_lossy(&bytes[at + 4..]));
+    match dc_gather::NetCdf::names(&names) {
+        Some(_) => Ok((file, Some(names.into_owned()))),
+        None if names.split('[').next().is_some_and(|name| name.contains(['.', '/'])) => Ok((path, None)),
+        None => Err(names.into_owned()),
     }
-    let name = String::from_utf8_lossy(name).into_owned();
-    let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    if is_name { Ok((Path::new(OsStr::from_bytes(file)), Some(name))) } else { Err(name) }
 }
 
 /// Checks all merges together.

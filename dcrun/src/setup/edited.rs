@@ -7,9 +7,10 @@ use super::SetupError;
 use super::resume::{check_domain, check_kernel};
 use crate::request::{NewJob, Split, View, Work};
 use crate::show::amount::{count, counted};
+use dc_model::domain::mesh::{Origin, Parts};
 use dc_model::job::{BlockVersion, Blocks, DomainIdentity, JobRecord, Subtasks};
 use dc_model::{Block, Domain, Subtask, SubtaskId};
-use dc_spool::domain_file::DomainFile;
+use dc_spool::domain_file::{self, DomainFile};
 use dc_spool::files::shown;
 use dc_spool::hash;
 use dc_spool::journal::Replay;
@@ -41,6 +42,15 @@ pub(super) fn follow(
     replay: &Replay,
 ) -> Result<Option<String>, SetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
+    let mesh = (old.selection == Parts::selection().to_string()).then(|| domain_file::origin(&old.file.path));
+    let is_edited =
+        |mesh: &Origin| hash::identify(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
+    if let Some(Origin { path, .. }) = mesh.flatten().filter(is_edited) {
+        return Err(SetupError::DomainChanged {
+            path,
+            remedy: "remove the job's directory to split the mesh again",
+        });
+    }
     // A file that cannot be read is reported later, if the job still needs it.
     if !hash::identify(&old.file.path).is_ok_and(|file| !file.same_content(&old.file)) {
         return Ok(None);
@@ -49,6 +59,11 @@ pub(super) fn follow(
     if record.options.mpi.is_some() {
         return Err(refuse(
             "MPI ranks depend on each other: remove the job's directory to compute all again",
+        ));
+    }
+    if super::work::have_halo(&record.subtasks) {
+        return Err(refuse(
+            "blocks with a halo depend on each other: remove the job's directory to compute all again",
         ));
     }
     let (Some(blocks), Some(found)) = (&old.blocks, check_domain(record, true)?) else {

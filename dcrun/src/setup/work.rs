@@ -1,12 +1,15 @@
 //! The subtasks of a new job: plain ones, a list's, or blocks of a domain.
 
+mod mesh;
+mod metis;
+
 use super::{SetupError, auto_cores, mpi};
 use crate::request::{COUNT_MAX, Memory, NewJob, Split, Work};
 use crate::signals::let_end;
 use dc_lists::{Format, List, ListError, Wishes};
-use dc_model::domain::{Domain, Meaning, Selection};
+use dc_model::domain::{Domain, DomainError, Halo, Meaning, Selection};
 use dc_model::job::{FileIdentity, Subtasks};
-use dc_model::{Bind, Subtask, Topology};
+use dc_model::{Args, Bind, Block, Subtask, Topology};
 use dc_spool::domain_file::{self, DomainFile, DomainFileError};
 use dc_spool::files::shown;
 use dcsched_core::partition::{Piece, Splitter, tiles, tiles_total};
@@ -27,7 +30,7 @@ pub struct Made {
     pub domain: Option<DomainFile>,
     /// The identity of the list.
     pub list: Option<FileIdentity>,
-    /// The whole domain, if it is in no regular file: a pipe cannot be read a second time.
+    /// The whole domain, if it is in no regular file: what a pipe gave, or the parts of a mesh.
     pub piped: Option<Vec<u8>>,
     /// A number of blocks with a shorter predicted run time.
     pub better_split: Option<u32>,
@@ -57,7 +60,17 @@ impl Made {
 /// # Errors
 /// When a file cannot be read or used, or too many cores are asked for.
 pub fn make(job: &NewJob, cwd: &Path, nodes: &[u32], topology: Machine<'_>) -> Result<Made, SetupError> {
-    let mut made = mpi::make_programs(job, |job| of_one_program(job, cwd, topology))?;
+    let mut is_first = true;
+    let mut made = mpi::make_programs(job, |job| {
+        let (made, is_first) = (of_one_program(job, cwd, topology)?, std::mem::take(&mut is_first));
+        match made.domain.as_ref().filter(|found| !is_first && found.domain.order().is_some()) {
+            Some(found) => Err(SetupError::Domain {
+                path: found.file.path.clone(),
+                source: DomainError::Mesh("only the first program of a job can have a mesh".to_owned()),
+            }),
+            None => Ok(made),
+        }
+    })?;
     if auto_cores::is_asked_for(job) {
         let here = [allowed_cores(job, &topology()?)];
         auto_cores::give(job, &mut made, if nodes.is_empty() { &here } else { nodes });
@@ -218,24 +231,31 @@ fn cut(
 ) -> Result<Made, SetupError> {
     let piped = std::fs::metadata(file).is_ok_and(|meta| !meta.is_file());
     let piped = piped.then(|| let_end(|| read(file))).transpose()?;
+    let mesh = domain_file::mesh(file, piped.as_deref(), meaning, selection).map_err(unusable(file))?;
+    let mut ranks = || {
+        let topology = topology()?;
+        check_cores(job, &topology)?;
+        let fitting = (allowed_cores(job, &topology) / job.options.cores).max(1);
+        Ok::<_, SetupError>((job.ranks.unwrap_or(fitting), fitting))
+    };
+    if let Some(mesh) = mesh {
+        return mesh::cut(job, (file, selection), &mesh, split, ranks()?.0);
+    }
     let found = match &piped {
-        Some(bytes) => domain_file::of_bytes(file, bytes, meaning, selection.clone())
-            .map_err(|source| SetupError::Domain { path: file.to_owned(), source })?,
+        Some(bytes) => {
+            domain_file::of_bytes(file, bytes, meaning, selection.clone()).map_err(unusable(file))?
+        }
         None => read_domain(file, meaning, selection.clone())?,
     };
-    let notes = match (&selection.variable, &found.selection.variable) {
-        (None, Some(name)) => vec![format!("{}: the domain is its variable {}", shown(file), shown(name))],
-        _ => Vec::new(),
-    };
-    let topology = topology()?;
-    check_cores(job, &topology)?;
-    let fitting = (allowed_cores(job, &topology) / job.options.cores).max(1);
-    let ranks = job.ranks.unwrap_or(fitting);
+    let notes = found.notes.iter().map(|note| format!("{}: {note}", shown(file))).collect();
+    let (ranks, fitting) = ranks()?;
     let slots = if job.options.oversubscribe { ranks } else { ranks.min(fitting) };
     let (pieces, better_split) = pieces(&found.domain, split, job, slots)?;
-    let subtasks = pieces
-        .iter()
-        .map(|piece| Subtask { block: Some(piece.block), ..Subtask::plain(piece.cells, job.options.cores) });
+    let subtasks = pieces.iter().map(|piece| Subtask {
+        block: Some(piece.block),
+        args: halo_variables(job.halo, piece.block, &found.domain),
+        ..Subtask::plain(piece.cells, job.options.cores)
+    });
     let subtasks = Subtasks::from_list(subtasks).unwrap_or_default();
     Ok(Made { domain: Some(found), piped, better_split, notes, ..Made::new(job, subtasks, ranks) })
 }
@@ -278,10 +298,32 @@ fn better(splitter: &Splitter<'_>, parts: u32, slots: u32) -> Option<u32> {
 
 /// Reads a domain, and identifies its file.
 pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Result<DomainFile, SetupError> {
-    domain_file::read(path, meaning, selection).map_err(|error| match error {
+    domain_file::read(path, meaning, selection).map_err(unusable(path))
+}
+
+fn unusable(path: &Path) -> impl Fn(DomainFileError) -> SetupError {
+    move |error| match error {
         DomainFileError::Read(source) => SetupError::Read { path: path.to_owned(), source },
         DomainFileError::Format(source) => SetupError::Domain { path: path.to_owned(), source },
-    })
+    }
+}
+
+/// The variables that tell a subtask of its halo.
+fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) -> Args {
+    let both = |halo: Halo| {
+        [
+            ("DC_HALO", halo.to_string()),
+            ("DC_HALO_BLOCK", halo.around(block, domain.nx(), domain.ny()).to_string()),
+        ]
+    };
+    let mark = char::from(dc_model::args::VARIABLE_MARK);
+    halo.into_iter().flat_map(both).map(|(name, value)| format!("{mark}{name}={value}")).collect()
+}
+
+/// Whether [`halo_variables`] has given these subtasks a halo.
+pub(super) fn have_halo(subtasks: &Subtasks) -> bool {
+    let first = subtasks.iter().next();
+    first.is_some_and(|first| first.args.iter().any(|entry| entry.starts_with(b"\0DC_HALO=")))
 }
 
 /// Reads a list from standard input, unless that is a terminal.

@@ -1,9 +1,10 @@
 //! Takes a file's values cell by cell, in any order, and makes the domain of them.
 
 use super::bits::Bits;
+use super::levels::Levels;
 use super::selection::Condition;
-use super::weights::Weights;
-use super::{Domain, DomainError, WEIGHT_MAX};
+use super::weights::{Weights, zeros};
+use super::{Domain, DomainError, Meaning, WEIGHT_MAX};
 
 /// Numbers from this size on mean a missing value: files use fill values such as 1e20 and 9.97e36.
 const FILL_MIN: f64 = 1e15;
@@ -25,16 +26,72 @@ pub(super) enum Cells {
     Field(Field),
     /// Cells that meet a condition are effective.
     Chosen(Bits, Condition),
-    /// With a condition, the other cells have the weight 0.
-    Weights(Weights, Option<Condition>),
+    Weights(Costs),
+    /// Each cell is given once for each level.
+    Levels(Levels),
+}
+
+/// Values that are weights.
+#[derive(Debug)]
+pub(super) struct Costs {
+    weights: Weights,
+    /// The other cells have the weight 0.
+    condition: Option<Condition>,
+    takes_fractions: bool,
+    /// All values, from the first on that is no weight as it is.
+    amounts: Vec<f32>,
+}
+
+impl Costs {
+    fn put(&mut self, at: usize, value: Value) -> Result<bool, DomainError> {
+        let number = value.number();
+        if self.condition.is_some_and(|condition| value.is_missing() || !condition.holds(number)) {
+            return Ok(true);
+        }
+        let is_amount = matches!(value, Value::Float(_)) && !value.is_missing() && number > 0.0;
+        match value.weight() {
+            Some(0) => return Ok(true),
+            Some(weight) if self.amounts.is_empty() => {
+                return self.weights.try_set(at, weight).map(|()| true);
+            }
+            None if !(is_amount && self.takes_fractions) => return Ok(false),
+            _ => {}
+        }
+        if self.amounts.is_empty() {
+            self.amounts = zeros(self.weights.len() as u64)?;
+            (0..).zip(&mut self.amounts).for_each(|(at, amount)| *amount = self.weights.get(at) as f32);
+        }
+        if let Some(amount) = self.amounts.get_mut(at) {
+            *amount = (number as f32).max(f32::MIN_POSITIVE);
+        }
+        Ok(true)
+    }
 }
 
 impl Cells {
+    /// For weights that were asked for: fractions are scaled.
     pub(super) fn weights(nx: u32, ny: u32, condition: Option<Condition>) -> Result<Self, DomainError> {
-        let cells = u64::from(nx) * u64::from(ny);
-        let bytes = cells.saturating_mul(2);
-        let count = usize::try_from(cells).map_err(|_| DomainError::Memory { bytes })?;
-        Ok(Self::Weights(Weights::zero(count)?, condition))
+        let weights = Weights::of_grid(nx, ny)?;
+        Ok(Self::Weights(Costs { weights, condition, takes_fractions: true, amounts: Vec::new() }))
+    }
+
+    pub(super) fn whole_weights(nx: u32, ny: u32) -> Result<Self, DomainError> {
+        let weights = Weights::of_grid(nx, ny)?;
+        Ok(Self::Weights(Costs { weights, condition: None, takes_fractions: false, amounts: Vec::new() }))
+    }
+
+    /// For a field of a format that declares missing values.
+    pub(super) fn of_field(
+        nx: u32,
+        ny: u32,
+        meaning: Meaning,
+        condition: Option<Condition>,
+    ) -> Result<Self, DomainError> {
+        Ok(match (meaning, condition) {
+            (Meaning::Weights, condition) => Self::weights(nx, ny, condition)?,
+            (_, Some(condition)) => Self::Chosen(Bits::new(nx, ny)?, condition),
+            (meaning, None) => Self::Field(Field::new(nx, ny, meaning == Meaning::AsFound)?),
+        })
     }
 
     /// Stores the value of a cell in a grid of `nx` columns.
@@ -51,22 +108,17 @@ impl Cells {
                     bits.set(x, y);
                 }
             }
-            Self::Weights(weights, condition) => {
-                let is_left_out =
-                    condition.is_some_and(|condition| value.is_missing() || !condition.holds(value.number()));
-                if is_left_out {
-                    return Ok(());
-                }
-                let weight = value.weight().ok_or_else(|| DomainError::Weight {
-                    x,
-                    y,
-                    found: value.to_string(),
-                    remedy: value.remedy(),
-                })?;
-                if weight > 0 {
-                    weights.try_set(y as usize * nx as usize + x as usize, weight)?;
+            Self::Weights(costs) => {
+                if !costs.put(y as usize * nx as usize + x as usize, value)? {
+                    return Err(DomainError::Weight {
+                        x,
+                        y,
+                        found: value.to_string(),
+                        remedy: value.remedy(),
+                    });
                 }
             }
+            Self::Levels(levels) => levels.put(y as usize * nx as usize + x as usize, value)?,
         }
         Ok(())
     }
@@ -75,7 +127,11 @@ impl Cells {
         match self {
             Self::Mask(bits) | Self::Chosen(bits, _) => Domain::of_bits(nx, ny, bits),
             Self::Field(field) => Domain::of_bits(nx, ny, field.effective()?),
-            Self::Weights(weights, _) => Domain::of_weights(nx, ny, weights),
+            Self::Weights(Costs { mut weights, amounts, .. }) => {
+                weights.try_scale(&amounts)?;
+                Domain::of_weights(nx, ny, weights)
+            }
+            Self::Levels(levels) => Domain::of_weights(nx, ny, levels.finish()),
         }
     }
 }
@@ -143,7 +199,7 @@ impl Value {
         if value.is_missing() { Self::Missing } else { value }
     }
 
-    fn number(self) -> f64 {
+    pub(super) fn number(self) -> f64 {
         match self {
             Self::Integer(n) => n as f64,
             Self::Float(v) => v,
@@ -151,7 +207,7 @@ impl Value {
         }
     }
 
-    fn is_missing(self) -> bool {
+    pub(super) fn is_missing(self) -> bool {
         match self {
             Self::Integer(_) => false,
             Self::Float(v) => v.is_nan() || v.abs() >= FILL_MIN,
@@ -176,7 +232,10 @@ impl Value {
             Self::Float(_) if self.is_missing() => {
                 ": mask:FILE takes all cells that have a number, and leaves those without out"
             }
-            Self::Float(_) => ": round them, or make a mask by a condition, as in 'FILE:>0'",
+            Self::Float(v) if v > 0.0 => {
+                ": weights:FILE scales them, and a condition makes a mask, as in 'FILE:>0'"
+            }
+            Self::Float(_) => ": make a mask by a condition, as in 'FILE:>0'",
             Self::Integer(_) | Self::Missing => "",
         }
     }

@@ -3,6 +3,9 @@
 
 use super::cells::Value;
 use crate::netcdf::{Attribute, Type, Variable};
+use crate::shown::shown;
+
+const PACKING: [&str; 2] = ["scale_factor", "add_offset"];
 
 #[derive(Debug)]
 pub(super) struct Conventions {
@@ -14,6 +17,8 @@ pub(super) struct Conventions {
     valid: (f64, f64),
     scale: f64,
     offset: f64,
+    /// Whether unpacked values have 32 bits, as numpy computes them.
+    is_single: bool,
 }
 
 impl Conventions {
@@ -33,7 +38,9 @@ impl Conventions {
             }
             _ => Vec::new(),
         };
-        let first = |name: &str| numbers(name).first().copied();
+        // Limits apply to stored values. netCDF4-python and GDAL ignore those that no stored value can be.
+        let limits = |name: &str| Some(numbers(name)).filter(|all| all.iter().all(|n| holds(kind, *n)));
+        let first = |name: &str| limits(name)?.first().copied();
         let fill = numbers("_FillValue");
         let mut missing: Vec<f64> = if fill.is_empty() {
             kind.default_fill().map(|fill| fill as f64).into_iter().collect()
@@ -43,10 +50,13 @@ impl Conventions {
         missing.extend(numbers("missing_value"));
         missing.sort_unstable_by(f64::total_cmp);
         missing.dedup();
-        let range = numbers("valid_range");
+        let range = limits("valid_range").filter(|range| range.len() == 2).unwrap_or_default();
         let low = range.first().copied().or_else(|| first("valid_min"));
         let high = range.get(1).copied().or_else(|| first("valid_max"));
+        let packing = || PACKING.iter().filter_map(|name| variable.attribute(name));
+        let is_narrow = kind == Type::Float || kind.bytes() < 4 && packing().next().is_some();
         Self {
+            is_single: is_narrow && packing().all(|attribute| attribute.kind == Type::Float),
             kind,
             missing,
             valid: (low.unwrap_or(f64::NEG_INFINITY), high.unwrap_or(f64::INFINITY)),
@@ -55,9 +65,9 @@ impl Conventions {
         }
     }
 
-    /// Whether values are stored with 32 bits, and not scaled.
+    /// Whether values have 32 bits.
     pub(super) fn is_single(&self) -> bool {
-        self.kind == Type::Float && self.scale == 1.0 && self.offset == 0.0
+        self.is_single || self.kind == Type::Float && self.scale == 1.0 && self.offset == 0.0
     }
 
     /// Decodes a value, given by all its bytes.
@@ -73,8 +83,38 @@ impl Conventions {
         if stored.is_nan() || is_missing || stored < low || stored > high {
             return Value::Missing;
         }
+        if self.is_single {
+            return Value::of_field((stored as f32 * self.scale as f32 + self.offset as f32).into());
+        }
         Value::of_field(stored * self.scale + self.offset)
     }
+}
+
+/// A warning if the limits of a packed variable look like unpacked values, which its readers do not take them for.
+#[must_use]
+pub fn doubt(variable: &Variable) -> Option<String> {
+    let is_float = |kind| matches!(kind, Type::Float | Type::Double);
+    let is_packed = !is_float(variable.kind) && PACKING.iter().any(|name| variable.attribute(name).is_some());
+    let limits = ["valid_range", "valid_min", "valid_max"].into_iter();
+    let limit =
+        limits.filter_map(|name| variable.attribute(name)).find(|it| is_packed && is_float(it.kind))?;
+    let what = match Conventions::of(variable).valid == (f64::NEG_INFINITY, f64::INFINITY) {
+        true => "is ignored",
+        false => "is compared with the packed values",
+    };
+    Some(format!(
+        "{} of the packed variable {} has floats, and {what}, as by netCDF4-python; check the number of effective cells",
+        limit.name,
+        shown(&variable.name)
+    ))
+}
+
+/// Whether a variable of this type can store the number.
+fn holds(kind: Type, number: f64) -> bool {
+    let count = 2f64.powi(8 * i32::from(kind.bytes()));
+    let least = if kind.unsigned() == kind { 0.0 } else { -count / 2.0 };
+    matches!(kind, Type::Float | Type::Double)
+        || number.fract() == 0.0 && (least..least + count).contains(&number)
 }
 
 fn unpacking(variable: &Variable, name: &str) -> Option<f64> {

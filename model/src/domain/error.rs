@@ -4,13 +4,16 @@ use crate::netcdf;
 use crate::npy::HeaderError;
 use crate::shown::shown;
 
+const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
+    with their shape and type, as in FILE:90x40,f4be";
+
 /// Why bytes are not a valid domain.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DomainError {
     /// No bytes at all.
-    #[error("the file is empty; PBM, PGM, .npy, NetCDF and ESRI ASCII grids are read")]
+    #[error("the file is empty; {FORMATS}")]
     NoBytes,
-    #[error("no known format: it begins with \"{}\"; PBM, PGM, .npy, NetCDF and ESRI ASCII grids are read", begin.escape_ascii())]
+    #[error("no known format: it begins with \"{}\"; {FORMATS}", begin.escape_ascii())]
     NotNetpbm {
         /// Its first bytes, at most 4.
         begin: Vec<u8>,
@@ -165,6 +168,14 @@ pub enum DomainError {
     /// The file is a mask, but weights were requested.
     #[error("this is a mask, and weights were asked for: leave out weights:")]
     NoWeights,
+    /// The message of a library or of the system, with the remedy.
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("as a METIS graph: line {line}: {what}")]
+    Graph { line: usize, what: String },
+    /// Connectivity that is no mesh, or a request that a mesh cannot meet.
+    #[error("{0}")]
+    Mesh(String),
     /// The sum of the weights overflows.
     #[error("the weights of all cells together are above {}", u64::MAX)]
     Cost,

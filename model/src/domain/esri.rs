@@ -1,15 +1,14 @@
 //! ESRI ASCII grids: a header of names and numbers, in any order and case, then the values of the cells row by
 //! row. Read as a stream.
 
-use super::bits::Bits;
-use super::cells::{Cells, Field, Value};
-use super::{Condition, Domain, DomainError, Meaning, check_sides};
+use super::cells::{Cells, Value};
+use super::{Condition, Domain, DomainError, Map, Meaning, check_sides};
 
 /// The longest word; numbers are shorter.
 const WORD_BYTES_MAX: usize = 64;
 /// The value that is missing when the header names none.
 const NODATA: f64 = -9999.0;
-/// The names of the header. Beside the sides of the grid only the missing value matters.
+/// The names of the header.
 const KEYS: [&str; 10] = [
     "ncols",
     "nrows",
@@ -45,6 +44,22 @@ pub(super) fn encoding(begin: &[u8]) -> Option<Encoding> {
     let word = text.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
     let is_grid = KEYS.iter().any(|key| key.as_bytes().eq_ignore_ascii_case(word));
     is_grid.then_some(Encoding { mark_bytes: mark_bytes as u64, is_utf16 })
+}
+
+impl Map {
+    /// Where an ESRI ASCII grid of `ny` rows lies, by the first bytes of its file; `None` for other files.
+    #[must_use]
+    pub fn of_esri(begin: &[u8], ny: u32) -> Option<Self> {
+        let text = begin.iter().skip(encoding(begin)?.mark_bytes as usize).filter(|byte| **byte != 0);
+        let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
+        let words: Vec<&str> = text.split_ascii_whitespace().take(2 * KEYS.len()).collect();
+        let number = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
+        let (dx, dy) = (number("dx").or(number("cellsize"))?, number("dy").or(number("cellsize"))?);
+        let west = number("xllcenter").or(number("xllcorner").map(|x| x + dx / 2.0))?;
+        let south = number("yllcenter").or(number("yllcorner").map(|y| y + dy / 2.0))?;
+        let north = south + f64::from(ny.saturating_sub(1)) * dy;
+        Some(Self { first: [west, north], step: [dx, -dy], ..Self::default() })
+    }
 }
 
 /// Reads a file piece by piece.
@@ -200,11 +215,7 @@ impl Decoder {
         // Each value takes at least two bytes, except the last.
         let has_room = bytes / 2 + 1 >= columns * rows;
         let rows = if has_room { ny } else { 0 };
-        let cells = match (self.meaning, self.condition) {
-            (Meaning::Weights, condition) => Cells::weights(nx, rows, condition)?,
-            (_, Some(condition)) => Cells::Chosen(Bits::new(nx, rows)?, condition),
-            (meaning, None) => Cells::Field(Field::new(nx, rows, meaning == Meaning::AsFound)?),
-        };
+        let cells = Cells::of_field(nx, rows, self.meaning, self.condition)?;
         self.grid = Some(Grid { nx, ny, cells, bytes, x: 0, y: 0 });
         Ok(())
     }
@@ -219,7 +230,10 @@ impl Decoder {
                 extra: self.len_bytes.saturating_sub(begin),
             });
         }
-        let value = if value == self.nodata { Value::Missing } else { Value::of_field(value) };
+        // GDAL holds a grid with fractions in 32 bits, and writes header and cells with different numbers of digits.
+        let is_rounded = value.fract() != 0.0 || self.nodata.fract() != 0.0;
+        let is_nodata = value == self.nodata || is_rounded && value as f32 == self.nodata as f32;
+        let value = if is_nodata { Value::Missing } else { Value::of_field(value) };
         cells.put(*nx, *x, *y, value)?;
         (*x, *y) = if *x + 1 == *nx { (0, *y + 1) } else { (*x + 1, *y) };
         Ok(())

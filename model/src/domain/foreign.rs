@@ -3,8 +3,7 @@
 use super::DomainError;
 
 /// First bytes of other formats, their names, and how to convert them.
-const FOREIGN: [(&[u8], &str, &str); 15] = [
-    (b"\x89HDF", "a NetCDF-4 or HDF5 file", "nccopy -k classic FILE.nc OUT.nc makes a classic one of it"),
+const FOREIGN: [(&[u8], &str, &str); 10] = [
     (b"GRIB", "a GRIB file", "cdo -f nc copy FILE OUT.nc makes a NetCDF file of it"),
     (b"PK\x03\x04", "a zip archive, as .npz is", "unzip it, and give one of its .npy files"),
     (b"\x1f\x8b", "compressed by gzip", "gunzip it first"),
@@ -12,16 +11,11 @@ const FOREIGN: [(&[u8], &str, &str); 15] = [
     (b"\xfd7zXZ", "compressed by xz", "unxz it first"),
     (b"\x28\xb5\x2f\xfd", "compressed by zstd", "unzstd it first"),
     (b"\x89PNG", "a PNG image", IMAGE),
-    (b"II*\0", "a TIFF image", TIFF),
-    (b"MM\0*", "a TIFF image", TIFF),
-    (b"II+\0", "a TIFF image", TIFF),
-    (b"MM\0+", "a TIFF image", TIFF),
     (b"\xff\xfe", "text in UTF-16", UTF16),
     (b"\xfe\xff", "text in UTF-16", UTF16),
     (b"\xef\xbb\xbf", "text with a byte-order mark", "save it without"),
 ];
 const IMAGE: &str = "gdal_translate -of PNM, or ImageMagick's convert FILE field.pgm, makes weights of it";
-const TIFF: &str = "gdal_translate -of AAIGrid FILE OUT.asc makes an ESRI ASCII grid of it";
 const UTF16: &str = "iconv -f UTF-16 -t ASCII FILE converts it";
 
 /// The error for a file that begins so.

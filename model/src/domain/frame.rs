@@ -1,183 +1,123 @@
-//! What surrounds a grid in a NetCDF file: its dimensions, and the variables that give its cells coordinates; for a
-//! file of other values on the same grid.
+//! A new NetCDF file for values on a domain's cells: its dimensions, the variables that give the cells coordinates,
+//! and the fields.
 
-use super::variable::{find, is_coordinate, place};
-use super::{DomainError, Selection, netcdf::records_in};
-use crate::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
-use std::collections::{BTreeMap, BTreeSet};
+mod coordinates;
 
-/// Attributes of a coordinate that name variables with the edges of its cells.
-const EDGES: [&str; 2] = ["bounds", "climatology"];
-const COORDINATES: &str = "coordinates";
+use super::Map;
+use crate::netcdf::{Attribute, Dimension, Header, Type, Variable};
+
 const GRID_MAPPING: &str = "grid_mapping";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// The new file's header, whose variables give coordinates.
+    /// The new file's header.
     pub header: Header,
-    /// Where the values of each of these variables come from.
+    /// Where the values of each of its variables come from.
     pub sources: Vec<Source>,
-    /// The dimensions of rows and columns.
-    axes: [usize; 2],
-    /// Attributes of every field on this grid.
+    /// The dimensions of rows and columns, or of a mesh's cells.
+    axes: Vec<usize>,
+    /// Attributes of every field.
     attributes: Vec<Attribute>,
 }
 
-/// A variable's values in the file that has them: pieces of equal length.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Source {
-    pub begin: u64,
-    pub piece_bytes: u64,
-    pub pieces: u64,
-    /// From the beginning of a piece to that of the next.
-    pub distance: u64,
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Source {
+    /// In the domain's file: pieces of equal length, each `distance` after the beginning of the one before.
+    Stored { kind: Type, begin: u64, piece_bytes: u64, pieces: u64, distance: u64 },
+    /// These encoded values, repeated as often as the variable has room.
+    Values(Vec<u8>),
 }
 
 impl Frame {
     /// A grid without coordinates.
     #[must_use]
     pub fn plain(nx: u32, ny: u32) -> Self {
-        let dimension = |name: &str, length: u32| Dimension { name: name.to_owned(), length: length.into() };
-        let dimensions = vec![dimension("y", ny), dimension("x", nx)];
-        Self { header: empty(dimensions), sources: Vec::new(), axes: [0, 1], attributes: Vec::new() }
+        Self::on(Header::new([("y", ny.into()), ("x", nx.into())]), vec![0, 1])
     }
 
-    /// What surrounds the selected grid in a file of `len_bytes`.
-    ///
-    /// # Errors
-    /// When there is no such grid.
-    pub fn of(mut header: Header, len_bytes: u64, selection: &Selection) -> Result<Self, DomainError> {
-        header.records = Some(header.records.unwrap_or_else(|| records_in(&header, len_bytes)));
-        let field = find(&header, selection.variable.as_deref())?;
-        let axes = place(&header, field, selection)?.axes;
-        let lies_on = |dimensions: &[usize]| dimensions.iter().all(|dimension| axes.contains(dimension));
-        let named = |variable: &Variable, attribute: &str| {
-            let text = variable.attribute(attribute).and_then(Attribute::text).unwrap_or_default();
-            let names: BTreeSet<String> = text
-                .split([' ', '\n', '\0', ':'])
-                .filter(|name| !name.is_empty())
-                .map(str::to_owned)
-                .collect();
-            names
+    /// A mesh without coordinates.
+    #[must_use]
+    pub fn of_cells(cells: u32) -> Self {
+        Self::on(Header::new([("cell", cells.into())]), vec![0])
+    }
+
+    fn on(mut header: Header, axes: Vec<usize>) -> Self {
+        header.attributes.push(Attribute::of_text("Conventions", "CF-1.8"));
+        Self { header, sources: Vec::new(), axes, attributes: Vec::new() }
+    }
+
+    /// A grid with the centres of its cells as coordinates.
+    #[must_use]
+    pub fn of_map(nx: u32, ny: u32, map: &Map) -> Self {
+        let text = Attribute::of_text;
+        let [x, y] = match map.is_geographic {
+            true => [("lon", "longitude", "degrees_east"), ("lat", "latitude", "degrees_north")],
+            false => [("x", "projection_x_coordinate", ""), ("y", "projection_y_coordinate", "")],
         };
-        let is_axis = |variable: &Variable| match variable.dimensions[..] {
-            [only] => header.dimensions.get(only).is_some_and(|dimension| dimension.name == variable.name),
-            _ => false,
-        };
-        let listed = named(field, COORDINATES);
-        let mappings = named(field, GRID_MAPPING);
-        let mut taken = BTreeSet::new();
-        let mut further = Vec::new();
-        let mut has_mapping = false;
-        for (nth, variable) in header.variables.iter().enumerate() {
-            let is_mapping = mappings.contains(&variable.name) && variable.dimensions.is_empty();
-            has_mapping |= is_mapping;
-            let has_place = !variable.dimensions.is_empty() && lies_on(&variable.dimensions);
-            let is_listed = listed.contains(&variable.name) || is_coordinate(variable);
-            if !is_mapping && !(has_place && (is_listed || is_axis(variable))) {
-                continue;
-            }
-            taken.insert(nth);
-            if !is_mapping && !is_axis(variable) {
-                further.push(variable.name.as_str());
-            }
-            let edges: BTreeSet<String> = EDGES.iter().flat_map(|edges| named(variable, edges)).collect();
-            let is_edge = |other: &Variable| {
-                // Their last dimension counts the corners of a cell.
-                edges.contains(&other.name)
-                    && other.dimensions.split_last().is_some_and(|(_, of)| lies_on(of))
-            };
-            taken.extend(
-                header.variables.iter().enumerate().filter(|(_, it)| is_edge(it)).map(|(nth, _)| nth),
-            );
+        let mut frame = Self::on(Header::new([]), vec![0, 1]);
+        for ((name, meaning, units), letter, length, at) in [(y, "Y", ny, 1), (x, "X", nx, 0)] {
+            let mut attributes = vec![text("standard_name", meaning), text("axis", letter)];
+            attributes.extend(map.is_geographic.then(|| text("units", units)));
+            let centres: Vec<f64> =
+                (0..length).map(|n| map.first[at] + f64::from(n) * map.step[at]).collect();
+            frame.add_axis(name, length.into(), &centres, attributes);
         }
-        let mut attributes = Vec::new();
-        if !further.is_empty() {
-            attributes.push(text(COORDINATES, &further.join(" ")));
+        let mut system = Vec::new();
+        system.extend(map.wkt.iter().flat_map(|wkt| [text("crs_wkt", wkt), text("spatial_ref", wkt)]));
+        // GDAL reads the first; xarray's extensions the second.
+        system.extend(map.epsg.iter().flat_map(|code| {
+            [
+                text("srid", &format!("urn:ogc:def:crs:EPSG::{code}")),
+                text("epsg_code", &format!("EPSG:{code}")),
+            ]
+        }));
+        if !system.is_empty() {
+            frame.add(Variable::new("crs", Type::Int, Vec::new(), system), Source::Values(vec![0; 4]));
+            frame.attributes.push(text(GRID_MAPPING, "crs"));
         }
-        attributes.extend(field.attribute(GRID_MAPPING).filter(|_| has_mapping).cloned());
-        Ok(Self::with(&header, &taken, axes, attributes))
+        frame
     }
 
-    /// These variables of a file, with the dimensions that they and the grid have.
-    fn with(from: &Header, taken: &BTreeSet<usize>, axes: [usize; 2], attributes: Vec<Attribute>) -> Self {
-        let all = || taken.iter().filter_map(|nth| from.variables.get(*nth));
-        let used: BTreeSet<usize> =
-            all().flat_map(|variable| variable.dimensions.iter().copied()).chain(axes).collect();
-        let numbers: BTreeMap<usize, usize> = used.iter().enumerate().map(|(new, old)| (*old, new)).collect();
-        let number = |old: &usize| numbers.get(old).copied().unwrap_or_default();
-        let dimensions = used.iter().filter_map(|at| from.dimensions.get(*at)).map(|dimension| {
-            let length = if dimension.length == 0 { from.records.unwrap_or(0) } else { dimension.length };
-            Dimension { length, ..dimension.clone() }
-        });
-        let mut header = empty(dimensions.collect());
-        let names: BTreeSet<&str> = all().map(|variable| variable.name.as_str()).collect();
-        header.variables = all()
-            .map(|variable| {
-                let mut new = variable.clone();
-                new.dimensions = variable.dimensions.iter().map(number).collect();
-                // What an attribute refers to must be there.
-                new.attributes.retain(|attribute| {
-                    let is_edge = EDGES.contains(&attribute.name.as_str());
-                    !is_edge
-                        || attribute.text().is_some_and(|text| names.contains(text.trim_end_matches('\0')))
-                });
-                new
-            })
-            .collect();
-        let source = |variable: &Variable| {
-            let (pieces, distance) = if from.is_record(variable) {
-                (from.records.unwrap_or(0), from.record_bytes())
-            } else {
-                (1, 0)
-            };
-            Source { begin: variable.begin, piece_bytes: from.value_bytes(variable), pieces, distance }
-        };
-        let sources = all().map(source).collect();
-        Self { header, sources, axes: [number(&axes[0]), number(&axes[1])], attributes }
-    }
-
-    /// This name for a new variable, or the first of `name_2`, `name_3` … if a coordinate has it.
+    /// This name, or the first of `name_2`, `name_3` … that no variable or dimension has.
     #[must_use]
     pub fn free_name(&self, name: &str) -> String {
-        let Header { dimensions, variables, .. } = &self.header;
-        free(name, |name| {
-            // A variable with a dimension's name would be its coordinate.
-            variables.iter().any(|it| it.name == name) || dimensions.iter().any(|it| it.name == name)
-        })
+        // A variable with a dimension's name would be its coordinate.
+        let is_free = |name: &String| {
+            self.header.variable(name).is_none() && self.header.dimensions.iter().all(|it| it.name != *name)
+        };
+        let numbered = (2..).map(|nth: u32| format!("{name}_{nth}"));
+        std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
     }
 
-    /// Adds a field as the last variable, with `values` in each cell, and places all values; returns the position of
-    /// the field's first. `fill`, encoded, is the value of cells that have none. The name must be free.
-    pub fn add_field(&mut self, name: &str, kind: Type, values: u32, fill: Vec<u8>) -> u64 {
-        let mut dimensions = self.axes.to_vec();
-        if values != 1 {
-            let name = free("value", |wanted| wanted == name || self.free_name(wanted) != wanted);
-            dimensions.push(self.header.dimensions.len());
-            self.header.dimensions.push(Dimension { name, length: values.into() });
+    /// Adds a dimension under a free name, with a coordinate if there are `values`; returns its number.
+    pub fn add_axis(&mut self, name: &str, length: u64, values: &[f64], attributes: Vec<Attribute>) -> usize {
+        let (name, number) = (self.free_name(name), self.header.dimensions.len());
+        if !values.is_empty() {
+            let values = values.iter().flat_map(|value| value.to_be_bytes()).collect();
+            self.add(Variable::new(&name, Type::Double, vec![number], attributes), Source::Values(values));
         }
-        let mut attributes = vec![Attribute { name: "_FillValue".to_owned(), kind, bytes: fill }];
-        attributes.extend(self.attributes.iter().cloned());
-        let name = name.to_owned();
-        self.header.variables.push(Variable { name, dimensions, attributes, kind, begin: 0 });
-        self.header.settle();
-        self.header.variables.last().map_or(0, |variable| variable.begin)
+        self.header.dimensions.push(Dimension { name, length });
+        number
     }
-}
 
-fn empty(dimensions: Vec<Dimension>) -> Header {
-    let attributes = vec![text("Conventions", "CF-1.8")];
-    Header { version: Version::Classic, records: Some(0), dimensions, attributes, variables: Vec::new() }
-}
+    /// Adds a field under a free name, with the cells' axes after its own; returns its number. `fill`, encoded, is
+    /// the value of cells that have none.
+    pub fn add_field(&mut self, mut field: Variable, fill: Vec<u8>) -> usize {
+        field.name = self.free_name(&field.name);
+        field.dimensions.extend(&self.axes);
+        field.attributes.retain(|own| self.attributes.iter().all(|it| it.name != own.name));
+        field
+            .attributes
+            .insert(0, Attribute { name: "_FillValue".to_owned(), kind: field.kind, bytes: fill.clone() });
+        field.attributes.extend(self.attributes.iter().cloned());
+        self.add(field, Source::Values(fill));
+        self.sources.len() - 1
+    }
 
-fn text(name: &str, text: &str) -> Attribute {
-    Attribute { name: name.to_owned(), kind: Type::Char, bytes: text.as_bytes().to_vec() }
-}
-
-/// The name, or the first of `name_2`, `name_3` … that is free.
-fn free(name: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let numbered = (2..).map(|nth: u32| format!("{name}_{nth}"));
-    std::iter::once(name.to_owned()).chain(numbered).find(|name| !is_taken(name)).unwrap_or_default()
+    fn add(&mut self, variable: Variable, source: Source) {
+        self.header.variables.push(variable);
+        self.sources.push(source);
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,12 @@
 //! Which variables of a file go with a grid to another file.
 
 use super::*;
+use crate::domain::Selection;
+use crate::netcdf::Version;
+
+fn text(name: &str, text: &str) -> Attribute {
+    Attribute::of_text(name, text)
+}
 
 fn variable(name: &str, dimensions: &[usize], attributes: &[(&str, &str)]) -> Variable {
     Variable {
@@ -40,39 +46,31 @@ fn header() -> Header {
 fn coordinates_go_with_the_grid() {
     let from = header();
     let selection = Selection::parse("sea:>0").unwrap();
-    let mut frame = Frame::of(from.clone(), 0, &selection).unwrap();
+    let mut frame = Frame::of(&from, &selection).unwrap();
     let names = |header: &Header| header.variables.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
     assert_eq!(names(&frame.header), ["y", "y_edges", "x", "lon", "basin", "crs"]);
     assert_eq!(frame.header.variables[0].attributes, from.variables[1].attributes);
     assert_eq!(frame.header.variables[2].attributes, [], "what is not there is not referred to");
     // Rows were records, 8 bytes of each for y.
-    let y =
-        Source { begin: from.variables[1].begin, piece_bytes: 8, pieces: 4, distance: from.record_bytes() };
-    assert_eq!(frame.sources[0], y);
-    assert_eq!(
-        frame.sources[2],
-        Source { begin: from.variables[3].begin, piece_bytes: 24, pieces: 1, distance: 0 }
-    );
+    let stored = |nth: usize, piece_bytes, pieces, distance| Source::Stored {
+        kind: Type::Double,
+        begin: from.variables[nth].begin,
+        piece_bytes,
+        pieces,
+        distance,
+    };
+    assert_eq!(frame.sources[0], stored(1, 8, 4, from.record_bytes()));
+    assert_eq!(frame.sources[2], stored(3, 24, 1, 0));
 
     assert_eq!((frame.free_name("lon"), frame.free_name("sea")), ("lon_2".to_owned(), "sea".to_owned()));
-    let begin = frame.add_field("value", Type::Float, 5, vec![0; 4]);
-    let header = frame.header;
-    let field = header.variables.last().unwrap();
-    assert_eq!(header.shape(field).collect::<Vec<_>>(), [("y", 4), ("x", 3), ("value_2", 5)]);
+    let axis = frame.add_axis("basin", 5, &[], Vec::new());
+    let nth = frame.add_field(Variable::new("u", Type::Float, vec![axis], Vec::new()), vec![0; 4]);
+    let field = &frame.header.variables[nth];
+    assert_eq!(frame.header.shape(field).collect::<Vec<_>>(), [("basin_2", 5), ("y", 4), ("x", 3)]);
     let expected = [
         Attribute { name: "_FillValue".to_owned(), kind: Type::Float, bytes: vec![0; 4] },
         text("coordinates", "lon basin"),
         text("grid_mapping", "crs: x y"),
     ];
-    assert_eq!((begin, &field.attributes[..]), (field.begin, &expected[..]));
-    let values_bytes = (4 + 8 + 3 + 12 + 12 + 1) * 8;
-    assert_eq!(begin, header.encode().len() as u64 + values_bytes);
-}
-
-#[test]
-fn a_grid_without_coordinates() {
-    let mut frame = Frame::plain(3, 2);
-    frame.add_field("result", Type::Short, 1, vec![0; 2]);
-    let field = frame.header.variables.last().unwrap();
-    assert_eq!(frame.header.shape(field).collect::<Vec<_>>(), [("y", 2), ("x", 3)]);
+    assert_eq!(field.attributes, expected);
 }

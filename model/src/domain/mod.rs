@@ -5,10 +5,15 @@
 mod bits;
 mod cells;
 mod conventions;
+mod dataset;
 mod error;
 mod esri;
 mod foreign;
 mod frame;
+mod halo;
+mod levels;
+mod map;
+pub mod mesh;
 mod netcdf;
 mod netpbm;
 mod npy;
@@ -23,11 +28,16 @@ mod tests;
 
 use crate::Block;
 use bits::Bits;
+pub use conventions::doubt;
+pub use dataset::Dataset;
 pub use error::DomainError;
 pub use frame::{Frame, Source};
+pub use halo::{Halo, HaloBlock, Periodic};
+pub use map::Map;
 pub use reader::DomainReader;
 pub use selection::{Comparison, Condition, Selection, SelectionError};
 use std::ops::Range;
+pub use variable::level_axis;
 use weights::Weights;
 pub use weights::{RowWeights, WEIGHT_MAX};
 
@@ -46,6 +56,8 @@ pub struct Domain {
     cells: Cells,
     effective: u64,
     cost: u64,
+    /// Of a mesh, which is one row with the cells of each part together: the number of each cell in the mesh.
+    order: Option<Vec<u32>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,7 +141,7 @@ impl Domain {
         if effective == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self { nx, ny, cells: Cells::Weights(weights), effective, cost })
+        Ok(Self { nx, ny, cells: Cells::Weights(weights), effective, cost, order: None })
     }
 
     fn of_bits(nx: u32, ny: u32, bits: Bits) -> Result<Self, DomainError> {
@@ -137,7 +149,22 @@ impl Domain {
         if effective == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self { nx, ny, cells: Cells::Mask(bits), effective, cost: effective })
+        Ok(Self { nx, ny, cells: Cells::Mask(bits), effective, cost: effective, order: None })
+    }
+
+    /// For the parts of a mesh: the number that each cell of the only row has in the mesh.
+    #[must_use]
+    pub fn order(&self) -> Option<&[u32]> {
+        self.order.as_deref()
+    }
+
+    /// The place of a cell in the user's data: row by row in a grid, its number in a mesh.
+    #[must_use]
+    pub fn index(&self, x: u32, y: u32) -> u64 {
+        match self.order().and_then(|order| order.get(x as usize)) {
+            Some(cell) => (*cell).into(),
+            None => u64::from(y) * u64::from(self.nx) + u64::from(x),
+        }
     }
 
     #[must_use]

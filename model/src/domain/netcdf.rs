@@ -1,12 +1,13 @@
 //! Domains in NetCDF's classic formats: a variable of rows and columns, which follow as they are in the file.
 //! Read as a stream; what does not belong to the grid is passed over.
 
-use super::bits::Bits;
-use super::cells::{Cells, Field};
+use super::cells::Cells;
 use super::conventions::Conventions;
+use super::dataset::{Dataset, PIECE_BYTES};
+use super::levels::Levels;
 use super::variable::{Place, find, place};
 use super::{Domain, DomainError, Meaning, Selection};
-use crate::netcdf::Header;
+use crate::netcdf::{Header, Variable};
 
 /// With so many bytes the header is looked at first.
 const HEAD_BYTES: usize = 4096;
@@ -52,65 +53,21 @@ impl Decoder {
         }
     }
 
-    /// Bytes that follow and may be skipped.
-    pub(super) fn unused_bytes(&self) -> u64 {
-        self.grid.as_ref().map_or(0, |grid| grid.next.saturating_sub(grid.at))
-    }
-
-    pub(super) fn skip(&mut self, bytes: u64) {
-        if let Some(grid) = &mut self.grid {
-            grid.at = grid.at.saturating_add(bytes);
-        }
-    }
-
     /// Begins with the values, if the header is complete. Nothing is allocated if the file is too short for
     /// them.
     fn try_begin(&mut self) -> Result<(), DomainError> {
         let Some(mut header) = Header::parse(&self.head)? else { return Ok(()) };
-        if header.records.is_none() {
-            header.records = Some(records_in(&header, self.len_bytes));
-        }
-        let variable = find(&header, self.selection.variable.as_deref())?;
-        self.selection.variable = Some(variable.name.clone());
-        if Selection::parse(&self.selection.to_string()).as_ref() != Ok(&self.selection) {
-            return Err(DomainError::NameOfVariable { name: variable.name.clone() });
-        }
-        let place = place(&header, variable, &self.selection)?;
-        let size = variable.kind.bytes();
-        let last = u128::from(place.ny - 1) * u128::from(place.row_bytes)
-            + u128::from(place.nx - 1) * u128::from(place.cell_bytes);
-        let end = u128::from(place.begin) + last + u128::from(size);
-        if end > self.len_bytes.into() {
-            let variable = variable.name.clone();
-            let end = u64::try_from(end).unwrap_or(u64::MAX);
-            return Err(DomainError::VariableCut { variable, end, len_bytes: self.len_bytes });
-        }
-        let conventions = Conventions::of(variable);
-        let (nx, ny) = (place.nx, place.ny);
-        let narrow = |c: super::Condition| if conventions.is_single() { c.in_single_precision() } else { c };
-        let cells = match (self.meaning, self.selection.condition.map(narrow)) {
-            (Meaning::Weights, condition) => Cells::weights(nx, ny, condition)?,
-            (_, Some(condition)) => Cells::Chosen(Bits::new(nx, ny)?, condition),
-            (meaning, None) => Cells::Field(Field::new(nx, ny, meaning == Meaning::AsFound)?),
-        };
-        let mut grid =
-            Grid { place, conventions, size, cells, at: 0, next: place.begin, x: 0, y: 0, cut: Vec::new() };
+        header.count_records(self.len_bytes);
+        let mut grid = Grid::try_new(&header, self.len_bytes, self.meaning, &mut self.selection)?;
         grid.push(&std::mem::take(&mut self.head))?;
         self.grid = Some(grid);
         Ok(())
     }
 }
 
-/// The number of records that a file has room for.
-pub(super) fn records_in(header: &Header, len_bytes: u64) -> u64 {
-    let begins = header.variables.iter().filter(|variable| header.is_record(variable)).map(|v| v.begin);
-    let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
-    bytes.checked_div(header.record_bytes()).unwrap_or(0)
-}
-
 /// A partly read variable.
 #[derive(Debug)]
-struct Grid {
+pub(super) struct Grid {
     place: Place,
     conventions: Conventions,
     /// Bytes of a value.
@@ -120,14 +77,72 @@ struct Grid {
     at: u64,
     /// Position in the file of the next byte that is used.
     next: u64,
+    /// Position in the file after the last value.
+    end: u64,
     /// The cell of the next value; after the last, y is ny.
     x: u32,
     y: u32,
+    level: u64,
     /// The first bytes of a value that continues in the next piece.
     cut: Vec<u8>,
 }
 
 impl Grid {
+    /// Finds the variable, and names it in the selection.
+    pub(super) fn try_new(
+        header: &Header,
+        len_bytes: u64,
+        meaning: Meaning,
+        selection: &mut Selection,
+    ) -> Result<Self, DomainError> {
+        let variable = find(header, selection.variable.as_deref())?;
+        selection.variable = Some(variable.name.clone());
+        if Selection::parse(&selection.to_string()).as_ref() != Ok(selection) {
+            return Err(DomainError::NameOfVariable { name: variable.name.clone() });
+        }
+        let place = place(header, variable, selection, meaning == Meaning::Weights)?;
+        Self::at(place, variable, len_bytes, meaning, selection)
+    }
+
+    pub(super) fn at(
+        place: Place,
+        variable: &Variable,
+        len_bytes: u64,
+        meaning: Meaning,
+        selection: &Selection,
+    ) -> Result<Self, DomainError> {
+        let (nx, ny, size) = (place.nx, place.ny, variable.kind.bytes());
+        let last =
+            [(place.levels, place.level_bytes), (ny.into(), place.row_bytes), (nx.into(), place.cell_bytes)];
+        let end = last.into_iter().fold(place.begin.saturating_add(size.into()), |end, (count, bytes)| {
+            end.saturating_add((count - 1).saturating_mul(bytes))
+        });
+        if end > len_bytes {
+            return Err(DomainError::VariableCut { variable: variable.name.clone(), end, len_bytes });
+        }
+        let conventions = Conventions::of(variable);
+        let narrow = |c: super::Condition| if conventions.is_single() { c.in_single_precision() } else { c };
+        let condition = selection.condition.map(narrow);
+        let cells = match place.level_axis {
+            Some(_) => Cells::Levels(Levels::new(nx, ny, condition)?),
+            None => Cells::of_field(nx, ny, meaning, condition)?,
+        };
+        let (next, cut) = (place.begin, Vec::new());
+        Ok(Self { place, conventions, size, cells, at: 0, next, end, x: 0, y: 0, level: 0, cut })
+    }
+
+    /// Reads all values.
+    pub(super) fn read(mut self, data: &mut dyn Dataset) -> Result<Domain, DomainError> {
+        let mut piece = Vec::new();
+        while self.next < self.end {
+            self.at = self.next;
+            piece.resize((self.end - self.at).min(PIECE_BYTES) as usize, 0);
+            data.read_at(self.at, &mut piece)?;
+            self.push(&piece)?;
+        }
+        self.finish()
+    }
+
     fn push(&mut self, mut bytes: &[u8]) -> Result<(), DomainError> {
         let size = usize::from(self.size);
         while self.y < self.place.ny {
@@ -165,7 +180,7 @@ impl Grid {
 
     /// Stores the next values of a row, given by all their bytes.
     fn put(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
-        let Place { nx, begin, row_bytes, cell_bytes, .. } = self.place;
+        let Place { nx, ny, levels, begin, level_bytes, row_bytes, cell_bytes, .. } = self.place;
         for value in bytes.chunks_exact(self.size.into()) {
             self.cells.put(nx, self.x, self.y, self.conventions.value(value))?;
             self.x += 1;
@@ -173,8 +188,12 @@ impl Grid {
         if self.x >= nx {
             (self.x, self.y) = (0, self.y + 1);
         }
+        if self.y >= ny && self.level + 1 < levels {
+            (self.y, self.level) = (0, self.level + 1);
+        }
         // Cells lie in the file, which limits these products; after the last one this is not used.
         self.next = begin
+            .saturating_add(self.level.saturating_mul(level_bytes))
             .saturating_add(u64::from(self.y).saturating_mul(row_bytes))
             .saturating_add(u64::from(self.x).saturating_mul(cell_bytes));
         Ok(())

@@ -209,7 +209,8 @@ fn further_axes_are_dropped_or_indexed() {
     assert_eq!(mask(&two, "v[1,0]:>1"), "011", "of an axis of length 1 and the columns");
     assert_eq!(
         message(&two, "v"),
-        "v (time 2, y 2, one 1, x 3) has more axes than rows and columns; give indices of the others, as in v[0,0]"
+        "v (time 2, y 2, one 1, x 3) has more axes than rows and columns; give indices of the others, as in v[0,0]; \
+         weights:FILE counts the levels of one axis"
     );
     assert_eq!(message(&two, "v[2]"), "index 2 is beyond the axis time of length 2; the first is 0");
     assert!(message(&two, "v[0,0,0,0,0]").contains("fewer axes than the 5 indices"));

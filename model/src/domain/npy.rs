@@ -89,7 +89,7 @@ impl Decoder {
         let cells = match (self.meaning, condition) {
             (Meaning::Weights, condition) => Cells::weights(nx, ny, condition)?,
             (_, Some(condition)) => Cells::Chosen(Bits::new(nx, ny)?, condition),
-            (Meaning::AsFound, None) if descr.kind != Kind::Bool => Cells::weights(nx, ny, None)?,
+            (Meaning::AsFound, None) if descr.kind != Kind::Bool => Cells::whole_weights(nx, ny)?,
             (_, None) if descr.kind == Kind::Float => Cells::Field(Field::new(nx, ny, false)?),
             (_, None) => Cells::Mask(Bits::new(nx, ny)?),
         };

@@ -61,22 +61,6 @@ impl DomainReader {
         }
     }
 
-    /// How many of the following bytes are of no use for the domain: up to so many may be skipped.
-    #[must_use]
-    pub fn unused_bytes(&self) -> u64 {
-        match &self.state {
-            State::NetCdf(decoder) => decoder.unused_bytes(),
-            _ => 0,
-        }
-    }
-
-    /// Goes on after unused bytes.
-    pub fn skip(&mut self, bytes: u64) {
-        if let State::NetCdf(decoder) = &mut self.state {
-            decoder.skip(bytes);
-        }
-    }
-
     /// Returns the domain, after the last bytes, and the selection completed by the name of the variable.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Finds the variable of a NetCDF file that is the domain, and where the cells of its grid are.
 
 use super::{DomainError, Selection, check_sides};
-use crate::netcdf::{Attribute, Header, Type, Variable};
+use crate::netcdf::{Header, Type, Variable};
 use crate::shown::shown;
 use std::collections::BTreeSet;
 
@@ -18,15 +18,19 @@ pub(super) struct Place {
     pub begin: u64,
     pub row_bytes: u64,
     pub cell_bytes: u64,
+    /// The dimension of levels, if the variable has them; without, there is one.
+    pub level_axis: Option<usize>,
+    pub levels: u64,
+    pub level_bytes: u64,
 }
 
 /// An axis of a variable.
-struct Axis<'a> {
-    dimension: usize,
+pub(super) struct Axis<'a> {
+    pub dimension: usize,
     name: &'a str,
-    length: u64,
+    pub length: u64,
     /// The distance of two neighbours in the file.
-    bytes: u64,
+    pub bytes: u64,
 }
 
 /// Finds the variable with this name; without a name, the only one that is a field of rows and columns.
@@ -54,6 +58,7 @@ pub(super) fn find<'a>(header: &'a Header, name: Option<&str>) -> Result<&'a Var
     let flat: Vec<&Variable> = fields.iter().copied().filter(is_flat).collect();
     match flat[..] {
         [only] => Ok(only),
+        [] if header.variables.len() == 1 && fields.len() == 1 => Ok(fields[0]),
         [] => Err(refused("has no variable of rows and columns alone".to_owned(), &fields)),
         _ => Err(refused("has several variables of rows and columns".to_owned(), &flat)),
     }
@@ -71,21 +76,20 @@ fn names_in_attributes(header: &Header) -> BTreeSet<String> {
 
 /// Whether a variable has latitudes or longitudes, perhaps of each cell.
 pub(super) fn is_coordinate(variable: &Variable) -> bool {
-    let has = |name: &str, values: [&str; 2]| {
-        let text = variable.attribute(name).and_then(Attribute::text).unwrap_or_default();
-        values.contains(&text.trim_end_matches('\0'))
-    };
-    has("units", ["degrees_north", "degrees_east"]) || has("standard_name", ["latitude", "longitude"])
+    let units = variable.text("units");
+    let direction = units.strip_prefix("degrees").or(units.strip_prefix("degree")).unwrap_or_default();
+    ["north", "east", "N", "E"].contains(&direction.trim_start_matches('_'))
+        || ["latitude", "longitude"].contains(&variable.text("standard_name").as_str())
 }
 
 /// A variable with its axes, for messages.
-fn described(header: &Header, variable: &Variable) -> String {
+pub(super) fn described(header: &Header, variable: &Variable) -> String {
     let axes: Vec<String> =
         header.shape(variable).map(|(name, length)| format!("{} {length}", shown(name))).collect();
     format!("{} ({})", shown(&variable.name), axes.join(", "))
 }
 
-fn axes<'a>(header: &'a Header, variable: &'a Variable) -> Vec<Axis<'a>> {
+pub(super) fn axes<'a>(header: &'a Header, variable: &'a Variable) -> Vec<Axis<'a>> {
     let shape = variable.dimensions.iter().zip(header.shape(variable));
     let mut axes: Vec<_> = shape
         .map(|(dimension, (name, length))| Axis { dimension: *dimension, name, length, bytes: 0 })
@@ -101,13 +105,20 @@ fn axes<'a>(header: &'a Header, variable: &'a Variable) -> Vec<Axis<'a>> {
     axes
 }
 
-/// Finds the grid in a variable. Indices fix its first axes; of the others those of length 1 are dropped, and
-/// two must be left.
-pub(super) fn place(
-    header: &Header,
-    variable: &Variable,
+/// The name of the axis whose effective levels `weights:` counts in the selected variable, if it has one.
+#[must_use]
+pub fn level_axis<'a>(header: &'a Header, selection: &Selection) -> Option<&'a str> {
+    let variable = find(header, selection.variable.as_deref()).ok()?;
+    let axis = place(header, variable, selection, true).ok()?.level_axis?;
+    header.dimensions.get(axis).map(|dimension| dimension.name.as_str())
+}
+
+/// The axes that the selection's indices leave, and the position of the first value there.
+pub(super) fn selected<'a>(
+    header: &'a Header,
+    variable: &'a Variable,
     selection: &Selection,
-) -> Result<Place, DomainError> {
+) -> Result<(Vec<Axis<'a>>, u64), DomainError> {
     let mut axes = axes(header, variable);
     let mut begin = variable.begin;
     if selection.at.len() > axes.len() {
@@ -123,19 +134,33 @@ pub(super) fn place(
         }
         begin = begin.saturating_add(axis.bytes.saturating_mul(*index));
     }
+    Ok((axes, begin))
+}
+
+/// Finds the grid in a variable. Indices fix its first axes; of the others those of length 1 are dropped, and
+/// two must be left, or with levels three.
+pub(super) fn place(
+    header: &Header,
+    variable: &Variable,
+    selection: &Selection,
+    takes_levels: bool,
+) -> Result<Place, DomainError> {
+    let (mut axes, begin) = selected(header, variable, selection)?;
     let mut over = axes.len().saturating_sub(2);
     axes.retain(|axis| {
         let is_dropped = axis.length == 1 && over > 0;
         over -= usize::from(is_dropped);
         !is_dropped
     });
+    let levels = (takes_levels && axes.len() == 3 && axes[0].length > 0).then(|| axes.remove(0));
     let [rows, columns] = &axes[..] else {
         let what = if axes.len() < 2 {
             "fewer axes than rows and columns".to_owned()
         } else {
             let zeros = vec!["0"; variable.dimensions.len() - 2].join(",");
             let name = shown(&variable.name);
-            format!("more axes than rows and columns; give indices of the others, as in {name}[{zeros}]")
+            let or = if takes_levels { "" } else { "; weights:FILE counts the levels of one axis" };
+            format!("more axes than rows and columns; give indices of the others, as in {name}[{zeros}]{or}")
         };
         return Err(DomainError::VariableAxes { variable: described(header, variable), what });
     };
@@ -148,5 +173,8 @@ pub(super) fn place(
         begin,
         row_bytes: rows.bytes,
         cell_bytes: columns.bytes,
+        level_axis: levels.as_ref().map(|axis| axis.dimension),
+        levels: levels.as_ref().map_or(1, |axis| axis.length),
+        level_bytes: levels.as_ref().map_or(0, |axis| axis.bytes),
     })
 }

@@ -22,12 +22,34 @@ pub enum RowWeights<'a> {
 
 impl Weights {
     /// All weights 0; an error when there is not enough memory.
-    pub(super) fn zero(cells: usize) -> Result<Self, DomainError> {
-        let mut all = Vec::new();
-        let bytes = cells as u64 * 2;
-        all.try_reserve_exact(cells).map_err(|_| DomainError::Memory { bytes })?;
-        all.resize(cells, 0);
-        Ok(Self::Narrow(all))
+    pub(super) fn of_grid(nx: u32, ny: u32) -> Result<Self, DomainError> {
+        Ok(Self::Narrow(zeros(u64::from(nx) * u64::from(ny))?))
+    }
+
+    pub(super) fn get(&self, at: usize) -> u32 {
+        self.part(0..self.len()).get(at)
+    }
+
+    /// Adds 1 to a weight.
+    pub(super) fn try_count(&mut self, at: usize) -> Result<(), DomainError> {
+        self.try_set(at, self.get(at).saturating_add(1))
+    }
+
+    /// Replaces the weights by amounts from 0 on, scaled by a power of ten and rounded: the largest has at least
+    /// four digits, and none above 0 becomes 0.
+    pub(super) fn try_scale(&mut self, amounts: &[f32]) -> Result<(), DomainError> {
+        let most = f64::from(amounts.iter().copied().fold(0.0, f32::max));
+        let mut scale = 1.0;
+        while most > 0.0 && most * scale < 999.5 {
+            scale *= 10.0;
+        }
+        while most * scale > f64::from(WEIGHT_MAX) {
+            scale /= 10.0;
+        }
+        for (at, amount) in amounts.iter().enumerate().filter(|(_, amount)| **amount > 0.0) {
+            self.try_set(at, ((f64::from(*amount) * scale).round() as u32).max(1))?;
+        }
+        Ok(())
     }
 
     /// Sets a weight; widens all of them if it does not fit.
@@ -71,6 +93,16 @@ impl Weights {
         };
         Ok((all.count(), cost.ok_or(DomainError::Cost)?))
     }
+}
+
+/// An error when there is not enough memory.
+pub(super) fn zeros<T: Default + Clone>(count: u64) -> Result<Vec<T>, DomainError> {
+    let none = DomainError::Memory { bytes: count.saturating_mul(size_of::<T>() as u64) };
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let mut all = Vec::new();
+    all.try_reserve_exact(count).map_err(|_| none)?;
+    all.resize(count, T::default());
+    Ok(all)
 }
 
 impl RowWeights<'_> {

@@ -113,8 +113,7 @@ impl<'a> Reader<'a> {
 
     fn kind(&mut self) -> Result<Type, Stop> {
         let number = self.u32()?;
-        let kind = Type::ALL.into_iter().find(|kind| *kind as u32 == number);
-        kind.ok_or_else(|| self.bad("an unknown type"))
+        Type::of_number(number).ok_or_else(|| self.bad("an unknown type"))
     }
 
     fn name(&mut self) -> Result<String, Stop> {

@@ -14,7 +14,7 @@ impl Header {
         let before = self.variables.split_last().map_or(&[][..], |(_, before)| before);
         let attributes = self.variables.iter().flat_map(|variable| &variable.attributes);
         let mut kinds = attributes.chain(&self.attributes).map(|attribute| attribute.kind);
-        let is_new = |kind: Type| kind as u8 > Type::Double as u8;
+        let is_new = |kind: Type| !kind.is_classic();
         let needs_data64 = self.dimensions.iter().any(|dimension| dimension.length > LENGTH_MAX)
             || before.iter().any(|variable| self.value_bytes(variable) > VARIABLE_BYTES_MAX)
             || self.variables.iter().any(|variable| is_new(variable.kind))

@@ -105,6 +105,18 @@ impl Type {
         Self::UInt64,
     ];
 
+    /// From its number in a header, which is also that of the NetCDF library.
+    #[must_use]
+    pub fn of_number(number: u32) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| *kind as u32 == number)
+    }
+
+    /// Whether CDF-1 and CDF-2 have it. GDAL does not read CDF-5.
+    #[must_use]
+    pub fn is_classic(self) -> bool {
+        self as u8 <= Self::Double as u8
+    }
+
     /// Bytes of a value.
     #[must_use]
     pub fn bytes(self) -> u8 {
@@ -167,6 +179,23 @@ impl Type {
 }
 
 impl Attribute {
+    #[must_use]
+    pub fn of_text(name: &str, text: &str) -> Self {
+        Self { name: name.to_owned(), kind: Type::Char, bytes: text.as_bytes().to_vec() }
+    }
+
+    #[must_use]
+    pub fn of_numbers(name: &str, numbers: impl IntoIterator<Item = f64>) -> Self {
+        let bytes = numbers.into_iter().flat_map(f64::to_be_bytes).collect();
+        Self { name: name.to_owned(), kind: Type::Double, bytes }
+    }
+
+    /// The numbers; none for text.
+    pub fn numbers(&self) -> impl Iterator<Item = f64> {
+        let values = self.bytes.chunks_exact(self.kind.bytes().into());
+        values.filter(|_| self.kind != Type::Char).map(|value| self.kind.number(value))
+    }
+
     /// The text; `None` for numbers.
     #[must_use]
     pub fn text(&self) -> Option<String> {
@@ -175,6 +204,19 @@ impl Attribute {
 }
 
 impl Variable {
+    /// A variable whose values are not placed yet.
+    #[must_use]
+    pub fn new(name: &str, kind: Type, dimensions: Vec<usize>, attributes: Vec<Attribute>) -> Self {
+        Self { name: name.to_owned(), dimensions, attributes, kind, begin: 0 }
+    }
+
+    /// The text of an attribute; empty if there is none.
+    #[must_use]
+    pub fn text(&self, name: &str) -> String {
+        let text = self.attribute(name).and_then(Attribute::text).unwrap_or_default();
+        text.trim_end_matches('\0').to_owned()
+    }
+
     /// Returns an attribute by its name.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&Attribute> {
@@ -183,6 +225,29 @@ impl Variable {
 }
 
 impl Header {
+    /// A header with these dimensions alone, and without records.
+    #[must_use]
+    pub fn new<'a>(dimensions: impl IntoIterator<Item = (&'a str, u64)>) -> Self {
+        let dimensions = dimensions
+            .into_iter()
+            .map(|(name, length)| Dimension { name: name.to_owned(), length })
+            .collect();
+        let (attributes, variables) = (Vec::new(), Vec::new());
+        Self { version: Version::Data64, records: Some(0), dimensions, attributes, variables }
+    }
+
+    #[must_use]
+    pub fn variable(&self, name: &str) -> Option<&Variable> {
+        self.variables.iter().find(|variable| variable.name == name)
+    }
+
+    /// If the number of records is not stated, takes as many as a file of `len_bytes` has room for.
+    pub fn count_records(&mut self, len_bytes: u64) {
+        let begins = self.variables.iter().filter(|variable| self.is_record(variable)).map(|v| v.begin);
+        let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
+        self.records = self.records.or(Some(bytes.checked_div(self.record_bytes()).unwrap_or(0)));
+    }
+
     /// Whether a variable has values in each record.
     #[must_use]
     pub fn is_record(&self, variable: &Variable) -> bool {

@@ -20,7 +20,8 @@ in $DC_LIB (the file, or its directory), beside this file, two directories above
 Without dcrun a kernel is subtask 0 of a spool of its own in $DC_SPOOL or ./dc-spool.
 
 Whatever has the buffer interface can be kept and handed over: array.array, bytearray, memoryview, ctypes arrays, numpy
-arrays. None of it is copied, but for what is read-only. See dcspool-python(3), and dcspool(3) for the details.
+arrays. None of it is copied, but for what is read-only. A result may also be a slice, a masked array, an xarray
+object, or arrays by their names. See dcspool-python(3), and dcspool(3) for the details.
 """
 
 from __future__ import annotations
@@ -28,15 +29,19 @@ from __future__ import annotations
 import array
 import ctypes
 import ctypes.util
+import importlib
+import json
 import os
+import sys
 import threading
-from typing import Any, Iterable, List, Mapping, NamedTuple, Optional, Tuple, Type, Union
+from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Tuple, Type, Union
 
 __all__ = [
-    "Block", "Grid",
+    "Block", "Grid", "Halo",
     "Error", "InvalidError", "EnvError", "IoError", "CorruptError", "MismatchError", "DomainError", "LibraryError",
     "restore", "checkpoint_due", "checkpoint", "progress", "result",
     "subtasks", "select", "subtask", "rank", "attempt", "cells", "block", "grid", "domain", "mask", "effective",
+    "indices", "halo", "cut",
 ]
 
 
@@ -113,6 +118,17 @@ class Block(NamedTuple):
         return self.y1 - self.y0
 
 
+class Halo(Block):
+    """A block with the cells around it. On a periodic axis it may reach beyond the grid."""
+
+    def mask(self) -> bytearray:
+        """One byte for each of its cells, row by row: 1 where it is effective, else 0."""
+        out = bytearray(self.width * self.height)
+        keep: List[Any] = []
+        _checked(_lib().dc_halo(None, _address(memoryview(out), keep), len(out)))
+        return out
+
+
 class Grid(NamedTuple):
     """Columns and rows."""
 
@@ -121,9 +137,16 @@ class Grid(NamedTuple):
 
 
 Regions = Union[Mapping[int, Any], Iterable[Tuple[int, Any]]]
+Units = Union[None, str, Mapping[str, str]]
 
 _DTYPES = {"u1": 1, "i1": 2, "u2": 3, "i2": 4, "u4": 5, "i4": 6, "u8": 7, "i8": 8, "f4": 9, "f8": 10}
 _LAYOUTS = {"effective": 1, "block": 2, "bytes": 3}
+_DESCRIBED = b"\x89dcVAR\x1a\n"
+# Attributes that describe the file that a variable was read from, or one block of it.
+_OF_THE_SOURCE = (
+    "scale_factor", "add_offset", "missing_value", "actual_range", "coordinates", "grid_mapping", "bounds",
+    "cell_measures", "ancillary_variables",
+)
 _NAMES = ("libdcspool.so.0", "libdcspool.so")
 
 
@@ -186,6 +209,8 @@ def _load() -> ctypes.CDLL:
             ("dc_grid", ctypes.c_int, (u32p, u32p)),
             ("dc_domain", ctypes.c_int, (ctypes.c_char_p,)),
             ("dc_mask", ctypes.c_int64, (pointer, ctypes.c_size_t)),
+            ("dc_indices", ctypes.c_int64, (pointer, ctypes.c_size_t)),
+            ("dc_halo", ctypes.c_int, (pointer, pointer, ctypes.c_size_t)),
             ("dc_error", ctypes.c_char_p, ()),
         ):
             function = getattr(lib, name)
@@ -303,15 +328,175 @@ def _dtype_of(view: memoryview) -> str:
     return name
 
 
-def result(data: Any, dtype: Optional[str] = None, layout: Optional[str] = None, values_per_cell: int = 1) -> None:
+def _is_xarray(data: Any) -> bool:
+    return hasattr(data, "dims") and hasattr(data, "attrs")
+
+
+def _numpy() -> Any:
+    try:
+        return importlib.import_module("numpy")
+    except ImportError:
+        raise InvalidError("variables with names or units need numpy") from None
+
+
+def _filled(values: Any) -> Tuple[Any, Optional[int]]:
+    """A numpy array without a mask, in the machine's byte order; and the integer that stands for masked values."""
+    numpy = _numpy()
+    missing = None
+    if values.dtype.kind == "b":
+        values = values.astype("u1")
+    if numpy.ma.is_masked(values) and values.dtype.kind in "iu":
+        limits = numpy.iinfo(values.dtype)
+        taken = set(numpy.unique(values.compressed()).tolist())
+        missing = next((n for n in range(int(limits.max), int(limits.min) - 1, -1) if n not in taken), None)
+        if missing is None:
+            raise InvalidError(f"every value of type {values.dtype} is in use, so none can mark masked cells: use astype()")
+        values = values.filled(values.dtype.type(missing))
+    elif numpy.ma.is_masked(values) and values.dtype.kind == "f":
+        values = values.filled(numpy.nan)
+    return numpy.ascontiguousarray(values, dtype=values.dtype.newbyteorder("=")), missing
+
+
+def _attributes(of: Any) -> Dict[str, Any]:
+    """The attributes that still hold for the merged variable: texts and numbers."""
+    kept: Dict[str, Any] = {}
+    for name, value in getattr(of, "attrs", {}).items():
+        if not isinstance(name, str) or name.startswith(("_", "valid_")) or name in _OF_THE_SOURCE:
+            continue
+        if isinstance(value, str):
+            kept[name] = value
+        elif isinstance(value, (int, float)) or getattr(getattr(value, "dtype", None), "kind", "") in tuple("iuf"):
+            numbers = _numpy().asarray(value, dtype="f8").ravel()
+            if _numpy().isfinite(numbers).all():
+                kept[name] = numbers.tolist()
+    return kept
+
+
+def _axis(of: Any, name: str, length: int) -> Dict[str, Any]:
+    """An axis besides those of the cells, with the coordinates that an xarray object has for it."""
+    axis = {"name": name, "length": length}
+    if not _is_xarray(of) or name not in getattr(of, "coords", {}):
+        return axis
+    values, attributes = of.coords[name].values, _attributes(of.coords[name])
+    if values.dtype.kind == "M" or hasattr(values.flat[0], "calendar"):
+        encode = importlib.import_module("xarray.coding.times").encode_cf_datetime
+        values, attributes["units"], attributes["calendar"] = encode(values)
+    elif values.dtype.kind == "m":
+        values, attributes["units"] = values / _numpy().timedelta64(1, "s"), "seconds"
+    if values.dtype.kind not in "iuf" or not _numpy().isfinite(values).all():
+        return axis
+    return {**axis, "values": values.astype("f8").tolist(), "attributes": attributes}
+
+
+def _by_cell(name: str, values: Any, dims: List[str]) -> Tuple[Any, List[str], str]:
+    """The values with one first axis for the cells, the names of their other axes, and the layout of the cells."""
+    numpy, own, wide = _numpy(), block(), halo()
+    assert own is not None
+    if len(dims) > 1 and dims[-2].lower() in ("x", "lon", "longitude") and dims[-1].lower() in ("y", "lat", "latitude"):
+        values = values.swapaxes(-1, -2)
+    if values.shape[-2:] == (wide.height, wide.width):
+        top, left = own.y0 - wide.y0, own.x0 - wide.x0
+        values = values[..., top:top + own.height, left:left + own.width]
+    if values.shape[-2:] == (own.height, own.width):
+        return numpy.moveaxis(values.reshape(*values.shape[:-2], -1), -1, 0), dims[:-2], "block"
+    count = effective()
+    fitting = [at for at, length in enumerate(values.shape) if length == count]
+    if not fitting or len(dims) > 1 and own.height > 1 and fitting[-1] != len(dims) - 1:
+        raise InvalidError(
+            f"{name} has the shape {values.shape}: its last axes must be the block's rows and columns, "
+            f"{(own.height, own.width)}, or its {count} effective cells; dcspool.cut(a) gives that part of a whole field"
+        )
+    named = [at for at in fitting if any(word in dims[at].lower() for word in ("cell", "face", "node"))]
+    at = (named or fitting)[-1]
+    return numpy.moveaxis(values, at, 0), dims[:at] + dims[at + 1:], "effective"
+
+
+def _described(fields: Mapping[Optional[str], Any], units: Units) -> bytes:
+    """Variables with their description, as docs/spool-format.md has it."""
+    numpy = _numpy()
+    unknown = set(units) - set(fields) if isinstance(units, Mapping) else set()
+    if unknown:
+        raise InvalidError(f"there are units for {', '.join(sorted(unknown))}, and no such variable")
+    variables, columns = [], []
+    axes: Dict[str, Dict[str, Any]] = {}
+    for name, field in fields.items():
+        values, missing = _filled(numpy.asanyarray(field.values if _is_xarray(field) else field))
+        dims = [str(dim) for dim in field.dims] if _is_xarray(field) else [""] * values.ndim
+        values, dims, layout = _by_cell(name or "the result", values, dims)
+        if layout == "block":
+            values = values[numpy.frombuffer(mask(), dtype=bool)]
+        stem = f"{name}_value" if len(fields) > 1 else "value"
+        dims = [dim or (f"{stem}_{at + 1}" if at else stem) for at, dim in enumerate(dims)]
+        for dim, length in zip(dims, values.shape[1:]):
+            if axes.setdefault(dim, _axis(field, dim, length))["length"] != length:
+                raise InvalidError(f"the axis {dim} has two lengths")
+        values = numpy.ascontiguousarray(values).reshape(len(values), -1)
+        attributes = _attributes(field)
+        unit = units.get(name or "") if isinstance(units, Mapping) else units
+        attributes.update({} if unit is None else {"units": unit})
+        kind = _dtype_of(memoryview(values))
+        variables.append({"name": name, "type": kind, "axes": dims, "missing": missing, "attributes": attributes})
+        columns.append(values.view("u1"))
+    text = json.dumps({"layout": "effective", "variables": variables, "axes": list(axes.values())}).encode()
+    return b"".join((_DESCRIBED, len(text).to_bytes(4, "little"), text, numpy.hstack(columns) if columns else b""))
+
+
+def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units) -> Optional[Mapping[Optional[str], Any]]:
+    """The variables of a result that needs a description."""
+    if isinstance(data, Mapping):
+        if block() is None:
+            raise InvalidError("variables with names are for a job with --domain and --merge grid:FILE.nc")
+        # A scalar of xarray's, such as a reference system, is no field.
+        return {str(name): field for name, field in data.items() if not _is_xarray(field) or field.ndim}
+    says_more = units is not None or _is_xarray(data) and layout is None and values_per_cell == 1
+    if says_more and os.environ.get("DC_MERGE") == "grid":
+        name = getattr(data, "name", None)
+        return {None if name is None else str(name): data}
+    return None
+
+
+def _masked_integers(values: Any, layout: Optional[str], values_per_cell: int) -> bytes:
+    """They need a description, which says what is missing."""
+    own = block()
+    if own is None or os.environ.get("DC_MERGE") != "grid":
+        raise InvalidError("integers have no NaN for masked values: give a.filled(VALUE), or a.astype(float)")
+    if layout == "block" and values.size == own.height * own.width * values_per_cell and values.ndim == 1:
+        values = values.reshape(own.height, own.width, values_per_cell)
+    elif values_per_cell > 1 and values.ndim == 1 and values.size % values_per_cell == 0:
+        values = values.reshape(-1, values_per_cell)
+    elif values_per_cell == 1:
+        values = values[..., None]
+    if values.shape[-1] != values_per_cell:
+        raise InvalidError(f"the last axis of the shape {values.shape} is not that of {values_per_cell} values a cell")
+    return _described({None: _numpy().moveaxis(values, -1, 0) if values_per_cell > 1 else values[..., 0]}, None)
+
+
+def result(
+    data: Any, dtype: Optional[str] = None, layout: Optional[str] = None, values_per_cell: int = 1, units: Units = None
+) -> None:
     """Hands over the result; it is safely on disk on return, and counts when the program then ends with status 0.
 
     `data` is a buffer, whose type tells that of the values, or a sequence of numbers with `dtype` ("f8"). bytes without
     a `dtype` are just that (layout "bytes"); else the layout is "effective", or "block" for every cell of the block.
 
     In a job that merges into a grid an array of two axes has the block's shape, (rows, columns), or (rows, columns, values)
-    with `values_per_cell`, and holds every cell.
+    with `values_per_cell`, and holds every cell. Masked values are missing in the grid. A dict of arrays or an xarray
+    object gives variables with their names; their further axes come first, and `units` is a text or a dict of texts.
     """
+    fields = _fields(data, layout, values_per_cell, units)
+    if fields is not None:
+        if dtype is not None or layout is not None or values_per_cell != 1:
+            raise InvalidError("variables with names or units have their own types and shapes: give no other argument")
+        return result(_described(fields, units))
+    data = data.values if _is_xarray(data) else data
+    if isinstance(data, getattr(sys.modules.get("numpy"), "ndarray", ())):
+        filled, missing = _filled(data)
+        if missing is not None:
+            return result(_masked_integers(data, layout, values_per_cell))
+        data = filled
+    elif isinstance(data, memoryview) and not data.c_contiguous:
+        shaped: Any = (data.format, data.shape)
+        data = memoryview(data.tobytes()).cast(*shaped)
     if dtype is not None and dtype not in _DTYPES:
         raise InvalidError(f"there is no type {dtype!r}: one of {' '.join(_DTYPES)}")
     if isinstance(data, (list, tuple, range)):
@@ -428,3 +613,40 @@ def mask(out: Any = None) -> Any:
 def effective() -> int:
     """How many cells of the block are effective: the entries of a result."""
     return _checked(_lib().dc_mask(None, 0))
+
+
+def indices() -> "array.array[int]":
+    """The place of each effective cell in the whole domain, from 0: y * nx + x in a grid, its number in a mesh."""
+    out = array.array("q", bytes(8 * effective()))
+    _checked(_lib().dc_indices(out.buffer_info()[0], len(out)))
+    return out
+
+
+def halo() -> Halo:
+    """This subtask's block with the cells of --halo around it; without that option the block."""
+    corners = (ctypes.c_int64 * 4)()
+    _checked(_lib().dc_halo(corners, None, 0))
+    return Halo(*corners)
+
+
+def cut(field: Any) -> Any:
+    """This subtask's part of a field on the whole domain, with its halo: of numpy, netCDF4 or xarray.
+
+    Of a grid rows and columns are the last axes. Of a mesh the effective cells are taken on the axis that has all cells.
+    """
+    wide, whole, shape = halo(), grid(), tuple(field.shape)
+    assert whole is not None
+    if shape[-2:] == (whole.ny, whole.nx) and whole.ny > 1:
+        rows, columns = _wrapped(wide.y0, wide.y1, whole.ny), _wrapped(wide.x0, wide.x1, whole.nx)
+        # numpy would pair two lists.
+        if isinstance(rows, slice) or isinstance(columns, slice):
+            return field[..., rows, columns]
+        return field[..., rows, :][..., columns]
+    if whole.ny == 1 and whole.nx in shape:
+        before = (slice(None),) * (len(shape) - 1 - shape[::-1].index(whole.nx))
+        return field[(*before, indices().tolist())]
+    raise InvalidError(f"a field of the shape {shape} is not on the domain, of {whole.ny} rows and {whole.nx} columns")
+
+
+def _wrapped(begin: int, end: int, length: int) -> Union[slice, List[int]]:
+    return slice(begin, end) if 0 <= begin and end <= length else [at % length for at in range(begin, end)]

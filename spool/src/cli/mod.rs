@@ -2,6 +2,7 @@
 
 mod dump;
 mod holdings;
+mod indices;
 mod ls;
 mod place;
 mod progress;
@@ -40,6 +41,8 @@ enum Command {
     Restore(restore::Args),
     /// Say how many cells are done
     Progress(progress::Args),
+    /// Print the place of each of this subtask's cells in the domain, from 0
+    Indices,
     /// Commit this subtask's result from standard input
     Result(result::Args),
     /// List what a job's directory holds
@@ -68,6 +71,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Save(args) => save::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Progress(args) => progress::run(&args),
+        Command::Indices => indices::run(&mut out),
         Command::Result(args) => result::run(&args),
         Command::Ls(args) => ls::run(&args, &mut out),
         Command::Verify(args) => verify::run(&args, &mut out),

@@ -1,5 +1,6 @@
 //! The type and order of a result's values: numpy's type codes, and two layouts.
 
+use dc_model::netcdf::Type;
 use std::fmt;
 
 /// The type of one value. Little-endian; the discriminant is its number in the file.
@@ -70,6 +71,22 @@ impl Dtype {
             Self::U2 | Self::I2 => 2,
             Self::U4 | Self::I4 | Self::F4 => 4,
             Self::U8 | Self::I8 | Self::F8 => 8,
+        }
+    }
+
+    #[must_use]
+    pub fn in_netcdf(self) -> Type {
+        match self {
+            Self::U1 => Type::UByte,
+            Self::I1 => Type::Byte,
+            Self::U2 => Type::UShort,
+            Self::I2 => Type::Short,
+            Self::U4 => Type::UInt,
+            Self::I4 => Type::Int,
+            Self::U8 => Type::UInt64,
+            Self::I8 => Type::Int64,
+            Self::F4 => Type::Float,
+            Self::F8 => Type::Double,
         }
     }
 

@@ -1,11 +1,13 @@
 //! Results: what an attempt hands over, one file per attempt, in `result/`; docs/spool-format.md has the
 //! format. The journal alone decides which of them count.
 
+mod description;
 mod dtype;
 mod head;
 mod read;
 mod write;
 
+pub use description::{Axis, Description, Variable};
 pub use dtype::{Dtype, Layout};
 pub use head::{Head, HeadError};
 pub use read::{Payload, Reader};

@@ -175,7 +175,7 @@ fn what_selects_nothing_is_told_before_anything_runs() {
         ("t.asc:topo", &["t.asc: a file of this format has no variables"]),
         ("t.nc:topo:>99", &["t.nc: the domain is empty: none of its 20 × 11 cells is effective"]),
         ("none.nc:topo", &["none.nc:topo", "No such file"]),
-        ("hdf.nc:topo", &["hdf.nc: this is a NetCDF-4 or HDF5 file", "nccopy -k classic FILE.nc OUT.nc"]),
+        ("hdf.nc:topo", &["hdf.nc: ", "NetCDF-4", "libnetcdf"]),
     ] {
         let done = place.dcrun("-n 2 --domain").arg(domain).arg("true").run().ends_with(125);
         done.says_in_a_line(words);

@@ -26,7 +26,9 @@ fn the_tutorial() {
     for (name, page) in [("kernel.c", "dcspool.3"), ("kernel.py", "dcspool-python.3")] {
         at.write(name, &blocks(page, Some("EXAMPLES"))[0].text);
     }
-    let all = blocks("dc-tutorial.7", None);
+    let mut all = blocks("dc-tutorial.7", None);
+    // science.rs types the last section.
+    all.truncate(all.len() - blocks("dc-tutorial.7", Some("FROM NETCDF TO A MAP")).len());
     let is_cron = |text: &str| text.starts_with(|c: char| c.is_ascii_digit()) && text.contains("* * *");
     for block in all.iter().filter(|block| block.commands().is_empty() && !is_cron(&block.text)) {
         at.write(&block.file, &block.text);

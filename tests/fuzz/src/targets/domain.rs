@@ -4,6 +4,7 @@
 use super::netcdf;
 use crate::random::Random;
 use dc_model::Block;
+use dc_model::domain::mesh::Mesh;
 use dc_model::domain::{Domain, DomainError, DomainReader, Meaning, Selection};
 use dc_model::netcdf::Version;
 use dc_model::npy::{FIRST_BYTES, Header, dictionary_bytes, prefix_bytes};
@@ -13,6 +14,10 @@ pub fn run(data: &[u8]) {
     let meaning = [Meaning::AsFound, Meaning::Mask, Meaning::Weights][usize::from(how % 3)];
     let selection = ["", "v[0]", ">0", "v[1]:valid"][usize::from(how / 3 % 4)];
     let selection = Selection::parse(selection).expect("a selection");
+    if let Ok(mesh) = Mesh::of_graph(bytes, meaning) {
+        assert!(mesh.neighbours.iter().all(|cell| (*cell as usize) < mesh.weights.len()));
+        assert_eq!(mesh.begins.len(), mesh.weights.len() + 1);
+    }
     let mut reader = DomainReader::new(meaning, selection.clone(), bytes.len() as u64);
     let whole = reader.push(bytes).and_then(|()| reader.finish());
     let cut =
@@ -29,14 +34,11 @@ pub fn run(data: &[u8]) {
     assert_eq!(Domain::read_as(&written(&domain), Meaning::AsFound), Ok(domain), "written and read again");
 }
 
-/// Reads the same file in pieces of a few bytes, and skips what is not used.
+/// Reads the same file in pieces of a few bytes.
 fn in_pieces(bytes: &[u8], mut reader: DomainReader, seed: u64) -> Result<(Domain, Selection), DomainError> {
     let random = &mut Random::new(seed);
     let mut rest = bytes;
     while !rest.is_empty() {
-        let unused = usize::try_from(reader.unused_bytes()).unwrap_or(usize::MAX).min(rest.len());
-        reader.skip(unused as u64);
-        rest = &rest[unused..];
         let (piece, after) = rest.split_at((1 + random.below(40)).min(rest.len()));
         reader.push(piece)?;
         rest = after;

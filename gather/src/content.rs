@@ -1,0 +1,77 @@
+//! What a result holds for each cell of its block, and whether that fits the block and the other results.
+
+use crate::{Layout, MergeError, Part};
+use dc_model::Block;
+use dc_model::domain::Domain;
+use dc_spool::result::{Description, Reader, Variable};
+use std::io;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Content {
+    /// Its subtask, as messages name it.
+    pub shown: String,
+    pub description: Description,
+    /// Bytes of all values.
+    values_bytes: u64,
+}
+
+impl Content {
+    pub(crate) fn try_new(part: &Part, reader: &Reader) -> Result<Self, MergeError> {
+        let description = match reader.head().layout {
+            Layout::Bytes => Description::read(reader.payload())
+                .map_err(|why| part.unusable(io::Error::other(why)))?
+                .ok_or_else(|| MergeError::Opaque { subtask: part.shown() })?,
+            _ => Description::plain(reader.head()),
+        };
+        Ok(Self { shown: part.shown(), values_bytes: reader.meta().len - description.len_bytes, description })
+    }
+
+    pub(crate) fn variables(&self) -> &[Variable] {
+        &self.description.variables
+    }
+
+    /// Each value of a cell: its place among the cell's bytes, and its variable.
+    pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &Variable)> {
+        let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
+        each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
+    }
+
+    /// The variables in words. Results with the same words can be merged.
+    pub(crate) fn kind(&self) -> String {
+        let one = |it: &Variable| {
+            let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
+            format!("{name} ({} of {})", it.values, it.dtype)
+        };
+        self.variables().iter().map(one).collect::<Vec<_>>().join(", ").trim().to_owned()
+    }
+
+    /// Checks that it has the variables of `first`, and values for its block; returns the block's effective cells.
+    pub(crate) fn try_fits(&self, block: Block, domain: &Domain, first: &Self) -> Result<u64, MergeError> {
+        let (subtask, layout) = (self.shown.clone(), self.description.layout);
+        if self.kind() != first.kind() {
+            let other = first.shown.clone();
+            return Err(match (self.variables(), first.variables()) {
+                ([own], [its]) if own.values != its.values => MergeError::ValuesPerCell {
+                    subtask,
+                    values: own.values,
+                    first: other,
+                    first_values: its.values,
+                },
+                ([own], [its]) => {
+                    MergeError::Types { subtask, dtype: own.dtype, first: other, first_dtype: its.dtype }
+                }
+                _ => MergeError::Variables { subtask, own: self.kind(), first: other, its: first.kind() },
+            });
+        }
+        let effective = domain.effective_in(block);
+        let cells = if layout == Layout::Block { block.area() } else { effective };
+        // A product that saturates equals no length.
+        let need_bytes = cells.saturating_mul(self.description.cell_bytes());
+        if self.values_bytes == need_bytes {
+            return Ok(effective);
+        }
+        let need_values = cells.saturating_mul(self.variables().iter().map(|it| u64::from(it.values)).sum());
+        let (found_bytes, dtype) = (self.values_bytes, self.variables()[0].dtype);
+        Err(MergeError::Size { subtask, found_bytes, need_bytes, need_values, dtype, layout })
+    }
+}

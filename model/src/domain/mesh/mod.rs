@@ -1,0 +1,67 @@
+//! Unstructured meshes: cells with weights, and their neighbours. A job's domain is the mesh after its partition
+//! ([`Parts`]).
+
+mod connectivity;
+mod graph;
+mod parts;
+
+pub use connectivity::Cells;
+pub use parts::{Origin, Parts};
+
+use super::{DomainError, SIDE_MAX};
+
+/// A graph as METIS takes it. Each edge is listed at both its ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mesh {
+    /// The cost of each cell; 0 where it is not effective.
+    pub weights: Vec<u32>,
+    /// Where each cell's neighbours begin, and the last one's end.
+    pub begins: Vec<u32>,
+    pub neighbours: Vec<u32>,
+    /// For each of the neighbours; empty if all are 1.
+    pub edge_weights: Vec<u32>,
+}
+
+impl Mesh {
+    /// Cells of weight 1 that are joined in pairs, given in any direction and as often as may be.
+    fn of_pairs(cells: u32, mut pairs: Vec<(u32, u32)>) -> Result<Self, DomainError> {
+        pairs.retain(|(one, other)| one != other);
+        pairs.extend_from_within(..);
+        let half = pairs.len() / 2;
+        pairs.iter_mut().take(half).for_each(|pair| *pair = (pair.1, pair.0));
+        pairs.sort_unstable();
+        pairs.dedup();
+        check_size(pairs.len() as u64)?;
+        let begins = (0..=cells).map(|cell| pairs.partition_point(|pair| pair.0 < cell) as u32).collect();
+        let neighbours = pairs.into_iter().map(|pair| pair.1).collect();
+        Ok(Self { weights: vec![1; cells as usize], begins, neighbours, edge_weights: Vec::new() })
+    }
+
+    /// Every edge in both directions: its two cells, and its weight.
+    fn edges(&self) -> impl Iterator<Item = (u32, u32, u32)> {
+        let of_cell = (0..).zip(self.begins.windows(2));
+        of_cell
+            .flat_map(|(cell, ends)| (ends[0] as usize..ends[1] as usize).map(move |at| (cell, at)))
+            .map(|(cell, at)| (cell, self.neighbours[at], self.edge_weights.get(at).copied().unwrap_or(1)))
+    }
+
+    /// The number of edges between cells of different parts.
+    #[must_use]
+    pub fn cut(&self, part_of: &[u32]) -> u64 {
+        let part = |cell: u32| part_of.get(cell as usize);
+        self.edges().filter(|(one, other, _)| one < other && part(*one) != part(*other)).count() as u64
+    }
+
+    #[must_use]
+    pub fn effective(&self) -> u32 {
+        self.weights.iter().filter(|weight| **weight > 0).count() as u32
+    }
+}
+
+/// Cells and neighbours are counted in 31 bits.
+fn check_size(count: u64) -> Result<u32, DomainError> {
+    u32::try_from(count)
+        .ok()
+        .filter(|count| *count <= SIDE_MAX)
+        .ok_or_else(|| DomainError::Mesh(format!("the mesh has more than {SIDE_MAX} cells or neighbours")))
+}

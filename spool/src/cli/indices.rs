@@ -1,0 +1,11 @@
+//! `dcspool indices`: the cells of a shell kernel's subtask.
+
+use super::Ended;
+use dc_model::exit;
+use dc_spool::kernel::Kernel;
+use std::io::Write;
+
+pub fn run(out: &mut impl Write) -> Ended {
+    Kernel::from_env()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
+    Ok(exit::OK)
+}

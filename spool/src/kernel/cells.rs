@@ -1,0 +1,120 @@
+//! A block's cells as a kernel needs them: their places in the user's data, and the halo around them. Results come
+//! back without the halo, or with a description.
+
+use super::{Kernel, KernelError, size_limit};
+use crate::result::{Description, Dtype, Head, Layout};
+use dc_model::Block;
+use dc_model::domain::{Halo, HaloBlock};
+use std::io::Read;
+
+impl Kernel {
+    /// The place of each effective cell of the block in the user's data, from 0: row by row in a grid, its number in a
+    /// mesh.
+    pub fn indices(&mut self) -> Result<impl Iterator<Item = u64>, KernelError> {
+        let (domain, block) = self.domain()?;
+        let row = move |y| domain.row_runs(y, block.x0..block.x1).flatten().map(move |x| domain.index(x, y));
+        Ok((block.y0..block.y1).flat_map(row))
+    }
+
+    /// The block with its halo, which may be none. Fills `mask` with a byte for each of its cells, as
+    /// [`Kernel::mask`] does.
+    pub fn halo(&mut self, mask: Option<&mut [u8]>) -> Result<HaloBlock, KernelError> {
+        let (Some(block), Some((nx, ny))) = (self.block_of_domain()?, self.grid()?) else {
+            return Err(KernelError::NoDomain);
+        };
+        let wide = self.env.halo.unwrap_or(Halo::NONE).around(block, nx, ny);
+        let Some(mask) = mask else { return Ok(wide) };
+        if mask.len() as u64 != wide.area() {
+            return Err(KernelError::MaskLength { found: mask.len() as u64, expected: wide.area() });
+        }
+        let (domain, _) = self.domain()?;
+        let wrapped = |at: i64, side: u32| at.rem_euclid(side.into()) as u32;
+        let cells = (wide.y0..wide.y1).flat_map(|y| (wide.x0..wide.x1).map(move |x| (x, y)));
+        for (cell, (x, y)) in mask.iter_mut().zip(cells) {
+            *cell = domain.is_effective(wrapped(x, nx), wrapped(y, ny)).into();
+        }
+        Ok(wide)
+    }
+
+    /// The block and its halo, if the job has one.
+    pub(super) fn with_halo(&self) -> Option<(Block, HaloBlock)> {
+        let (block, (nx, ny)) = (self.env.block?, self.env.grid?);
+        Some((block, self.env.halo?.around(block, nx, ny)))
+    }
+
+    /// The values of the block, if `data` has those of its halo too.
+    pub(super) fn without_halo(&self, head: Head, data: &[u8]) -> Option<Vec<u8>> {
+        let fits =
+            |(_, wide): &(Block, HaloBlock)| head.layout == Layout::Block && head.cells() == wide.area();
+        let (block, wide) = self.with_halo().filter(fits)?;
+        let cell = head.dtype.bytes() * head.values_per_cell as usize;
+        let (left, above) =
+            (wide.x0.abs_diff(block.x0.into()) as usize, wide.y0.abs_diff(block.y0.into()) as usize);
+        let rows = data.chunks_exact(wide.width() as usize * cell).skip(above).take(block.height() as usize);
+        Some(
+            rows.map(|row| &row[left * cell..][..block.width() as usize * cell]).collect::<Vec<_>>().concat(),
+        )
+    }
+
+    /// Hands over the result, values in the machine's memory as bytes; durable on return.
+    ///
+    /// # Errors
+    /// When the counts do not fit, the spool cannot be used, or a step of writing fails.
+    pub fn result(
+        &mut self,
+        dtype: Dtype,
+        layout: Layout,
+        values_per_cell: u32,
+        data: &[u8],
+    ) -> Result<Head, KernelError> {
+        let head = |data: &[u8]| Head::new(dtype, layout, values_per_cell, data.len() as u64);
+        let inner = self.without_halo(head(data)?, data);
+        let mut data = inner.as_deref().unwrap_or(data);
+        let description = if layout == Layout::Bytes { Description::read(data) } else { Ok(None) };
+        match description.map_err(KernelError::Description)? {
+            Some(it) => {
+                let values = u32::try_from(it.cell_bytes()).unwrap_or(u32::MAX);
+                self.check_fit(Head::new(Dtype::U1, it.layout, values, data.len() as u64 - it.len_bytes)?)?;
+            }
+            None => self.check_fit(head(data)?)?,
+        }
+        self.write_result((dtype, layout, values_per_cell), &mut data, "memory", |_, _| Ok(()))
+    }
+
+    /// Hands over all of `input` as the result; `named` describes it in messages.
+    pub fn result_stream(
+        &mut self,
+        dtype: Dtype,
+        layout: Layout,
+        values_per_cell: u32,
+        input: &mut dyn Read,
+        named: &str,
+    ) -> Result<Head, KernelError> {
+        if layout != Layout::Block || self.with_halo().is_none() {
+            return self.write_result((dtype, layout, values_per_cell), input, named, Self::check_fit);
+        }
+        // Only the length shows whether the halo is there.
+        let mut data = Vec::new();
+        input
+            .read_to_end(&mut data)
+            .map_err(|error| crate::files::FileError::io(crate::files::Op::Read, named.as_ref(), error))?;
+        self.result(dtype, layout, values_per_cell, &data)
+    }
+
+    fn write_result(
+        &mut self,
+        (dtype, layout, values_per_cell): (Dtype, Layout, u32),
+        input: &mut dyn Read,
+        named: &str,
+        check: fn(&mut Self, Head) -> Result<(), KernelError>,
+    ) -> Result<Head, KernelError> {
+        size_limit::as_error(|| {
+            let subtask = self.env.subtask;
+            let store = self.store()?;
+            let mut writer = store.results.writer(subtask, store.attempt, dtype, layout, values_per_cell)?;
+            writer.append_all(input, named)?;
+            check(self, writer.head()?)?;
+            Ok(writer.finish()?)
+        })
+    }
+}

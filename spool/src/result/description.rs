@@ -1,0 +1,144 @@
+//! What a result for a grid says of its values: variables with names, attributes, further axes and a missing value.
+//! Such a result has the layout `bytes`, and begins with its description; docs/spool-format.md has the format.
+
+use super::{Dtype, Head, Layout};
+use dc_model::netcdf::Attribute;
+use dc_model::shown::shown;
+use serde_json::Value;
+use std::io::Read;
+
+const MAGIC: &[u8; 8] = b"\x89dcVAR\x1a\n";
+const TEXT_BYTES_MAX: u32 = 16 << 20;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Description {
+    /// Of the cells; never `bytes`.
+    pub layout: Layout,
+    /// A cell has the values of each in turn.
+    pub variables: Vec<Variable>,
+    pub axes: Vec<Axis>,
+    /// The bytes before the values.
+    pub len_bytes: u64,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Variable {
+    pub name: Option<String>,
+    pub dtype: Dtype,
+    /// Values in each cell.
+    pub values: u32,
+    /// Its axes besides those of the cells, as indices into [`Description::axes`].
+    pub axes: Vec<usize>,
+    /// The encoded value that means none.
+    pub missing: Option<Vec<u8>>,
+    pub attributes: Vec<Attribute>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Axis {
+    pub name: String,
+    pub length: u32,
+    /// Its coordinates, or none.
+    pub values: Vec<f64>,
+    pub attributes: Vec<Attribute>,
+}
+
+impl Description {
+    /// Of a result with a type.
+    #[must_use]
+    pub fn plain(head: Head) -> Self {
+        let (dtype, values) = (head.dtype, head.values_per_cell);
+        let variable =
+            Variable { name: None, dtype, values, axes: Vec::new(), missing: None, attributes: Vec::new() };
+        Self { layout: head.layout, variables: vec![variable], axes: Vec::new(), len_bytes: 0 }
+    }
+
+    /// Reads the description at the beginning of a result's bytes; `None` if they have none.
+    ///
+    /// # Errors
+    /// Says what is wrong with it.
+    pub fn read(mut bytes: impl Read) -> Result<Option<Self>, String> {
+        let (mut magic, mut len) = ([0; MAGIC.len()], [0; 4]);
+        if bytes.read_exact(&mut magic).is_err() || magic != *MAGIC {
+            return Ok(None);
+        }
+        bytes.read_exact(&mut len).map_err(|error| error.to_string())?;
+        let len = u32::from_le_bytes(len);
+        if len > TEXT_BYTES_MAX {
+            return Err(format!("names, attributes and coordinates take more than {TEXT_BYTES_MAX} bytes"));
+        }
+        let mut text = vec![0; len as usize];
+        bytes.read_exact(&mut text).map_err(|error| error.to_string())?;
+        let all: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+        let layout = all["layout"].as_str().and_then(Layout::parse).filter(|it| *it != Layout::Bytes);
+        let axes: Vec<Axis> = list(&all["axes"]).map(axis).collect::<Result<_, _>>()?;
+        let variables: Vec<Variable> =
+            list(&all["variables"]).map(|it| variable(it, &axes)).collect::<Result<_, _>>()?;
+        if variables.is_empty() {
+            return Err("there are no variables".to_owned());
+        }
+        let len_bytes = MAGIC.len() as u64 + 4 + u64::from(len);
+        Ok(Some(Self { layout: layout.ok_or("the layout is missing")?, variables, axes, len_bytes }))
+    }
+
+    /// Bytes of a cell; at least 1.
+    #[must_use]
+    pub fn cell_bytes(&self) -> u64 {
+        self.variables.iter().map(|it| u64::from(it.values) * it.dtype.bytes() as u64).sum()
+    }
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn axis(of: &Value) -> Result<Axis, String> {
+    let name = name(of["name"].as_str().unwrap_or_default())?;
+    let length =
+        of["length"].as_u64().and_then(|length| u32::try_from(length).ok()).filter(|length| *length > 0);
+    let values: Vec<f64> = list(&of["values"]).filter_map(Value::as_f64).collect();
+    let length = length.filter(|length| values.is_empty() || values.len() == *length as usize);
+    let length = length.ok_or_else(|| format!("the axis {name} is empty, or lacks coordinates"))?;
+    Ok(Axis { name, length, values, attributes: attributes(of)? })
+}
+
+fn variable(of: &Value, all: &[Axis]) -> Result<Variable, String> {
+    let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or("a variable has no type")?;
+    let axes = list(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
+    let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
+    let values = axes.iter().try_fold(1u32, |values, axis| values.checked_mul(all[*axis].length));
+    let missing = of["missing"].as_u64().or(of["missing"].as_i64().map(i64::cast_unsigned));
+    Ok(Variable {
+        name: of["name"].as_str().map(name).transpose()?,
+        dtype,
+        values: values.ok_or("a variable has too many values in a cell")?,
+        axes,
+        missing: missing.filter(|_| !dtype.is_float()).map(|it| it.to_le_bytes()[..dtype.bytes()].to_vec()),
+        attributes: attributes(of)?,
+    })
+}
+
+fn attributes(of: &Value) -> Result<Vec<Attribute>, String> {
+    let one = |(key, value): (&String, &Value)| {
+        Ok(match value.as_str() {
+            Some(text) => Attribute::of_text(&name(key)?, text),
+            None => Attribute::of_numbers(&name(key)?, list(value).filter_map(Value::as_f64)),
+        })
+    };
+    of["attributes"].as_object().into_iter().flatten().map(one).collect()
+}
+
+/// A name that NetCDF allows, and that is none of the library's own.
+fn name(text: &str) -> Result<String, String> {
+    let is_name = text.starts_with(char::is_alphanumeric)
+        && !text.ends_with(' ')
+        && !text.contains(|c: char| c == '/' || c.is_control())
+        && text.len() <= 250;
+    match is_name {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "'{}' is not a name for NetCDF: it begins with a letter or digit, and has no /",
+            shown(text)
+        )),
+    }
+}

@@ -1,0 +1,44 @@
+"""The kernels of test_science.py; the first argument names one."""
+
+import sys
+
+import dcspool
+import numpy
+
+EVERY_CELL = numpy.arange(dcspool.grid().nx * dcspool.grid().ny).reshape(dcspool.grid().ny, -1)
+
+
+def two_values() -> None:
+    own = numpy.asarray(dcspool.indices(), dtype="f4")
+    dcspool.result(numpy.stack([own, -own], axis=-1), values_per_cell=2)
+
+
+def masked() -> None:
+    """A slice in the other byte order, of which every fifth cell of the first row is masked."""
+    values = numpy.ma.masked_where((EVERY_CELL % 5 == 0) & (EVERY_CELL < dcspool.grid().nx), EVERY_CELL)
+    dcspool.result(dcspool.cut(values.astype(">" + sys.argv[2])))
+
+
+def neighbours() -> None:
+    """The sum of the effective cells' indices to the west and the north; what is computed in the halo is wrong."""
+    wide = dcspool.halo()
+    own = dcspool.cut(EVERY_CELL) * numpy.reshape(wide.mask(), (wide.height, wide.width))
+    sums = numpy.zeros(own.shape)
+    sums[:, 1:] += own[:, :-1]
+    sums[1:] += own[:-1]
+    dcspool.result({"sums": sums} if sys.argv[2] == "named" else sums)
+
+
+def dataset() -> None:
+    import xarray
+
+    own = dcspool.cut(xarray.open_dataset("ocean.nc").thetao)
+    dcspool.result(xarray.Dataset({"thetao": own[:, 0], "wet": own[0].count("depth").assign_attrs(units="1")}))
+
+
+def on_mesh() -> None:
+    cells = EVERY_CELL[0].astype("f8")
+    dcspool.result({"h": dcspool.cut(cells), "t": dcspool.cut(cells[:, None] * [1, 2, 3])}, units={"h": "m"})
+
+
+globals()[sys.argv[1]]()
