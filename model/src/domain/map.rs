@@ -12,3 +12,11 @@ pub struct Map {
     pub wkt: Option<String>,
     pub epsg: Option<u16>,
 }
+
+impl Map {
+    /// For an image of `ny` rows that has no place: y falls, so that the first row stays at the top.
+    #[must_use]
+    pub fn of_image(ny: u32) -> Self {
+        Self { first: [0.5, f64::from(ny) - 0.5], step: [1.0, -1.0], ..Self::default() }
+    }
+}

@@ -36,7 +36,7 @@ pub(super) fn open(
         [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
         [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
             let (data, map) = tiff::open(own()?, selection.at.first().copied().unwrap_or(0))?;
-            Ok(Some(Opened { data: Box::new(data), is_netcdf: false, map }))
+            Ok(Some(Opened { data: Box::new(data), is_netcdf: false, map: Some(map) }))
         }
         _ => Ok(None),
     }

@@ -28,7 +28,11 @@ impl DomainFile {
             Err(_) if self.selection.variable.is_none() => return plain(),
             file => file?,
         };
-        let esri = Map::of_esri(&datasets::begin(&file)?, ny).map(|map| with_projection(map, path));
+        let begin = datasets::begin(&file)?;
+        if self.selection.variable.is_none() && begin.starts_with(b"P") {
+            return Ok((Frame::of_map(nx, ny, &Map::of_image(ny)), None));
+        }
+        let esri = Map::of_esri(&begin, ny).map(|map| with_projection(map, path));
         if esri.is_some() || self.selection.variable.is_some() {
             check(path, &self.file.hash.to_string())?;
         }

@@ -72,6 +72,7 @@ pub(super) struct NetCdf4 {
 pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>, DomainError> {
     let mut it =
         NetCdf4 { api: Api::load(&LIBRARY)?, root: None, memory: Vec::new(), ids: Vec::new(), cached: None };
+    silence_hdf5();
     let mut root = 0;
     let status = match path {
         Some(path) => {
@@ -94,6 +95,17 @@ pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>
     header.attributes = it.attributes(root, GLOBAL)?;
     it.add_group(root, "", &mut header, &mut BTreeMap::new())?;
     Ok(Arranged::new(header, it))
+}
+
+/// HDF5 prints its errors, also those that libnetcdf expects, in every thread but the first that libnetcdf ran in.
+fn silence_hdf5() {
+    type SetHandler = unsafe extern "C" fn(i64, *mut c_void, *mut c_void) -> c_int;
+    // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
+    unsafe {
+        if let Ok(set) = LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2")) {
+            set(0, null_mut(), null_mut());
+        }
+    }
 }
 
 impl Drop for NetCdf4 {

@@ -115,7 +115,7 @@ fn refused(why: &str) -> DomainError {
 }
 
 /// `band` is the one whose scale applies.
-pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Option<Map>), DomainError> {
+pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Map), DomainError> {
     let api = Api::load(&LIBRARY)?;
     // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
     let handle =
@@ -158,7 +158,7 @@ pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Option<Map>
     }
     let mut header = Header::new([("band", bands), ("y", ny), ("x", nx)]);
     header.variables.push(Variable::new(VARIABLE, dtype.in_netcdf(), vec![0, 1, 2], attributes));
-    let map = it.map();
+    let map = it.map().unwrap_or_else(|| Map::of_image(ny as u32));
     Ok((Arranged::new(header, it), map))
 }
 

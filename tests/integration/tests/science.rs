@@ -16,6 +16,8 @@ fn with_wheels(ask: Ask) -> Option<Ask> {
     }
     let path = std::env::join_paths([wheels, root().join("spool/capi/python")]).unwrap();
     let ask = ask.env("PYTHONPATH", path).env("DC_LIB", built("libdcspool.so"));
+    // Without compiled modules each kernel would take seconds to start.
+    let ask = ask.env("PYTHONDONTWRITEBYTECODE", "");
     Some(ask.env("PYTHONPYCACHEPREFIX", root().join("target/wheels/compiled")))
 }
 
@@ -73,7 +75,7 @@ fn a_table_as_a_spreadsheet_has_it() {
     let place = Scratch::new();
     place.write("t.csv", b"name,cells,mem,expr\nMauna Loa,40310.0,1,=1+1\nS\xe3o Paulo,7,2.0,-1.5e3\nTotal,9,,@a\nx,1,,-1 +2\n");
     let dcrun = place.dcrun("-n 1 --subtasks t.csv --result stdout --merge table:-");
-    let done = dcrun.script("echo \"$1\"").words("sh {expr} {exrp}").run().ends_with(0);
+    let done = dcrun.script("echo \"$1\"").words("{expr} {exrp}").run().ends_with(0);
     let rows = "name,mem,expr,result,status\nMauna Loa,1,=1+1,'=1+1,done\nS\u{e3}o Paulo,2.0,-1.5e3,-1.5e3,done\n\
         Total,,@a,'@a,done\nx,,-1 +2,-1 +2,done\n";
     assert_eq!(done.out(), rows);

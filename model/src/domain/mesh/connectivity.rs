@@ -121,7 +121,7 @@ impl Cells {
         let first = if self.topology.is_some() { number("start_index").unwrap_or(0.0) } else { 1.0 };
         let fill = number("_FillValue").or(self.table.kind.default_fill().map(|fill| fill as f64));
         let values =
-            numbers(data, &self.table, |n| (n >= first && Some(n) != fill).then(|| (n - first) as u32))?;
+            numbers(data, &self.table, |n| (n >= first && Some(n) != fill).then_some((n - first) as u32))?;
         let count = length(data.header(), self.rows) as usize;
         let width = values.len().checked_div(count).unwrap_or(0);
         let counts = data

@@ -29,6 +29,7 @@ def dcrun(*words: str, status: int = 0, piped: Optional[str] = None, **variables
     given = open(piped, "rb").read() if piped else b""
     done = subprocess.run(["dcrun", *words], input=given, capture_output=True, env={**os.environ, **variables}, timeout=100)
     assert done.returncode == status, f"{words}: status {done.returncode}: {done.stderr.decode()}"
+    assert b"HDF5-DIAG" not in done.stderr, words
     return done.stdout.decode(), done.stderr.decode()
 
 
@@ -43,7 +44,7 @@ def costs(domain: str, **how: Any) -> Any:
 
 
 def merged(domain: str, kernel: List[str] = BY_SHELL, target: str = "out.nc", *more: str) -> Any:
-    dcrun("-n", "2", "--split", "3", "--domain", domain, "--merge", f"grid:{target}", *more, "--", *kernel)
+    dcrun("-n", "2", "--split", "3" if "--halo" in more else "2", "--domain", domain, "--merge", f"grid:{target}", *more, "--", *kernel)
     return numpy.load(target) if target.endswith(".npy") else xarray.load_dataset("out.nc")
 
 
@@ -166,6 +167,9 @@ class Results(unittest.TestCase):
             with gdal() as result, rasterio.open(name) as source:
                 assert_array_equal(result.read(1, masked=True).filled(numpy.nan), ON_SEA)
                 self.assertEqual((result.transform, result.crs.to_epsg()), (source.transform, source.crs.to_epsg()))
+        numpy.savetxt("a.pbm", SEA, "%d", header=f"P1 {NX} {NY}", comments="")
+        merged("a.pbm")
+        assert_array_equal(gdal().read(1, masked=True).filled(numpy.nan), ON_SEA)
 
     def test_coordinates_of_wrf_nemo_and_roms(self) -> None:
         lon, lat = numpy.meshgrid(LON * 1.0, LAT)
