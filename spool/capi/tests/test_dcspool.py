@@ -121,6 +121,10 @@ dcspool.result((-1, 127), dtype="i1")
         python(script, self.spool)
         self.assertEqual(self.payload(2), b"\xff\x7f")
 
+    def test_a_slice_needs_no_numpy(self):
+        python("import dcspool; dcspool.result(memoryview(b'abcdef')[::2])", self.spool)
+        self.assertEqual(self.payload(1), b"ace")
+
     def test_what_cannot_be_a_result_is_told(self):
         script = """
 import array, dcspool
@@ -142,7 +146,6 @@ told("not from 1", b"", values_per_cell=-1)
 told("whole number of cells", array.array("d", [1, 2, 3]), values_per_cell=2)
 told("one value a cell", array.array("d", [1]), values_per_cell=0)
 told("layout bytes goes with", array.array("d", [1]), layout="bytes")
-told("contiguous", memoryview(bytearray(8))[::2])
 """
         python(script, self.spool)
         self.assertFalse(os.path.exists(os.path.join(self.spool, "result")) and os.listdir(os.path.join(self.spool, "result")))
