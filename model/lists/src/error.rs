@@ -45,10 +45,12 @@ pub enum ListProblem {
     Weight { found: String },
     /// An invalid name.
     #[error(
-        "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; quote other names"
+        "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters"
     )]
     Name { name: String },
-    #[error("\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} bytes of text on one line")]
+    #[error(
+        "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} bytes of text on one line, the first neither '.' nor '-'"
+    )]
     Label { name: String },
     #[error("{name} is the name of line {first_line} already; names are unique")]
     NameTwice { name: String, first_line: u64 },

@@ -94,13 +94,15 @@ pub fn read_as(format: Format, bytes: &[u8], wishes: &Wishes) -> Result<List, Li
     }
 }
 
-/// The name of a subtask in a table or in quotes: any text on one line. Bytes that are not UTF-8 are taken as
+/// The name of a subtask in a table or in quotes: any text on one line that does not begin like a relative path or
+/// an option. Bytes that are not UTF-8 are taken as
 /// Latin-1, as older spreadsheets save it.
 #[must_use]
 pub fn label(text: &[u8]) -> Option<String> {
     let latin = || text.iter().copied().map(char::from).collect();
     let name: String = std::str::from_utf8(text).map_or_else(|_| latin(), str::to_owned);
-    let is_plain = dc_model::shown::plain(&name) == name && name.trim() == name;
+    let is_plain =
+        dc_model::shown::plain(&name) == name && name.trim() == name && !name.starts_with(['.', '-']);
     (is_plain && (1..=NAME_BYTES_MAX).contains(&name.len())).then_some(name)
 }
 

@@ -56,7 +56,7 @@ fn arguments_are_bytes() {
 fn every_fault_has_its_own_message() {
     let long = "x".repeat(65);
     let longer = "y".repeat(1000);
-    let not_a_name = "is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'";
+    let not_a_name = "is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters";
     let cases = [
         (String::new(), "the list has no subtasks; a line is: name cells [cores] [arguments]".into()),
         ("# a 1\n\n  \n".into(), "the list has no subtasks; a line is: name cells [cores] [arguments]".into()),
@@ -66,14 +66,15 @@ fn every_fault_has_its_own_message() {
         ("\n../etc 1\n".into(), format!("line 2: \"../etc\" {not_a_name}")),
         ("-n 1\n".into(), format!("line 1: \"-n\" {not_a_name}")),
         ("\x1b[31m 1\n".into(), format!("line 1: \"\\x1b[31m\" {not_a_name}")),
-        ("\"a\" 1\n".into(), format!("line 1: \"\\\"a\\\"\" {not_a_name}")),
+        ("a/b 1\n".into(), format!("line 1: \"a/b\" {not_a_name}")),
         (format!("{long} 1\n"), format!("line 1: \"{long}\" {not_a_name}")),
         (format!("{longer} 1\n"), format!("line 1: \"{}…\" {not_a_name}", "y".repeat(65))),
         ("a 1\nb 1\n\na 2".into(), "line 4: a is the name of line 1 already; names are unique".into()),
         ("a".into(), "line 1: a has no cells; a line is: name cells [cores] [arguments]".into()),
         ("a # 5".into(), "line 1: a has no cells; a line is: name cells [cores] [arguments]".into()),
         ("a -5".into(), "line 1: a (column 3): its cells are negative: \"-5\"".into()),
-        ("a  1e6".into(), "line 1: a (column 4): its cells are not a whole number: \"1e6\"".into()),
+        ("a  1e-6".into(), "line 1: a (column 4): its cells are not a whole number: \"1e-6\"".into()),
+        ("a 40.000".into(), "line 1: a (column 3): its cells are not a whole number: \"40.000\"".into()),
         ("a 1.5".into(), "line 1: a (column 3): its cells are not a whole number: \"1.5\"".into()),
         ("a +1".into(), "line 1: a (column 3): its cells are not a whole number: \"+1\"".into()),
         ("b 1\na -x".into(), "line 2: a (column 3): its cells are not a whole number: \"-x\"".into()),

@@ -46,14 +46,14 @@ fn the_same_list_in_three_spellings() {
     assert_eq!(plain, wanted);
     // A field over several lines, and a quote within a field.
     assert_eq!(
-        csv("name,cells,args\na,1,\"x\ny\"\nb\"c,1,").unwrap_err(),
-        "line 4: \"b\\\"c\" is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'"
+        csv("name,cells,args\na,1,\"x\ny\"\n-b\"c,1,").unwrap_err(),
+        "line 4: \"-b\\\"c\" is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'"
     );
 }
 
 #[test]
 fn every_fault_of_a_table_names_its_line() {
-    let name = "is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'";
+    let name = "is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'";
     for (text, wanted) in [
         ("", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         ("name,cells\n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),

@@ -123,7 +123,7 @@ dcspool.result((-1, 127), dtype="i1")
 
     def test_a_slice_needs_no_numpy(self):
         python("import dcspool; dcspool.result(memoryview(b'abcdef')[::2])", self.spool)
-        self.assertEqual(self.payload(1), b"ace")
+        self.assertEqual(self.payload(3), b"ace")
 
     def test_what_cannot_be_a_result_is_told(self):
         script = """
