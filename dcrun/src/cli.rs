@@ -47,6 +47,14 @@ pub struct Cli {
     )]
     pub split: Option<String>,
 
+    /// Give each block N cells of its neighbours on every side
+    #[arg(long, value_name = "N", requires = "domain", help_heading = "Work")]
+    pub halo: Option<u16>,
+
+    /// Let the halo wrap around these axes
+    #[arg(long, value_name = "x|y|xy", requires = "halo", help_heading = "Work")]
+    pub periodic: Option<dc_model::domain::Periodic>,
+
     /// Place ranks by their costs, a number on each line of FILE
     #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands"], help_heading = "Work")]
     pub weights: Option<PathBuf>,

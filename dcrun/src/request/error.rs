@@ -102,7 +102,7 @@ pub enum RequestError {
     MergeFormat { given: String, what: &'static str, formats: &'static str },
     #[error(
         "--merge: '{}' is not a valid name for a variable, which has letters, digits and '_', and begins \
-         with a letter",
+         with a letter; several are given as u[m/s],v[m/s]",
         name.escape_debug()
     )]
     MergeVariable { name: String },

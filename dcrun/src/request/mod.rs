@@ -19,7 +19,7 @@ use crate::cli::{Cli, PlanFormat};
 use dc_model::MpiFamily;
 use dc_model::cluster::Ticket;
 use dc_model::cluster::client::WhichJob;
-use dc_model::domain::{Meaning, SIDE_MAX, Selection};
+use dc_model::domain::{Halo, Meaning, SIDE_MAX, Selection};
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget, Warning};
 use dc_spool::domain_file;
 use std::ffi::{OsStr, OsString};
@@ -166,6 +166,7 @@ pub struct NewJob {
     pub options: JobOptions,
     /// Where the subtasks come from.
     pub work: Work,
+    pub halo: Option<Halo>,
     /// The job's name, when the user gives one.
     pub name: Option<String>,
     /// The ranks' directory, when it is not dcrun's.
@@ -425,6 +426,7 @@ fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
         ("-c", cli.cores.is_some()),
         ("--domain", cli.domain.is_some()),
         ("--split", cli.split.is_some()),
+        ("--halo", cli.halo.is_some()),
         ("--subtasks", cli.subtasks.is_some()),
         ("--weights", cli.weights.is_some()),
         ("--columns", cli.columns.is_some()),
@@ -569,6 +571,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         ranks,
         options,
         work,
+        halo: cli.halo.map(|width| Halo { width, periodic: cli.periodic.unwrap_or_default() }),
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,

@@ -23,7 +23,7 @@ module dcspool
     public :: int32, int64, real32, real64
     public :: dc_memory, dc_region, dc_restore, dc_checkpoint_due, dc_checkpoint, dc_progress, dc_result
     public :: dc_subtasks, dc_select, dc_subtask, dc_rank, dc_attempt, dc_cells
-    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_error
+    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_error
 
     ! Errors: what a function returns that could not do its work.
     integer, parameter, public :: dc_einval = -1, dc_eenv = -2, dc_eio = -3, dc_ecorrupt = -4
@@ -113,6 +113,17 @@ module dcspool
             import
             character(kind=c_char), intent(in) :: path(*)
         end function
+        integer(c_int64_t) function c_indices(indices, n) bind(c, name='dc_indices')
+            import
+            integer(c_int64_t), intent(out) :: indices(*)
+            integer(c_size_t), value :: n
+        end function
+        integer(c_int) function c_halo(block, mask, n) bind(c, name='dc_halo')
+            import
+            integer(c_int64_t), intent(out) :: block(4)
+            type(c_ptr), value :: mask
+            integer(c_size_t), value :: n
+        end function
         integer(c_int64_t) function c_mask(mask, n) bind(c, name='dc_mask')
             import
             type(c_ptr), value :: mask
@@ -158,6 +169,26 @@ contains
         allocate (bytes(size(mask, 1), size(mask, 2)))
         cells = c_mask(c_loc(bytes), size(bytes, kind=c_size_t))
         mask = cells >= 0 .and. bytes /= 0
+    end function
+
+    ! Fills indices, of the length dc_mask(), with the places of the effective cells in the domain, from 0 as in C.
+    integer(int64) function dc_indices(indices) result(cells)
+        integer(int64), intent(out) :: indices(:)
+        cells = c_indices(indices, size(indices, kind=c_size_t))
+    end function
+
+    ! The block with its halo, from 0 as in C; fills mask(column, row) for those cells.
+    integer function dc_halo(block, mask) result(status)
+        integer(int64), intent(out) :: block(4)
+        logical, intent(out), optional :: mask(:, :)
+        integer(int8), allocatable, target :: bytes(:, :)
+        if (.not. present(mask)) then
+            status = c_halo(block, c_null_ptr, 0_c_size_t)
+            return
+        end if
+        allocate (bytes(size(mask, 1), size(mask, 2)))
+        status = c_halo(block, c_loc(bytes), size(bytes, kind=c_size_t))
+        mask = status >= 0 .and. bytes /= 0
     end function
 
     ! What the last error was, as one line.

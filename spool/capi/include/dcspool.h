@@ -171,6 +171,14 @@ int dc_domain(const char *path);
  */
 int64_t dc_mask(unsigned char *mask, size_t n);
 
+/* Fills indices with the place of each effective cell of the block in the whole domain, from 0: y * nx + x in a grid, its
+ * number in a mesh. `n` must be their count, which is returned; with a null pointer it only counts. */
+int64_t dc_indices(uint64_t *indices, size_t n);
+
+/* The block with the cells of --halo around it, as dc_block() gives it; on a periodic axis it may reach beyond the grid.
+ * Fills mask, of `n` bytes, for those cells as dc_mask() does. Either pointer may be null. Returns 0. */
+int dc_halo(int64_t block[4], unsigned char *mask, size_t n);
+
 /* What the last error of this thread was, as one line. Never null; valid until this thread's next call. */
 const char *dc_error(void);
 

@@ -100,6 +100,23 @@ pub fn domain(path: &Path) -> Result<(), Failure> {
     with(|kernel| kernel.use_domain(path))
 }
 
+/// Fills `out` unless it is empty, and counts the effective cells.
+pub fn indices(out: &mut [u64]) -> Result<u64, Failure> {
+    let count = with(Kernel::effective)?;
+    if !out.is_empty() && out.len() as u64 != count {
+        return Err(Failure::invalid(format!(
+            "there is room for {} indices, the block has {count}",
+            out.len()
+        )));
+    }
+    with(|kernel| kernel.indices().map(|all| out.iter_mut().zip(all).for_each(|(to, index)| *to = index)))?;
+    Ok(count)
+}
+
+pub fn halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], Failure> {
+    with(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
+}
+
 /// Counts the effective cells, and fills the mask if one is given.
 pub fn mask(mask: Option<&mut [u8]>) -> Result<u64, Failure> {
     with(|kernel| match mask {

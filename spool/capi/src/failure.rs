@@ -56,6 +56,7 @@ impl From<KernelError> for Failure {
             | KernelError::MaskLength { .. }
             | KernelError::CellsOfBlock { .. }
             | KernelError::CellsOfGrid { .. }
+            | KernelError::Description(_)
             | KernelError::NoType
             | KernelError::NoSuchSubtask { .. }
             | KernelError::Shape { .. } => Kind::Invalid,

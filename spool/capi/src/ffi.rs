@@ -288,6 +288,41 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
     guard(call).unwrap_or_else(|kind| i64::from(kind as c_int))
 }
 
+/// See the header.
+///
+/// # Safety
+/// `indices` points to `n` numbers, or is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
+    // SAFETY: not null, and valid by the caller's contract.
+    let call = || {
+        calls::indices(if indices.is_null() {
+            &mut []
+        } else {
+            unsafe { std::slice::from_raw_parts_mut(indices, n) }
+        })
+    };
+    guard(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
+}
+
+/// See the header.
+///
+/// # Safety
+/// `block` points to four numbers and `mask` to `n` bytes; either may be null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) -> c_int {
+    status(|| {
+        // SAFETY: valid by the caller's contract.
+        let found =
+            calls::halo((!mask.is_null()).then(|| unsafe { bytes_mut(mask.cast(), n as u64) }).transpose()?)?;
+        if !block.is_null() {
+            // SAFETY: not null, and by the caller's contract there is room for four.
+            unsafe { block.cast::<[i64; 4]>().write(found) };
+        }
+        Ok(0)
+    })
+}
+
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_error() -> *const c_char {
     catch_unwind(failure::last).unwrap_or(c"".as_ptr())

@@ -1,6 +1,6 @@
 //! Parses the environment of a rank; dc-kernel(7) lists the variables.
 
-use dc_model::domain::{Meaning, Selection};
+use dc_model::domain::{Halo, Meaning, Selection};
 use dc_model::{Attempt, Block, JobUuid, Rank, SubtaskId};
 use std::ffi::OsString;
 use std::fmt;
@@ -42,6 +42,7 @@ pub struct Environment {
     pub rank: Rank,
     pub cells: Option<u64>,
     pub block: Option<Block>,
+    pub halo: Option<Halo>,
     /// Columns and rows of the grid.
     pub grid: Option<(u32, u32)>,
     pub domain: Option<PathBuf>,
@@ -95,6 +96,7 @@ impl Environment {
             rank: Rank(parse(&get, "DC_RANK", "a rank's number", number)?.unwrap_or_default()),
             cells: parse(&get, "DC_CELLS", "a number of cells", digits)?,
             block: parse(&get, "DC_BLOCK", "\"X0 Y0 X1 Y1\"", block)?,
+            halo: parse(&get, "DC_HALO", "\"WIDTH [x|y|xy]\"", Halo::parse)?,
             grid: parse(&get, "DC_GRID", "\"NX NY\"", |text| {
                 numbers::<2>(text).filter(|n| !n.contains(&0)).map(|[nx, ny]| (nx, ny))
             })?,

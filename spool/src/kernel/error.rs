@@ -19,6 +19,8 @@ pub enum KernelError {
     /// The spool of a kernel that is run by hand.
     #[error("{0}")]
     ByHand(#[from] ByHandError),
+    #[error("the variables of the result cannot be used: {0}")]
+    Description(String),
     #[error("{0}")]
     File(#[from] FileError),
     #[error("{0}")]

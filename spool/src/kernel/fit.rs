@@ -26,7 +26,9 @@ impl Kernel {
         };
         let found = longer(shape);
         let values = u64::from(values_per_cell);
-        let layout = if found == longer(&[block.height().into(), block.width().into(), values]) {
+        let has_halo =
+            self.with_halo().is_some_and(|(_, it)| found == longer(&[it.height(), it.width(), values]));
+        let layout = if has_halo || found == longer(&[block.height().into(), block.width().into(), values]) {
             Layout::Block
         } else if found.len() < 2 || found.len() == 2 && values > 1 && found[1] == values {
             layout
@@ -74,7 +76,7 @@ fn longer(shape: &[u64]) -> Vec<u64> {
 fn advice(shape: &[u64], values: u64, block: Block, grid: Option<(u32, u32)>) -> String {
     let (rows, columns) = (u64::from(block.height()), u64::from(block.width()));
     let found = longer(shape);
-    if grid.is_some_and(|(nx, ny)| shape == [ny.into(), nx.into()]) {
+    if grid.is_some_and(|(nx, ny)| shape == [u64::from(ny), u64::from(nx)]) {
         let Block { x0, y0, x1, y1 } = block;
         return format!("hand over its part of the grid, numpy.ascontiguousarray(a[{y0}:{y1}, {x0}:{x1}])");
     }

@@ -2,6 +2,7 @@
 //! writes checkpoints and results, and never removes one.
 
 mod by_hand;
+mod cells;
 mod domain;
 mod env;
 mod error;
@@ -20,7 +21,6 @@ pub use pace::Pace;
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
 use crate::files::{Disk, Linux};
 use crate::progress::Slot;
-use crate::result::{Dtype, Head, Layout};
 use dc_model::domain::Domain;
 use dc_model::{Attempt, Rank, Restart, Step, SubtaskId};
 use list::List;
@@ -152,40 +152,6 @@ impl Kernel {
             (Some(slot), ..) => slot.cells(cells),
             (None, ..) => {}
         }
-    }
-
-    /// Hands over the result, values in the machine's memory as bytes; durable on return.
-    ///
-    /// # Errors
-    /// When the counts do not fit, the spool cannot be used, or a step of writing fails.
-    pub fn result(
-        &mut self,
-        dtype: Dtype,
-        layout: Layout,
-        values_per_cell: u32,
-        mut data: &[u8],
-    ) -> Result<Head, KernelError> {
-        self.check_fit(Head::new(dtype, layout, values_per_cell, data.len() as u64)?)?;
-        self.result_stream(dtype, layout, values_per_cell, &mut data, "memory")
-    }
-
-    /// Hands over all of `input` as the result; `named` describes it in messages.
-    pub fn result_stream(
-        &mut self,
-        dtype: Dtype,
-        layout: Layout,
-        values_per_cell: u32,
-        input: &mut dyn Read,
-        named: &str,
-    ) -> Result<Head, KernelError> {
-        size_limit::as_error(|| {
-            let subtask = self.env.subtask;
-            let store = self.store()?;
-            let mut writer = store.results.writer(subtask, store.attempt, dtype, layout, values_per_cell)?;
-            writer.append_all(input, named)?;
-            self.check_fit(writer.head()?)?;
-            Ok(writer.finish()?)
-        })
     }
 
     #[must_use]

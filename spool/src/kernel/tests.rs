@@ -6,6 +6,7 @@ use crate::fakes::{FailingDisk, Fault};
 use crate::files::Dir;
 use crate::layout;
 use crate::progress::Slots;
+use crate::result::{Dtype, Layout};
 use dc_model::{Block, JobUuid};
 use nix::errno::Errno;
 use std::ffi::OsString;

@@ -315,7 +315,7 @@ fn variables_of_a_rank() {
     }
     command
         .args(["--mem", "100M"])
-        .args(["-n", "1", "--compat-env", "--subtask-time", "1h", "--merge"])
+        .args(["-n", "1", "--compat-env", "--halo", "1", "--subtask-time", "1h", "--merge"])
         .arg(format!("grid:{}", dir.path().join("out.npy").display()))
         .arg("--domain")
         .arg(format!("{}:>0", mask.display()))
