@@ -13,7 +13,7 @@ use crate::codec::{
 };
 use crate::{Adjustment, EndState, layouts};
 
-/// The format of files.
+/// The layouts of values in files, which never change once they are released.
 pub struct Stored;
 
 impl Format for Stored {}

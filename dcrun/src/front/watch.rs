@@ -89,14 +89,16 @@ impl Front {
 
     fn on_given_up(&mut self, ended: Option<Ended>, why: GiveUp) {
         let Some(Ended { lane, .. }) = ended else { return };
-        if why == GiveUp::NodeLost && self.job.names_nodes() {
+        // The ranks of an MPI job are all given up for one lost node; the other nodes have reported their ends.
+        let is_reported = self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt);
+        if why == GiveUp::NodeLost && self.job.names_nodes() && !is_reported {
             let host = self.job.host(lane.node);
             self.say_if_not_quiet(format!(
                 "rank {} (subtask {}, attempt {}) was on {host}, which is lost; it starts again elsewhere",
                 lane.rank, lane.subtask, lane.attempt
             ));
         }
-        if self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt) {
+        if is_reported {
             self.on_ended(ended, Outcome::Signalled(SIGKILL), true);
         }
     }

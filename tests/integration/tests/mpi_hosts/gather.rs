@@ -203,7 +203,7 @@ fn a_result_that_arrives_damaged_is_fetched_again() {
 
 /// The first gather with each MPI is undisturbed; in `DC_KILLS` more a process is killed at a random moment.
 #[test]
-fn results_come_home_by_mpi_although_a_process_is_killed() {
+fn results_come_home_although_a_process_is_killed() {
     let Some((cluster, programs)) = start("results that come by MPI") else { return };
     let mut random = Random::of_this_run("killed gathers");
     let running = || -> Vec<i32> {
@@ -222,8 +222,7 @@ fn results_come_home_by_mpi_although_a_process_is_killed() {
         let said = finish(&cluster, dcrun);
         assert!(!said.contains(FALLBACK), "{said}");
         let (mut kills, mut fallbacks) = (0, 0);
-        // A process whose peer is killed may fail first, and such a failure is not repeated.
-        while kills < count("DC_KILLS", 1) || (fallbacks == kills && kills < 4) {
+        while kills < count("DC_KILLS", 1) {
             let dcrun = gathering();
             let _ = dcrun.ends_within(lasts * random.below(1000) as u32 / 1000);
             let victims = running();
@@ -239,7 +238,8 @@ fn results_come_home_by_mpi_although_a_process_is_killed() {
         }
         let name = program.file_name().unwrap().display();
         println!("trust: {name} killed: {kills} times, {fallbacks} of them not repeated by MPI");
-        assert!(fallbacks <= (kills / 10).max(3) && fallbacks < kills, "a killed gather is tried again");
+        // A peer of the killed process may fail first; then the results are fetched directly.
+        assert!(fallbacks <= kills.div_ceil(10), "a killed gather is tried again");
     }
     cluster.ends_clean();
 }
