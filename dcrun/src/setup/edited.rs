@@ -7,7 +7,7 @@ use super::SetupError;
 use super::resume::{check_domain, check_kernel};
 use crate::request::{NewJob, Split, View, Work};
 use crate::show::amount::{count, counted};
-use dc_model::domain::mesh::{Origin, Parts};
+use dc_model::domain::mesh::Origin;
 use dc_model::job::{BlockVersion, Blocks, DomainIdentity, JobRecord, Subtasks};
 use dc_model::{Block, Domain, Subtask, SubtaskId};
 use dc_spool::domain_file::{self, DomainFile};
@@ -42,7 +42,7 @@ pub(super) fn follow(
     replay: &Replay,
 ) -> Result<Option<String>, SetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
-    let mesh = (old.selection == Parts::selection().to_string()).then(|| domain_file::origin(&old.file.path));
+    let mesh = super::work::is_mesh(&old).then(|| domain_file::origin(&old.file.path));
     let is_edited =
         |mesh: &Origin| hash::identify(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
     if let Some(Origin { path, .. }) = mesh.flatten().filter(is_edited) {

@@ -1,7 +1,7 @@
 //! `--continue DIR` goes on only with the job that the command line describes.
 
 use super::resume::check_owner;
-use super::work::{Made, make};
+use super::work::{Made, is_mesh, make};
 use super::{Machine, SetupError, Surroundings, find_parts, kernel};
 use crate::request::{NewJob, Work};
 use dc_model::args::Entry;
@@ -9,8 +9,8 @@ use dc_model::domain::Selection;
 use dc_model::job::{JobRecord, MergeKind, MergeTarget, Subtasks};
 use dc_model::shell::quoted;
 use dc_spool::files::Dir;
-use dc_spool::layout;
 use dc_spool::spool::Spool;
+use dc_spool::{domain_file, layout};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -93,8 +93,12 @@ fn subtasks(mut job: NewJob, cwd: &Path, machine: &mut Machine) -> Option<Made> 
 
 /// The subtasks' own arguments and variables, without repetitions: those depend on the number of ranks.
 fn arguments(subtasks: &Subtasks) -> Vec<Vec<Entry<'_>>> {
-    // A program's path depends on `--bcast`; its name as typed is among the arguments.
-    let counts = |entry: &Entry<'_>| !matches!(entry, Entry::Program { .. });
+    // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
+    let counts = |entry: &Entry<'_>| match entry {
+        Entry::Program { .. } => false,
+        Entry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
+        Entry::Argument(_) => true,
+    };
     let mut all: Vec<Vec<_>> =
         subtasks.iter().map(|it| it.args.iter().map(Entry::from).filter(counts).collect()).collect();
     all.dedup();
@@ -110,11 +114,25 @@ fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Differenc
     };
     let given = named(&path, &selection.to_string());
     let Some(stored) = &record.domain else { return Some(("another domain", "none".to_owned(), given)) };
-    let was_piped =
+    let mesh = is_mesh(stored).then(|| domain_file::origin(&stored.file.path));
+    let is_copy =
         stored.file.path.ends_with(layout::DOMAIN) && stored.file.path.with_file_name(layout::JOB).exists();
-    let is_same = (was_piped || is_same_file(&path, &stored.file.path))
-        && Selection::parse(&stored.selection).is_ok_and(|it| it == *selection);
-    (!is_same).then(|| ("another domain", named(&stored.file.path, &stored.selection), given))
+    let (old_path, old_selection) = match &mesh {
+        Some(Some(origin)) => (Some(&origin.path), &origin.selection),
+        // A mesh from a pipe.
+        Some(None) => return None,
+        None => ((!is_copy).then_some(&stored.file.path), &stored.selection),
+    };
+    // The stored selection names the variable that dcrun has found by itself.
+    let is_selected = |old: Selection| {
+        old == Selection {
+            variable: selection.variable.clone().or(old.variable.clone()),
+            ..selection.clone()
+        }
+    };
+    let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
+        && Selection::parse(old_selection).is_ok_and(is_selected);
+    (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
 }
 
 fn of_merges(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {

@@ -309,7 +309,7 @@ fn unusable(path: &Path) -> impl Fn(DomainFileError) -> SetupError {
 }
 
 /// The variables that tell a subtask of its halo.
-fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) -> Args {
+pub(super) fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) -> Args {
     let both = |halo: Halo| {
         [
             ("DC_HALO", halo.to_string()),
@@ -318,6 +318,11 @@ fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) -> Args {
     };
     let mark = char::from(dc_model::args::VARIABLE_MARK);
     halo.into_iter().flat_map(both).map(|(name, value)| format!("{mark}{name}={value}")).collect()
+}
+
+/// Whether a job's domain is the parts of a mesh, and no grid.
+pub(super) fn is_mesh(domain: &dc_model::job::DomainIdentity) -> bool {
+    domain.selection == dc_model::domain::mesh::Parts::selection().to_string()
 }
 
 /// Whether [`halo_variables`] has given these subtasks a halo.

@@ -129,6 +129,12 @@ fn a_host_that_is_lost_takes_the_job_back_to_its_checkpoints() {
         cluster.host(victim).power_off();
         let ended = running.finish();
         assert_eq!((ended.code, total(&ended)), (0, whole.clone()), "{mpicc}: {}", ended.err);
+        let is_victim = |line: &str| line.contains(&format!("on n{}, which is lost", victim + 1));
+        assert!(
+            ended.err.lines().filter(|line| line.contains("which is lost")).all(is_victim),
+            "{}",
+            ended.err
+        );
         let steps: Vec<u32> =
             noted().lines().skip(3).filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
         assert!(steps.len() == 3 && steps.iter().all(|step| *step > 0), "{mpicc}: {steps:?}");

@@ -96,3 +96,26 @@ fn a_table_as_a_spreadsheet_has_it() {
     place.write("t.csv", "name\n\"a\x1b[2J\"\n");
     place.dcrun("--plan --subtasks t.csv").run().ends_with(125).says_in_a_line(&["is not a name"]);
 }
+
+#[test]
+fn meshes_and_halos_go_with_the_other_options() {
+    let place = Scratch::new();
+    place.write("pair", "2 1\n2\n1\n");
+    place.write("other", "2 1\n2\n1\n\n");
+    place.write("sea.pbm", "P1 12 1 111100000101");
+    let _ = place.ask("sh").arg("-ec").arg(ONE_VARIABLE).run().ends_with(0);
+    let run =
+        |options: &str| place.dcrun(&format!("--oversubscribe -n 2 {options}")).script("test -e go").run();
+    let jobs = ["a --domain pair", "b --domain sea.pbm --halo 1", "c --domain sea.nc"];
+    jobs.iter().for_each(|job| drop(run(&format!("--continue {job}")).ends_with(1)));
+    run("--continue a --domain other").ends_with(125).says_in_a_line(&["another domain", "pair"]);
+    place.write("go", "");
+    jobs.iter().for_each(|job| drop(run(&format!("--continue {job}")).ends_with(0)));
+
+    run("--domain pair --split learned").ends_with(125).says_in_a_line(&["for grids", "mesh"]);
+    let bounded = place.dcrun("-q --oversubscribe -n 2 --domain sea.pbm --halo 1 --max-area 4");
+    let blocks = bounded.script("echo $DC_BLOCK in $DC_HALO_BLOCK").run().ends_with(0);
+    assert_eq!(blocks.sorted(), ["0 0 4 1 in 0 0 5 1", "9 0 12 1 in 8 0 12 1"]);
+}
+
+const ONE_VARIABLE: &str = "echo 'netcdf sea { dimensions: y = 2, x = 2; variables: byte sea(y, x); data: sea = 1, 1, 0, 1; }' | ncgen -o sea.nc";

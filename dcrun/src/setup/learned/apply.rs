@@ -3,9 +3,11 @@
 use super::times::{self, Times};
 use super::{is_worth, longest_first_ns};
 use crate::request::{NewJob, Split, Work};
+use crate::setup::work::halo_variables;
 use crate::setup::{SetupError, Surroundings};
 use crate::show::amount::{count, counted};
 use dc_model::cost::{Measurements, TIMINGS_MAX};
+use dc_model::domain::Halo;
 use dc_model::job::{JobRecord, Subtasks};
 use dc_model::{Block, Domain, Subtask};
 use dcsched_core::cost::{makespan, order};
@@ -35,8 +37,14 @@ pub fn apply(
             "--split learned and --max-area are for a job of one program".to_owned(),
         ));
     }
+    let needs_grid =
+        job.cutting.is_learned || job.cutting.area_max.is_some() || job.cutting.picture.is_some();
+    if needs_grid && domain.is_some_and(|domain| domain.order().is_some()) {
+        let why = "--split learned, --max-area and --picture are for grids, and this domain is a mesh";
+        return Err(SetupError::Cost(why.to_owned()));
+    }
     if let Some((domain, area_max)) = domain.zip(job.cutting.area_max) {
-        applied.has_other_blocks = bound(record, domain, area_max, is_tiled)?;
+        applied.has_other_blocks = bound(record, (domain, job.halo), area_max, is_tiled)?;
     }
     let times = times::are_distinct(record).then(|| Times::of(record, at)).flatten();
     if job.cutting.is_learned && times.is_none() {
@@ -55,7 +63,7 @@ pub fn apply(
         let shape = Shape { slots, area_max: job.cutting.area_max };
         let blocks = field::cut(&known, domain, &times::blocks(record), shape);
         is_cut = blocks.is_some();
-        blocks.into_iter().for_each(|blocks| replace(record, domain, blocks));
+        blocks.into_iter().for_each(|blocks| replace(record, (domain, job.halo), blocks));
         let runs = counted(known.runs.len() as u64, "run", "runs");
         applied.note = Some(match is_cut {
             true => format!("--split learned: the blocks are cut by the times of {runs}"),
@@ -91,7 +99,12 @@ fn slots(record: &JobRecord, cores: u32) -> u32 {
 }
 
 /// Returns whether blocks had to change.
-fn bound(record: &mut JobRecord, domain: &Domain, area_max: u64, is_tiled: bool) -> Result<bool, SetupError> {
+fn bound(
+    record: &mut JobRecord,
+    (domain, halo): (&Domain, Option<Halo>),
+    area_max: u64,
+    is_tiled: bool,
+) -> Result<bool, SetupError> {
     if times::blocks(record).iter().all(|block| block.area() <= area_max) {
         return Ok(false);
     }
@@ -104,12 +117,12 @@ fn bound(record: &mut JobRecord, domain: &Domain, area_max: u64, is_tiled: bool)
         let blocks = counted(parts.into(), "block", "blocks");
         refused(format!("too small for {blocks}; raise it, or ask for more blocks with --split"))
     })?;
-    replace(record, domain, pieces.iter().map(|piece| piece.block).collect());
+    replace(record, (domain, halo), pieces.iter().map(|piece| piece.block).collect());
     Ok(true)
 }
 
 /// Gives the subtasks as many other blocks, which come in the order of their cuts.
-fn replace(record: &mut JobRecord, domain: &Domain, mut blocks: Vec<Block>) {
+fn replace(record: &mut JobRecord, (domain, halo): (&Domain, Option<Halo>), mut blocks: Vec<Block>) {
     // As for the first split: neighbours have near numbers only in an MPI job whose merges do not show the order.
     if record.options.mpi.is_none() || !record.options.merges.iter().all(|merge| merge.kind.is_grid()) {
         blocks.sort_unstable_by_key(|block| (block.y0, block.x0));
@@ -117,6 +130,7 @@ fn replace(record: &mut JobRecord, domain: &Domain, mut blocks: Vec<Block>) {
     let with = |(old, block): (&Subtask, Block)| Subtask {
         cells: domain.cost_in(block),
         block: Some(block),
+        args: halo_variables(halo, block, domain),
         ..old.clone()
     };
     record.subtasks = Subtasks::from_list(record.subtasks.iter().zip(blocks).map(with)).unwrap_or_default();

@@ -33,6 +33,7 @@ impl Times {
             }
             // A list may be edited, and its lines name files by relative paths.
             None => {
+                key.extend(record.domain.iter().flat_map(|domain| domain.file.hash.0.to_le_bytes()));
                 key.extend(arguments(record).to_le_bytes());
                 key.extend(record.cwd.as_os_str().as_bytes());
                 key.extend(
@@ -68,9 +69,10 @@ fn is_anonymous(subtask: &Subtask) -> bool {
     subtask.name.is_none() && subtask.args.iter().next().is_none()
 }
 
-/// The domain, if all subtasks are cut from it.
+/// The grid, if all subtasks are cut from it.
 pub fn grid(record: &JobRecord) -> Option<&DomainIdentity> {
-    record.domain.as_ref().filter(|_| record.of_first_program() == record.subtasks.len() as usize)
+    let is_whole = record.of_first_program() == record.subtasks.len() as usize;
+    record.domain.as_ref().filter(|domain| is_whole && !crate::setup::work::is_mesh(domain))
 }
 
 pub fn blocks(record: &JobRecord) -> Vec<Block> {
