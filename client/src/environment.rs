@@ -59,6 +59,7 @@ const STRIPPED: &[&str] = &[
     // An outer dcrun.
     "DC_COMPAT_ENV",
     "DC_MPI_HINT",
+    "DC_PIDS",
     "DC_MPI_TIME",
     "DC_ALLOCATION",
     "DC_VOUCH",

@@ -51,7 +51,10 @@ fn a_raw_raster_may_look_like_space_or_a_comment() {
 #[test]
 fn every_fault_has_its_own_message() {
     let cases: &[(&[u8], &str)] = &[
-        (b"", "the file is empty; PBM, PGM, .npy, NetCDF and ESRI ASCII grids are read"),
+        (
+            b"",
+            "the file is empty; PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values with their shape and type, as in FILE:90x40,f4be",
+        ),
         (
             b"\x89PNG\r\n",
             "this is a PNG image, which dcrun does not read; gdal_translate -of PNM, or ImageMagick's convert FILE \
@@ -59,7 +62,7 @@ fn every_fault_has_its_own_message() {
         ),
         (
             b"P49 9\n",
-            "no known format: it begins with \"P49 \"; PBM, PGM, .npy, NetCDF and ESRI ASCII grids are read",
+            "no known format: it begins with \"P49 \"; PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values with their shape and type, as in FILE:90x40,f4be",
         ),
         (b"P6\n1 1\n255\n", "this is a colour image (P6), not a PBM or PGM file; ppmtopgm makes one of it"),
         (b"P7\n", "this is a PAM image (P7), not a PBM or PGM file; pamtopnm makes one of it"),

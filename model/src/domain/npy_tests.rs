@@ -91,7 +91,7 @@ fn every_fault_names_its_cell_or_its_place() {
         (
             file(1, "<f8", false, "(1, 3)", &f8(&[1.0, 0.5, f64::NAN])),
             Meaning::AsFound,
-            "cell 1, 0 is 0.5; a weight is a whole number from 0 to 4294967295: round them, or make a mask by a condition, as in 'FILE:>0'",
+            "cell 1, 0 is 0.5; a weight is a whole number from 0 to 4294967295: weights:FILE scales them, and a condition makes a mask, as in 'FILE:>0'",
         ),
         (
             file(1, "<f8", false, "(1, 2)", &f8(&[1.0, f64::NAN])),

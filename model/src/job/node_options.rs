@@ -38,11 +38,16 @@ pub enum NodeMpi {
     Unexpected,
     /// An MPI job whose spawned processes may share cores.
     Oversubscribed,
+    /// An MPI job whose kernel does not spawn, so that it needs no port for that.
+    WithoutSpawn,
 }
 
 impl NodeMpi {
-    const WORDS: [(Self, &str); 2] =
-        [(Self::Unexpected, "unexpected"), (Self::Oversubscribed, "oversubscribed")];
+    const WORDS: [(Self, &str); 3] = [
+        (Self::Unexpected, "unexpected"),
+        (Self::Oversubscribed, "oversubscribed"),
+        (Self::WithoutSpawn, "without-spawn"),
+    ];
 }
 
 /// A list of `NAME=value`.

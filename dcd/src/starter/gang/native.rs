@@ -77,7 +77,7 @@ pub struct Native {
     pub(super) nodes: u32,
     /// `MPI_UNIVERSE_SIZE`: the job's cores.
     pub(super) universe: u32,
-    pub(super) may_oversubscribe: bool,
+    pub(super) hint: NodeMpi,
     /// Set if the ranks must be kept from some interfaces of this host.
     pub(super) interfaces: Option<Interfaces>,
     pub(super) worlds: BTreeMap<u32, World>,
@@ -119,7 +119,7 @@ impl Native {
             nodes,
             interfaces: (nodes > 1).then(Interfaces::find).flatten(),
             universe,
-            may_oversubscribe,
+            hint: hello.options.mpi,
             worlds: [(JOB, World::new(server, gang.nodes.clone()))].into(),
             spawned: Vec::new(),
             requests: Requests::new(may_oversubscribe),
@@ -137,7 +137,11 @@ impl Native {
 
     /// Whether this node can have spawned processes.
     pub(super) fn may_spawn(&self) -> bool {
-        self.may_oversubscribe || self.universe as usize > self.worlds[&JOB].nodes.len()
+        match self.hint {
+            NodeMpi::Oversubscribed => true,
+            NodeMpi::WithoutSpawn => false,
+            NodeMpi::Nothing | NodeMpi::Unexpected => self.universe as usize > self.worlds[&JOB].nodes.len(),
+        }
     }
 
     pub(super) fn with_seat(&mut self, who: Member, change: impl FnOnce(&mut Server, usize)) {

@@ -7,6 +7,7 @@ use super::{Deadline, Starter};
 use crate::starter::pmix::protocol::{JOB, Member, Mpi, Reply, Request, ToServer};
 use crate::starter::timers::Timer;
 use dc_model::codec::{Layout, Reader, Writer};
+use dc_model::job::NodeMpi;
 use dc_model::wire::FenceId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -181,7 +182,9 @@ impl Starter {
             let timer = Timer::Gang(gang.serial, Deadline::Spawn(ticket.number));
             return self.timers.set(Instant::now() + CORES_POLL, timer);
         }
-        let why = if wanted == 0 || native.may_oversubscribe {
+        let why = if native.hint == NodeMpi::WithoutSpawn {
+            "the kernel's own file does not call it, so that the job is not prepared for it; give --mpi=native".to_owned()
+        } else if wanted == 0 || native.hint == NodeMpi::Oversubscribed {
             format!("it can start 1 to {SPAWNED_MAX} processes, not {wanted}")
         } else {
             format!(

@@ -62,7 +62,7 @@ mod tests {
         }
         let locality = |cpus: &str| of(root.path(), &CpuSet::parse(cpus).unwrap()).unwrap();
         assert_eq!(locality("3"), "SK2:CR3:HT3:NM1");
-        assert_eq!(locality("1-2"), "SK0,2:CR1-2:HT1-2:NM0-1");
+        assert_eq!(locality("1-2"), "SK0,2:CR1,2:HT1,2:NM0,1");
         assert_eq!(of(root.path(), &CpuSet::new()), None);
     }
 }

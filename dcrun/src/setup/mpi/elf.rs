@@ -12,6 +12,8 @@ const STRINGS_BYTES_MAX: u64 = 64 << 20;
 /// Entries of a dynamic section that are looked at.
 const DYNAMIC_MAX: usize = 4096;
 
+const SPAWN: &[u8] = b"comm_spawn";
+
 /// Facts about a program or a library.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Facts {
@@ -23,6 +25,8 @@ pub struct Facts {
     pub rpath: Vec<String>,
     /// Directories in which they are looked for.
     pub runpath: Vec<String>,
+    /// Whether it imports MPI_Comm_spawn, by its name in any language.
+    pub names_spawn: bool,
 }
 
 /// Reads the facts; `None` where it is no ELF file, or one that cannot be read.
@@ -64,6 +68,7 @@ fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Opti
     let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRINGS_BYTES_MAX));
     let strings =
         segments.iter().find_map(|segment| segment.data_range(endian, data, address, size).ok().flatten())?;
+    facts.names_spawn = strings.windows(SPAWN.len()).any(|name| name.eq_ignore_ascii_case(SPAWN));
     let text = |offset: u64| string(strings, offset);
     for (tag, offset) in entries() {
         match u32::try_from(tag) {

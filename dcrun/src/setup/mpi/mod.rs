@@ -165,12 +165,15 @@ pub struct Decision {
     pub launcher: Option<Launcher>,
     /// A line for the user.
     pub warning: Option<String>,
+    /// The kernel is known not to spawn.
+    cannot_spawn: bool,
 }
 
 impl Decision {
     #[must_use]
     pub fn for_nodes(&self, job: &NewJob, ranks: u32) -> NodeMpi {
         match self.launcher {
+            Some(_) if self.cannot_spawn && job.parts.is_empty() => NodeMpi::WithoutSpawn,
             Some(_) if job.options.oversubscribe => NodeMpi::Oversubscribed,
             None if job.mpi == Mpi::Auto && self.warning.is_none() && ranks > 1 => NodeMpi::Unexpected,
             _ => NodeMpi::Nothing,
@@ -289,7 +292,7 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
                 "{} is an MPI program ({by}): with --mpi=none its ranks know nothing of each other",
                 kernel()
             );
-            return Ok(Decision { launcher: None, warning: Some(warning) });
+            return Ok(Decision { warning: Some(warning), ..Decision::default() });
         }
         (Mpi::Native | Mpi::Auto, Kind::Mpi { family: MpiFamily::Mpich, .. }) => {
             (MpiFamily::Pmi, PathBuf::new())
@@ -311,7 +314,12 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
         }
         (Mpi::Exec(Some(family)), _) => find(family, format!("--mpi=exec:{}", family.word()))?,
     };
-    Ok(Decision { launcher: Some(Launcher { family, path, timeout: timeout(at)? }), warning: None })
+    let cannot_spawn = asked == Mpi::Auto && recognise::cannot_spawn(program);
+    Ok(Decision {
+        launcher: Some(Launcher { family, path, timeout: timeout(at)? }),
+        warning: None,
+        cannot_spawn,
+    })
 }
 
 /// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.

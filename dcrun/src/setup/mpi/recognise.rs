@@ -35,6 +35,12 @@ impl Kind {
     }
 }
 
+/// Whether a program that is linked to an MPI's shared library does not call MPI_Comm_spawn itself.
+pub fn cannot_spawn(program: &Path) -> bool {
+    let facts = File::open(program).ok().and_then(|file| facts(&ReadCache::new(file)));
+    facts.is_some_and(|facts| !facts.names_spawn && facts.needed.iter().any(|name| says(name).is_some()))
+}
+
 /// What one library's name says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Says {
