@@ -22,7 +22,11 @@ use std::os::unix::net::UnixStream;
 const PMIX_READ_BYTES: usize = 64 << 10;
 /// libpmix has hwloc discover the machine, for devices that dc never asks it about. That would be most of its start.
 const SERVER_VARIABLES: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
-/// The stores in shared memory fill files for each world, and those of libpmix 5 are unknown to Open MPI 4.1.
+/// libpmix's store in shared memory nearly halves the start of 64 ranks, but keeps 8 MiB for each spawned world until
+/// the job ends. Smaller jobs than this do without it.
+const SHARED_STORE_RANKS: usize = 16;
+/// Not those of libpmix 5 and later, which Open MPI 4.1 does not know.
+const SHARED_STORE: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
 const PLAIN_STORE: &CStr = c"PMIX_MCA_gds=hash";
 /// Makes MPI_Init of Open MPI fail, by a component that does not exist. Without a server each rank would be 0 of 1.
 const WITHOUT_SERVER: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
@@ -81,7 +85,9 @@ impl Starter {
         let argv =
             [word(program.as_os_str().as_bytes())?, word(ROLE_WORD.as_bytes())?, word(PMIX_WORD.as_bytes())?];
         native.pmix = Some(Pmix { socket: ours, frames: FrameBuffer::default(), is_working: true, settings });
-        let store = (!command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(PLAIN_STORE);
+        let store =
+            if native.worlds[&JOB].nodes.len() < SHARED_STORE_RANKS { PLAIN_STORE } else { SHARED_STORE };
+        let store = (!command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(store);
         let env: Vec<_> = SERVER_VARIABLES.into_iter().chain(store).map(CString::from).collect();
         self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(theirs.as_fd()))?;
         drop(theirs);
