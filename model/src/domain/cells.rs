@@ -31,7 +31,7 @@ pub(super) enum Cells {
     Levels(Levels),
 }
 
-/// Values that are weights.
+/// Collects the cells' weights from the values of a file.
 #[derive(Debug)]
 pub(super) struct Costs {
     weights: Weights,

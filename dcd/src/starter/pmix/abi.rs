@@ -179,14 +179,14 @@ pub fn find<'a>(infos: &'a [Info], key: &str) -> Option<&'a Value> {
 /// # Safety
 /// `start` is null, or points to `len` items that outlive the result.
 pub unsafe fn slice<'a, T>(start: *const T, len: usize) -> &'a [T] {
-    // SAFETY: by the caller.
+    // SAFETY: not null, so the caller guarantees `len` items.
     if start.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(start, len) } }
 }
 
 /// # Safety
 /// `text` is null or a C string.
 pub unsafe fn string(text: *const c_char) -> Vec<u8> {
-    // SAFETY: by the caller.
+    // SAFETY: not null, so the caller guarantees a C string.
     if text.is_null() { Vec::new() } else { unsafe { CStr::from_ptr(text) }.to_bytes().to_vec() }
 }
 
@@ -194,7 +194,7 @@ pub unsafe fn string(text: *const c_char) -> Vec<u8> {
 /// `list` is null, or a list of C strings that ends with null.
 pub unsafe fn strings(mut list: *const *const c_char) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
-    // SAFETY: by the caller.
+    // SAFETY: the loop stops at the null that the caller guarantees.
     unsafe {
         while !list.is_null() && !(*list).is_null() {
             all.push(string(*list));

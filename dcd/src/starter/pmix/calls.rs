@@ -152,7 +152,7 @@ extern "C" fn on_connect(
     done: OnDone,
     with: *mut c_void,
 ) -> c_int {
-    // SAFETY: as above.
+    // SAFETY: libpmix passes `count` processes.
     let Some(members) = members(unsafe { slice(procs, count) }) else { return NOT_FOUND };
     let (name, bytes) = ("connect".to_owned(), Vec::new());
     ask(Completion::Done(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
@@ -172,7 +172,7 @@ extern "C" fn on_group(
     if operation != GROUP_CONSTRUCT {
         return SUCCEEDED;
     }
-    // SAFETY: as above; the name and the values are the library's.
+    // SAFETY: arrays come with their lengths; the name and the values are the library's.
     let (name, procs, data) = unsafe {
         let data = find(slice(infos, info_count), GROUP_DATA).and_then(|value| value.bytes());
         (string(name), slice(procs, count), data.unwrap_or_default())
@@ -205,7 +205,7 @@ extern "C" fn on_publish(
     done: OnDone,
     with: *mut c_void,
 ) -> c_int {
-    // SAFETY: as above.
+    // SAFETY: libpmix passes `count` infos.
     let infos = unsafe { slice(infos, count) };
     let mut names = infos.iter().filter(|info| !info.key().starts_with(b"pmix."));
     let (Some(info), None) = (names.next(), names.next()) else { return NOT_SUPPORTED };
@@ -227,7 +227,7 @@ extern "C" fn on_lookup(
     done: OnFound,
     with: *mut c_void,
 ) -> c_int {
-    // SAFETY: as above; the names end with null.
+    // SAFETY: arrays come with their lengths; the names end with null.
     let (names, infos) = unsafe { (strings(names), slice(infos, count)) };
     let Ok([name]) = <[_; 1]>::try_from(names) else { return NOT_SUPPORTED };
     let waits = find(infos, "pmix.wait").is_some();
@@ -242,7 +242,7 @@ extern "C" fn on_unpublish(
     done: OnDone,
     with: *mut c_void,
 ) -> c_int {
-    // SAFETY: as above.
+    // SAFETY: libpmix ends the names with null.
     let Ok([name]) = <[_; 1]>::try_from(unsafe { strings(names) }) else { return NOT_SUPPORTED };
     request(Completion::Done(done), with, Request::Unpublish { name })
 }
@@ -256,7 +256,7 @@ extern "C" fn on_spawn(
     done: OnSpawned,
     with: *mut c_void,
 ) -> c_int {
-    // SAFETY: as above; a program's lists end with null.
+    // SAFETY: arrays come with their lengths; a program's lists end with null.
     let spawn = unsafe {
         let text = |infos: &[Info], key: &str| find(infos, key).and_then(|value| value.bytes());
         let program = |app: &App| Program {

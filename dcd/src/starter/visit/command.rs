@@ -19,7 +19,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 
-/// Returns the last message.
+/// Runs the command and kills what it left behind. Returns the message with its exit status, for the caller to send.
 pub(super) fn run(line: &mut Line<'_>, argv: &[Vec<u8>], ranks: &[Member]) -> Result<ToData, LineError> {
     let mut words = argv.iter().map(|word| OsStr::from_bytes(word));
     let program = words.next().unwrap_or_default();

@@ -26,7 +26,7 @@ const FIRST_COMES: Duration = Duration::from_secs(10);
 /// The delay after a failed accept, as when descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The connections of commands.
+/// The commands that use this private cluster, or wait for its start or its end.
 #[derive(Default)]
 struct Users {
     waiting: BTreeMap<u64, UnixStream>,
