@@ -15,6 +15,7 @@ mod forget;
 pub mod info;
 pub mod queue;
 
+pub mod slurm;
 mod standing;
 mod table;
 mod times;
@@ -115,7 +116,7 @@ pub fn run_by_name() -> Option<ExitCode> {
         "dcctl" => run("dcctl", ctl::run),
         "dcinfo" => run("dcinfo", info::run),
         "dcqueue" => run("dcqueue", queue::run),
-        _ => return None,
+        name => return slurm::run_by_name(name),
     })
 }
 
