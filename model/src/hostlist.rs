@@ -1,4 +1,4 @@
-//! Parses lists of host names in Slurm's syntax: `n1,n[001-008,12],rack[1-2]n[1-4]`.
+//! Reads and writes lists of host names in Slurm's syntax: `n1,n[001-008,12],rack[1-2]n[1-4]`.
 
 use thiserror::Error;
 
@@ -26,6 +26,45 @@ pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError>
         }
     }
     Ok(names)
+}
+
+/// The shortest list that [`parse`] reads as these names, in their order: `n[1-3,7],login`.
+pub fn compress<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
+    let names: Vec<S> = names.into_iter().collect();
+    let numbered: Vec<_> = names.iter().map(|name| numbered(name.as_ref())).collect();
+    let follows = |a: &Numbered<'_>, b: &Numbered<'_>| {
+        // The numbers of a range are as wide as its first.
+        a.number.is_some_and(|number| b.digits == format!("{:01$}", number + 1, a.digits.len()))
+    };
+    let range = |run: &[Numbered<'_>]| match run {
+        [first, .., last] => format!("{}-{}", first.digits, last.digits),
+        _ => run[0].digits.to_owned(),
+    };
+    let part = |same: &[Numbered<'_>]| match same {
+        [only] => [only.stem, only.digits].concat(),
+        _ => format!("{}[{}]", same[0].stem, same.chunk_by(follows).map(range).collect::<Vec<_>>().join(",")),
+    };
+    let alike = |a: &Numbered<'_>, b: &Numbered<'_>| a.stem == b.stem && a.number.and(b.number).is_some();
+    numbered.chunk_by(alike).map(part).collect::<Vec<_>>().join(",")
+}
+
+/// A key that sorts n2 before n10.
+#[must_use]
+pub fn order(name: &str) -> (&str, Option<u64>, &str) {
+    let Numbered { stem, digits, number } = numbered(name);
+    (stem, number, digits)
+}
+
+/// A name, cut before its last digits.
+struct Numbered<'a> {
+    stem: &'a str,
+    digits: &'a str,
+    number: Option<u64>,
+}
+
+fn numbered(name: &str) -> Numbered<'_> {
+    let (stem, digits) = name.split_at(name.trim_end_matches(|c: char| c.is_ascii_digit()).len());
+    Numbered { stem, digits, number: digits.parse().ok().filter(|number| *number < u64::MAX) }
 }
 
 /// Splits at the commas outside of brackets.
@@ -116,6 +155,16 @@ mod tests {
             assert_eq!(parse(bad, 100), Err(HostListError::Form), "{bad}");
         }
         assert_eq!(parse("n[3-1]", 100), Err(HostListError::Down(3, 1)));
+    }
+
+    #[test]
+    fn compressed_lists_keep_names_and_order() {
+        for text in ["n1", "n[1-3,7],login", "n[08-10,2]", "a1,b1", "n[9-11],r1n[1-2]", "a,a"] {
+            assert_eq!(compress(parse(text, 100).unwrap()), text);
+        }
+        proptest::proptest!(|(names in proptest::collection::vec("[ab][019]{0,3}", 1..12))| {
+            assert_eq!(parse(&compress(&names), 100).unwrap(), names);
+        });
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub mod restart_on;
 pub mod shell;
 pub mod shown;
 pub mod size;
+pub mod slurm;
 pub mod stored;
 pub mod subtask;
 pub mod timespec;
