@@ -119,6 +119,12 @@ impl Connection {
         if is_recent { Ok(()) } else { Err(ClusterError::TooOld { place: self.place.clone() }) }
     }
 
+    /// Refuses a scheduler that would ignore a job's [`dc_model::cluster::PolicyWants`].
+    pub fn check_policy(&mut self, is_wanted: bool) -> Result<(), ClusterError> {
+        let is_ignored = is_wanted && self.version() < dc_model::VERSION_6;
+        if is_ignored { Err(ClusterError::NoPolicy { place: self.place.clone() }) } else { Ok(()) }
+    }
+
     pub(crate) fn next_request(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request

@@ -53,6 +53,10 @@ pub enum ClusterError {
     Silent { place: String },
     #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
     TooOld { place: String },
+    #[error(
+        "the scheduler at {place} must be upgraded for --constraint, --qos, --reservation, --licenses and several queues"
+    )]
+    NoPolicy { place: String },
     /// A message that cannot be sent.
     #[error("cannot send the request to the scheduler at {place}: {source}")]
     Send { place: String, source: SendError },

@@ -6,7 +6,8 @@ use dc_model::cluster::books::{Entry, PAGE_JOBS, Query, Sum};
 use dc_model::cluster::client::{ALLOCATIONS_SINCE, WhichJob};
 use dc_model::cluster::cron::{self, NextRun};
 use dc_model::cluster::{
-    Cancelled, FromClient, Inquiry, JobRow, NodeRow, QueueRow, ShareRow, SubtaskRow, Ticket, ToClient,
+    Cancelled, FromClient, Inquiry, JobRow, NodeRow, PolicyWants, QueueRow, ShareRow, Site, SubtaskRow,
+    Ticket, ToClient,
 };
 use std::collections::BTreeSet;
 
@@ -28,18 +29,23 @@ impl Connection {
         }
     }
 
-    /// The nodes that a job is laid out for: those of its queue, and those that it names, which the scheduler
+    /// The nodes that a job is laid out for: those of its queues that its policy allows, and those that it names, which the scheduler
     /// judges. All nodes while its queue has none.
     pub fn queue_nodes(
         &mut self,
         ticket: &Ticket,
+        policy: Option<&PolicyWants>,
         named: &[String],
         signals: &impl Interrupt,
     ) -> Result<Vec<NodeRow>, ClusterError> {
+        self.check_policy(policy.is_some())?;
         if self.version() < ALLOCATIONS_SINCE {
             return self.all_nodes(signals);
         }
-        let inquiry = Inquiry::Nodes(ticket.clone());
+        let inquiry = match policy {
+            Some(policy) => Inquiry::NodesFor(ticket.clone(), Box::new(policy.clone())),
+            None => Inquiry::Nodes(ticket.clone()),
+        };
         let own = self.node_rows(|request| FromClient::Inquire { request, inquiry }, signals)?;
         if named.is_empty() && !own.is_empty() {
             return Ok(own);
@@ -65,6 +71,17 @@ impl Connection {
         self.check_release()?;
         match self.ask(|request| FromClient::Inquire { request, inquiry: Inquiry::Standing }, &())? {
             ToClient::Standing { queues, shares, .. } => Ok((queues, shares)),
+            _ => self.unexpected(),
+        }
+    }
+
+    /// Features, QOS, licenses and reservations; none from a scheduler that does not know them.
+    pub fn site(&mut self) -> Result<Site, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            return Ok(Site::default());
+        }
+        match self.ask(|request| FromClient::Inquire { request, inquiry: Inquiry::Site }, &())? {
+            ToClient::Site { site, .. } => Ok(*site),
             _ => self.unexpected(),
         }
     }

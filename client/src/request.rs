@@ -140,6 +140,7 @@ fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Nodes { request, .. }
         | ToClient::Labels { request, .. }
         | ToClient::Standing { request, .. }
+        | ToClient::Site { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }
         | ToClient::Entries { request, .. }

@@ -85,6 +85,7 @@ impl Submission {
 
     /// Queues the request; gives its number.
     fn put(&self, connection: &mut Connection) -> Result<u64, ClusterError> {
+        connection.check_policy(self.wants.policy.is_some())?;
         let (Self { key, wants, record, .. }, request) = (self.clone(), connection.next_request());
         connection
             .send(&FromClient::Submit { request, key, wants: Box::new(wants), record })
@@ -99,6 +100,7 @@ impl Connection {
         mut wants: Wants,
         mut record: JobRecord,
     ) -> Result<Option<String>, ClusterError> {
+        self.check_policy(wants.policy.is_some())?;
         wants.ticket.subtasks = record.subtasks.len();
         // The scheduler checks it in its loop, so the first task stands for an array.
         record.subtasks = Subtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();

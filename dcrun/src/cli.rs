@@ -162,6 +162,22 @@ pub struct Cli {
     #[arg(short = 'A', long, value_name = "NAME", help_heading = "Cluster")]
     pub account: Option<String>,
 
+    /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
+    #[arg(long, value_name = "FEATURES", help_heading = "Cluster")]
+    pub constraint: Option<String>,
+
+    /// The quality of service
+    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    pub qos: Option<String>,
+
+    /// Run on the nodes of this reservation
+    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    pub reservation: Option<String>,
+
+    /// Hold these licenses while the job has cores: matlab:2,ansys
+    #[arg(long, value_name = "LIST", help_heading = "Cluster")]
+    pub licenses: Option<String>,
+
     /// Number of nodes, or a minimum and a maximum, as in 2-4
     #[arg(short = 'N', long, value_name = "NODES", help_heading = "Cluster")]
     pub nodes: Option<String>,

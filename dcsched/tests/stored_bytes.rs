@@ -126,6 +126,7 @@ fn decisions() -> Vec<ClusterRecord> {
         ticket: Some(ticket()),
         priority: Some(3),
         task_time_s: Some(4),
+        policy: None,
     };
     let devices = vec![Device { kind: "gpu".into(), index: 1, numa: Some(2), model: "t4".into() }];
     let consumed = Consumed { at: 1, recent_ms: 2, total_ms: 3 };

@@ -5,8 +5,8 @@
 use crate::cluster::books::Entry as BookEntry;
 use crate::cluster::cron::{Entry, Overlap, Table};
 use crate::cluster::{
-    After, AllocationWants, Change, Consumed, Hold, Holds, Label, NodeWants, Position, Ticket, WaitFlags,
-    Waits, Wants, When,
+    After, AllocationWants, Change, Consumed, Hold, Holds, Label, NodeWants, PolicyChange, PolicyWants,
+    Position, Ticket, WaitFlags, Waits, Wants, When,
 };
 use crate::codec::{
     CutText, DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone,
@@ -29,6 +29,14 @@ layouts! { Stored;
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
         no_requeue | priority | task_time_s,
+        policy,
+    }
+    struct PolicyWants {
+        constraint, qos: Label, reservation: Label, licenses, queues: List<Label, 16>, has_default_time, array_lanes,
+    }
+    struct PolicyChange {
+        constraint, qos: Opt<Label>, reservation: Opt<Label>, licenses, queues: Opt<List<Label, 16>>,
+        has_default_time, array_lanes,
     }
     struct Ticket {
         queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
@@ -41,6 +49,7 @@ layouts! { Stored;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
+        policy,
     }
     struct Consumed { at, recent_ms, total_ms }
     struct Position { history, run, record }

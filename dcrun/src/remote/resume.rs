@@ -8,7 +8,7 @@ use crate::run::Session;
 use crate::setup::{Changes, Resumption, cluster};
 use dc_client::{ClusterError, Target};
 use dc_model::cluster::client::WhichJob;
-use dc_model::cluster::{NodeWants, Ticket, Waits};
+use dc_model::cluster::{NodeWants, Ticket, Waits, Wants};
 use dc_model::codec::{DecodeError, Reader};
 use dc_model::exit;
 use dc_spool::files::Dir;
@@ -51,12 +51,28 @@ pub fn resume_job(
     connection.close();
     let scheduler = Scheduler::with_nodes(target, &session)?;
     record.options.node.resumed_job = Some(id);
-    if session.view.ticket == Ticket::default() {
-        session.view.ticket = attached.wants.ticket.clone();
-    }
+    inherit(&mut session.view, &attached.wants);
     let site = (&scheduler.nodes[..], &attached.wants.nodes);
     let job = cluster::resume_kept((record, state), changes, site, &mut session.view, session.at)?;
     deliver(session, scheduler, job, (detach, &Waits::default()), None)
+}
+
+/// Takes from the earlier run what the command line does not say. A reservation is not taken: it may be over.
+fn inherit(view: &mut crate::request::View, before: &Wants) {
+    let (old, mut policy) = (before.policy(), view.policy.as_deref().cloned().unwrap_or_default());
+    if view.ticket == Ticket::default() {
+        (view.ticket, policy.queues) = (before.ticket.clone(), old.queues.clone());
+    }
+    if policy.constraint.is_empty() {
+        policy.constraint = old.constraint.clone();
+    }
+    if policy.qos.is_empty() {
+        policy.qos.clone_from(&old.qos);
+    }
+    if policy.licenses.is_empty() {
+        policy.licenses = old.licenses.clone();
+    }
+    view.policy = policy.shared();
 }
 
 /// # Errors

@@ -55,7 +55,10 @@ fn nodes_for(
 ) -> Result<Vec<NodeRow>, ClusterError> {
     match is_in_allocation {
         true => connection.nodes(signals),
-        false => connection.queue_nodes(&view.ticket, &[&wants.only[..], &wants.except].concat(), signals),
+        false => {
+            let named = [&wants.only[..], &wants.except].concat();
+            connection.queue_nodes(&view.ticket, view.policy.as_deref(), &named, signals)
+        }
     }
 }
 
@@ -161,6 +164,7 @@ fn send(
         detached,
         keep: view.keep,
         ticket: view.ticket.clone(),
+        policy: view.policy.clone(),
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         state: job.state.clone(),

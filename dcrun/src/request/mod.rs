@@ -18,8 +18,8 @@ pub use placement::Memory;
 
 use crate::cli::{Cli, PlanFormat};
 use dc_model::MpiFamily;
-use dc_model::cluster::Ticket;
 use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::{PolicyTexts, PolicyWants, Ticket};
 use dc_model::domain::{Halo, Meaning, SIDE_MAX, Selection};
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget, Warning};
 use dc_spool::domain_file;
@@ -59,6 +59,7 @@ pub struct View {
     pub json: Option<Option<PathBuf>>,
     /// Queue and account in a cluster.
     pub ticket: Ticket,
+    pub policy: Option<std::sync::Arc<PolicyWants>>,
     pub time_limit: Option<Duration>,
     /// The user wants no time limit: the one given at the job's start is dropped.
     pub lifts_time_limit: bool,
@@ -344,12 +345,18 @@ fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         is_number.then_some(()).ok_or_else(|| RequestError::Fill { given: fill.clone() })?;
     }
     let time_limit = cli.time.as_deref().map(|given| limit_of("-t", given)).transpose()?;
+    let [queue, account, constraint, qos, reservation, licenses] =
+        [&cli.queue, &cli.account, &cli.constraint, &cli.qos, &cli.reservation, &cli.licenses]
+            .map(Option::as_deref);
+    let texts = PolicyTexts { queue, account, constraint, qos, reservation, licenses };
+    let (ticket, policy) = texts.read().map_err(RequestError::Ticket)?;
     Ok(View {
         label: cli.label,
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),
-        ticket: Ticket::named(cli.queue.as_deref(), cli.account.as_deref()).map_err(RequestError::Ticket)?,
+        ticket,
+        policy,
         lifts_time_limit: time_limit == Some(None),
         time_limit: time_limit.flatten(),
         subtask_time_s: subtask_time(cli.subtask_time.as_deref())?,
@@ -410,6 +417,10 @@ fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
         ("-t", cli.time.is_some()),
         ("-p", cli.queue.is_some()),
         ("-A", cli.account.is_some()),
+        ("--constraint", cli.constraint.is_some()),
+        ("--qos", cli.qos.is_some()),
+        ("--reservation", cli.reservation.is_some()),
+        ("--licenses", cli.licenses.is_some()),
         ("--subtask-time", cli.subtask_time.is_some()),
         ("-l", cli.label),
     ];

@@ -39,6 +39,8 @@ pub struct Nodes {
     pub detach: bool,
     /// Files that nodes get copies of.
     pub bcast: Vec<PathBuf>,
+    /// An option that only a site's scheduler can obey.
+    pub site_option: Option<&'static str>,
 }
 
 pub(super) fn sched(cli: &Cli) -> Result<Sched, RequestError> {
@@ -73,6 +75,13 @@ pub(super) fn nodes(cli: &Cli) -> Result<Nodes, RequestError> {
         waits: cli.dependency.as_deref().map_or(Ok(Waits::default()), waits)?,
         detach: cli.detach,
         bcast: cli.bcast.clone(),
+        site_option: [
+            ("--constraint", &cli.constraint),
+            ("--reservation", &cli.reservation),
+            ("--licenses", &cli.licenses),
+        ]
+        .into_iter()
+        .find_map(|(option, given)| given.as_ref().map(|_| option)),
     })
 }
 
@@ -114,8 +123,9 @@ fn hosts(option: &'static str, given: &str) -> Result<Vec<String>, RequestError>
 /// Applies options about nodes to this one machine: refuses those that would mislead users of srun, and
 /// follows the others as far as possible.
 pub fn on_one_machine(job: &mut NewJob, host: &str) -> Result<(), RequestError> {
-    let Nodes { wants, waits, detach, bcast: _ } = &job.nodes;
-    if let Some((option, _)) = [("--detach", *detach), ("-d", !waits.is_empty())].into_iter().find(|it| it.1)
+    let Nodes { wants, waits, detach, bcast: _, site_option } = &job.nodes;
+    if let Some(option) =
+        detach.then_some("--detach").or((!waits.is_empty()).then_some("-d")).or(*site_option)
     {
         return Err(RequestError::NeedsScheduler { option });
     }
@@ -162,6 +172,10 @@ pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
         ("-t", cli.time.is_some()),
         ("-p", cli.queue.is_some()),
         ("-A", cli.account.is_some()),
+        ("--constraint", cli.constraint.is_some()),
+        ("--qos", cli.qos.is_some()),
+        ("--reservation", cli.reservation.is_some()),
+        ("--licenses", cli.licenses.is_some()),
         ("--subtask-time", cli.subtask_time.is_some()),
         ("--signal", cli.signal.is_some()),
     ];

@@ -145,15 +145,18 @@ impl Daemon {
                 queues: self.core.queue_rows(),
                 shares: self.core.share_rows(),
             }),
-            Inquiry::Nodes(ticket) => self.core.queue_for(uid, &ticket).map(|queue| {
-                let nodes = self
-                    .node_rows()
-                    .into_iter()
-                    .chain(self.future_node_rows())
-                    .filter(|row| queue.nodes.has(&row.name))
-                    .collect();
-                ToClient::Nodes { request, nodes }
-            }),
+            Inquiry::Site => Ok(ToClient::Site { request, site: Box::default() }),
+            Inquiry::Nodes(ticket) | Inquiry::NodesFor(ticket, _) => {
+                self.core.queue_for(uid, &ticket).map(|queue| {
+                    let nodes = self
+                        .node_rows()
+                        .into_iter()
+                        .chain(self.future_node_rows())
+                        .filter(|row| queue.nodes.has(&row.name))
+                        .collect();
+                    ToClient::Nodes { request, nodes }
+                })
+            }
             Inquiry::Labels(ids) => {
                 let tickets =
                     ids.iter().take(Inquiry::JOBS_MAX).map(|id| Some(&self.core.job(*id)?.wants().ticket));

@@ -15,6 +15,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             no_requeue: false,
             priority: 0,
             task_time_s: None,
+            policy: None,
             nodes: NodeWants { nodes_min: 1, nodes_max: 2, only: vec!["n1".into()], ..NodeWants::default() },
             time_limit_ns: Some(5),
             detached: true,

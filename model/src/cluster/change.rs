@@ -1,6 +1,6 @@
 //! Changes of a job that has not ended.
 
-use super::{Hold, Ticket, Waits, Wants};
+use super::{Hold, PolicyChange, Ticket, Waits, Wants};
 
 /// What is changed; the rest stays.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -20,6 +20,8 @@ pub struct Change {
     pub priority: Option<u32>,
     /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
     pub task_time_s: Option<u32>,
+    /// Counts only together with a ticket, in which the names may be empty. Since version 6.
+    pub policy: Option<Box<PolicyChange>>,
 }
 
 impl Change {
@@ -34,6 +36,9 @@ impl Change {
         }
         if let Some(ticket) = &self.ticket {
             wants.ticket.clone_from(ticket);
+            if let Some(policy) = &self.policy {
+                wants.policy = policy.applied_to(wants.policy()).shared();
+            }
         }
         wants.priority = self.priority.unwrap_or(wants.priority);
         wants.task_time_s = self.task_time_s.or(wants.task_time_s);

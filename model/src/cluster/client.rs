@@ -67,6 +67,7 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x6e, "labels", 1 << 20),
     (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
+    (0x73, "site", 15 << 20),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
@@ -321,6 +322,8 @@ pub enum ToClient {
     NextRuns { request: u64, runs: Vec<NextRun> },
     /// The answer to [`Inquiry::Standing`].
     Standing { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
+    /// The answer to [`Inquiry::Site`].
+    Site { request: u64, site: Box<super::Site> },
     /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Progress reported by ranks, only for ranks with news.

@@ -6,6 +6,7 @@ use super::cron::{self, Ask, Entry, Overlap, Table};
 use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_MAX, WantedResult};
 use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
 use super::node::{Held, Incarnation, KillMode, LimitModes, Register};
+use super::policy::QUEUES_MAX;
 use super::waits::AFTER_MAX;
 use super::*;
 use crate::codec::{
@@ -144,6 +145,14 @@ layouts! { Wire;
     struct Wants {
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Wire>, state, holds: Holds<Wire>, waits, ticket, no_requeue | priority | task_time_s,
+        policy,
+    }
+    struct PolicyWants {
+        constraint, qos: Label, reservation: Label, licenses, queues: List<Label, QUEUES_MAX>, has_default_time, array_lanes,
+    }
+    struct PolicyChange {
+        constraint, qos: Opt<Label>, reservation: Opt<Label>, licenses, queues: Opt<List<Label, QUEUES_MAX>>,
+        has_default_time, array_lanes,
     }
     struct Ticket {
         queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
@@ -156,10 +165,12 @@ layouts! { Wire;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
+        policy,
     }
     struct Enrol { request, user: Text<64>, knows, public, signature, job }
     enum Inquiry: u8, "inquiry" {
         1 => Standing, 2 => Nodes(ticket), 3 => Trial { wants: Delimited<Wire>, record }, 4 => Labels(jobs),
+        8 => NodesFor(ticket, policy), 9 => Site,
     }
     struct Query {
         ids, uids, positions, names: Filter, accounts: Filter, queues: Filter, states: Filter, by: Filter,
@@ -195,6 +206,7 @@ layouts! { Wire;
         0x6e => Labels { request, jobs: List<Each<Label>> },
         0x6f => Standing { request, queues, shares },
         0x70 => Enrolled { request, cluster, scheduler },
+        0x73 => Site { request, site },
         0x78 => Entries { request, entries: List<Columns> },
         0x79 => Sums { request, sums: List<Columns> },
         0x7a => NextRuns { request, runs: List<Columns> },
@@ -216,6 +228,10 @@ layouts! { Wire;
         subtask, state: StateWord, cells, cells_done, attempt, rank, node: NodeName, ran_ms, left_ms,
     }
     struct QueueRow { name: Label, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
+    struct Site { features, qos, licenses, reservations, queue_gpus, share_gpu_ms }
+    struct QosRow { name: Label, priority, time_max_ms, limits, jobs, cores, gpus }
+    struct LicenseRow { name: Label, total, used }
+    struct ReservationRow { name: Label, nodes: NodeNames, from_ms, until_ms, users, accounts: List<Label>, jobs }
     struct ShareRow { account: Label, parent: Label, user, shares, recent_ms, total_ms, budget }
 }
 

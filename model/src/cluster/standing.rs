@@ -1,6 +1,6 @@
 //! Queues and usage, as the scheduler stores and lists them.
 
-use super::{Ticket, Wants};
+use super::{PolicyWants, Ticket, Wants};
 
 /// A command's question about queues.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -13,6 +13,10 @@ pub enum Inquiry {
     Labels(Vec<u64>),
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
     Trial { wants: Box<Wants>, record: Vec<u8> },
+    /// As [`Inquiry::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
+    NodesFor(Ticket, Box<PolicyWants>),
+    /// Features, QOS, licenses and reservations. Since version 6.
+    Site,
 }
 
 /// Core-milliseconds of a user in an account, up to a time on the scheduler's axis.

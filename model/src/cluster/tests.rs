@@ -15,6 +15,7 @@ fn wants() -> Box<Wants> {
         no_requeue: false,
         priority: 0,
         task_time_s: None,
+        policy: None,
         nodes: NodeWants {
             nodes_min: 1,
             nodes_max: 4,
@@ -173,6 +174,7 @@ fn from_client() -> Vec<FromClient> {
             change: Box::new(Change {
                 priority: None,
                 task_time_s: None,
+                policy: None,
                 requeue: true,
                 held: Some(Hold::No),
                 begin_ns: Some(3),
@@ -318,7 +320,8 @@ fn every_message_is_what_it_was() {
     check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
     let added = vec![FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] }];
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
-    check(&to_client(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
+    let added = vec![ToClient::Site { request: 1, site: Box::default() }];
+    check(&[to_client(), added].concat(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
     check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
     check(&to_peer(), TO_PEER, |m| (m.kind(), m.body()), ToPeer::decode);
 }

@@ -43,7 +43,7 @@ impl Ticket {
     }
 }
 
-fn is_label(name: &str) -> bool {
+pub(super) fn is_label(name: &str) -> bool {
     name.len() <= LABEL_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 

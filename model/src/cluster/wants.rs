@@ -1,6 +1,6 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
-use super::{Ticket, Waits};
+use super::{PolicyWants, Ticket, Waits};
 use crate::codec::Layout;
 use crate::{Counts, layout};
 use std::marker::PhantomData;
@@ -51,6 +51,8 @@ pub struct Wants {
     pub priority: u32,
     /// Replaces the job record's time limit for each task of an array; 0: none.
     pub task_time_s: Option<u32>,
+    /// Read it by [`Wants::policy`]. Since version 6.
+    pub policy: Option<Arc<PolicyWants>>,
 }
 
 /// What an allocation requires.
@@ -64,6 +66,14 @@ pub struct AllocationWants {
     pub resources: Counts,
     /// It ends this long after it got its cores, in ns.
     pub time_limit_ns: Option<u64>,
+}
+
+impl Wants {
+    /// Its constraint, QOS, reservation, licenses and queues.
+    #[must_use]
+    pub fn policy(&self) -> &PolicyWants {
+        self.policy.as_deref().unwrap_or(PolicyWants::none())
+    }
 }
 
 impl NodeWants {

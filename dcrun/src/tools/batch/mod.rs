@@ -3,6 +3,7 @@
 mod array;
 mod layout;
 pub(super) mod options;
+pub(super) mod policy;
 mod record;
 pub(super) mod script;
 mod slurm;
@@ -17,7 +18,7 @@ use array::Tasks;
 use clap::Parser;
 use dc_client::{ClusterError, Connection, PATIENCE_BEFORE, Submission};
 use dc_config::Surroundings;
-use dc_model::cluster::{Hold, Ticket, Waits, Wants};
+use dc_model::cluster::{Hold, Waits, Wants};
 use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
 use dc_spool::files::shown;
 use jiff::Zoned;
@@ -74,7 +75,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         said.complain(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
     }
     let options = cli.options.or(of_script);
-    let ticket = Ticket::named(options.queue.as_deref(), options.account.as_deref()).map_err(Failed::own)?;
+    let (ticket, policy) =
+        options.policy.read(options.queue.as_deref(), options.account.as_deref()).map_err(Failed::own)?;
     let waits = options.dependency.as_deref().map(|given| {
         Waits::parse(given).map_err(|error| Failed::own(format!("-d {}: {error}", shown(given))))
     });
@@ -92,7 +94,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let target = cli.sched.target_in(&surroundings)?;
     let (mut connection, nodes) =
         Connection::until_answered(None, &target, PATIENCE_BEFORE, &(), |connection| {
-            connection.queue_nodes(&ticket, &named, &())
+            connection.queue_nodes(&ticket, policy.as_deref(), &named, &())
         })?;
     connection.check_release()?;
     let layout = Layout::of(&options, &nodes).map_err(Failed::own)?;
@@ -111,8 +113,15 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     if no_requeue != options.no_requeue {
         said.complain("--no-requeue is ignored: the scheduler must be upgraded for it")?;
     }
-    let wants =
-        Wants { detached: true, no_requeue, ticket, inputs: inputs.encode(), waits, ..layout.request(array) };
+    let wants = Wants {
+        detached: true,
+        no_requeue,
+        ticket,
+        policy,
+        inputs: inputs.encode(),
+        waits,
+        ..layout.request(array)
+    };
     if cli.test_only {
         connection.try_out(wants, record)?.iter().try_for_each(|warning| said.complain(warning))?;
         let times = array.map(|array| {

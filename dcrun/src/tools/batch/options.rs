@@ -15,6 +15,8 @@ pub struct Options {
     /// The account that is charged
     #[arg(short = 'A', long, value_name = "NAME")]
     pub account: Option<String>,
+    #[command(flatten)]
+    pub policy: super::policy::PolicyOptions,
     /// Number of tasks to allocate cores for
     #[arg(short, long, value_name = "COUNT")]
     pub ntasks: Option<String>,
@@ -97,6 +99,10 @@ const SLURMS: &[(&str, &str)] = &[
     ("--job-name", "-J"),
     ("--partition", "-p"),
     ("--account", "-A"),
+    ("--constraint", "-C"),
+    ("--qos", "-q"),
+    ("--reservation", ""),
+    ("--licenses", "-L"),
     ("--ntasks", "-n"),
     ("--nodes", "-N"),
     ("--cpus-per-task", "-c"),
@@ -137,6 +143,12 @@ impl Options {
             job_name: self.job_name.or(others.job_name),
             queue: self.queue.or(others.queue),
             account: self.account.or(others.account),
+            policy: super::policy::PolicyOptions {
+                constraint: self.policy.constraint.or(others.policy.constraint),
+                qos: self.policy.qos.or(others.policy.qos),
+                reservation: self.policy.reservation.or(others.policy.reservation),
+                licenses: self.policy.licenses.or(others.policy.licenses),
+            },
             ntasks: self.ntasks.or(others.ntasks),
             nodes: self.nodes.or(others.nodes),
             cpus_per_task: self.cpus_per_task.or(others.cpus_per_task),

@@ -3,7 +3,7 @@
 use super::{Failed, Layout, Options, Script, Tasks, record};
 use dc_client::{ClusterError, Target};
 use dc_config::Surroundings;
-use dc_model::cluster::{NodeRow, Ticket, Waits, Wants};
+use dc_model::cluster::{NodeRow, Waits, Wants};
 use std::ffi::OsString;
 
 /// The request and the job record of a script that runs with these variables.
@@ -17,7 +17,8 @@ pub fn of_script(
     let script = Script::of("SHELL".to_owned(), text)?;
     let waits = options.dependency.as_deref().map(Waits::parse).transpose();
     let waits = waits.map_err(|error| Failed::own(format!("-d: {error}")))?.unwrap_or_default();
-    let ticket = Ticket::named(options.queue.as_deref(), options.account.as_deref()).map_err(Failed::own)?;
+    let (ticket, policy) =
+        options.policy.read(options.queue.as_deref(), options.account.as_deref()).map_err(Failed::own)?;
     let array = options.array.as_deref().map(Tasks::read).transpose().map_err(Failed::own)?;
     let layout = Layout::of(options, nodes).map_err(Failed::own)?;
     let config = dc_config::find(&Surroundings::of_environment()).map_err(ClusterError::from)?;
@@ -30,6 +31,7 @@ pub fn of_script(
         inputs: inputs.encode(),
         waits,
         ticket,
+        policy,
         ..layout.request(array.as_ref())
     };
     Ok((wants, dc_spool::job::encode(&record)))

@@ -1,0 +1,33 @@
+//! Options that dc-queues(7) describes: features of nodes, QOS, reservations and licenses.
+
+use dc_model::cluster::{PolicyTexts, PolicyWants, Ticket};
+use std::sync::Arc;
+
+#[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
+pub struct PolicyOptions {
+    /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
+    #[arg(short = 'C', long, value_name = "FEATURES")]
+    pub constraint: Option<String>,
+    /// The quality of service
+    #[arg(short = 'q', long, value_name = "NAME")]
+    pub qos: Option<String>,
+    /// Run on the nodes of this reservation
+    #[arg(long, value_name = "NAME")]
+    pub reservation: Option<String>,
+    /// Hold these licenses while it runs: matlab:2,ansys
+    #[arg(short = 'L', long, value_name = "LIST")]
+    pub licenses: Option<String>,
+}
+
+impl PolicyOptions {
+    /// The ticket and the policy of a job with these values of `-p` and `-A`. An error is one line.
+    pub fn read(
+        &self,
+        queue: Option<&str>,
+        account: Option<&str>,
+    ) -> Result<(Ticket, Option<Arc<PolicyWants>>), String> {
+        let [constraint, qos, reservation, licenses] =
+            [&self.constraint, &self.qos, &self.reservation, &self.licenses].map(Option::as_deref);
+        PolicyTexts { queue, account, constraint, qos, reservation, licenses }.read()
+    }
+}

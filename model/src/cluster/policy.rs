@@ -1,0 +1,237 @@
+//! What a job asks of a site's rules besides a queue and an account (dc-queues(7)).
+
+use super::{Constraint, Ticket};
+use crate::codec::{DecodeError, Format, Text};
+use crate::layout;
+use std::fmt;
+use std::sync::Arc;
+
+/// The most queues of one job.
+pub(crate) const QUEUES_MAX: usize = 16;
+const LICENSES_MAX: usize = 16;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct PolicyWants {
+    pub constraint: Constraint,
+    /// Empty: [`PolicyWants::DEFAULT_QOS`].
+    pub qos: String,
+    pub reservation: String,
+    /// Held by the job while it has cores; by each running task of an array.
+    pub licenses: Licenses,
+    /// The queues in which it may start, if there are several. Its ticket names one of them.
+    pub queues: Vec<String>,
+    /// Set by the scheduler: its time limit is the default of the queue in which it starts.
+    pub has_default_time: bool,
+    /// Set by the scheduler for an array: the tasks that its allocation is for, or 1 without an allocation.
+    pub array_lanes: u32,
+}
+
+/// The values of the options, as they were typed.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct PolicyTexts<'a> {
+    pub queue: Option<&'a str>,
+    pub account: Option<&'a str>,
+    pub constraint: Option<&'a str>,
+    pub qos: Option<&'a str>,
+    pub reservation: Option<&'a str>,
+    pub licenses: Option<&'a str>,
+}
+
+/// What is changed of a job's [`PolicyWants`]; the rest stays.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct PolicyChange {
+    pub constraint: Option<Constraint>,
+    pub qos: Option<String>,
+    pub reservation: Option<String>,
+    pub licenses: Option<Licenses>,
+    pub queues: Option<Vec<String>>,
+    pub has_default_time: Option<bool>,
+    pub array_lanes: Option<u32>,
+}
+
+/// Names and counts, in the order in which they were given.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Licenses(Vec<(String, u32)>);
+
+impl PolicyWants {
+    pub const DEFAULT_QOS: &str = "normal";
+
+    pub(super) fn none() -> &'static Self {
+        static NONE: PolicyWants = PolicyWants {
+            constraint: Constraint::NONE,
+            qos: String::new(),
+            reservation: String::new(),
+            licenses: Licenses(Vec::new()),
+            queues: Vec::new(),
+            has_default_time: false,
+            array_lanes: 0,
+        };
+        &NONE
+    }
+
+    /// As a job keeps it: most jobs ask for none of this.
+    #[must_use]
+    pub fn shared(self) -> Option<Arc<Self>> {
+        (self != *Self::none()).then(|| Arc::new(self))
+    }
+
+    #[must_use]
+    pub fn qos_name(&self) -> &str {
+        if self.qos.is_empty() { Self::DEFAULT_QOS } else { &self.qos }
+    }
+}
+
+impl PolicyTexts<'_> {
+    /// A job's ticket and [`super::Wants::policy`]. An error is one line.
+    pub fn read(self) -> Result<(Ticket, Option<Arc<PolicyWants>>), String> {
+        let mut queues = Vec::new();
+        for name in self.queue.iter().flat_map(|list| list.split(',')) {
+            let name = Ticket::named(Some(name), None)?.queue;
+            if queues.len() == QUEUES_MAX {
+                return Err(format!("-p: a job may name {QUEUES_MAX} queues at most"));
+            }
+            queues.extend((!queues.contains(&name)).then_some(name));
+        }
+        let ticket = Ticket::named(queues.first().map(String::as_str), self.account)?;
+        let [constraint, qos, reservation, licenses] =
+            [self.constraint, self.qos, self.reservation, self.licenses].map(Option::unwrap_or_default);
+        let wrong =
+            |option, given: &str, why| format!("{option} {:.80}: {why}", given.escape_debug().to_string());
+        let name = |option, given: &str| match super::ticket::is_label(given) {
+            true => Ok(given.to_owned()),
+            false => Err(wrong(option, given, "wanted a name of 1 to 64 ASCII characters without spaces")),
+        };
+        let policy = PolicyWants {
+            constraint: Constraint::parse(constraint)
+                .map_err(|why| wrong("--constraint", constraint, why))?,
+            qos: name("--qos", qos)?,
+            reservation: name("--reservation", reservation)?,
+            licenses: Licenses::parse(licenses)
+                .ok_or_else(|| wrong("--licenses", licenses, Licenses::FORM))?,
+            queues: if queues.len() > 1 { queues } else { Vec::new() },
+            ..PolicyWants::default()
+        };
+        Ok((ticket, policy.shared()))
+    }
+}
+
+impl PolicyChange {
+    /// The change that replaces everything.
+    #[must_use]
+    pub fn to(new: &PolicyWants) -> Self {
+        let PolicyWants { constraint, qos, reservation, licenses, queues, has_default_time, array_lanes } =
+            new.clone();
+        Self {
+            constraint: Some(constraint),
+            qos: Some(qos),
+            reservation: Some(reservation),
+            licenses: Some(licenses),
+            queues: Some(queues),
+            has_default_time: Some(has_default_time),
+            array_lanes: Some(array_lanes),
+        }
+    }
+
+    #[must_use]
+    pub fn applied_to(&self, old: &PolicyWants) -> PolicyWants {
+        let (new, old) = (self.clone(), old.clone());
+        PolicyWants {
+            constraint: new.constraint.unwrap_or(old.constraint),
+            qos: new.qos.unwrap_or(old.qos),
+            reservation: new.reservation.unwrap_or(old.reservation),
+            licenses: new.licenses.unwrap_or(old.licenses),
+            queues: new.queues.unwrap_or(old.queues),
+            has_default_time: new.has_default_time.unwrap_or(old.has_default_time),
+            array_lanes: new.array_lanes.unwrap_or(old.array_lanes),
+        }
+    }
+}
+
+impl Licenses {
+    const FORM: &str = "wanted up to 16 of NAME[:COUNT] with commas between, each name once";
+
+    /// The form of a license's name, for messages.
+    pub const NAME_FORM: &str = "a name: 1 to 64 letters, digits or characters of _-.@";
+
+    #[must_use]
+    pub fn is_name(name: &str) -> bool {
+        (1..=64).contains(&name.len())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@".contains(c))
+    }
+
+    /// Reads `NAME[:COUNT]`, with commas between. A count of 0 asks for nothing.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut all = Self::default();
+        for item in text.split(',').filter(|_| !text.is_empty()) {
+            let (name, count) = item.split_once(':').unwrap_or((item, "1"));
+            if !Self::is_name(name) || all.0.iter().any(|it| it.0 == name) || all.0.len() == LICENSES_MAX {
+                return None;
+            }
+            all.0.push((name.to_owned(), count.parse().ok()?));
+        }
+        all.0.retain(|(_, count)| *count > 0);
+        Some(all)
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.iter().map(|(name, count)| (name.as_str(), u64::from(*count)))
+    }
+
+    #[must_use]
+    pub fn count(&self, name: &str) -> u64 {
+        self.iter().find(|it| it.0 == name).map_or(0, |it| it.1)
+    }
+}
+
+impl fmt::Display for Licenses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let item =
+            |(name, count): (&str, u64)| if count == 1 { name.to_owned() } else { format!("{name}:{count}") };
+        f.write_str(&self.iter().map(item).collect::<Vec<_>>().join(","))
+    }
+}
+
+layout!([F: Format] F: Licenses, 4, |licenses, w| w.bytes(licenses.to_string().as_bytes()), |r| {
+    Licenses::parse(&Text::<2048>::get(r)?).ok_or(DecodeError::Impossible("list of licenses"))
+});
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Wants;
+
+    #[test]
+    fn options_are_read_and_stored() {
+        let texts = PolicyTexts {
+            queue: Some("b,a,b"),
+            constraint: Some("x&[a|b]"),
+            qos: Some("long"),
+            reservation: Some("course"),
+            licenses: Some("matlab:2,none:0,ansys@db"),
+            ..PolicyTexts::default()
+        };
+        let (ticket, policy) = texts.read().unwrap();
+        let wants = Wants { ticket, policy, ..Wants::default() };
+        assert_eq!((&*wants.ticket.queue, wants.policy().queues.join(" ")), ("b", "b a".to_owned()));
+        assert_eq!(wants.policy().licenses.to_string(), "matlab:2,ansys@db");
+        assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+        let empty =
+            PolicyTexts { queue: Some("a"), constraint: Some(""), qos: Some(""), ..PolicyTexts::default() };
+        assert_eq!(empty.read().unwrap().1, None);
+    }
+
+    #[test]
+    fn other_forms_are_refused() {
+        for licenses in ["a|b", "a*2", "a:2,a:2", "a:", "a:-1", "a:4294967296", ",", "a b"] {
+            let texts = PolicyTexts { licenses: Some(licenses), ..PolicyTexts::default() };
+            assert!(texts.read().unwrap_err().starts_with("--licenses "), "{licenses}");
+        }
+        assert!(PolicyTexts { queue: Some("a,"), ..PolicyTexts::default() }.read().is_err());
+    }
+}
