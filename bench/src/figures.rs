@@ -14,6 +14,7 @@ pub mod learned;
 pub mod many;
 pub mod mask;
 pub mod mpi;
+pub mod next;
 pub mod order;
 pub mod restart;
 pub mod slurm;

@@ -126,6 +126,8 @@ pub enum Figure {
     Mask,
     /// 64 lanes, 512 tiles of the mask, beside file order
     Tiles,
+    /// 200 Python subtasks that import numpy, with and without dc_next, beside a process pool
+    Next,
     /// A run with 20 random SIGKILLs beside an undisturbed one
     Kills,
     /// From a rank's SIGKILL to its restart, beside kill, wait and posix_spawn
@@ -217,6 +219,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Learned => ("learned", figures::learned::measure(&setting)?),
             Figure::Mask => ("mask", figures::mask::measure(&setting)?),
             Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),
+            Figure::Next => ("next", figures::next::measure(&setting)?),
             Figure::Kills => ("kills", figures::kills::measure(&setting)?),
             Figure::Restart => ("restart", figures::restart::measure(&setting)?),
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),

@@ -167,7 +167,7 @@ fn from_starter() -> Vec<FromStarter> {
         FromStarter::Refused { text: "another job".to_owned() },
         FromStarter::Ready { pid: 77 },
         FromStarter::Started { subtask, attempt, pid: 78, from: None },
-        FromStarter::Vacated { subtask, attempt },
+        FromStarter::Vacated { subtask, attempt, stays: false },
         ended(Outcome::Exited(1)),
         ended(Outcome::Signalled(9)),
         ended(Outcome::OutOfMemory),

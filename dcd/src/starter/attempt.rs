@@ -44,6 +44,10 @@ named_enum! {
         Started = "started",
         /// It could not be launched.
         Refused = "refused",
+        /// The process of its forerunner cannot take it over, and has to end first.
+        Early = "early",
+        /// Its process has finished it, and has taken over its follower.
+        Passed = "passed",
         /// dcrun wants it stopped by a signal.
         Stop = "stop",
         Kill = "kill",
@@ -119,6 +123,8 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
         (S::Launching, E::Unmade) => (S::Picking, &[A::Pick]),
         (S::Picking, E::Picked) => (S::Launching, &[A::Launch]),
         (S::Following | S::Picking, E::Stop | E::Kill) => (S::Over, &[A::NoteUnlaunched, A::TellEnded]),
+        (S::Launching, E::Early) => (S::Following, &[]),
+        (S::Running, E::Passed) => (S::Looking, &[A::CleanUp, A::LookUp]),
         (S::Launching, E::Started) => (S::Running, &[A::TellStarted]),
         (S::Held | S::Launching | S::Stopping | S::Killing, E::Refused) => (S::Over, &[A::TellEnded]),
         (S::Launching | S::Running, E::Stop) => (S::Stopping, &[A::Signal, A::StartGrace]),
@@ -153,6 +159,7 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
         | (S::Killing, E::Picked | E::Started | E::Stop | E::Kill | E::GraceOver | E::Found)
         | (S::Looking, E::Picked | E::Started | E::Refused | E::Stop | E::Kill | E::GraceOver | E::Exited)
         | (S::Over, _)
+        | (_, E::Early | E::Passed)
         | (_, E::Freed | E::Made | E::Unmade | E::HalfGraceOver | E::Left | E::Idle | E::Overdue) => {
             (state, &[])
         }

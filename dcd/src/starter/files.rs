@@ -150,11 +150,7 @@ impl Files {
     /// Whether this subtask reads nothing, and all its output goes to dcrun.
     #[must_use]
     pub fn are_none_for(&self, subtask: SubtaskId) -> bool {
-        let reads = match &self.plan.stdin {
-            Source::Null => false,
-            Source::File(_) => true,
-            Source::At { only, .. } | Source::Relay { only } => only.is_none_or(|only| only == subtask),
-        };
+        let reads = self.plan.stdin.is_for(subtask);
         !reads && (&self.plan.stdout, &self.plan.stderr) == (&Sink::Dcrun, &Sink::Dcrun)
     }
 

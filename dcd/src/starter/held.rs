@@ -31,7 +31,7 @@ impl Starter {
         }
         let subtask = self.table.get(key).map(|entry| entry.launch.subtask);
         let has_no_files = |subtask| self.job.as_ref().is_some_and(|job| job.files.are_none_for(subtask));
-        if self.has_memory_limit(key) {
+        if self.has_memory_limit(key) || self.stayers.has(forerunner) {
             return false;
         }
         if !subtask.is_some_and(has_no_files) {

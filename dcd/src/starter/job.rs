@@ -117,8 +117,8 @@ impl Job {
         }
     }
 
-    /// Raises the limit on open files for a gang, whose ranks need more.
-    pub fn make_room_for_gang(&mut self, ranks: u32) {
+    /// Raises the limit on open files for ranks with a connection: those of a gang, and callers of `dc_next`.
+    pub fn make_room_for_sockets(&mut self, ranks: u32) {
         let raised = raise_files_max(ranks, self.files.plan(), true);
         self.files_max = self.files_max.or(raised);
     }

@@ -71,6 +71,12 @@ impl Starter {
         [self.orphans.of(key, only_group, kin), self.spawned_pids(key)].concat()
     }
 
+    /// The process of one attempt goes on with another.
+    pub(super) fn pass_orphans(&mut self, from: AttemptKey, to: AttemptKey) {
+        let kin = Kin { table: &self.table, job: self.job.as_ref().map(|job| job.uuid), launcher: None };
+        self.orphans.pass(from, to, kin);
+    }
+
     /// Whether leftover processes of an ended attempt are to be waited for.
     pub(super) fn has_left(&mut self, key: AttemptKey) -> bool {
         let is_waited_for = self

@@ -8,22 +8,25 @@ use std::collections::{BTreeSet, HashMap};
 pub struct LocalRanks {
     /// Each lane's number, and how many of its attempts are not over: one may wait for another.
     lanes: HashMap<Rank, (u32, u32)>,
+    /// How many lanes have each number: a follower in another lane gets its forerunner's.
+    sharing: HashMap<u32, u32>,
     free: BTreeSet<u32>,
     next: u32,
 }
 
 impl LocalRanks {
-    /// A new attempt in this lane; returns the lane's number.
-    pub fn take(&mut self, rank: Rank) -> u32 {
+    /// A new attempt in this lane; returns the lane's number. `ahead` is the number of its forerunner.
+    pub fn take(&mut self, rank: Rank, ahead: Option<u32>) -> u32 {
         if let Some((number, attempts)) = self.lanes.get_mut(&rank) {
             *attempts += 1;
             return *number;
         }
-        let number = self.free.pop_first().unwrap_or_else(|| {
+        let number = ahead.or_else(|| self.free.pop_first()).unwrap_or_else(|| {
             self.next += 1;
             self.next - 1
         });
         self.lanes.insert(rank, (number, 1));
+        *self.sharing.entry(number).or_default() += 1;
         number
     }
 
@@ -31,7 +34,9 @@ impl LocalRanks {
         let Some((number, attempts)) = self.lanes.get_mut(&rank) else { return };
         *attempts -= 1;
         if *attempts == 0 {
-            self.free.insert(*number);
+            let lanes = self.sharing.entry(*number).or_insert(1);
+            *lanes -= 1;
+            self.free.extend((*lanes == 0).then_some(*number));
             self.lanes.remove(&rank);
         }
     }
@@ -44,13 +49,17 @@ mod tests {
     #[test]
     fn a_lane_keeps_its_number_and_the_lowest_free_one_is_the_next() {
         let mut local_ranks = LocalRanks::default();
-        assert_eq!([7, 3, 9].map(|rank| local_ranks.take(Rank(rank))), [0, 1, 2]);
+        assert_eq!([7, 3, 9].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 2]);
         // A second attempt that waits for another of its lane.
-        assert_eq!(local_ranks.take(Rank(3)), 1);
+        assert_eq!(local_ranks.take(Rank(3), None), 1);
         local_ranks.give_back(Rank(3));
         local_ranks.give_back(Rank(7));
-        assert_eq!([5, 3, 8].map(|rank| local_ranks.take(Rank(rank))), [0, 1, 3]);
+        assert_eq!([5, 3, 8].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 3]);
         [3, 3, 9, 9].into_iter().for_each(|rank| local_ranks.give_back(Rank(rank)));
-        assert_eq!([1, 2].map(|rank| local_ranks.take(Rank(rank))), [1, 2]);
+        assert_eq!([1, 2].map(|rank| local_ranks.take(Rank(rank), None)), [1, 2]);
+        // A follower in another lane keeps its forerunner's number taken.
+        assert_eq!(local_ranks.take(Rank(20), Some(1)), 1);
+        local_ranks.give_back(Rank(1));
+        assert_eq!(local_ranks.take(Rank(21), None), 4);
     }
 }

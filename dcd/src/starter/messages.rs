@@ -32,6 +32,9 @@ impl Starter {
                     }
                 }
                 ToStarter::Stop { subtask, attempt, signal } => self.on_stop(subtask, attempt, signal),
+                ToStarter::Dismiss { subtask, attempt } => {
+                    self.table.of_subtask(subtask, attempt).into_iter().for_each(|key| self.dismiss(key));
+                }
                 ToStarter::Input { subtask, attempt, at, bytes, then } => {
                     if let Some(key) = self.table.of_subtask(subtask, attempt) {
                         self.on_input(key, at, bytes, then);
@@ -133,6 +136,9 @@ impl Starter {
         self.begin_confinement(hello);
         self.want_group();
         self.listen_for_visits(hello.job);
+        if !self.is_script() {
+            self.stayers.listen(hello.job);
+        }
         Ok(())
     }
 
@@ -172,6 +178,9 @@ impl Starter {
             Some(ahead) => {
                 let ahead = self.table.last_behind(ahead);
                 self.table.follow(ahead, key);
+                if self.offer_follower(ahead) {
+                    return;
+                }
                 // No process is held behind an attempt that waits itself: if that one is stopped, this one
                 // must not start.
                 let is_launched = |entry: &&Entry| !matches!(entry.state, State::Following | State::Held);

@@ -35,6 +35,7 @@ mod memory;
 mod messages;
 mod mpi_time;
 mod named_enum;
+mod next;
 mod orphans;
 mod output;
 mod pmix;
@@ -137,6 +138,7 @@ struct Starter {
     orphans: Orphans,
     scripts: script::Scripts,
     visits: visit::Visits,
+    stayers: next::Stayers,
     job: Option<Job>,
     /// Set once the first rank is launched.
     memory: Option<Memory>,
@@ -214,6 +216,7 @@ impl Starter {
             orphans: Orphans::new(),
             scripts: script::Scripts::default(),
             visits: visit::Visits::default(),
+            stayers: next::Stayers::default(),
             job: None,
             memory: None,
             group: None,
@@ -343,6 +346,9 @@ impl Starter {
         if ready.gang {
             self.on_gang_ready();
         }
+        if ready.stayers {
+            self.on_stayers_ready();
+        }
         if ready.pipes {
             self.streams.on_readable(&mut self.output);
         }
@@ -385,6 +391,7 @@ impl Starter {
             maybe(self.gang.as_ref().map(|gang| gang.listener().0.as_fd()), readable),
             maybe(self.output.socket().map(AsFd::as_fd), output),
             maybe(self.serve.as_ref().map(|serve| serve.bell().0.as_fd()).or(self.visits.socket()), readable),
+            maybe(self.stayers.bell(), readable),
         ];
         match poll(&mut fds, rounded_up(timeout)) {
             Ok(_) | Err(Errno::EINTR | Errno::EAGAIN | Errno::ENOMEM) => {}
@@ -405,6 +412,7 @@ impl Starter {
             output: self.output.is_resumable() && events[5].contains(readable),
             reader_gone: events[5].intersects(gone),
             serve: events[6].contains(readable),
+            stayers: events[7].contains(readable),
         })
     }
 }
@@ -428,6 +436,7 @@ struct Ready {
     output: bool,
     reader_gone: bool,
     serve: bool,
+    stayers: bool,
 }
 
 /// poll(2) counts in ms: rounded up, so that it does not return just before the timer is due.

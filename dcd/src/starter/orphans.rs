@@ -78,6 +78,13 @@ impl Orphans {
         found.map(|(pid, _)| pid).filter(|pid| matches!(peek(Whose::Pid(*pid)), Ok(None))).collect()
     }
 
+    /// Gives the orphans of one attempt to another.
+    pub fn pass(&mut self, from: AttemptKey, to: AttemptKey, kin: Kin<'_>) {
+        for (pid, _) in self.now(kin).into_iter().filter(|(_, owner)| *owner == Owner::Attempt(from)) {
+            self.known.insert(pid, Owner::Attempt(to));
+        }
+    }
+
     /// Kills the orphans whose attempt is over.
     pub fn kill(&mut self, kin: Kin<'_>) {
         for (pid, owner) in self.now(kin) {

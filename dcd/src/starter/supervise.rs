@@ -7,6 +7,7 @@ use super::held::Settled;
 use super::job::not_a_string;
 use super::lookups::Answer;
 use super::memory::{Evidence, Memory};
+use super::next::Outputs;
 use super::streams::DRAIN_MAX;
 use super::table::{AttemptKey, Process, Report};
 use super::timers::Timer;
@@ -20,6 +21,8 @@ use nix::unistd::Pid;
 use std::ffi::CString;
 use std::time::Instant;
 
+const GONE: Refused = Refused { stage: LaunchStage::Clone, errno: nix::errno::Errno::EINVAL as i32 };
+
 /// A prepared launch.
 #[derive(Debug)]
 pub(super) struct Made<T> {
@@ -27,6 +30,15 @@ pub(super) struct Made<T> {
     pub ends: RankEnds,
     /// Its own environment and arguments.
     pub strings: [Vec<CString>; 2],
+}
+
+/// What a launch adds to the job's environment and command line.
+#[derive(Debug)]
+pub(super) struct Strings {
+    pub variables: Vec<CString>,
+    args: Vec<CString>,
+    /// In place of the job's.
+    program: Option<CString>,
 }
 
 impl Starter {
@@ -67,6 +79,7 @@ impl Starter {
             Act::Signal => {
                 self.sample_usage(key);
                 self.signal(key);
+                self.dismiss(key);
             }
             Act::Insist => self.insist(key),
             Act::StartGrace => {
@@ -117,6 +130,9 @@ impl Starter {
     }
 
     fn launch(&mut self, key: AttemptKey) -> Event {
+        if let Some(event) = self.launch_in_forerunner(key) {
+            return event;
+        }
         if !self.has_room() {
             return self.put_off(key);
         }
@@ -130,13 +146,15 @@ impl Starter {
                 self.maybe_freeze(key);
                 Event::Started
             }
-            Err(Refused { stage, errno }) => {
-                if let Some(entry) = self.table.get_mut(key) {
-                    entry.report = Some(Report::bare(Outcome::NotLaunched { stage, errno }));
-                }
-                Event::Refused
-            }
+            Err(refused) => self.note_refused(key, refused),
         }
+    }
+
+    pub(super) fn note_refused(&mut self, key: AttemptKey, Refused { stage, errno }: Refused) -> Event {
+        if let Some(entry) = self.table.get_mut(key) {
+            entry.report = Some(Report::bare(Outcome::NotLaunched { stage, errno }));
+        }
+        Event::Refused
     }
 
     fn try_launch(&mut self, key: AttemptKey) -> Result<Process, Refused> {
@@ -150,14 +168,8 @@ impl Starter {
         Ok(process)
     }
 
-    /// Makes the pipes and everything else a launch needs, and passes it to `how`.
-    pub(super) fn make<T>(
-        &mut self,
-        key: AttemptKey,
-        how: impl FnOnce(&mut Launcher, &Plan<'_>) -> Result<T, Refused>,
-    ) -> Result<Made<T>, Refused> {
-        let gone = Refused { stage: LaunchStage::Clone, errno: nix::errno::Errno::EINVAL as i32 };
-        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(gone) };
+    pub(super) fn strings_of(&self, key: AttemptKey) -> Result<Strings, Refused> {
+        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(GONE) };
         let launch = &entry.launch;
         let mut own = job.env.own(launch, entry.local, entry.origin.as_ref()).map_err(not_a_string)?;
         let mut args = Vec::with_capacity(launch.args.len());
@@ -169,10 +181,21 @@ impl Starter {
                 Entry::Program { path, .. } => program = Some(job.program_at(path).map_err(not_a_string)?),
             }
         }
+        Ok(Strings { variables: own, args, program })
+    }
+
+    /// Makes the pipes and everything else a launch needs, and passes it to `how`.
+    pub(super) fn make<T>(
+        &mut self,
+        key: AttemptKey,
+        how: impl FnOnce(&mut Launcher, &Plan<'_>) -> Result<T, Refused>,
+    ) -> Result<Made<T>, Refused> {
+        let Strings { variables: own, mut args, program } = self.strings_of(key)?;
         let ends = self.connect(key)?;
+        self.table.get_mut(key).into_iter().for_each(|entry| entry.outputs = Outputs::of(&ends));
         self.keep_stderr(key, ends.stderr());
         self.confine(key);
-        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(gone) };
+        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(GONE) };
         let launch = &entry.launch;
         let unbound = CpuSet::new();
         let plan = Plan {
@@ -366,7 +389,7 @@ impl Starter {
     fn tell_vacated(&mut self, key: AttemptKey) {
         if let Some(launch) = self.table.get(key).map(|entry| &entry.launch) {
             let (subtask, attempt) = (launch.subtask, launch.attempt);
-            self.control.tell(&FromStarter::Vacated { subtask, attempt });
+            self.control.tell(&FromStarter::Vacated { subtask, attempt, stays: false });
         }
     }
 
@@ -395,6 +418,7 @@ impl Starter {
     }
 
     pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: End, usage: Usage) {
+        self.dismiss(key);
         if self.settle_held(key) == Settled::Over {
             return;
         }
@@ -448,6 +472,7 @@ impl Starter {
             Timer::Grace(key) => self.on_event(key, Event::GraceOver),
             Timer::HalfGrace(key) => self.on_event(key, Event::HalfGraceOver),
             Timer::Late(key) => self.on_late(key),
+            Timer::Unanswered(key) => self.dismiss(key),
             Timer::Group => self.enter_group(),
             Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),

@@ -103,6 +103,9 @@ pub struct Entry {
     pub sampled: Usage,
     /// The CPU time of its spawned processes that have ended.
     pub spawned_cpu_us: u64,
+    /// The CPU time that its process used for earlier subtasks.
+    pub cpu_before_us: u64,
+    pub outputs: super::next::Outputs,
     pub paused: Duration,
 }
 
@@ -112,6 +115,7 @@ impl Entry {
     pub fn ended(&self) -> Option<FromStarter> {
         let mut report = self.report?;
         report.usage.cpu_us = report.usage.cpu_us.max(self.sampled.cpu_us) + self.spawned_cpu_us;
+        report.usage.cpu_us = report.usage.cpu_us.saturating_sub(self.cpu_before_us);
         report.usage.peak_bytes = report.usage.peak_bytes.max(self.sampled.peak_bytes);
         report.usage.paused_ns = self.paused.as_nanos() as u64;
         Some(ended(&self.launch, &report))
@@ -167,7 +171,8 @@ impl Table {
         }
         self.serial += 1;
         let subtask = launch.subtask;
-        let local = self.local_ranks.take(launch.rank);
+        let ahead = launch.after.and_then(|(subtask, attempt)| self.get(self.of_subtask(subtask, attempt)?));
+        let local = self.local_ranks.take(launch.rank, ahead.map(|ahead| ahead.local));
         let key = self.entries.insert(Entry {
             launch,
             local,
@@ -189,6 +194,8 @@ impl Table {
             stderr: None,
             sampled: Usage::default(),
             spawned_cpu_us: 0,
+            cpu_before_us: 0,
+            outputs: Default::default(),
             paused: Duration::ZERO,
         });
         self.by_subtask.insert(subtask, key);

@@ -18,6 +18,8 @@ pub enum Timer {
     Group,
     /// The time limit of an attempt has passed.
     Late(AttemptKey),
+    /// A process has waited in `dc_next` for too long.
+    Unanswered(AttemptKey),
     /// The binding of a running attempt is to be checked.
     Look(AttemptKey),
     /// The libraries of a running attempt are to be checked for an MPI.

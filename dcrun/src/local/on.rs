@@ -79,7 +79,10 @@ impl Local {
                 self.front.on_report(0, &message);
                 self.events.push_back(Event::Started { subtask, attempt, from });
             }
-            FromStarter::Vacated { subtask, attempt } => {
+            FromStarter::Vacated { subtask, attempt, stays: true } => {
+                self.events.push_back(Event::Asks { subtask, attempt });
+            }
+            FromStarter::Vacated { subtask, attempt, .. } => {
                 self.events.push_back(Event::Vacated { subtask, attempt });
             }
             FromStarter::Ended {

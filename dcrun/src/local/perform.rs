@@ -34,6 +34,7 @@ impl Local {
             Action::Stop { subtask, attempt, signal, .. } => {
                 self.send(&ToStarter::Stop { subtask, attempt, signal });
             }
+            Action::Dismiss { subtask, attempt, .. } => self.send(&ToStarter::Dismiss { subtask, attempt }),
             Action::StartStarter => self.start_starter(),
             // On one machine there is no other user for what is released.
             Action::Released { .. } | Action::Interrupted { .. } => {}

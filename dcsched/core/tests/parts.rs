@@ -137,6 +137,7 @@ impl World {
             }
             Action::Finish { status } => self.finished = Some(status),
             Action::Sync => {}
+            Action::Dismiss { .. } => panic!("no process has asked"),
             Action::StartStarter => panic!("there is none to start"),
         }
     }

@@ -206,6 +206,10 @@ impl Stage {
                 let (subtask, attempt) = attempt(words[1]);
                 Event::Vacated { subtask, attempt }
             }
+            "asks" => {
+                let (subtask, attempt) = attempt(words[1]);
+                Event::Asks { subtask, attempt }
+            }
             "ended" => {
                 let (subtask, attempt) = attempt(words[1]);
                 Event::Ended {
@@ -289,6 +293,7 @@ fn show(action: &Action, text: &mut String) {
             format!("stop {subtask}.{attempt}{on} with {signal}")
         }
         Action::Released { part, cores } => format!("released of part {part}: cores {cores:?}"),
+        Action::Dismiss { subtask, attempt, .. } => format!("dismiss {subtask}.{attempt}"),
         Action::Sync => "sync".to_owned(),
         Action::StartStarter => "start a starter".to_owned(),
         Action::Merge => "merge".to_owned(),

@@ -106,6 +106,9 @@ impl Daemon {
                 self.remark_on_stop(node, job, subtask, attempt);
                 self.order(node, job, &ToStarter::Stop { subtask, attempt, signal });
             }
+            Action::Dismiss { node, job, subtask, attempt } => {
+                self.order(node, job, &ToStarter::Dismiss { subtask, attempt });
+            }
             Action::Acknowledge { node, job, starter, seq } => {
                 self.send_node(node, &ToNode::Acknowledge { job, starter, seq });
             }

@@ -223,7 +223,7 @@ impl Sim {
             }
             Action::Interrupted { .. } => {}
             Action::StartStarter => self.new_starter(),
-            Action::Released { .. } => self.checker.on_stuck(),
+            Action::Released { .. } | Action::Dismiss { .. } => self.checker.on_stuck(),
             Action::Merge => {
                 let needed: Vec<SubtaskId> = self.needed().collect();
                 self.checker.on_merge(needed.into_iter());

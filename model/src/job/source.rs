@@ -26,6 +26,16 @@ pub enum Source {
 }
 
 impl Source {
+    /// Whether this subtask has any input.
+    #[must_use]
+    pub fn is_for(&self, subtask: SubtaskId) -> bool {
+        match self {
+            Self::Null => false,
+            Self::File(_) => true,
+            Self::At { only, .. } | Self::Relay { only } => only.is_none_or(|only| only == subtask),
+        }
+    }
+
     /// Whether dcrun sends this subtask's input.
     #[must_use]
     pub fn relays(&self, subtask: SubtaskId) -> bool {

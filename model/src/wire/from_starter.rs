@@ -49,6 +49,9 @@ pub enum FromStarter {
     Vacated {
         subtask: SubtaskId,
         attempt: Attempt,
+        /// Instead, the process waits in `dc_next` and keeps its lane and cores: it asks for a follower, or for
+        /// [`super::ToStarter::Dismiss`]. If a daemon drops this flag, the process is dismissed by a timer.
+        stays: bool,
     },
     /// The attempt ended, and its process group is dead. If it could not be launched, no `Started` came
     /// before.

@@ -37,6 +37,7 @@ layouts! { Wire;
         0x27 => Remark { subtask, attempt, text: LossyText },
         0x28 => TimeLimit { seconds },
         0x29 => Terms(terms),
+        0x2d => Dismiss { subtask, attempt },
         0x2e => FenceWanted(id),
         0x2f => FenceTooLarge(id),
     }
@@ -74,7 +75,7 @@ layouts! { Wire;
         0x44 => Rebound { subtask, rank, wanted, found },
         0x45 => Notice { text: LossyText },
         0x48 => Grouped { dir },
-        0x49 => Vacated { subtask, attempt },
+        0x49 => Vacated { subtask, attempt; stays },
         0x50 => WantInput { subtask, attempt, at, room },
         STATE => State(state: Versioned),
         0x61 => Numbered { seq, report: Report },

@@ -103,6 +103,11 @@ pub enum ToStarter {
         attempt: Attempt,
         signal: u8,
     },
+    /// There is no further subtask for the process of this attempt. Sent only to a starter that has asked.
+    Dismiss {
+        subtask: SubtaskId,
+        attempt: Attempt,
+    },
     /// A requested piece of an attempt's standard input.
     Input {
         subtask: SubtaskId,

@@ -16,13 +16,13 @@
 ! the attribute `target`. Subtasks, ranks, columns and rows are counted from 0, as in C.
 module dcspool
     use, intrinsic :: iso_c_binding
-    use, intrinsic :: iso_fortran_env, only: int8, int32, int64, real32, real64
+    use, intrinsic :: iso_fortran_env, only: int8, int32, int64, real32, real64, output_unit, error_unit
     implicit none
     private
 
     public :: int32, int64, real32, real64
     public :: dc_memory, dc_region, dc_restore, dc_checkpoint_due, dc_checkpoint, dc_progress, dc_result
-    public :: dc_subtasks, dc_select, dc_subtask, dc_rank, dc_attempt, dc_cells
+    public :: dc_next, dc_subtasks, dc_select, dc_subtask, dc_rank, dc_attempt, dc_cells
     public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_error
 
     ! Errors: what a function returns that could not do its work.
@@ -89,6 +89,9 @@ module dcspool
             integer(c_int32_t), intent(out) :: nx, ny
         end function
 
+        integer(c_int) function c_next() bind(c, name='dc_next')
+            import
+        end function
         integer(c_int) function c_restore(regions, n, step) bind(c, name='dc_restore')
             import
             type(dc_memory), intent(in) :: regions(*)
@@ -139,6 +142,13 @@ module dcspool
     end interface
 
 contains
+
+    ! Takes a subtask: do while (dc_next() > 0). Not to be called within a print statement.
+    integer function dc_next() result(status)
+        flush (output_unit, iostat=status)
+        flush (error_unit, iostat=status)
+        status = c_next()
+    end function
 
     ! Fills the regions from the checkpoint to go on from, and the step. 1: done; 0: there is none, start from the beginning.
     integer function dc_restore(regions, step) result(status)

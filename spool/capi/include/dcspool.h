@@ -22,8 +22,8 @@
  * and checkpoints there in the same way; one kernel at a time.
  *
  * Every function may be called from any thread; they take turns. Functions that return int return a negative number
- * for an error, the same each time for the same kind (below), and dc_error() says what it was. No function ends the
- * program, prints anything but the warning of dc_restore(), or throws.
+ * for an error, the same each time for the same kind (below), and dc_error() says what it was. No function throws;
+ * only dc_next() may end the program, and only it and dc_restore() print anything.
  */
 #ifndef DCSPOOL_H
 #define DCSPOOL_H
@@ -111,7 +111,7 @@ int dc_progress(uint64_t cells);
 /*
  * Hands over the result: `values` numbers in all, of the type `dtype` (enum dc_dtype), `values_per_cell` of them for each cell,
  * in the order `layout` (enum dc_layout). Returns 0 when it is safely on disk; it counts when the program then ends
- * with status 0. A second call replaces the first.
+ * with status 0, or gets another subtask from dc_next(). A second call replaces the first.
  *
  * In a job that merges into a grid the number of values is held against the subtask's block: DC_EINVAL.
  */
@@ -123,6 +123,22 @@ int dc_result(int dtype, uint32_t values_per_cell, int layout, const void *data,
  * transposed one, or one of another shape, is refused: DC_EINVAL.
  */
 int dc_result_array(int dtype, uint32_t values_per_cell, int layout, const void *data, const uint64_t *shape, size_t axes);
+
+/*
+ * Takes a subtask: returns 1 if there is one, 0 if this process gets no more. With it a kernel loads once:
+ *
+ *     load_tables();
+ *     while (dc_next()) { dc_block(block); solve(block, field); dc_result(DC_F8, 1, DC_EFFECTIVE, field, n); }
+ *
+ * The first call returns the subtask that the process was started for. Each further call says that the current subtask
+ * has succeeded; to fail it, end the program with another status than 0. After a return of 1 all calls, the DC_
+ * variables, standard output and standard error are those of the new subtask. After a return of 0 they stay those of the last
+ * one, which ends with the program. By hand there is one subtask; in an MPI job there are those of dc_subtasks().
+ *
+ * It flushes C's streams; flush other buffers of standard output first. No other thread may use the environment meanwhile.
+ * It returns no error: if it cannot go on, it prints a line and ends the program with status 1.
+ */
+int dc_next(void);
 
 /*
  * How many subtasks this rank has. One; but a rank of an MPI job with more subtasks than ranks has several, and runs once for

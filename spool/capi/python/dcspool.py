@@ -27,14 +27,16 @@ object, or arrays by their names. See dcspool-python(3), and dcspool(3) for the 
 from __future__ import annotations
 
 import array
+import builtins
 import ctypes
 import ctypes.util
 import importlib
+import itertools
 import json
 import os
 import sys
 import threading
-from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Tuple, Type, Union
+from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Set, Tuple, Type, Union
 
 __all__ = [
     "Block", "Grid", "Halo",
@@ -156,6 +158,7 @@ class _Region(ctypes.Structure):
 
 _loaded: Optional[ctypes.CDLL] = None
 _loading = threading.Lock()
+_libc = ctypes.CDLL(None)
 
 
 def _places() -> Iterable[str]:
@@ -199,6 +202,7 @@ def _load() -> ctypes.CDLL:
                 ctypes.c_int,
                 (ctypes.c_int, ctypes.c_uint32, ctypes.c_int, pointer, ctypes.POINTER(ctypes.c_uint64), ctypes.c_size_t),
             ),
+            ("dc_next", ctypes.c_int, ()),
             ("dc_subtasks", ctypes.c_uint32, ()),
             ("dc_select", ctypes.c_int, (ctypes.c_uint32,)),
             ("dc_subtask", ctypes.c_uint32, ()),
@@ -348,7 +352,7 @@ def _filled(values: Any) -> Tuple[Any, Optional[int]]:
     if numpy.ma.is_masked(values) and values.dtype.kind in "iu":
         limits = numpy.iinfo(values.dtype)
         taken = set(numpy.unique(values.compressed()).tolist())
-        missing = next((n for n in range(int(limits.max), int(limits.min) - 1, -1) if n not in taken), None)
+        missing = builtins.next((n for n in range(int(limits.max), int(limits.min) - 1, -1) if n not in taken), None)
         if missing is None:
             raise InvalidError(f"every value of type {values.dtype} is in use, so none can mark masked cells: use astype()")
         values = values.filled(values.dtype.type(missing))
@@ -474,7 +478,7 @@ def _masked_integers(values: Any, layout: Optional[str], values_per_cell: int) -
 def result(
     data: Any, dtype: Optional[str] = None, layout: Optional[str] = None, values_per_cell: int = 1, units: Units = None
 ) -> None:
-    """Hands over the result; it is safely on disk on return, and counts when the program then ends with status 0.
+    """Hands over the result; it is safely on disk on return, and counts when the subtask then succeeds.
 
     `data` is a buffer, whose type tells that of the values, or a sequence of numbers with `dtype` ("f8"). bytes without
     a `dtype` are just that (layout "bytes"); else the layout is "effective", or "block" for every cell of the block.
@@ -529,6 +533,34 @@ def result(
     shape = (ctypes.c_uint64 * len(lengths))(*lengths)
     kind, order = _DTYPES[dtype], _LAYOUTS[layout]
     _checked(_lib().dc_result_array(kind, values_per_cell, order, address or None, shape, len(lengths)))
+
+
+def next() -> bool:  # Not in __all__: it would hide the built-in function.
+    """Takes a subtask, so that a kernel loads once: `while dcspool.next(): ...`. False if this process gets no more.
+
+    The first call returns the subtask that the process was started for. Each further call says that the current one has
+    succeeded; an uncaught exception fails it. After True all calls, os.environ, sys.stdout and sys.stderr are the new subtask's.
+    """
+    _environment()
+    for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
+        if stream is not None and not getattr(stream, "closed", False):
+            stream.flush()
+    before = _variables()
+    if not _lib().dc_next():
+        return False
+    after = _variables()
+    for entry in before - after:
+        os.environb.pop(entry.partition(b"=")[0], None)
+    for entry in after - before:
+        name, _, value = entry.partition(b"=")
+        os.environb[name] = value
+    return True
+
+
+def _variables() -> Set[bytes]:
+    """C's environment, whose changes os.environ does not follow."""
+    entries: Any = ctypes.POINTER(ctypes.c_char_p).in_dll(_libc, "environ")
+    return set(itertools.takewhile(bool, entries)) if entries else set()
 
 
 def subtasks() -> int:

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 /// Made by the first call. If the environment is invalid nothing is stored, and every call reports the error.
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
-fn with<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, Failure> {
+pub fn with<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, Failure> {
     // The kernel stays usable after a panic: like any failed call, it leaves whole files or none.
     let mut guard = KERNEL.lock().unwrap_or_else(PoisonError::into_inner);
     let kernel = match &mut *guard {

@@ -9,6 +9,7 @@ use crate::failure::{self, Failure, Kind};
 use dc_spool::checkpoint::{Region, RegionMut};
 use dc_spool::result::Dtype;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_uchar, c_void};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -187,6 +188,17 @@ pub unsafe extern "C" fn dc_result_array(
 fn length_of(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u64, Failure> {
     let bytes = lengths.into_iter().try_fold(dtype.bytes() as u64, u64::checked_mul);
     bytes.ok_or_else(|| Failure::invalid("there are more values than memory holds"))
+}
+
+/// An error ends the program: a loop that it merely left would end with status 0, and the subtask count as done.
+#[unsafe(no_mangle)]
+pub extern "C" fn dc_next() -> c_int {
+    guard(crate::next::next).map(c_int::from).unwrap_or_else(|_| {
+        // SAFETY: the pointer is to a C string that lives until this thread's next error.
+        let text = unsafe { CStr::from_ptr(failure::last()) };
+        let _ = writeln!(std::io::stderr(), "dc_next: {}", text.to_string_lossy());
+        std::process::exit(1)
+    })
 }
 
 #[unsafe(no_mangle)]

@@ -8,6 +8,7 @@ mod env;
 mod error;
 mod fit;
 mod list;
+pub mod next;
 mod pace;
 mod restart;
 mod size_limit;
@@ -60,10 +61,7 @@ impl Kernel {
     /// Uses the given environment and disk. Only the progress slot is opened at once, and it is optional.
     #[must_use]
     pub fn new(env: Environment, disk: Arc<dyn Disk>) -> Self {
-        let slot = match (&env.progress, env.attempt) {
-            (Some(path), Some(attempt)) => Slot::open(path, env.rank, env.subtask, attempt).ok(),
-            _ => None,
-        };
+        let slot = open_slot(&env);
         let pace = Pace::new(env.interval, env.budget);
         let (store, domain, list, last_step) = (None, None, None, None);
         Self { env, disk, store, slot, domain, list, began: Instant::now(), pace, last_step }
@@ -172,6 +170,10 @@ impl Kernel {
             None => Ok(self.store_if_there()?.map_or(Attempt(1), |store| store.attempt)),
         }
     }
+}
+
+fn open_slot(env: &Environment) -> Option<Slot> {
+    Slot::open(env.progress.as_deref()?, env.rank, env.subtask, env.attempt?).ok()
 }
 
 #[cfg(test)]

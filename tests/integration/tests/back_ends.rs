@@ -120,6 +120,12 @@ scenarios! {
         run -n 1 --restarts 1 --restart-on exit sh -c 'exit 7'; field end restarts; said 'resume with'"#
         => "status 7; 1; 0";
 
+    a_process_takes_subtask_after_subtask on ALL, concat!(
+        "export PYTHONPATH=", env!("CARGO_MANIFEST_DIR"), r#"/../../spool/capi/python DC_LIB=$(dirname $(command -v dcrun))
+        k='import dcspool as d, os\nn = 0\nwhile d.next():\n  n += 1; print(os.environ["DC_CELLS"], n)'
+        run -n 1 --subtasks list --result stdout --merge concat:all python3 -Bc "$(printf "$k")"; cat all"#)
+        => "status 0; 30 1; 20 2; 10 3";
+
     a_missing_result_is_computed_again on ALL, r#"
         k='[ $DC_SUBTASK = 1 ] && [ ! -e fixed ] || echo $DC_SUBTASK | dcspool result'
         run --continue job -n 3 --merge concat:all sh -c "$k"; said 'subtask 1 will be computed again'

@@ -147,6 +147,7 @@ impl World {
             Action::Stop { node, job, subtask, attempt, signal } => {
                 self.order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
+            Action::Dismiss { .. } => unreachable!("no simulated kernel calls dc_next"),
             Action::Acknowledge { node, job, starter, seq } => {
                 self.send_down(node, ToNode::Acknowledge { job, starter, seq })
             }

@@ -29,6 +29,7 @@ pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
             order @ (ToStarter::Launch(_)
             | ToStarter::Gang(_)
             | ToStarter::Stop { .. }
+            | ToStarter::Dismiss { .. }
             | ToStarter::Nodes { .. }
             | ToStarter::Fenced(_)
             | ToStarter::FenceWanted(_)

@@ -160,7 +160,7 @@ impl Starter {
         if let Some(job) = &mut self.job {
             let spawned =
                 if native.as_ref().is_some_and(Native::may_spawn) { lists.len() + SPAWNED_ROOM } else { 0 };
-            job.make_room_for_gang(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
+            job.make_room_for_sockets(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
             job.env.set_ranks(what.nodes.len() as u32);
         }
         let listener = match if is_native { Listener::of_ranks() } else { Listener::open(lists.len()) } {

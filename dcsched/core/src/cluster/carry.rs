@@ -110,6 +110,11 @@ impl Cluster {
                 }
                 out.push(Action::Stop { node, job: kept.uuid, subtask, attempt, signal });
             }
+            JobAction::Dismiss { subtask, attempt, part } => {
+                let node = self.jobs.get(&id).and_then(|live| live.parts.node_of(part));
+                let (Some(kept), Some(node)) = (self.durable.jobs.get(&id), node) else { return };
+                out.push(Action::Dismiss { node, job: kept.uuid, subtask, attempt });
+            }
             JobAction::Released { part, cores } => self.release(id, part, &cores),
             // Starters are requested with the first launch on a node.
             JobAction::StartStarter => {}

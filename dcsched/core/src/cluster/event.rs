@@ -319,6 +319,13 @@ pub enum Action {
         attempt: Attempt,
         signal: u8,
     },
+    /// There is no further subtask for the process of this attempt.
+    Dismiss {
+        node: NodeId,
+        job: JobUuid,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    },
     /// A starter's reports up to this number are on disk, or need not be.
     Acknowledge {
         node: NodeId,

@@ -81,8 +81,12 @@ impl Cluster {
             FromStarter::Paused { length_ns, age_ns } => {
                 self.on_paused(now, node, id, (length_ns, age_ns), out)
             }
+            FromStarter::Vacated { subtask, attempt, stays: true } => {
+                let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
+                self.step_job_all(now, id, [yields, JobEvent::Asks { subtask, attempt }], out);
+            }
             // Cores cannot leave a job before the end of their subtask is reported.
-            FromStarter::Vacated { subtask, attempt } if !self.must_yield(id, node) => {
+            FromStarter::Vacated { subtask, attempt, .. } if !self.must_yield(id, node) => {
                 self.step_job(now, id, JobEvent::Vacated { subtask, attempt }, out);
             }
             FromStarter::Ended {

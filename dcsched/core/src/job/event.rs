@@ -28,6 +28,11 @@ pub enum Event {
         subtask: SubtaskId,
         attempt: Attempt,
     },
+    /// A rank has finished its subtask, and its process waits in `dc_next` for another one.
+    Asks {
+        subtask: SubtaskId,
+        attempt: Attempt,
+    },
     /// A rank ended, or could not be launched.
     Ended {
         subtask: SubtaskId,
@@ -212,6 +217,12 @@ pub enum Action {
         /// The part it is in; 0 on one machine.
         part: u32,
         signal: u8,
+    },
+    /// The answer to [`Event::Asks`] if no subtask follows.
+    Dismiss {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        part: u32,
     },
     /// The job gives back these cores of a part, because it has no use for them. A part without cores is
     /// forgotten. Only if [`super::JobSpec::releases`] is set.

@@ -9,7 +9,7 @@ use super::spec::JobSpec;
 use super::unknown::Unknown;
 use crate::place::Placement;
 use crate::seats::{PartSpec, Seats};
-use dc_model::{Rank, SubtaskId};
+use dc_model::{Attempt, Rank, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Running attempts examined for one that the next subtask could follow.
@@ -26,6 +26,8 @@ pub struct Live {
     /// Attempts whose processes have ended while their results are on their way to the disk: others may have
     /// their lanes and cores.
     vacated: BTreeMap<SubtaskId, Running>,
+    /// Attempts whose processes wait in `dc_next` for an answer.
+    pub(super) asking: BTreeMap<SubtaskId, Attempt>,
     /// Attempts from before the scheduler's restart that no node has reported yet.
     pub(super) unknown: Unknown,
     /// Waiting subtasks that are kept out of the queue.
@@ -64,6 +66,7 @@ impl Live {
             none_fits: false,
             running: Runs::new(spec.needs.len()),
             vacated: BTreeMap::new(),
+            asking: BTreeMap::new(),
             unknown: Unknown::default(),
             blocked: BTreeSet::new(),
             cells_reached: BTreeMap::new(),
@@ -240,18 +243,34 @@ impl Live {
         if !may_follow(subtask) {
             return None;
         }
-        let fits = |running: &&Running| {
-            self.seats.lane_behind(subtask, running.rank).is_some()
-                && may_follow(running.subtask)
-                && !self.seats.is_withdrawn(running.placement.node)
-        };
+        let fits =
+            |running: &&Running| self.lane_behind(subtask, running).is_some() && may_follow(running.subtask);
         let size = (need.cores.max(1) as usize, need.mem_bytes);
         let mut ahead = self.running.alone(size.0, size.1, FOLLOWED_LOOK_MAX).find(fits)?.clone();
+        ahead.rank = self.try_follow_one(spec, &ahead)?.1;
+        Some((subtask, ahead))
+    }
+
+    /// Takes the next ready subtask if it can take over from this attempt; returns it and its lane.
+    pub fn try_follow_one(&mut self, spec: &JobSpec, ahead: &Running) -> Option<(SubtaskId, Rank)> {
+        let subtask = self.queue.first_ready()?;
+        let need = spec.needs[subtask.index()];
+        let fits = ahead.size() == (need.cores.max(1) as usize, need.mem_bytes);
+        let rank = self.lane_behind(subtask, ahead).filter(|_| fits)?;
         self.queue.on_seated(spec, subtask);
         self.seats.on_taken_over(subtask);
         self.none_fits = false;
-        ahead.rank = self.seats.lane_behind(subtask, ahead.rank)?;
-        Some((subtask, ahead))
+        Some((subtask, rank))
+    }
+
+    fn lane_behind(&self, subtask: SubtaskId, ahead: &Running) -> Option<Rank> {
+        self.seats.lane_behind(subtask, ahead.rank).filter(|_| !self.seats.is_withdrawn(ahead.placement.node))
+    }
+
+    /// The attempt of a subtask that has a lane and cores.
+    #[must_use]
+    pub fn seated(&self, subtask: SubtaskId) -> Option<&Running> {
+        self.running.get(subtask)
     }
 
     /// The queue, for a gang.
@@ -273,7 +292,7 @@ impl Live {
     /// Whether a launch waits only for its grant to be on disk.
     #[must_use]
     pub fn starves(&self) -> bool {
-        self.is_held_up() && self.seats.any_free()
+        self.is_held_up() && (self.seats.any_free() || !self.asking.is_empty())
     }
 
     /// Whether nothing is ready, and something would be if its grant were on disk.

@@ -19,6 +19,7 @@ mod gang_seats;
 mod hand_over;
 mod horizon;
 mod live;
+mod next;
 mod on;
 pub mod order;
 mod outside;
@@ -196,6 +197,7 @@ impl Job {
             Event::Window { grants } => self.live.set_window(grants),
             Event::Started { subtask, attempt, from } => self.on_started(subtask, attempt, from, out),
             Event::Vacated { subtask, attempt } => self.on_vacated(subtask, attempt),
+            Event::Asks { subtask, attempt } => self.on_asks(subtask, attempt),
             Event::Ended {
                 subtask,
                 attempt,

@@ -196,7 +196,7 @@ impl Job {
         self.on_stop(StopReason::Error, out);
     }
 
-    fn is_running(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub(super) fn is_running(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.live.running(subtask).is_some_and(|running| running.attempt == attempt)
     }
 

@@ -25,7 +25,7 @@ pub struct Running {
 
 impl Running {
     /// Cores and memory: a follower must need the same.
-    fn size(&self) -> Size {
+    pub(super) fn size(&self) -> Size {
         (self.placement.cores.len(), self.placement.mem_bytes())
     }
 

@@ -27,12 +27,13 @@ impl Job {
             }
             self.want_merge(out);
         }
+        self.want_answers(out);
         self.want_end(out);
         self.want_release(out);
         self.want_sync(out);
     }
 
-    fn want_grants(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn want_grants(&mut self, out: &mut Vec<Action>) {
         if !self.live.has_parts() {
             // It may take long until there are cores.
             return;
@@ -70,7 +71,7 @@ impl Job {
         }
     }
 
-    fn launch(
+    pub(super) fn launch(
         &mut self,
         subtask: SubtaskId,
         rank: Rank,

@@ -1,0 +1,59 @@
+//! 200 trivial Python subtasks that import numpy: a process for each, processes that call `dcspool.next()`, and Python's
+//! own process pool.
+
+use crate::error::BenchError;
+use crate::statistics::Sample;
+use crate::target::Target;
+use crate::{Setting, machine, runner, table};
+use serde_json::{Value, json};
+use std::process::Command;
+use std::time::Duration;
+
+const SUBTASKS: &str = "200";
+const ROUNDS: usize = 7;
+const TARGET: Target = Target::at_most("time with dc_next of the pool's", 2.0);
+const DEADLINE: Duration = Duration::from_secs(300);
+
+const EACH: &str = "import numpy, os\nprint(numpy.sqrt(int(os.environ['DC_SUBTASK'])))";
+const STAYS: &str = "import numpy, dcspool\nwhile dcspool.next():\n    print(numpy.sqrt(dcspool.subtask()))";
+const POOL: &str = "import concurrent.futures as futures, sys
+def task(n):
+    import numpy
+    return float(numpy.sqrt(n))
+with futures.ProcessPoolExecutor(int(sys.argv[2])) as pool:
+    print(*pool.map(task, range(int(sys.argv[1]))), sep='\\n')";
+
+pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+    let has_numpy =
+        |python: &&str| runner::took(Command::new(python).args(["-c", "import numpy"]), DEADLINE).is_ok();
+    let python = ["python3", "/usr/bin/python3"].into_iter().find(has_numpy).unwrap_or("python3");
+    let (dcrun, cpus) = (setting.dcrun()?, machine::allowed_cpus().to_string());
+    println!("{SUBTASKS} Python subtasks that import numpy, on {cpus} CPUs:");
+    let by_dcrun = |kernel: &str| {
+        let mut command = Command::new(&dcrun);
+        command.args(["-q", "-n", SUBTASKS, "--bind", "thread", python, "-c", kernel]);
+        command.env("XDG_STATE_HOME", &setting.dir).env("DC_LIB", dcrun.with_file_name("libdcspool.so"));
+        command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../spool/capi/python"));
+        command.env("PYTHONPYCACHEPREFIX", &setting.dir);
+        runner::took(&mut command, DEADLINE).map(|took| took.as_secs_f64())
+    };
+    let (mut stays, mut pool) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        stays.push(by_dcrun(STAYS)?);
+        let mut command = Command::new(python);
+        command.args(["-c", POOL, SUBTASKS, &cpus]).env("PYTHONPYCACHEPREFIX", &setting.dir);
+        pool.push(runner::took(command.env("OMP_NUM_THREADS", "1"), DEADLINE)?.as_secs_f64());
+    }
+    let (each, stays, pool) = (by_dcrun(EACH)?, Sample::new(stays).median(), Sample::new(pool).median());
+    let row =
+        |name: &str, took: f64| vec![name.to_owned(), format!("{took:.3}"), format!("{:.2}", took / pool)];
+    table::print(
+        &["", "s", "of the pool's"],
+        &[
+            row("ProcessPoolExecutor", pool),
+            row("dcrun, with dc_next", stays),
+            row("dcrun, a process each", each),
+        ],
+    );
+    Ok(json!({ "targets": [TARGET.judge(stays / pool, 2)], "pool_s": pool, "next_s": stays, "each_s": each }))
+}

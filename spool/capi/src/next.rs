@@ -1,0 +1,156 @@
+//! `dc_next`: asks the starter for the next subtask, and gives this process its variables and streams.
+//!
+//! Unsafe because it changes the environment, flushes C's streams, and takes received descriptors.
+#![allow(unsafe_code)]
+
+use crate::calls::with;
+use crate::failure::{Failure, Kind};
+use dc_spool::kernel::Environment;
+use dc_spool::kernel::next::{ANSWER_BYTES_MAX, Done, Next, read_changes};
+use nix::errno::Errno;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::socket::{
+    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, UnixAddr, connect, getsockopt, recvmsg,
+    send, socket, sockopt::PeerCredentials,
+};
+use nix::sys::time::TimeValLike;
+use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout, getppid};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::IoSliceMut;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Mutex, PoisonError};
+
+struct Loop {
+    /// The subtasks that this process was given.
+    taken: u32,
+    is_over: bool,
+    /// The process of the first call; its forked children get no subtask.
+    pid: u32,
+    starter: Option<OwnedFd>,
+    answer: Vec<u8>,
+}
+
+static LOOP: Mutex<Loop> =
+    Mutex::new(Loop { taken: 0, is_over: false, pid: 0, starter: None, answer: Vec::new() });
+
+/// Whether the process has a further subtask.
+pub fn next() -> Result<bool, Failure> {
+    let mut state = LOOP.lock().unwrap_or_else(PoisonError::into_inner);
+    if state.taken == 0 {
+        with(|kernel| kernel.select(0))?;
+        state.pid = std::process::id();
+    } else if state.is_over || state.pid != std::process::id() || !state.advance()? {
+        state.is_over = true;
+        return Ok(false);
+    }
+    state.taken += 1;
+    Ok(true)
+}
+
+impl Loop {
+    fn advance(&mut self) -> Result<bool, Failure> {
+        let name = match with(|kernel| kernel.next(self.taken))? {
+            Next::Nothing => return Ok(false),
+            Next::Listed(changes) => {
+                change_variables(&changes);
+                return Ok(true);
+            }
+            Next::Starter(name) => name,
+        };
+        // SAFETY: a null pointer means all streams. Errors stay with their streams, as at the program's exit.
+        unsafe { nix::libc::fflush(std::ptr::null_mut()) };
+        if self.starter.is_none() {
+            (self.starter, self.answer) = (dial(&name), vec![0; ANSWER_BYTES_MAX]);
+        }
+        // Until the starter has answered, the current subtask can still end with the process.
+        let Some(starter) = self.starter.as_ref().filter(|starter| tell_done(starter).is_ok()) else {
+            return Ok(false);
+        };
+        let failed = |errno: Errno| Failure {
+            kind: Kind::Io,
+            text: format!("the streams of the next subtask cannot be opened: {}", errno.desc()),
+        };
+        let Some((length, [stdout, stderr])) = receive(starter, &mut self.answer).map_err(failed)? else {
+            return Ok(false);
+        };
+        dup2_stdout(stdout).and_then(|()| dup2_stderr(stderr)).map_err(failed)?;
+        // A subtask with input gets a process of its own, but the first one may have had some.
+        if self.taken == 1 {
+            File::open("/dev/null").map_err(|_| Errno::last()).and_then(dup2_stdin).map_err(failed)?;
+        }
+        change_variables(&self.answer[..length]);
+        with(|kernel| {
+            kernel.take_over(Environment::read(std::env::var_os)?);
+            Ok(true)
+        })
+    }
+}
+
+/// Connects to the starter, which must be the parent: behind a wrapper script a subtask ends with the script. The
+/// starter notices the attempt, and tells the user.
+fn dial(name: &[u8]) -> Option<OwnedFd> {
+    let starter = socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None).ok()?;
+    let address = UnixAddr::new_abstract(name).ok()?;
+    uninterrupted(|| connect(starter.as_raw_fd(), &address)).ok()?;
+    (getsockopt(&starter, PeerCredentials).ok()?.pid() == getppid().as_raw()).then_some(starter)
+}
+
+fn tell_done(starter: &OwnedFd) -> nix::Result<usize> {
+    let mut done = Done::default();
+    for who in [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN] {
+        let usage = getrusage(who)?;
+        done.cpu_us += (usage.user_time() + usage.system_time()).num_microseconds().unsigned_abs();
+        done.peak_bytes = done.peak_bytes.max(usage.max_rss().unsigned_abs() << 10);
+    }
+    uninterrupted(|| send(starter.as_raw_fd(), &done.encode(), MsgFlags::MSG_NOSIGNAL))
+}
+
+/// Waits for the answer: its length, and the new standard output and error. `None`: there is no further subtask.
+fn receive(starter: &OwnedFd, answer: &mut [u8]) -> nix::Result<Option<(usize, [OwnedFd; 2])>> {
+    let mut space = nix::cmsg_space!([RawFd; 2]);
+    let mut slices = [IoSliceMut::new(answer)];
+    let message = loop {
+        match recvmsg::<()>(starter.as_raw_fd(), &mut slices, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC) {
+            Err(Errno::EINTR) => {}
+            // The starter has closed the connection without reading.
+            Err(Errno::ECONNRESET) => return Ok(None),
+            other => break other?,
+        }
+    };
+    if message.bytes == 0 {
+        return Ok(None);
+    }
+    let mut streams = Vec::new();
+    // Descriptors are cut off if this process may open no more.
+    for control in message.cmsgs().map_err(|_| Errno::EMFILE)? {
+        if let ControlMessageOwned::ScmRights(received) = control {
+            // SAFETY: the system has just created these descriptors, and nothing else owns them.
+            streams.extend(received.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
+        }
+    }
+    Ok(Some((message.bytes, streams.try_into().map_err(|_| Errno::EPROTO)?)))
+}
+
+fn uninterrupted<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {
+    loop {
+        match call() {
+            Err(Errno::EINTR) => {}
+            other => return other,
+        }
+    }
+}
+
+fn change_variables(answer: &[u8]) {
+    for (name, value) in read_changes(answer) {
+        let name = OsStr::from_bytes(name);
+        // SAFETY: the header says that no other thread may use the environment during dc_next().
+        unsafe {
+            match value {
+                Some(value) => std::env::set_var(name, OsStr::from_bytes(value)),
+                None => std::env::remove_var(name),
+            }
+        }
+    }
+}

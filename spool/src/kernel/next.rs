@@ -1,0 +1,131 @@
+//! The kernel's side of `dc_next`, and its messages with the starter.
+//!
+//! The kernel connects to a `SOCK_SEQPACKET` socket of its starter and sends [`Done`] after each subtask. The answer
+//! has the variables that change ([`changes`]) and the descriptors of the new standard output and error. The end of the
+//! connection means that there is no further subtask.
+
+use super::{Environment, Kernel, KernelError, Pace};
+use dc_model::JobUuid;
+use std::collections::BTreeSet;
+use std::ffi::CString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Instant;
+
+/// The longest answer. A subtask with more variables gets a process of its own.
+pub const ANSWER_BYTES_MAX: usize = 128 << 10;
+
+/// The name of a starter's abstract socket. `progress` is the value of `DC_PROGRESS`, which has the starter's pid.
+#[must_use]
+pub fn socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
+    [format!("dc-next-{job}").as_bytes(), progress.as_os_str().as_bytes()].concat()
+}
+
+/// A subtask is finished. The numbers are those of the process and its waited-for children since its start.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Done {
+    pub cpu_us: u64,
+    pub peak_bytes: u64,
+}
+
+impl Done {
+    pub const BYTES: usize = 16;
+
+    #[must_use]
+    pub fn encode(self) -> [u8; Self::BYTES] {
+        (u128::from(self.peak_bytes) << 64 | u128::from(self.cpu_us)).to_le_bytes()
+    }
+
+    #[must_use]
+    pub fn decode(bytes: [u8; Self::BYTES]) -> Self {
+        let both = u128::from_le_bytes(bytes);
+        Self { cpu_us: both as u64, peak_bytes: (both >> 64) as u64 }
+    }
+}
+
+/// A variable's name, and its new value; `None` removes it.
+pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+
+fn split(entry: &[u8]) -> Change<'_> {
+    match entry.iter().position(|byte| *byte == b'=') {
+        Some(at) => (&entry[..at], Some(&entry[at + 1..])),
+        None => (entry, None),
+    }
+}
+
+/// The answer that turns the variables `old` into `new`: `NAME` or `NAME=value`, each ended by a zero byte.
+#[must_use]
+pub fn changes(old: &[CString], new: &[CString]) -> Vec<u8> {
+    let (was, is): (BTreeSet<_>, BTreeSet<_>) =
+        (old.iter().collect(), new.iter().map(|entry| split(entry.to_bytes()).0).collect());
+    let removed = old.iter().map(|entry| split(entry.to_bytes()).0).filter(|name| !is.contains(name));
+    let set = new.iter().filter(|entry| !was.contains(entry)).map(|entry| entry.to_bytes());
+    removed.chain(set).flat_map(|entry| entry.iter().copied().chain([0])).collect()
+}
+
+/// Reads an answer.
+pub fn read_changes(answer: &[u8]) -> impl Iterator<Item = Change<'_>> {
+    answer.split(|byte| *byte == 0).map(split).filter(|(name, _)| !name.is_empty())
+}
+
+/// Where the subtask after the current one comes from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// It is selected from the rank's list, and changes these variables.
+    Listed(Vec<u8>),
+    /// The starter at this socket may have one.
+    Starter(Vec<u8>),
+    Nothing,
+}
+
+impl Kernel {
+    /// Moves on from the subtask that was the `taken`th of this process, counted from 1.
+    ///
+    /// # Errors
+    /// When the rank's list of subtasks cannot be read.
+    pub fn next(&mut self, taken: u32) -> Result<Next, KernelError> {
+        if self.env.subtask_file.is_none() {
+            let starter = self.env.job.zip(self.env.progress.as_deref());
+            return Ok(starter.map_or(Next::Nothing, |(job, path)| Next::Starter(socket_name(job, path))));
+        }
+        if taken >= self.subtasks()? {
+            return Ok(Next::Nothing);
+        }
+        self.select(taken)?;
+        let Environment { subtask, cells, block, restart_from, .. } = &self.env;
+        let block = block.map_or(String::new(), |block| format!("={block}"));
+        let cells = cells.unwrap_or_default();
+        let mut answer =
+            format!("DC_SUBTASK={subtask}\0DC_CELLS={cells}\0DC_BLOCK{block}\0DC_RESTART_FROM").into_bytes();
+        if let Some(path) = restart_from {
+            answer.extend([b"=", path.as_os_str().as_bytes()].concat());
+        }
+        Ok(Next::Listed(answer))
+    }
+
+    /// Becomes the kernel of another attempt of the same job. The domain stays loaded, and the spool open.
+    pub fn take_over(&mut self, env: Environment) {
+        self.slot = super::open_slot(&env);
+        if let (Some(store), Some(attempt)) = (&mut self.store, env.attempt) {
+            store.attempt = attempt;
+        }
+        (self.began, self.pace) = (Instant::now(), Pace::new(env.interval, env.budget));
+        self.env = env;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_has_only_what_changes() {
+        let list = |all: &[&str]| all.iter().map(|it| CString::new(*it).unwrap()).collect::<Vec<_>>();
+        let answer = changes(&list(&["A=1", "B=2", "C=3"]), &list(&["A=1", "C=x=y", "D="]));
+        assert_eq!(answer, b"B\0C=x=y\0D=\0");
+        let expected: [Change<'_>; 3] = [(b"B", None), (b"C", Some(b"x=y")), (b"D", Some(b""))];
+        assert_eq!(read_changes(&answer).collect::<Vec<_>>(), expected);
+        let done = Done { cpu_us: u64::MAX, peak_bytes: 7 };
+        assert_eq!(Done::decode(done.encode()), done);
+    }
+}
