@@ -105,7 +105,7 @@ fn a_failure_is_the_current_subtasks_alone() {
 #[test]
 fn a_subtask_that_cannot_be_taken_over_gets_a_process() {
     let place = in_c();
-    let check = |fault, line, expected: &str, why: &str| {
+    let check = |fault, line: &str, expected: &str, why: &str| {
         let ended = run(&place, fault, line).ends_with(0);
         assert_eq!(by_process(&ended.out()), expected, "{line}");
         assert_eq!(ended.err().matches(why).count(), 1, "{}", ended.err());
