@@ -14,6 +14,7 @@
 
 pub mod broadcast;
 mod connection;
+mod details;
 mod enrol;
 pub mod environment;
 mod error;

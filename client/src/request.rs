@@ -141,6 +141,8 @@ fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Labels { request, .. }
         | ToClient::Standing { request, .. }
         | ToClient::Site { request, .. }
+        | ToClient::Details { request, .. }
+        | ToClient::Setup { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }
         | ToClient::Entries { request, .. }

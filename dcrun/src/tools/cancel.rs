@@ -93,10 +93,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     arrays.retain(|(id, _)| rows.get(id).is_none_or(is_wanted));
     let done = match signal {
         None => {
-            // In this order no job begins because one of an earlier batch has ended.
-            let mut jobs: Vec<u64> = targets.iter().map(|(id, _)| *id).collect();
-            jobs.sort_by_key(|id| (rows.get(id).is_some_and(|row| row.cores > 0), std::cmp::Reverse(*id)));
-            jobs.dedup();
+            let has_cores = |id: &u64| rows.get(id).is_some_and(|row| row.cores > 0);
+            let jobs = targets.iter().map(|(id, _)| (*id, has_cores(id))).collect();
             let mut done = cancel(&mut connection, jobs, states.into_iter().flatten().collect(), is_named)?;
             cancel_tasks(&mut connection, arrays, &mut done)?;
             done
@@ -144,7 +142,7 @@ enum Why {
 
 impl Why {
     fn line(&self, jobs: &[u64]) -> String {
-        let (numbers, is_one) = (ranges(jobs), jobs.len() == 1);
+        let (numbers, is_one) = (ranges(jobs.iter().copied()), jobs.len() == 1);
         let s = if is_one { "" } else { "s" };
         match self {
             Self::Unknown => format!("there {} no job{s} {numbers}", if is_one { "is" } else { "are" }),
@@ -158,12 +156,12 @@ impl Why {
 }
 
 /// `1-3,7`.
-fn ranges(numbers: &[u64]) -> String {
+pub(super) fn ranges(numbers: impl IntoIterator<Item = u64>) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
-        match ranges.last_mut().filter(|(_, last)| last.checked_add(1) == Some(*number)) {
-            Some((_, last)) => *last = *number,
-            None => ranges.push((*number, *number)),
+        match ranges.last_mut().filter(|(_, last)| last.checked_add(1) == Some(number)) {
+            Some((_, last)) => *last = number,
+            None => ranges.push((number, number)),
         }
     }
     let shown = ranges.iter().map(|(first, last)| match first == last {
@@ -173,23 +171,35 @@ fn ranges(numbers: &[u64]) -> String {
     shown.collect::<Vec<_>>().join(",")
 }
 
-/// Cancels all in one request, so that no job starts because another has ended.
-fn cancel(
+/// Cancels jobs, each given with whether it has cores, so that none starts because another has ended. Gives the
+/// user it is done as, and each job's outcome.
+pub(super) fn together(
     connection: &mut Connection,
-    jobs: Vec<u64>,
+    jobs: BTreeMap<u64, bool>,
     states: Vec<String>,
-    is_named: bool,
-) -> Result<Done, ClusterError> {
+) -> Result<(u32, BTreeMap<u64, Cancelled>), ClusterError> {
     /// The scheduler needs some kilobytes for each job of a request, and serves no other command meanwhile.
     const BATCH_JOBS: usize = 1000;
-    let mut done = Done::default();
+    let mut order: Vec<u64> = jobs.keys().copied().collect();
+    order.sort_by_key(|id| (jobs[id], std::cmp::Reverse(*id)));
     let (mut uid, mut outcomes) = (0, BTreeMap::new());
-    for batch in jobs.chunks(BATCH_JOBS) {
+    for batch in order.chunks(BATCH_JOBS) {
         let (by, answers) =
             connection.cancel(BTreeSet::from_iter(batch).into_iter().copied().collect(), states.clone())?;
         uid = by;
         outcomes.extend(answers);
     }
+    Ok((uid, outcomes))
+}
+
+fn cancel(
+    connection: &mut Connection,
+    jobs: BTreeMap<u64, bool>,
+    states: Vec<String>,
+    is_named: bool,
+) -> Result<Done, ClusterError> {
+    let mut done = Done::default();
+    let (uid, outcomes) = together(connection, jobs, states)?;
     for (id, what) in outcomes {
         let why = match what {
             Cancelled::Stopping => {

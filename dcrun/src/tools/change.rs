@@ -57,7 +57,7 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
 }
 
 /// Adds one KEY=VALUE; an error is one line.
-fn read(mut change: Change, setting: &String) -> Result<Change, String> {
+pub(super) fn read(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS: &str = "the keys are time, begin, dependency, name, priority, queue and account";
     let (key, value) =
         setting.split_once('=').ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS}", shown(setting)))?;

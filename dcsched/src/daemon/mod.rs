@@ -13,6 +13,7 @@ mod change;
 mod clients;
 mod clock;
 mod cron;
+mod details;
 mod enrol;
 mod fences;
 mod follower;

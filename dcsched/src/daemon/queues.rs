@@ -157,6 +157,8 @@ impl Daemon {
                     ToClient::Nodes { request, nodes }
                 })
             }
+            Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
+            Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),
             Inquiry::Labels(ids) => {
                 let tickets =
                     ids.iter().take(Inquiry::JOBS_MAX).map(|id| Some(&self.core.job(*id)?.wants().ticket));

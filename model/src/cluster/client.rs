@@ -71,6 +71,8 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
+    (0x7d, "details", 15 << 20),
+    (0x7e, "setup", 1 << 20),
 ];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
@@ -326,6 +328,10 @@ pub enum ToClient {
     Site { request: u64, site: Box<super::Site> },
     /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
     Labels { request: u64, jobs: Vec<[String; 2]> },
+    /// The answer to [`Inquiry::Details`]. `next`: the first job of the next page; 0: there is none.
+    Details { request: u64, jobs: Vec<super::detail::Detail>, next: u64 },
+    /// The answer to [`Inquiry::Setup`].
+    Setup { request: u64, setup: super::detail::Setup },
     /// Progress reported by ranks, only for ranks with news.
     Progress { job: JobUuid, said: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.

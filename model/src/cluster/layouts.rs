@@ -169,6 +169,7 @@ layouts! { Wire;
     }
     struct Enrol { request, user: Text<64>, knows, public, signature, job }
     enum Inquiry: u8, "inquiry" {
+        20 => Details(selection), 21 => Setup { uid },
         1 => Standing, 2 => Nodes(ticket), 3 => Trial { wants: Delimited<Wire>, record }, 4 => Labels(jobs),
         8 => NodesFor(ticket, policy), 9 => Site,
     }
@@ -210,6 +211,8 @@ layouts! { Wire;
         0x78 => Entries { request, entries: List<Columns> },
         0x79 => Sums { request, sums: List<Columns> },
         0x7a => NextRuns { request, runs: List<Columns> },
+        0x7d => Details { request, jobs, next },
+        0x7e => Setup { request, setup },
     }
     struct RecordBytes { kind, payload }
     struct NodeRow {

@@ -13,6 +13,7 @@ pub mod client;
 mod constraint;
 pub mod cron;
 pub mod data;
+pub mod detail;
 mod enrol;
 pub mod files;
 mod layouts;

@@ -7,6 +7,10 @@ use super::{PolicyWants, Ticket, Wants};
 pub enum Inquiry {
     /// All queues and shares.
     Standing,
+    /// One page of jobs in detail. Since version 6.
+    Details(super::detail::Selection),
+    /// The site, as this user sees it. Since version 6.
+    Setup { uid: u32 },
     /// The nodes of the queue that a job with this ticket would get.
     Nodes(Ticket),
     /// Queue and account of at most [`Inquiry::JOBS_MAX`] jobs.

@@ -320,7 +320,11 @@ fn every_message_is_what_it_was() {
     check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
     let added = vec![FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] }];
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
-    let added = vec![ToClient::Site { request: 1, site: Box::default() }];
+    let added = vec![
+        ToClient::Site { request: 1, site: Box::default() },
+        ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
+        ToClient::Setup { request: 1, setup: Default::default() },
+    ];
     check(&[to_client(), added].concat(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
     check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
     check(&to_peer(), TO_PEER, |m| (m.kind(), m.body()), ToPeer::decode);

@@ -4,6 +4,8 @@ mod columns;
 mod named;
 mod query;
 
+pub(super) use query::time;
+
 use super::columns::{Column, choose};
 use super::{Failed, NOT_ALL, Said, SchedArgs, document, table};
 use clap::Parser;

@@ -57,7 +57,7 @@ fn states(given: &str) -> Result<Vec<String>, Failed> {
     Ok(queue::states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
 }
 
-fn time(given: &str, now: &Zoned) -> Option<Timestamp> {
+pub fn time(given: &str, now: &Zoned) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
         return now.timestamp().checked_sub(SignedDuration::from_secs(begin::seconds(span)?)).ok();
     }

@@ -12,6 +12,7 @@ mod allocation;
 mod amount;
 mod asleep;
 mod carry;
+mod cause;
 mod change;
 mod cores;
 mod counted;

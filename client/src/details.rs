@@ -1,0 +1,39 @@
+//! Jobs in detail, and the facts of the site.
+
+use crate::{ClusterError, Connection};
+use dc_model::cluster::detail::{Detail, Selection, Setup};
+use dc_model::cluster::{FromClient, Inquiry, ToClient};
+
+impl Connection {
+    fn inquire(&mut self, inquiry: Inquiry) -> Result<ToClient, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            let text = "the scheduler is of a release without Slurm's commands: it must be upgraded first";
+            return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text: text.to_owned() });
+        }
+        self.ask(|request| FromClient::Inquire { request, inquiry }, &())
+    }
+
+    /// The selected jobs, by their numbers.
+    pub fn details(&mut self, mut selection: Selection) -> Result<Vec<Detail>, ClusterError> {
+        let mut all = Vec::new();
+        loop {
+            let ToClient::Details { jobs, next, .. } = self.inquire(Inquiry::Details(selection.clone()))?
+            else {
+                return self.unexpected();
+            };
+            all.extend(jobs);
+            if next <= selection.from {
+                return Ok(all);
+            }
+            selection.from = next;
+        }
+    }
+
+    /// The site, as this user sees it.
+    pub fn setup(&mut self, uid: u32) -> Result<Setup, ClusterError> {
+        match self.inquire(Inquiry::Setup { uid })? {
+            ToClient::Setup { setup, .. } => Ok(setup),
+            _ => self.unexpected(),
+        }
+    }
+}

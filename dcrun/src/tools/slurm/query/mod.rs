@@ -1,0 +1,155 @@
+//! Slurm's commands that list and control jobs and nodes: dc-squeue(1).
+
+mod format;
+mod ids;
+mod job;
+mod job_fields;
+mod node_fields;
+mod sacct;
+mod sacct_fields;
+mod sacctmgr;
+mod scancel;
+mod scontrol;
+mod show;
+mod sinfo;
+mod squeue;
+mod sshare;
+mod state;
+mod table;
+mod values;
+
+use crate::tools::{Failed, Said, SchedArgs};
+use clap::Parser;
+use dc_client::Connection;
+use dc_model::cluster::detail::Setup;
+use dc_model::shown::{plain, shown};
+use std::io::{self, BufWriter, Write};
+use std::process::ExitCode;
+
+/// Slurm's status for any error.
+const ERROR: u8 = 1;
+/// The partition of a site without queues.
+const ONLY_PARTITION: &str = "main";
+
+pub fn sacct() -> ExitCode {
+    run("sacct", sacct::run)
+}
+
+pub fn sacctmgr() -> ExitCode {
+    run("sacctmgr", sacctmgr::run)
+}
+
+pub fn scancel() -> ExitCode {
+    run("scancel", scancel::run)
+}
+
+pub fn scontrol() -> ExitCode {
+    run("scontrol", scontrol::run)
+}
+
+pub fn sinfo() -> ExitCode {
+    run("sinfo", sinfo::run)
+}
+
+pub fn squeue() -> ExitCode {
+    run("squeue", squeue::run)
+}
+
+pub fn sshare() -> ExitCode {
+    run("sshare", sshare::run)
+}
+
+fn run<C: Parser>(name: &'static str, work: fn(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
+    let cli = match dc_command::parse(name, std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(status) if status == ExitCode::SUCCESS => return status,
+        Err(_) => return ExitCode::from(ERROR),
+    };
+    let mut out = BufWriter::with_capacity(64 << 10, io::stdout());
+    let ended = work(cli, &mut Said { name, out: &mut out }).map_err(|failed| match failed {
+        Failed::Own(error) => Failed::Status(ERROR, format!("error: {error}")),
+        failed => failed,
+    });
+    dc_command::end(name, &mut out, ended)
+}
+
+/// Prints one of Slurm's error messages that lack the command's name.
+fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> {
+    said.out.flush()?;
+    let _ = writeln!(io::stderr(), "{}", plain(text));
+    Ok(ERROR)
+}
+
+// The options that all these commands have; a doc comment would replace their descriptions.
+#[derive(clap::Args, Debug)]
+#[command(
+    version,
+    after_help = "See dc-squeue(1).",
+    infer_long_args = true,
+    args_override_self = true,
+    disable_help_flag = true,
+    disable_version_flag = true
+)]
+struct Common {
+    /// This cluster's name, or all
+    #[arg(short = 'M', long, alias = "cluster", value_name = "NAMES")]
+    clusters: Option<String>,
+    #[arg(long, hide = true, alias = "federation")]
+    local: bool,
+    /// Print the version
+    #[arg(short = 'V', long, action = clap::ArgAction::Version)]
+    version: Option<bool>,
+    /// Print the usage
+    #[arg(long, alias = "usage", action = clap::ArgAction::Help)]
+    help: Option<bool>,
+    #[command(flatten)]
+    sched: SchedArgs,
+}
+
+impl Common {
+    fn dial(&self) -> Result<(Connection, Setup), Failed> {
+        let mut connection = self.sched.dial()?;
+        let setup = connection.setup(nix::unistd::getuid().as_raw())?;
+        match items(self.clusters.as_deref()).find(|name| !["all", "-1", &setup.name].contains(name)) {
+            Some(name) => {
+                Err(Failed::own(format!("No cluster '{}' known: this is {}", shown(name), setup.name)))
+            }
+            None => Ok((connection, setup)),
+        }
+    }
+}
+
+/// The words of a list with commas between.
+fn items(list: Option<&str>) -> impl Iterator<Item = &str> {
+    list.unwrap_or_default().split(',').map(str::trim).filter(|word| !word.is_empty())
+}
+
+/// Whether a filter accepts a value; a filter that was not given accepts all.
+fn accepts(filter: Option<&str>, value: &str) -> bool {
+    filter.is_none() || items(filter).any(|word| word == value)
+}
+
+/// Gives an option that is missing the value of its environment variable.
+fn default_from(option: &mut Option<String>, variable: &str) {
+    if option.is_none() {
+        *option = std::env::var(variable).ok().filter(|value| !value.is_empty());
+    }
+}
+
+fn partition(queue: &str) -> &str {
+    if queue.is_empty() { ONLY_PARTITION } else { queue }
+}
+
+/// Runs `show` once, or every so many seconds.
+fn repeat(
+    seconds: Option<u32>,
+    said: &mut Said<'_>,
+    mut show: impl FnMut(&mut Said<'_>) -> Result<u8, Failed>,
+) -> Result<u8, Failed> {
+    loop {
+        let status = show(said)?;
+        let Some(seconds) = seconds.filter(|_| status == 0) else { return Ok(status) };
+        said.text("\n")?;
+        std::thread::sleep(std::time::Duration::from_secs(seconds.max(1).into()));
+    }
+}

@@ -1,0 +1,81 @@
+//! Why a job waits, in Slurm's word. Unlike [`Cluster::reason`] it is cheap enough for every job of a long queue.
+
+use super::{Cluster, JobId};
+use dc_model::cluster::{Hold, Ticket};
+
+impl Cluster {
+    /// Why a job, or the next task of an array, does not start.
+    #[must_use]
+    pub fn cause(&self, id: JobId) -> &'static str {
+        let (Some(live), Some(kept)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
+            return "None";
+        };
+        let waits = &kept.wants.waits;
+        if live.is_held_back {
+            return match waits.held {
+                Hold::ByUser => "JobHeldUser",
+                Hold::ByOperator => "JobHeldAdmin",
+                Hold::No if self.lost_admission(id).is_some() => "PartitionConfig",
+                Hold::No if !waits.after.is_empty() => "Dependency",
+                Hold::No if waits.begin_ns.is_some_and(|ns| ns > self.order.now) => "BeginTime",
+                Hold::No if waits.is_singleton => "Dependency",
+                Hold::No => "None",
+            };
+        }
+        if self.tasks_wait_for(id).is_some() {
+            return "Dependency";
+        }
+        if let Some(line) = self.order.line_of(id) {
+            if self.order.calendar.opens(line.queue, self.order.now) > self.order.now {
+                return "PartitionDown";
+            }
+            if self.order.budget_met(line).is_some() {
+                return "AssocGrpCPUMinutesLimit";
+            }
+            if self.order.core_limit_met(line, self.least_cores(id)).is_some() {
+                return "AssocGrpCpuLimit";
+            }
+        }
+        if self.job_before(id).is_some() {
+            return "Priority";
+        }
+        let wants = kept.wants.holds.as_ref().map_or(&kept.wants.nodes, |holds| &holds.nodes);
+        let usable = self.durable.nodes.keys().filter(|node| {
+            self.is_usable_for(id, **node)
+                && wants.allows(self.name_of(**node))
+                && self.is_in_queue(id, **node)
+                && self.maintenance_before(id, **node).is_none()
+        });
+        let needed = wants.nodes_min.max(1) as usize;
+        if usable.take(needed).count() < needed { "ReqNodeNotAvail" } else { "Resources" }
+    }
+
+    /// The priority of a job that has not ended.
+    #[must_use]
+    pub fn priority(&self, id: JobId) -> u64 {
+        self.terms(id).map_or(0, |terms| terms.sum())
+    }
+
+    /// The accounts that a user may name, the default first.
+    #[must_use]
+    pub fn accounts_of(&self, uid: u32) -> Vec<String> {
+        let own = self.order.policy.accounts.iter().skip(1).filter(|account| account.users.has(&uid));
+        own.map(|account| account.name.clone()).collect()
+    }
+
+    #[must_use]
+    pub fn default_queue(&self, uid: u32) -> Option<String> {
+        self.queue_for(uid, &Ticket::default()).ok().map(|queue| queue.name.clone())
+    }
+
+    /// The nodes that a job has cores of.
+    #[must_use]
+    pub fn nodes_in_use(&self, id: JobId) -> Vec<(super::NodeId, u32)> {
+        let mut nodes: Vec<_> = self.held(id).collect();
+        if let Some(live) = self.jobs.get(&id).filter(|_| nodes.is_empty()) {
+            let all: std::collections::BTreeSet<_> = live.parts.iter().map(|(_, part)| part.node).collect();
+            nodes.extend(all.into_iter().map(|node| (node, live.parts.cores_on(node))));
+        }
+        nodes
+    }
+}

@@ -1,0 +1,104 @@
+//! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)). Since version 6.
+
+use super::Wants;
+use crate::codec::{CutText, Delimited, List};
+use crate::job::Array;
+use crate::layouts;
+use crate::wire::Wire;
+
+/// Selects jobs. An empty list accepts every value.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Selection {
+    /// These jobs, and with `steps` the jobs in their allocations.
+    pub ids: Vec<u64>,
+    pub uids: Vec<u32>,
+    pub names: Vec<String>,
+    pub ended: bool,
+    /// Whether jobs in another job's allocation are included.
+    pub steps: bool,
+    /// Whether [`Detail::files`] is wanted: the scheduler decodes each job's record for it.
+    pub files: bool,
+    /// The lowest job number.
+    pub from: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Detail {
+    pub id: u64,
+    pub uid: u32,
+    pub name: String,
+    /// Without inputs and state.
+    pub wants: Box<Wants>,
+    pub is_array: bool,
+    /// Of an array, the most tasks at a time.
+    pub ranks: u32,
+    /// Counted resources of a script on each node, or of a rank.
+    pub resources: crate::Counts,
+    pub priority: u64,
+    /// Dates are in ms since 1970; 0: none.
+    pub submitted_ms: u64,
+    pub begin_ms: u64,
+    /// Of an array, that of each task; 0: none.
+    pub limit_ms: u64,
+    /// Only for those who may attach to the job.
+    pub files: Option<Box<Files>>,
+    /// One for a job. An array has one for each running task and one for all waiting tasks; its ended tasks are in
+    /// the books.
+    pub runs: Vec<Run>,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Files {
+    pub program: String,
+    pub cwd: String,
+    /// Patterns; empty: the stream goes to no file.
+    pub stdin: String,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// The state of a job, or of tasks of an array.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Run {
+    pub tasks: Option<Array>,
+    /// As in [`super::JobRow`], or `suspended`.
+    pub state: String,
+    /// Why it waits, in Slurm's word; else empty.
+    pub cause: String,
+    pub status: u8,
+    pub nodes: Vec<String>,
+    /// Cores that it has; else the fewest that it can start with.
+    pub cores: u32,
+    pub started_ms: u64,
+    pub ended_ms: u64,
+    pub elapsed_ms: u64,
+    pub restarts: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Setup {
+    pub name: String,
+    /// How long an ended job is remembered.
+    pub keep_ms: u64,
+    pub lease_ms: u64,
+    pub jobs_max: u64,
+    /// The most tasks of an array.
+    pub tasks_max: u64,
+    /// The accounts of the user in question, the default first.
+    pub accounts: Vec<String>,
+    /// That user's default queue; `None`: the user has no queue.
+    pub queue: Option<String>,
+}
+
+type Cut = CutText<4096>;
+
+layouts! { Wire;
+    struct Selection { ids, uids, names: List<Cut>, ended, steps, files, from }
+    struct Detail {
+        id, uid, name: Cut, wants: Delimited<Wire>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
+        runs,
+    }
+    struct Files { program: Cut, cwd: Cut, stdin: Cut, stdout: Cut, stderr: Cut }
+    struct Run { tasks, state, cause, status, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
+    struct Setup { name, keep_ms, lease_ms, jobs_max, tasks_max, accounts, queue }
+}
