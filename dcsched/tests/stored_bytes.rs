@@ -38,7 +38,7 @@ fn ticket() -> Ticket {
 
 fn waits() -> Waits {
     let all = [When::After, When::AfterAny, When::AfterOk, When::AfterNotOk, When::AfterCorr];
-    let after = all.map(|when| After { when, job: 1 }).into();
+    let after = all.map(|when| After::new(when, 1)).into();
     Waits { after, is_singleton: true, begin_ns: Some(2), held: Hold::ByOperator, ..Waits::default() }
 }
 
@@ -124,6 +124,7 @@ fn decisions() -> Vec<ClusterRecord> {
         time_limit_ns: Some(2),
         name: None,
         ticket: Some(ticket()),
+        tasks: None,
         priority: Some(3),
         task_time_s: Some(4),
         policy: None,

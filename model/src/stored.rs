@@ -5,8 +5,8 @@
 use crate::cluster::books::Entry as BookEntry;
 use crate::cluster::cron::{Entry, Overlap, Table};
 use crate::cluster::{
-    After, AllocationWants, Change, Consumed, Hold, Holds, Label, NodeWants, PolicyChange, PolicyWants,
-    Position, Ticket, WaitFlags, Waits, Wants, When,
+    After, AllocationWants, Change, Condition, Consumed, Hold, Holds, Label, MailBits, NodeWants, Note,
+    Notes, PolicyChange, PolicyWants, Position, Ticket, WaitFlags, Waits, Wants,
 };
 use crate::codec::{
     CutText, DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone,
@@ -29,7 +29,7 @@ layouts! { Stored;
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
         no_requeue | priority | task_time_s,
-        policy,
+        policy, notes,
     }
     struct PolicyWants {
         constraint, qos: Label, reservation: Label, licenses, queues: List<Label, 16>, has_default_time, array_lanes,
@@ -38,18 +38,19 @@ layouts! { Stored;
         constraint, qos: Opt<Label>, reservation: Opt<Label>, licenses, queues: Opt<List<Label, 16>>,
         has_default_time, array_lanes,
     }
+    struct Notes { comment: Note, wckey: Note, command: Note, mail_user: Note, mail_on: MailBits }
     struct Ticket {
         queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
     }
     struct Waits {
-        is_singleton | is_requeued | held | awaits_resume | begin_ns: WaitFlags, after: List<Stored, 10_000>,
+        is_singleton | is_requeued | held | awaits_resume | is_any | stays | begin_ns: WaitFlags,
+        after: List<Stored, 10_000>,
     }
-    struct After { when, job }
-    enum When: u8, "dependency" { 1 => After, 2 => AfterAny, 3 => AfterOk, 4 => AfterNotOk, 5 => AfterCorr }
+    struct After { when | task | delay_min: Condition, job }
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
-        policy,
+        policy, tasks,
     }
     struct Consumed { at, recent_ms, total_ms }
     struct Position { history, run, record }

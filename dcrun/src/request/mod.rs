@@ -10,7 +10,7 @@ mod placement;
 mod streams;
 
 pub use error::RequestError;
-pub use failure::check_warning;
+pub use failure::{check_warning, warning};
 pub use merge::check_merges;
 pub use nodes::{Nodes, Sched, on_one_machine};
 pub use parts::{Part, split as split_parts};

@@ -134,7 +134,7 @@ impl Daemon {
                 Verdict::Skip(why) => Err(why.to_owned()),
                 Verdict::Submit => self.submit_run(uid, due_s, entry)?,
                 Verdict::Follow { cancels } => {
-                    entry.wants.waits.after.push(After { when: When::AfterAny, job: past.job });
+                    entry.wants.waits.after.push(After::new(When::AfterAny, past.job));
                     let submitted = self.submit_run(uid, due_s, entry)?;
                     if cancels && submitted.is_ok() {
                         self.step(Event::Cancel { jobs: vec![past.job] })?;

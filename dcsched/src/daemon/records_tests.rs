@@ -16,6 +16,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             priority: 0,
             task_time_s: None,
             policy: None,
+            notes: None,
             nodes: NodeWants { nodes_min: 1, nodes_max: 2, only: vec!["n1".into()], ..NodeWants::default() },
             time_limit_ns: Some(5),
             detached: true,
@@ -72,7 +73,7 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::AllocationBegan { allocation: 8, at: 9 },
         ClusterRecord::AllocationFreed { allocation: 8 },
         ClusterRecord::AllocationEnded { allocation: 8 },
-        ClusterRecord::WaitOver { job: 7, after: After { when: When::AfterOk, job: 6 } },
+        ClusterRecord::WaitOver { job: 7, after: After::new(When::AfterOk, 6) },
         ClusterRecord::Changed {
             job: 7,
             change: Box::new(Change {

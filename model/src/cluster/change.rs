@@ -1,6 +1,7 @@
 //! Changes of a job that has not ended.
 
 use super::{Hold, PolicyChange, Ticket, Waits, Wants};
+use crate::job::Array;
 
 /// What is changed; the rest stays.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -10,7 +11,7 @@ pub struct Change {
     pub held: Option<Hold>,
     /// Not before this time, in ns since 1970; 0: at any time.
     pub begin_ns: Option<u64>,
-    /// Other jobs to wait for: of these waits [`Waits::after`] and [`Waits::is_singleton`] count.
+    /// Other jobs to wait for: of these waits [`Waits::after`], [`Waits::is_singleton`] and [`Waits::is_any`] count.
     pub others: Option<Waits>,
     /// In ns; 0: none.
     pub time_limit_ns: Option<u64>,
@@ -22,6 +23,8 @@ pub struct Change {
     pub task_time_s: Option<u32>,
     /// Counts only together with a ticket, in which the names may be empty. Since version 6.
     pub policy: Option<Box<PolicyChange>>,
+    /// Only these tasks of an array are requeued.
+    pub tasks: Option<Array>,
 }
 
 impl Change {
@@ -47,7 +50,8 @@ impl Change {
         waits.held = self.held.unwrap_or(waits.held);
         waits.begin_ns = self.begin_ns.map_or(waits.begin_ns, |ns| Some(ns).filter(|ns| *ns > 0));
         if let Some(others) = &self.others {
-            (waits.after, waits.is_singleton) = (others.after.clone(), others.is_singleton);
+            waits.after.clone_from(&others.after);
+            (waits.is_singleton, waits.is_any) = (others.is_singleton, others.is_any);
         }
     }
 }

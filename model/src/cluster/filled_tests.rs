@@ -72,7 +72,7 @@ fn from_client() -> Vec<FromClient> {
     let trials = wants().into_iter().map(|wants| Inquiry::Trial { wants: Box::new(wants), record: vec![9] });
     let inquiries = [Inquiry::Standing, Inquiry::Nodes(ticket()), Inquiry::Labels(vec![2])];
     let after =
-        [When::After, When::AfterAny, When::AfterNotOk, When::AfterCorr].map(|when| After { when, job: 2 });
+        [When::After, When::AfterAny, When::AfterNotOk, When::AfterCorr].map(|when| After::new(when, 2));
     let others = Some(Waits { after: after.into(), ..Waits::default() });
     let change =
         Box::new(Change { held: Some(Hold::ByUser), others, task_time_s: Some(3), ..Change::default() });

@@ -145,7 +145,7 @@ layouts! { Wire;
     struct Wants {
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Wire>, state, holds: Holds<Wire>, waits, ticket, no_requeue | priority | task_time_s,
-        policy,
+        policy, notes,
     }
     struct PolicyWants {
         constraint, qos: Label, reservation: Label, licenses, queues: List<Label, QUEUES_MAX>, has_default_time, array_lanes,
@@ -154,18 +154,19 @@ layouts! { Wire;
         constraint, qos: Opt<Label>, reservation: Opt<Label>, licenses, queues: Opt<List<Label, QUEUES_MAX>>,
         has_default_time, array_lanes,
     }
+    struct Notes { comment: Note, wckey: Note, command: Note, mail_user: Note, mail_on: MailBits }
     struct Ticket {
         queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
     }
     struct Waits {
-        is_singleton | is_requeued | held | awaits_resume | begin_ns: WaitFlags, after: List<Wire, AFTER_MAX>,
+        is_singleton | is_requeued | held | awaits_resume | is_any | stays | begin_ns: WaitFlags,
+        after: List<Wire, AFTER_MAX>,
     }
-    struct After { when, job }
-    enum When: u8, "dependency" { 1 => After, 2 => AfterAny, 3 => AfterOk, 4 => AfterNotOk, 5 => AfterCorr }
+    struct After { when | task | delay_min: Condition, job }
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
-        policy,
+        policy, tasks,
     }
     struct Enrol { request, user: Text<64>, knows, public, signature, job }
     enum Inquiry: u8, "inquiry" {

@@ -16,6 +16,7 @@ fn wants() -> Box<Wants> {
         priority: 0,
         task_time_s: None,
         policy: None,
+        notes: None,
         nodes: NodeWants {
             nodes_min: 1,
             nodes_max: 4,
@@ -38,12 +39,12 @@ fn wants() -> Box<Wants> {
             resources: Default::default(),
         })),
         waits: Waits {
-            after: vec![After { when: When::AfterOk, job: 7 }],
+            after: vec![After::new(When::AfterOk, 7)],
             is_singleton: true,
             begin_ns: Some(8),
             held: Hold::ByOperator,
             is_requeued: true,
-            awaits_resume: false,
+            ..Waits::default()
         },
     })
 }
@@ -175,6 +176,7 @@ fn from_client() -> Vec<FromClient> {
                 priority: None,
                 task_time_s: None,
                 policy: None,
+                tasks: None,
                 requeue: true,
                 held: Some(Hold::No),
                 begin_ns: Some(3),

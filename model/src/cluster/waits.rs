@@ -1,7 +1,8 @@
 //! What a job waits for before it may have cores: other jobs, a time, its release.
 
 use crate::codec::DecodeError;
-use crate::layout;
+use crate::job::Array;
+use crate::{layout, slurm};
 use std::fmt;
 
 /// The most other jobs that a job waits for.
@@ -42,13 +43,74 @@ impl When {
 pub struct After {
     pub when: When,
     pub job: u64,
+    /// The index of one task of that job, which stands in its place.
+    pub task: Option<u32>,
+    /// For [`When::After`]: so many minutes later.
+    pub delay_min: u32,
+}
+
+impl After {
+    #[must_use]
+    pub fn new(when: When, job: u64) -> Self {
+        Self { when, job, task: None, delay_min: 0 }
+    }
+
+    /// `12`, or `12_7` for a task.
+    #[must_use]
+    pub fn other(&self) -> String {
+        self.task.map_or(self.job.to_string(), |task| format!("{}_{task}", self.job))
+    }
+
+    /// Reads `12`, `12_7`, `12_[1-3]`, `12_*` or a task's own number, and `+MINUTES`.
+    fn parse(when: When, text: &str) -> Result<Vec<Self>, WaitsError> {
+        let wrong = || WaitsError::Number(text.escape_debug().to_string());
+        let (other, delay) = text.split_once('+').unwrap_or((text, "0"));
+        let (job, tasks) = other.split_once('_').unwrap_or((other, "*"));
+        let job = job.parse().map_err(|_| wrong())?;
+        // Slurm reads a delay with any kind, and obeys it with this one.
+        let delay_min =
+            delay.parse().map(|min| if when == When::After { min } else { 0 }).map_err(|_| wrong())?;
+        let tasks = match tasks {
+            "*" => vec![slurm::job_and_task(job)],
+            tasks => {
+                let tasks = Array::parse(tasks).map_err(|_| wrong())?;
+                tasks.indices().take(AFTER_MAX + 1).map(|task| (job, Some(task))).collect()
+            }
+        };
+        let of = |(job, task): (u64, Option<u32>)| {
+            let when = if task.is_some() && when == When::AfterCorr { When::AfterOk } else { when };
+            Self { when, job, task, delay_min }
+        };
+        Ok(tasks.into_iter().map(of).collect())
+    }
 }
 
 impl fmt::Display for After {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.when.word(), self.job)
+        write!(f, "{}:{}", self.when.word(), self.other())?;
+        if self.delay_min > 0 { write!(f, "+{}", self.delay_min) } else { Ok(()) }
     }
 }
+
+/// The layout of [`After`] without its job: the kind, whose high bit says that a task and a delay follow.
+pub(crate) struct Condition;
+layout!(Condition: (When, Option<u32>, u32), 1,
+|&(when, task, delay_min), w| {
+    let has_more = task.is_some() || delay_min > 0;
+    w.u8(when as u8 | u8::from(has_more) << 7);
+    if has_more {
+        w.u32(task.unwrap_or(u32::MAX));
+        w.u32(delay_min);
+    }
+},
+|r| {
+    let tag = r.u8()?;
+    let when = When::ALL.into_iter().find(|when| *when as u8 == tag & 127);
+    let (task, delay_min) = if tag & 128 == 0 { (u32::MAX, 0) } else { (r.u32()?, r.u32()?) };
+    let task = Some(task).filter(|task| *task < u32::MAX);
+    let is_shortest = (tag & 128 != 0) == (task.is_some() || delay_min > 0);
+    Ok((when.filter(|_| is_shortest).ok_or(DecodeError::Unknown("dependency"))?, task, delay_min))
+});
 
 /// Whether a job is held, and who may release it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -64,7 +126,7 @@ pub enum Hold {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Waits {
-    /// Other jobs: all of them must be so far.
+    /// Other jobs: all of them must be so far, unless `is_any`.
     pub after: Vec<After>,
     /// Whether all earlier jobs of its user with its name must have ended.
     pub is_singleton: bool,
@@ -75,6 +137,10 @@ pub struct Waits {
     pub is_requeued: bool,
     /// It has ended early, and nodes keep its checkpoints and results for a resume.
     pub awaits_resume: bool,
+    /// One of `after` and `is_singleton` is enough.
+    pub is_any: bool,
+    /// It goes on waiting when its dependencies can never be met.
+    pub stays: bool,
 }
 
 /// Why a text names no dependencies.
@@ -86,10 +152,10 @@ pub enum WaitsError {
     Form,
     #[error("{0} is not a job number")]
     Number(String),
-    #[error(
-        "a job waits for a whole array, not for single tasks: use afterok:ID, or aftercorr:ID for an array"
-    )]
-    Task,
+    #[error("afterburstbuffer: dc has no burst buffers; use afterany")]
+    BurstBuffer,
+    #[error("aftercorr cannot be one of several alternatives (?)")]
+    Alternative,
     #[error("a job waits for {AFTER_MAX} others at most")]
     TooMany,
 }
@@ -100,48 +166,82 @@ impl Waits {
         *self == Self::default()
     }
 
-    /// Reads `afterok:ID[:ID…]`, its relatives and `singleton`, with commas between.
+    /// Reads `afterok:ID[:ID…]`, its relatives, `singleton`, and `ID` for `afterany:ID`. Commas stand between them if
+    /// all must be met; any `?` in their place makes one enough.
     pub fn parse(text: &str) -> Result<Self, WaitsError> {
-        let mut waits = Self::default();
-        for item in text.split(',') {
-            if item == "singleton" {
-                waits.is_singleton = true;
-                continue;
-            }
-            let (word, jobs) = item.split_once(':').ok_or(WaitsError::Form)?;
-            if jobs.contains('_') {
-                return Err(WaitsError::Task);
-            }
+        let mut waits = Self { is_any: text.contains('?'), ..Self::default() };
+        let mut is_in_brackets = false;
+        let separates = |c| {
+            is_in_brackets = c == '[' || is_in_brackets && c != ']';
+            matches!(c, ',' | '?') && !is_in_brackets
+        };
+        for item in text.to_ascii_lowercase().split(separates) {
+            let (word, jobs) = match item.split_once(':') {
+                Some(("afterburstbuffer", _)) => return Err(WaitsError::BurstBuffer),
+                Some(both) => both,
+                None if item == "singleton" => {
+                    waits.is_singleton = true;
+                    continue;
+                }
+                None if item.starts_with(|c: char| c.is_ascii_digit()) => (When::AfterAny.word(), item),
+                None => return Err(WaitsError::Form),
+            };
             let when = When::ALL.into_iter().find(|when| when.word() == word).ok_or(WaitsError::Form)?;
             for job in jobs.split(':') {
-                let number = job.parse().ok().filter(|_| job.bytes().all(|byte| byte.is_ascii_digit()));
-                let number = number.ok_or_else(|| WaitsError::Number(job.escape_debug().to_string()))?;
-                let after = After { when, job: number };
-                if !waits.after.contains(&after) {
-                    waits.after.push(after);
+                for after in After::parse(when, job)? {
+                    if !waits.after.contains(&after) {
+                        waits.after.push(after);
+                    }
                 }
                 if waits.after.len() > AFTER_MAX {
                     return Err(WaitsError::TooMany);
                 }
             }
         }
+        if waits.is_any && waits.after.iter().any(|after| after.when == When::AfterCorr) {
+            return Err(WaitsError::Alternative);
+        }
         Ok(waits)
+    }
+
+    /// Whether a scheduler needs [`crate::VERSION_6`] to read it.
+    #[must_use]
+    pub fn needs_version_6(&self) -> bool {
+        self.is_any
+            || self.stays
+            || self.after.iter().any(|after| *after != After::new(after.when, after.job))
+    }
+
+    /// One dependency is met.
+    pub fn on_met(&mut self, after: &After) {
+        self.after.retain(|other| other != after && !self.is_any);
+        self.is_singleton &= !std::mem::take(&mut self.is_any);
+    }
+}
+
+/// The dependencies, as [`Waits::parse`] reads them.
+impl fmt::Display for Waits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let items =
+            self.after.iter().map(After::to_string).chain(self.is_singleton.then(|| "singleton".into()));
+        f.write_str(&items.collect::<Vec<_>>().join(if self.is_any { "?" } else { "," }))
     }
 }
 
 /// The layout of a byte of flags, and the time to begin if there is one.
 pub(crate) struct WaitFlags;
-layout!(WaitFlags: (bool, bool, Hold, bool, Option<u64>), 1,
-|&(is_singleton, is_requeued, held, awaits_resume, begin_ns), w| {
+layout!(WaitFlags: (bool, bool, Hold, bool, bool, bool, Option<u64>), 1,
+|&(is_singleton, is_requeued, held, awaits_resume, is_any, stays, begin_ns), w| {
     let bits = u8::from(is_singleton) | u8::from(begin_ns.is_some()) << 1 | u8::from(is_requeued) << 2;
-    w.u8(bits | (held as u8) << 3 | u8::from(awaits_resume) << 7);
+    w.u8(bits | (held as u8) << 3 | u8::from(is_any) << 5 | u8::from(stays) << 6 | u8::from(awaits_resume) << 7);
     begin_ns.iter().for_each(|ns| w.u64(*ns));
 },
 |r| {
     let bits = r.u8()?;
-    let begin_ns = if bits & 2 != 0 { Some(r.u64()?) } else { None };
-    let held = [Hold::No, Hold::ByUser, Hold::ByOperator].get(usize::from(bits >> 3 & 15));
-    Ok((bits & 1 != 0, bits & 4 != 0, *held.ok_or(DecodeError::Unknown("hold"))?, bits & 128 != 0, begin_ns))
+    let has = |bit: u8| bits >> bit & 1 != 0;
+    let begin_ns = if has(1) { Some(r.u64()?) } else { None };
+    let held = [Hold::No, Hold::ByUser, Hold::ByOperator].get(usize::from(bits >> 3 & 3));
+    Ok((has(0), has(2), *held.ok_or(DecodeError::Unknown("hold"))?, has(7), has(5), has(6), begin_ns))
 });
 
 #[cfg(test)]
@@ -149,26 +249,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dependencies_are_read() {
-        let read = |text: &str| {
-            let waits = Waits::parse(text).map_err(|error| error.to_string())?;
-            let after = waits.after.iter().map(After::to_string).collect::<Vec<_>>().join(" ");
-            Ok::<_, String>((after, waits.is_singleton))
-        };
-        let both = "afterok:7:8:7,after:9,singleton,afternotok:1";
-        assert_eq!(read(both), Ok(("afterok:7 afterok:8 after:9 afternotok:1".to_owned(), true)));
+    fn dependencies_are_read_as_slurm_does_and_stored() {
+        for (text, wanted) in [
+            (
+                "afterok:7:8:7,after:9,singleton,afternotok:1",
+                "afterok:7,afterok:8,after:9,afternotok:1,singleton",
+            ),
+            ("7", "afterany:7"),
+            ("AfterOK:1,2", "afterok:1,afterany:2"),
+            ("singleton?afterok:7:8,9", "afterok:7?afterok:8?afterany:9?singleton"),
+            ("after:7+5:8,afterok:9+5", "after:7+5,after:8,afterok:9"),
+            ("afterok:7_*:8_[1,3-4],9_0", "afterok:7,afterok:8_1,afterok:8_3,afterok:8_4,afterany:9_0"),
+            ("after:120000004179+1,aftercorr:3_1", "after:12_7+1,afterok:3_1"),
+        ] {
+            let waits = Waits { stays: text.len() % 2 == 0, ..Waits::parse(text).unwrap() };
+            assert_eq!(waits.to_string(), wanted);
+            let wants = super::super::Wants { waits, ..Default::default() };
+            assert_eq!(super::super::Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+        }
+    }
+
+    #[test]
+    fn wrong_dependencies_are_refused() {
         for (text, why) in [
             ("", "afterok:ID"),
-            ("7", "afterok:ID"),
+            ("7:8", "afterok:ID"),
             ("afterok", "afterok:ID"),
-            ("afterok:7?afterok:8", "7?afterok"),
             ("afterok:7,", "afterok:ID"),
-            ("afterok:7_1", "whole array"),
             ("afterok:", " is not a job"),
-            ("after:7+5", "7+5 is not a job number"),
             ("afterok:+7", "+7"),
+            ("after:7+", "7+ is not"),
+            ("afterok:7_x", "7_x is not"),
+            ("afterok:7_[0-99999]", "at most"),
+            ("afterburstbuffer:7", "no burst buffers"),
+            ("aftercorr:7?8", "alternatives"),
         ] {
-            let said = read(text).unwrap_err();
+            let said = Waits::parse(text).unwrap_err().to_string();
             assert!(said.contains(why), "{text}: {said}");
         }
     }

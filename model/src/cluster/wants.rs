@@ -1,6 +1,6 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
-use super::{PolicyWants, Ticket, Waits};
+use super::{Notes, PolicyWants, Ticket, Waits};
 use crate::codec::Layout;
 use crate::{Counts, layout};
 use std::marker::PhantomData;
@@ -53,6 +53,7 @@ pub struct Wants {
     pub task_time_s: Option<u32>,
     /// Read it by [`Wants::policy`]. Since version 6.
     pub policy: Option<Arc<PolicyWants>>,
+    pub notes: Option<Box<Notes>>,
 }
 
 /// What an allocation requires.

@@ -26,7 +26,7 @@ pub use hello::OPENMP;
 pub use identity::{ContentHash, FileIdentity};
 pub use inputs::{GangLauncher, RunInputs};
 pub(crate) use node_options::take_broadcast_dir;
-pub use node_options::{NodeMpi, NodeOptions};
+pub use node_options::{NodeMpi, NodeOptions, OpenMode};
 pub use options::{FailurePolicy, Growth, JobOptions, MergeKind, MergeTarget, Warning};
 pub use record::{DomainIdentity, DomainKind, JobRecord};
 pub use source::Source;

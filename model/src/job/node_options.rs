@@ -10,6 +10,8 @@ const MPI_TIME: &str = "DC_MPI_TIME=";
 const BROADCAST: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
+const OPEN_MODE: &str = "DC_OPEN_MODE=";
+const ONE_THREAD: &str = "DC_ONE_THREAD=";
 /// Reserved in a starter's first message only.
 const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
 /// The first variable that a starter's first message adds to those of the job record.
@@ -27,6 +29,38 @@ pub struct NodeOptions {
     /// The number of the job that this one goes on from.
     pub resumed_job: Option<u64>,
     pub mpi: NodeMpi,
+    /// `None`: output files are truncated once in the job's life.
+    pub open_mode: Option<OpenMode>,
+    /// Whether ranks get only the first hardware thread of each core.
+    pub one_thread: bool,
+}
+
+/// `--open-mode`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OpenMode {
+    /// Output files are never truncated.
+    Append,
+    /// A script's output files are truncated for each of its runs.
+    Truncate,
+}
+
+impl OpenMode {
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Append => "append",
+            Self::Truncate => "truncate",
+        }
+    }
+
+    /// Reads a word or its beginning.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.to_ascii_lowercase();
+        [Self::Append, Self::Truncate]
+            .into_iter()
+            .find(|mode| !text.is_empty() && mode.word().starts_with(&text))
+    }
 }
 
 /// What the nodes must know about a job's use of MPI.
@@ -55,13 +89,15 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
-        let Self { compat_env, mpi_time, broadcast, resumed_job, mpi } = self;
+        let Self { compat_env, mpi_time, broadcast, resumed_job, mpi, open_mode, one_thread } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
             mpi_time.then(|| format!("{MPI_TIME}1")),
             (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
             NodeMpi::WORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
+            open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.word())),
+            one_thread.then(|| format!("{ONE_THREAD}1")),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -76,6 +112,8 @@ impl NodeOptions {
             let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
             options.compat_env |= value(COMPAT_ENV) == Some("1");
             options.mpi_time |= value(MPI_TIME) == Some("1");
+            options.one_thread |= value(ONE_THREAD) == Some("1");
+            options.open_mode = options.open_mode.or_else(|| OpenMode::parse(value(OPEN_MODE)?));
             if options.broadcast.is_empty() {
                 options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
             }
@@ -115,7 +153,7 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI]
+        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD]
             .iter()
             .any(|name| entry.starts_with(name.as_bytes()))
 }

@@ -30,7 +30,7 @@ fn a_script_runs_once_with_cores_for_its_dcruns() {
     let small = Small::start();
     let dcrun = built("dcrun").display().to_string();
     let text = format!(
-        "#!/bin/bash\n#SBATCH -n 4 --mail-type=END\n#DC -J from-script -c 1\n\
+        "#!/bin/bash\n#SBATCH -n 4 --nice=5\n#DC -J from-script -c 1\n\
          echo \"$1 $DC_NTASKS ${{DC_ALLOCATION:-none}} $GIVEN $PWD\"\n\
          cd /\n\
          {dcrun} -q -n 4 -- sh -c 'echo $DC_RANK of $DC_NNODES ${{DC_ALLOCATION:-none}}' | sort\n\
@@ -43,7 +43,7 @@ fn a_script_runs_once_with_cores_for_its_dcruns() {
     fs::write(small.path("job.sh"), "changed").unwrap();
     let (out, err) = (String::from_utf8(done.stdout).unwrap(), String::from_utf8(done.stderr).unwrap());
     assert_eq!(out, "Submitted batch job 1\n", "{err}");
-    assert_eq!(err, "dcbatch: job.sh: ignored, dc has no such options: --mail-type=END\n");
+    assert_eq!(err, "dcbatch: job.sh: ignored, dc has no such options: --nice=5\n");
     let row = ended(&small, "1");
     let said = fs::read_to_string(small.path("dc-1.out")).unwrap();
     let here = small.path("").canonicalize().unwrap().display().to_string();
@@ -400,7 +400,7 @@ fn a_script_for_slurm_gets_its_variables_or_a_warning() {
                 echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n#SBATCH -n 9\n#PBS -q a\n";
     fs::write(small.path("job"), text).unwrap();
     let (status, _, err) = small.said("dcbatch", &["-W", "job"]);
-    let warnings = ["job: SLURM_JOB_ID;", "dcrun -n $DC_NTASKS -c 2 ", "line 4 is ignored", "#PBS"];
+    let warnings = ["line 4 is ignored", "#PBS"];
     assert!(status == 0 && warnings.iter().all(|part| err.contains(part)), "{err}");
     has_text(&small, "out1", "ac 200 job 0\n");
     assert_eq!(small.said("dcbatch", &["--export=ALL,A=x=", "--mem=90M", "job"]).0, 0);

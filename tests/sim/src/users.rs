@@ -25,7 +25,7 @@ impl World {
         }
         if let Some((when, other)) = self.jobs[at].after {
             let Some(job) = self.jobs[other].id else { return };
-            self.jobs[at].wants.waits.after = vec![After { when, job }];
+            self.jobs[at].wants.waits.after = vec![After::new(when, job)];
         }
         if let Some((script, _)) = self.jobs[at].step_of {
             let mut starters =

@@ -1,8 +1,11 @@
 //! The options that the command line and a script's lines have in common.
 
-use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgAction, CommandFactory, Parser, value_parser};
+use dc_model::cluster::{MailOn, NOTE_BYTES_MAX};
+use dc_model::job::{OpenMode, Warning};
 
-/// Their text; what it means is checked where it is used.
+/// Most are kept as text, and checked where they are used.
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 #[command(args_override_self = true)]
 pub struct Options {
@@ -38,12 +41,33 @@ pub struct Options {
     /// A separate file for its standard error
     #[arg(short, long, value_name = "FILE")]
     pub error: Option<String>,
+    /// The file of its standard input
+    #[arg(short, long, value_name = "FILE")]
+    pub input: Option<String>,
+    /// Whether each run appends to these files or empties them: append, truncate
+    #[arg(long, value_name = "MODE", value_parser = |text: &str| OpenMode::parse(text).ok_or("wanted append or truncate"))]
+    pub open_mode: Option<OpenMode>,
     /// The script's working directory
     #[arg(short = 'D', long, value_name = "DIRECTORY")]
     pub chdir: Option<String>,
     /// Run this shell command when the job has ended
     #[arg(long, value_name = "COMMAND")]
     pub notify: Option<String>,
+    /// Send a mail at these events: BEGIN, END, FAIL, REQUEUE, ALL and others
+    #[arg(long, value_name = "EVENTS", value_parser = |text: &str| MailOn::parse(text).ok_or("wanted BEGIN, END, FAIL or ALL"))]
+    pub mail_type: Option<MailOn>,
+    /// Its address [default: the user]
+    #[arg(long, value_name = "ADDRESS", value_parser = note)]
+    pub mail_user: Option<String>,
+    /// Signal the script's steps so long before the time limit; with B: the script itself
+    #[arg(long, value_name = "[B:]SIG[@SECONDS]", value_parser = signal)]
+    pub signal: Option<Warning>,
+    /// Any text, kept with the job
+    #[arg(long, value_name = "TEXT", value_parser = note)]
+    pub comment: Option<String>,
+    /// A label, kept with the job
+    #[arg(long, value_name = "TEXT", value_parser = note)]
+    pub wckey: Option<String>,
     /// Only these nodes
     #[arg(short = 'w', long, value_name = "NODES")]
     pub nodelist: Option<String>,
@@ -51,7 +75,9 @@ pub struct Options {
     #[arg(short = 'x', long, value_name = "NODES")]
     pub exclude: Option<String>,
     /// Whole nodes
-    #[arg(long)]
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, value_name = "user",
+        default_value = "no", default_missing_value = "user", hide_default_value = true, hide_possible_values = true,
+        value_parser = PossibleValuesParser::new(["no", "user", "mcs", "topo"]).map(|word| word != "no"))]
     pub exclusive: bool,
     /// Memory on each node, for the script and its jobs together
     #[arg(long, value_name = "SIZE")]
@@ -59,6 +85,9 @@ pub struct Options {
     /// Memory for each core of its tasks, instead of --mem
     #[arg(long, value_name = "SIZE", overrides_with = "mem")]
     pub mem_per_cpu: Option<String>,
+    /// Memory for each GPU, instead of --mem
+    #[arg(long, value_name = "SIZE", overrides_with_all = ["mem", "mem_per_cpu"])]
+    pub mem_per_gpu: Option<String>,
     /// The script's environment: ALL, NONE, NAME and NAME=VALUE, with commas between
     #[arg(long, value_name = "LIST")]
     pub export: Option<String>,
@@ -71,6 +100,27 @@ pub struct Options {
     /// GPUs for each task
     #[arg(long, value_name = "COUNT")]
     pub gpus_per_task: Option<String>,
+    /// Tasks for each GPU
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..))]
+    pub ntasks_per_gpu: Option<u32>,
+    /// Cores for each GPU, instead of -c
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..))]
+    pub cpus_per_gpu: Option<u32>,
+    /// Use one hardware thread of each core, or with multithread all
+    #[arg(long, value_name = "HINT", value_parser = ["nomultithread", "compute_bound", "memory_bound", "multithread"])]
+    pub hint: Option<String>,
+    /// With 1, the same as --hint=nomultithread
+    #[arg(long, value_name = "COUNT")]
+    pub threads_per_core: Option<String>,
+    /// A default for srun in the script
+    #[arg(long, value_name = "COUNT")]
+    pub ntasks_per_core: Option<String>,
+    /// A default for srun in the script
+    #[arg(short = 'm', long, value_name = "METHOD")]
+    pub distribution: Option<String>,
+    /// A default for srun in the script
+    #[arg(long, value_name = "METHOD")]
+    pub gpu_bind: Option<String>,
     /// Counted resources on each node: gpu:2,fpga:1
     #[arg(long, value_name = "LIST")]
     pub gres: Option<String>,
@@ -80,6 +130,9 @@ pub struct Options {
     /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID, singleton
     #[arg(short, long, value_name = "JOBS")]
     pub dependency: Option<String>,
+    /// With no: go on waiting if that can never be
+    #[arg(long, value_name = "yes|no", value_parser = ["yes", "no"], hide_possible_values = true)]
+    pub kill_on_invalid_dep: Option<String>,
     /// Begin at this time or later: now+2h, 16:00, 2026-12-24T20:00
     #[arg(short, long, value_name = "TIME")]
     pub begin: Option<String>,
@@ -92,105 +145,71 @@ pub struct Options {
     /// Run the script again when its node is lost (the default)
     #[arg(long)]
     pub requeue: bool,
+    /// They were given to a command of Slurm's name.
+    #[arg(skip)]
+    pub is_slurm: bool,
 }
 
-/// Options of sbatch that mean the same here and take a value, with their letters.
-const SLURMS: &[(&str, &str)] = &[
-    ("--job-name", "-J"),
-    ("--partition", "-p"),
-    ("--account", "-A"),
-    ("--constraint", "-C"),
-    ("--qos", "-q"),
-    ("--reservation", ""),
-    ("--licenses", "-L"),
-    ("--ntasks", "-n"),
-    ("--nodes", "-N"),
-    ("--cpus-per-task", "-c"),
-    ("--ntasks-per-node", ""),
-    ("--time", "-t"),
-    ("--output", "-o"),
-    ("--error", "-e"),
-    ("--chdir", "-D"),
-    ("--nodelist", "-w"),
-    ("--exclude", "-x"),
-    ("--mem", ""),
-    ("--mem-per-cpu", ""),
-    ("--export", ""),
-    ("--tasks-per-node", ""),
-    ("--gpus", "-G"),
-    ("--gpus-per-node", ""),
-    ("--gpus-per-task", ""),
-    ("--gres", ""),
-    ("--array", "-a"),
-    ("--dependency", "-d"),
-    ("--begin", "-b"),
-];
-
 #[derive(Parser, Debug)]
-#[command(name = "dcbatch", disable_help_flag = true, args_override_self = true)]
+#[command(name = "dcbatch", disable_help_flag = true, args_override_self = true, infer_long_args = true)]
 struct Line {
     #[command(flatten)]
     options: Options,
 }
 
 impl Options {
-    /// These, and `others` where these say nothing.
-    pub fn or(self, others: Self) -> Self {
-        let has_memory = self.mem.is_some() || self.mem_per_cpu.is_some();
-        let (mem, mem_per_cpu) =
-            if has_memory { (self.mem, self.mem_per_cpu) } else { (others.mem, others.mem_per_cpu) };
-        Self {
-            job_name: self.job_name.or(others.job_name),
-            queue: self.queue.or(others.queue),
-            account: self.account.or(others.account),
-            policy: super::policy::PolicyOptions {
-                constraint: self.policy.constraint.or(others.policy.constraint),
-                qos: self.policy.qos.or(others.policy.qos),
-                reservation: self.policy.reservation.or(others.policy.reservation),
-                licenses: self.policy.licenses.or(others.policy.licenses),
-            },
-            ntasks: self.ntasks.or(others.ntasks),
-            nodes: self.nodes.or(others.nodes),
-            cpus_per_task: self.cpus_per_task.or(others.cpus_per_task),
-            ntasks_per_node: self.ntasks_per_node.or(others.ntasks_per_node),
-            time: self.time.or(others.time),
-            output: self.output.or(others.output),
-            error: self.error.or(others.error),
-            chdir: self.chdir.or(others.chdir),
-            notify: self.notify.or(others.notify),
-            nodelist: self.nodelist.or(others.nodelist),
-            exclude: self.exclude.or(others.exclude),
-            exclusive: self.exclusive || others.exclusive,
-            mem,
-            mem_per_cpu,
-            export: self.export.or(others.export),
-            gpus: self.gpus.or(others.gpus),
-            gpus_per_node: self.gpus_per_node.or(others.gpus_per_node),
-            gpus_per_task: self.gpus_per_task.or(others.gpus_per_task),
-            gres: self.gres.or(others.gres),
-            array: self.array.or(others.array),
-            dependency: self.dependency.or(others.dependency),
-            begin: self.begin.or(others.begin),
-            hold: self.hold || others.hold,
-            no_requeue: self.no_requeue || others.no_requeue && !self.requeue,
-            requeue: self.requeue || others.requeue && !self.no_requeue,
-        }
+    /// Whether processes get one hardware thread of each core.
+    pub fn wants_one_thread(&self) -> bool {
+        let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");
+        self.threads_per_core.as_ref().map_or(by_hint, |count| count == "1")
     }
+}
+
+fn note(text: &str) -> Result<String, String> {
+    let fits = text.len() <= NOTE_BYTES_MAX;
+    fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {NOTE_BYTES_MAX} bytes at most"))
+}
+
+/// Slurm's `R:` lets a job overlap a reservation that may start late; dc has none of those.
+fn signal(text: &str) -> Result<Warning, &'static str> {
+    let (flags, rest) = text.split_once(':').unwrap_or(("", text));
+    let flags = flags.to_ascii_uppercase();
+    let warning =
+        crate::request::warning(rest).ok().filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
+    let warning = warning.ok_or("wanted a signal and up to 65535 seconds, as in USR1@60 or B:USR1@60")?;
+    Ok(Warning { leaders_only: flags.contains('B'), ..warning })
 }
 
 /// Reads options alone; an error is one line.
 pub fn parse(words: &[String]) -> Result<Options, String> {
     let parsed = Line::try_parse_from(std::iter::once("dcbatch").chain(words.iter().map(String::as_str)));
-    parsed.map(|line| line.options).map_err(|error| {
-        let text = error.render().to_string();
-        let first = text.lines().next().unwrap_or_default();
-        first.strip_prefix("error: ").unwrap_or(first).to_owned()
-    })
+    parsed.map(|line| line.options).map_err(|error| one_line(&error))
+}
+
+pub fn one_line(error: &clap::Error) -> String {
+    let text = error.render().to_string();
+    let first = text.lines().next().unwrap_or_default();
+    first.strip_prefix("error: ").unwrap_or(first).to_owned()
+}
+
+/// The option that is called so, or whose name alone begins so.
+fn find<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
+    let Some(long) = name.strip_prefix("--") else {
+        return command.get_arguments().find(|arg| arg.get_short() == name.chars().nth(1));
+    };
+    let with = |fits: &dyn Fn(&str) -> bool| {
+        let has = |arg: &&clap::Arg| {
+            arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default()).any(fits)
+        };
+        let found: Vec<_> = command.get_arguments().filter(has).collect();
+        (found.len() == 1).then(|| found[0])
+    };
+    with(&|known| known == long).or_else(|| with(&|known| known.starts_with(long)))
 }
 
 /// The words of an `#SBATCH` line that dc obeys; the other options are added to `ignored`.
 pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<String>, String> {
-    let mut obeyed = Vec::new();
+    let (command, mut obeyed) = (Line::command(), Vec::new());
     let mut words = words.into_iter().peekable();
     while let Some(word) = words.next() {
         if !word.starts_with('-') || word.len() < 2 {
@@ -204,11 +223,9 @@ pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<Str
                 (&word[..end], end < word.len())
             }
         };
-        let is_known = SLURMS.iter().any(|(long, letter)| name == *long || name == *letter);
-        if ["--exclusive", "--hold", "-H", "--requeue", "--no-requeue"].contains(&word.as_str()) {
-            obeyed.push(word);
-        } else if is_known {
-            let value = if has_value { None } else { words.next() };
+        if let Some(arg) = find(&command, name) {
+            let needs_value = arg.get_action().takes_values() && !arg.is_require_equals_set();
+            let value = if has_value || !needs_value { None } else { words.next() };
             obeyed.push(word);
             obeyed.extend(value);
         } else {

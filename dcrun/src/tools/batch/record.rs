@@ -222,6 +222,7 @@ mod tests {
             let script = Script {
                 is_wrapped: false,
                 name: "job".to_owned(),
+                path: String::new(),
                 text: text.to_vec(),
                 interpreter: (interpreter.0.into(), interpreter.1.map(Into::into)),
             };

@@ -1,11 +1,9 @@
 //! Habits of scripts that were written for sbatch.
 
-use super::options::Options;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 /// Variables that a script keeps with any `--export`: those of a login, and those that locate the cluster.
-const KEPT: [&str; 8] = [
+pub const KEPT: [&str; 8] = [
     "HOME",
     "USER",
     "LOGNAME",
@@ -42,24 +40,9 @@ fn is_of_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Warnings for a script that has options which are not read, calls srun, or reads variables of Slurm that its environment lacks.
-pub fn warnings(text: &[u8], env: &[Vec<u8>], options: &Options) -> Vec<String> {
+/// Warnings for a script that has options which are not read.
+pub fn warnings(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
-    let commands = || text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let is_set = |name: &str| {
-        let set = format!("{name}=");
-        name.starts_with("SLURM_ARRAY_")
-            || text.contains(&set)
-            || env.iter().any(|var| var.starts_with(set.as_bytes()))
-    };
-    let mut unset = BTreeSet::new();
-    for read in commands().flat_map(|line| line.split('$').skip(1)) {
-        let read = read.trim_start_matches('{');
-        let (name, rest) = read.split_at(read.find(|c| !is_of_name(c)).unwrap_or(read.len()));
-        if name.starts_with("SLURM_") && !rest.starts_with(":-") && !is_set(name) {
-            unset.insert(name);
-        }
-    }
     let mut warnings = Vec::new();
     let has_mark =
         |line: &str, marks: &[&str]| line.split_whitespace().next().is_some_and(|word| marks.contains(&word));
@@ -73,20 +56,6 @@ pub fn warnings(text: &[u8], env: &[Vec<u8>], options: &Options) -> Vec<String> 
     }
     if text.lines().any(|line| has_mark(line, &["#PBS"])) {
         warnings.push("its #PBS lines are ignored: write options on #DC lines".to_owned());
-    }
-    if !unset.is_empty() {
-        let names = Vec::from_iter(unset).join(", ");
-        warnings
-            .push(format!("not set in the job: {names}; dcbatch(1) lists its variables, such as DC_JOB_ID"));
-    }
-    if commands().flat_map(str::split_whitespace).any(|word| word == "srun") {
-        let mut step = "dcrun -n $DC_NTASKS".to_owned();
-        for (option, given) in
-            [("-c", &options.cpus_per_task), ("--ntasks-per-node", &options.ntasks_per_node)]
-        {
-            step.extend(given.iter().map(|count| format!(" {option} {count}")));
-        }
-        warnings.push(format!("srun cannot use the job's cores: write {step} in its place"));
     }
     warnings
 }

@@ -4,11 +4,20 @@ use super::Failed;
 use dc_client::follow::{FollowError, Follower, Update};
 use dc_client::{Connection, Target};
 use dc_model::cluster::client::WhichJob;
+use dc_model::codec::Reader;
+use dcsched_core::job::Durable;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The status of the job, and the reason of a failure.
-pub fn until_ended(target: Target, id: u64) -> Result<(u8, String), Failed> {
+pub struct Ended {
+    pub status: u8,
+    /// The highest status with which the script or a task exited by itself; at least 1 after a failure.
+    pub own_status: u8,
+    /// Why it failed.
+    pub reason: String,
+}
+
+pub fn until_ended(target: Target, id: u64) -> Result<Ended, Failed> {
     let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(id), &());
     let (connection, attached) = Connection::until_answered(None, &target, Duration::MAX, &(), attach)?;
     let job = attached.record().map_err(|error| connection.invalid(error))?.uuid;
@@ -19,7 +28,9 @@ pub fn until_ended(target: Target, id: u64) -> Result<(u8, String), Failed> {
             match update {
                 Update::Ended(status) => {
                     follower.close();
-                    return Ok((status, reason(&target, id).unwrap_or_default()));
+                    let known = if status == 0 { None } else { failure(&target, id) };
+                    let (own_status, reason) = known.unwrap_or((status, String::new()));
+                    return Ok(Ended { status, own_status, reason });
                 }
                 Update::Failed(FollowError::Connection(error)) => return Err(error.into()),
                 Update::Failed(error) => return Err(Failed::own(error.to_string())),
@@ -30,9 +41,13 @@ pub fn until_ended(target: Target, id: u64) -> Result<(u8, String), Failed> {
     }
 }
 
-fn reason(target: &Target, id: u64) -> Option<String> {
+/// [`Ended::own_status`] and [`Ended::reason`] of a job that has failed.
+fn failure(target: &Target, id: u64) -> Option<(u8, String)> {
     let mut connection = Connection::dial(target).ok()?;
-    let row = connection.jobs(vec![id], true, &()).ok()?.pop();
+    let row = connection.jobs(vec![id], true, &()).ok()?.pop()?;
+    let state = connection.attach(WhichJob::Id(id), &()).map(|attached| attached.state).unwrap_or_default();
     connection.close();
-    row.map(|row| row.reason)
+    let entries = Durable::decode(&mut Reader::new(&state)).map(|state| state.entries);
+    let own = entries.map(|entries| entries.iter().filter_map(|entry| entry.last?.own_status()).max());
+    Some((own.unwrap_or(row.status).unwrap_or(1).max(1), row.reason))
 }

@@ -1,8 +1,12 @@
 //! Slurm's commands as front ends of dc: dc-from-slurm(7).
 
 mod query;
+mod sbatch;
 
 use std::process::ExitCode;
+
+/// The output of `--version`: programs choose their options by the release of Slurm.
+pub const VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
 type Main = fn() -> ExitCode;
 
@@ -10,6 +14,7 @@ type Main = fn() -> ExitCode;
 const COMMANDS: &[(&str, Main)] = &[
     ("sacct", query::sacct),
     ("sacctmgr", query::sacctmgr),
+    ("sbatch", sbatch::main),
     ("scancel", query::scancel),
     ("scontrol", query::scontrol),
     ("sinfo", query::sinfo),

@@ -256,9 +256,7 @@ impl Durable {
                     .filter(|kept| kept.over.is_none())
                     .for_each(|kept| kept.on_restored(*attempts));
             }
-            ClusterRecord::WaitOver { job, after } => {
-                self.job(*job)?.wants.waits.after.retain(|other| other != after);
-            }
+            ClusterRecord::WaitOver { job, after } => self.job(*job)?.wants.waits.on_met(after),
             ClusterRecord::Changed { job, change } => self.change(*job, change)?,
             ClusterRecord::FilesKept { job } => self.job(*job)?.wants.waits.awaits_resume = true,
             ClusterRecord::Requeued { job } => {

@@ -1,0 +1,73 @@
+//! The `SBATCH_*` variables. They count before the script's lines, and the command line counts before them.
+
+use std::ffi::OsString;
+
+/// Options whose variable is `SBATCH_` and their name in capitals.
+const REGULAR: &str = "account acctg-freq batch clusters constraint container core-spec cpus-per-gpu distribution \
+    error export gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input job-name mem-bind \
+    mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
+    threads-per-core wckey";
+/// Such options without a value.
+const FLAGS: &str = "exclusive ignore-pbs no-requeue overcommit requeue spread-job wait";
+const IRREGULAR: [(&str, &str); 5] = [
+    ("SLURM_CLUSTERS", "clusters"),
+    ("SLURM_HINT", "hint"),
+    ("SBATCH_ARRAY_INX", "array"),
+    ("SBATCH_MEM_PER_NODE", "mem"),
+    ("SBATCH_TIMELIMIT", "time"),
+];
+
+/// The options that the variables stand for.
+pub fn words(var: impl Fn(String) -> Option<OsString>) -> Vec<OsString> {
+    let named =
+        |option: &'static str| (format!("SBATCH_{}", option.to_uppercase().replace('-', "_")), option);
+    let mut words = Vec::new();
+    let irregular = IRREGULAR.map(|(name, option)| (name.to_owned(), option));
+    for (name, option) in irregular.into_iter().chain(REGULAR.split_whitespace().map(named)) {
+        if let Some(value) = var(name).filter(|value| !value.is_empty()) {
+            words.extend([format!("--{option}").into(), value]);
+        }
+    }
+    let is_on = |value: &str| {
+        ["", "yes", "user", "exclusive"].contains(&&*value.to_lowercase())
+            || value.parse().is_ok_and(|it: i64| it != 0)
+    };
+    for (name, option) in FLAGS.split_whitespace().map(named) {
+        words.extend(
+            var(name).filter(|value| value.to_str().is_some_and(is_on)).map(|_| format!("--{option}").into()),
+        );
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_become_options() {
+        let set = [
+            ("SBATCH_TIMELIMIT", "5"),
+            ("SBATCH_JOB_NAME", "a b"),
+            ("SBATCH_WAIT", ""),
+            ("SBATCH_REQUEUE", "0"),
+        ];
+        let found = words(|name| set.iter().find(|var| var.0 == name).map(|var| var.1.into()));
+        assert_eq!(found, ["--time", "5", "--job-name", "a b", "--wait"]);
+    }
+
+    #[test]
+    fn each_variable_has_its_option() {
+        let command = super::super::command();
+        let named = REGULAR.split_whitespace().chain(FLAGS.split_whitespace());
+        for option in named.chain(IRREGULAR.map(|(_, option)| option)) {
+            let is_it = |arg: &clap::Arg| {
+                arg.get_long()
+                    .into_iter()
+                    .chain(arg.get_all_aliases().unwrap_or_default())
+                    .any(|it| it == option)
+            };
+            assert!(command.get_arguments().any(is_it), "{option}");
+        }
+    }
+}

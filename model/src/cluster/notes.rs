@@ -1,0 +1,116 @@
+//! What a job carries for people and other programs: labels, and the mail that it wants. None of it affects scheduling.
+
+use crate::codec::{DecodeError, Text};
+use crate::layout;
+
+/// The longest text of [`Notes`], in bytes.
+pub const NOTE_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Notes {
+    pub comment: String,
+    pub wckey: String,
+    /// The absolute path of the script at its submission; empty if it had no file.
+    pub command: String,
+    /// Addresses with commas between; empty: the job's user.
+    pub mail_user: String,
+    pub mail_on: MailOn,
+}
+
+/// The layout of a text of [`Notes`].
+pub(crate) type Note = Text<NOTE_BYTES_MAX>;
+
+/// A set of events that cause a mail (`--mail-type`).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct MailOn(u16);
+
+impl MailOn {
+    pub const NONE: Self = Self(0);
+    pub const BEGIN: Self = Self(1);
+    pub const END: Self = Self(2);
+    pub const FAIL: Self = Self(4);
+    pub const REQUEUE: Self = Self(8);
+    pub const INVALID_DEPEND: Self = Self(16);
+    pub const TIME_LIMIT: Self = Self(32);
+    /// No event: the others apply to each task of an array.
+    pub const ARRAY_TASKS: Self = Self(64);
+    /// Percentages of the time limit.
+    pub const AT_PERCENT: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
+
+    const WORDS: [(&str, Self); 13] = [
+        ("NONE", Self::NONE),
+        ("BEGIN", Self::BEGIN),
+        ("END", Self::END),
+        ("FAIL", Self::FAIL),
+        ("REQUEUE", Self::REQUEUE),
+        ("INVALID_DEPEND", Self::INVALID_DEPEND),
+        ("ALL", Self(31)),
+        ("TIME_LIMIT", Self::TIME_LIMIT),
+        ("ARRAY_TASKS", Self::ARRAY_TASKS),
+        ("TIME_LIMIT_50", Self::AT_PERCENT[0].1),
+        ("TIME_LIMIT_80", Self::AT_PERCENT[1].1),
+        ("TIME_LIMIT_90", Self::AT_PERCENT[2].1),
+        // dc has no burst buffers.
+        ("STAGE_OUT", Self::NONE),
+    ];
+
+    /// Reads words with commas between. Like Slurm it skips unknown ones if any is known, and stops at NONE.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut all = None;
+        for given in text.split(',') {
+            match Self::WORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(given)) {
+                Some(("NONE", _)) => return Some(Self::NONE),
+                Some((_, on)) => *all.get_or_insert(0) |= on.0,
+                None => {}
+            }
+        }
+        all.map(Self)
+    }
+
+    #[must_use]
+    pub fn has(self, event: Self) -> bool {
+        self.0 & event.0 != 0
+    }
+}
+
+impl std::fmt::Display for MailOn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let words = Self::WORDS.iter().filter(|(_, on)| on.0.is_power_of_two() && self.has(*on));
+        f.write_str(&words.map(|(word, _)| *word).collect::<Vec<_>>().join(","))
+    }
+}
+
+/// The layout of [`MailOn`].
+pub(crate) struct MailBits;
+layout!(MailBits: MailOn, 2, |on, w| w.u16(on.0), |r| {
+    Some(r.u16()?).filter(|bits| *bits < 1024).map(MailOn).ok_or(DecodeError::Unknown("event of a mail"))
+});
+
+/// Whether a mail command takes this for an address. It would take other texts for options, files or commands.
+#[must_use]
+pub fn is_mail_address(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "._+-=@".contains(c))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_read_as_slurm_does() {
+        let read = |text: &str| MailOn::parse(text).map(|on| on.to_string());
+        assert_eq!(read("all").as_deref(), Some("BEGIN,END,FAIL,REQUEUE,INVALID_DEPEND"));
+        assert_eq!(read("time_limit_80,abort,END").as_deref(), Some("END,TIME_LIMIT_80"));
+        assert_eq!([read("END,NONE"), read("abort"), read("")], [Some(String::new()), None, None]);
+    }
+
+    #[test]
+    fn an_address_is_no_option_file_or_command() {
+        assert!(is_mail_address("ada") && is_mail_address("a.b+c@d-e.org"));
+        for text in ["", "-Sexpandaddr", "|sh", "/etc/x", "a/b", "+folder", "a b", "a\nBcc: x", "$USER@x"] {
+            assert!(!is_mail_address(text), "{text}");
+        }
+    }
+}
