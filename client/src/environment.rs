@@ -103,6 +103,8 @@ const STRIPPED: &[&str] = &[
     "DC_NOTIFY_NAME",
     "DC_NOTIFY_STATE",
     "DC_NOTIFY_STATUS",
+    "DC_MAP_FILE",
+    "DC_MAP_SCRIPT",
     "DC_MERGE",
     "DC_MERGE_LIST",
     "DC_MERGE_DIR",

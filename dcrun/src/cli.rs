@@ -76,6 +76,9 @@ pub struct Cli {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain"], help_heading = "Work")]
     pub commands: Option<PathBuf>,
 
+    #[command(flatten)]
+    pub map_options: crate::map::MapOptions,
+
     /// The ranks' working directory
     #[arg(short = 'D', long = "chdir", value_name = "DIR", help_heading = "Work")]
     pub chdir: Option<PathBuf>,

@@ -13,6 +13,7 @@ mod journal;
 mod launchers;
 mod local;
 mod look;
+mod map;
 mod merge;
 mod mpiexec;
 mod notify;

@@ -254,10 +254,9 @@ impl Front {
                     self.say_if_not_quiet(format!("results are merged into {}{note}", shown(&*file)));
                     self.event(|| Event::Merged { file: &file });
                 }
-                Merged::Command(command) => {
-                    let target = format!("exec:{command}");
+                Merged::Command(target) => {
                     self.say_if_not_quiet(format!("results are merged by {}", shown(target.as_str())));
-                    self.event(|| Event::Merged { file: &target });
+                    self.event(|| Event::Merged { file: target });
                 }
             }
         }

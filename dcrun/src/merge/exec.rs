@@ -15,12 +15,11 @@ use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use std::ffi::CString;
+use std::ffi::{CString, OsStr};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The longest time between two checks of a running command, in ms; its end is noticed at once.
@@ -108,12 +107,18 @@ impl Leash {
     }
 }
 
-/// Verifies the results, and runs the command on them.
+/// The program and arguments that run a shell command.
+#[must_use]
+pub fn by_shell(command: &OsStr) -> Vec<Vec<u8>> {
+    vec![b"/bin/sh".to_vec(), b"-c".to_vec(), command.as_bytes().to_vec()]
+}
+
+/// Verifies the results, and runs a program on them; `words` begin with its path.
 ///
 /// # Errors
 /// When a result is not right, the command cannot be run, or ends with a status of its own.
 pub fn run(
-    command: &Path,
+    mut words: Vec<Vec<u8>>,
     parts: &[Part],
     results: &Results,
     around: &Surroundings,
@@ -129,14 +134,16 @@ pub fn run(
     ];
     let told = told.into_iter().map(|(name, value)| [name.as_bytes(), b"=", &value].concat());
     let env = strings(around.env.iter().cloned().chain(told))?;
-    let argv = strings([b"sh".to_vec(), b"-c".to_vec(), command.as_os_str().as_bytes().to_vec()])?;
+    let program = strings(words.first().cloned())?.pop().unwrap_or_default();
+    words[0] = words[0].rsplit(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
+    let argv = strings(words)?;
     let cwd = strings([around.cwd.clone()])?;
     let (input, mut feed) = io::pipe().map_err(|e| Failed::own("make a pipe", &e))?;
     let mut launcher = Launcher::new().map_err(|e| Failed::own("start a command", &e.into()))?;
     let (stdout, stderr) = (io::stdout(), io::stderr());
     let pid = leash.start(|| {
         let plan = Plan {
-            program: c"/bin/sh",
+            program: &program,
             argv: [&argv, &[]],
             env: [&env, &[]],
             cwd: cwd.first().map(CString::as_c_str),

@@ -122,14 +122,18 @@ impl Merge {
 
     fn one(&self, target: &MergeTarget, results: &Results) -> Result<Merged, Failed> {
         match target.kind {
-            MergeKind::Exec => {
-                let command = target.path.to_string_lossy().into_owned();
-                let done = exec::run(&target.path, &self.parts, results, &self.around, &self.leash);
+            MergeKind::Exec | MergeKind::Reduce => {
+                let command = target.path.as_os_str();
+                let (kind, words) = match target.kind {
+                    MergeKind::Exec => ("exec:", exec::by_shell(command)),
+                    _ => ("--reduce ", crate::map::reduce_command(command)),
+                };
+                let done = exec::run(words, &self.parts, results, &self.around, &self.leash);
                 done.map_err(|failed| Failed {
-                    text: format!("exec:{}: {}", shown(&target.path), failed.text),
+                    text: format!("{kind}{}: {}", shown(command), failed.text),
                     ..failed
                 })?;
-                Ok(Merged::Command(command))
+                Ok(Merged::Command(format!("{kind}{}", command.display())))
             }
             MergeKind::Concat => {
                 let path = &target.path;

@@ -11,6 +11,8 @@ pub enum RequestError {
     Resources(String),
     #[error("{0}")]
     Cost(String),
+    #[error("{0}")]
+    Map(String),
     #[error("{option} {}: wanted a factor from 1.1 to 100 without a unit, such as 1.5; or 1 for none", given.escape_debug())]
     Factor { option: &'static str, given: String },
     #[error("--retry-mem needs an amount to begin with: add --mem")]

@@ -94,7 +94,7 @@ pub fn check_merges(merges: &[MergeTarget], has_domain: bool, has_fill: bool) ->
     if has_fill && !has_grid {
         return Err(RequestError::FillWithoutGrid);
     }
-    let mut files = merges.iter().filter(|merge| merge.kind != MergeKind::Exec).map(|merge| &merge.path);
+    let mut files = merges.iter().filter(|merge| !merge.kind.is_command()).map(|merge| &merge.path);
     while let Some(file) = files.next() {
         if files.clone().any(|other| other == file) {
             return Err(RequestError::MergeTwice { file: file.clone() });

@@ -206,6 +206,8 @@ pub enum Work {
     },
     /// A list of commands, each run by a shell.
     Commands { file: PathBuf },
+    /// Pieces of files, for `--map`.
+    Pieces { files: Vec<PathBuf>, piece_bytes: Option<u64> },
     /// A cost for each rank.
     Weights { file: PathBuf },
 }
@@ -214,7 +216,7 @@ impl Work {
     /// Whether subtasks may cost differently.
     #[must_use]
     pub fn has_costs(&self) -> bool {
-        matches!(self, Self::Domain { .. } | Self::List { .. } | Self::Weights { .. })
+        matches!(self, Self::Domain { .. } | Self::List { .. } | Self::Weights { .. } | Self::Pieces { .. })
     }
 }
 
@@ -331,7 +333,7 @@ fn has_job(dir: &Path) -> bool {
 }
 
 fn merges(cli: &Cli) -> Result<Vec<MergeTarget>, RequestError> {
-    cli.merge.iter().map(|given| merge::of(given)).collect()
+    cli.merge.iter().map(|given| merge::of(given)).chain(cli.map_options.merge().transpose()).collect()
 }
 
 fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
@@ -412,6 +414,7 @@ fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
         ("--spool", cli.spool.is_some()),
         ("--keep", cli.keep),
         ("--merge", !cli.merge.is_empty()),
+        ("--reduce", cli.map_options.reduce.is_some()),
         ("--fill", cli.fill.is_some()),
         ("--partial", cli.partial),
         ("-t", cli.time.is_some()),
@@ -456,6 +459,7 @@ fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
         ("--weights", cli.weights.is_some()),
         ("--columns", cli.columns.is_some()),
         ("--commands", cli.commands.is_some()),
+        ("--map", cli.map_options.map.is_some()),
         ("-o", cli.output.is_some()),
         ("-e", cli.error.is_some()),
         ("-i", cli.input.is_some()),
@@ -535,6 +539,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         }
         cli.kernel = SHELL.map(OsString::from).to_vec();
     }
+    let pieces = crate::map::expand(&mut cli)?;
     let columns = cli.columns.as_deref().map(columns).transpose()?.unwrap_or_default();
     if cli.mpi.as_deref() == Some("list") {
         return Ok(Task::MpiList { kernel: cli.kernel.into_iter().next() });
@@ -557,7 +562,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
             Work::Domain { file, meaning, selection, split: split(cli.split.as_deref())? }
         }
         (None, Some(file)) => Work::List { file, columns },
-        (None, None) => cli.weights.map_or(Work::Plain, |file| Work::Weights { file }),
+        (None, None) => pieces.or(cli.weights.map(|file| Work::Weights { file })).unwrap_or(Work::Plain),
     };
     check_merges(&merges, matches!(work, Work::Domain { .. }), cli.fill.is_some())?;
     if cli.partial && merges.is_empty() {

@@ -48,6 +48,7 @@ pub fn split(job: &mut NewJob) -> Result<(), Error> {
         }
         Work::Plain | Work::Weights { .. } | Work::Domain { split: Split::Default, .. } => None,
         Work::Domain { .. } => Some("--split"),
+        Work::Pieces { .. } => Some("--map"),
         Work::List { .. } | Work::Commands { .. } => Some("--subtasks"),
     };
     if let Some(option) = option {

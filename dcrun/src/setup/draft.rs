@@ -244,6 +244,7 @@ fn merge_targets(
 
 fn environment(job: &NewJob, cwd: &Path, at: &Surroundings) -> Environment {
     let mut environment = strip(at.vars.iter().cloned());
+    environment.vars.extend(crate::map::variable(&job.work));
     if job.chdir.is_some() {
         for (name, value) in &mut environment.vars {
             if name == "PWD" {

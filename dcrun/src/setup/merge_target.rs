@@ -4,7 +4,7 @@
 use super::{SetupError, program};
 use crate::own_stream;
 use crate::request::{NewJob, View, Work};
-use dc_model::job::{InputFrom, JobRecord, MergeKind, MergeTarget, OutputTo, StreamOptions};
+use dc_model::job::{InputFrom, JobRecord, MergeTarget, OutputTo, StreamOptions};
 use dc_spool::files::NewFile;
 use nix::unistd::{AccessFlags, access};
 use std::ffi::OsStr;
@@ -27,7 +27,7 @@ pub fn check(
     used: &[Used],
 ) -> Result<Vec<MergeTarget>, SetupError> {
     let target = |merge: &MergeTarget| match merge.kind {
-        MergeKind::Exec => merge.clone(),
+        kind if kind.is_command() => merge.clone(),
         kind => MergeTarget {
             path: cwd.join(&merge.path),
             fill: fill.filter(|_| kind.is_grid()).cloned(),
@@ -42,7 +42,7 @@ pub fn check(
 /// Whether results can be put there now.
 pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupError> {
     let mut used = used.to_vec();
-    for target in targets.iter().filter(|target| target.kind != MergeKind::Exec) {
+    for target in targets.iter().filter(|target| !target.kind.is_command()) {
         let refused = |why: String| SetupError::Target { target: target.path.clone(), why };
         if check_one(target).map_err(refused)? {
             continue;
@@ -124,6 +124,9 @@ pub fn used_by(job: &NewJob, view: &View, kernel: Option<&Path>, at: &Path, rank
         }
         Work::List { file, .. } | Work::Commands { file } | Work::Weights { file } => {
             used.push(("the job's list", at.join(file)))
+        }
+        Work::Pieces { files, .. } => {
+            used.extend(files.iter().map(|file| ("the job's input", at.join(file))))
         }
         Work::Plain => {}
     }

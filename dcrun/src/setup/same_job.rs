@@ -6,7 +6,7 @@ use super::{Machine, SetupError, Surroundings, find_parts, kernel};
 use crate::request::{NewJob, Work};
 use dc_model::args::Entry;
 use dc_model::domain::Selection;
-use dc_model::job::{JobRecord, MergeKind, MergeTarget, Subtasks};
+use dc_model::job::{JobRecord, MergeTarget, Subtasks};
 use dc_model::shell::quoted;
 use dc_spool::files::Dir;
 use dc_spool::spool::Spool;
@@ -84,6 +84,7 @@ fn subtasks(mut job: NewJob, cwd: &Path, machine: &mut Machine) -> Option<Made> 
             let path = cwd.join(file);
             (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
         }
+        Work::Pieces { .. } => {}
         Work::Plain | Work::Domain { .. } | Work::Weights { .. } => job.work = Work::Plain,
     }
     (job.options.cores, job.auto_cores) = (1, false);
@@ -137,7 +138,7 @@ fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Differenc
 
 fn of_merges(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {
     let target = |merge: &MergeTarget| match merge.kind {
-        MergeKind::Exec => merge.path.clone(),
+        kind if kind.is_command() => merge.path.clone(),
         _ => cwd.join(&merge.path),
     };
     let (stored, given) = (&record.options.merges, &typed.options.merges);

@@ -106,6 +106,11 @@ fn of_one_program(job: &NewJob, cwd: &Path, topology: Machine<'_>) -> Result<Mad
                 topology,
             )
         }
+        Work::Pieces { files, piece_bytes } => {
+            let subtasks = let_end(|| crate::map::pieces::cut(files, *piece_bytes, job.options.cores, cwd))?;
+            let list = List { subtasks, shared_words: job.kernel.len(), ..List::default() };
+            listed(job, Path::new("--map"), Ok(list), topology)
+        }
         Work::Weights { file } => {
             let (path, bytes) = read_list(file, cwd)?;
             let list = dc_lists::weights(&bytes, job.options.cores).map(|subtasks| List {

@@ -78,7 +78,7 @@ layouts! { Stored;
     enum Distribution: u8, "distribution" { 0 => Cost, 1 => Block, 2 => Cyclic }
     enum MergeKind: u8, "kind of merge" {
         1 => Concat, 2 => Grid, 3 => GridRaw, 4 => GridPgm, 5 => Exec, 6 => Table, 7 => Sum, 8 => Mean, 9 => Min,
-        10 => Max, 11 => GridNetCdf,
+        10 => Max, 11 => GridNetCdf, 12 => Reduce,
     }
 }
 
@@ -140,7 +140,7 @@ pub struct Warning {
 pub struct MergeTarget {
     /// How they are combined.
     pub kind: MergeKind,
-    /// The absolute path of the file; for [`MergeKind::Exec`] the command.
+    /// The absolute path of the file; if [`MergeKind::is_command`], the command.
     pub path: PathBuf,
     /// The value of cells without a result, as the user wrote it.
     pub fill: Option<String>,
@@ -184,9 +184,17 @@ pub enum MergeKind {
     Max = 10,
     /// Like `Grid`, as a variable of a NetCDF file.
     GridNetCdf = 11,
+    /// As lines, sorted by key, through a reducer.
+    Reduce = 12,
 }
 
 impl MergeKind {
+    /// Whether results go to a command, and not into a file.
+    #[must_use]
+    pub fn is_command(self) -> bool {
+        matches!(self, Self::Exec | Self::Reduce)
+    }
+
     /// Whether results are placed by their position in the domain.
     #[must_use]
     pub fn is_grid(self) -> bool {

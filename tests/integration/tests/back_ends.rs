@@ -126,6 +126,11 @@ scenarios! {
         run -n 1 --subtasks list --result stdout --merge concat:all python3 -Bc "$(printf "$k")"; cat all"#)
         => "status 0; 30 1; 20 2; 10 3";
 
+    words_are_counted on ALL, r#"
+        yes 'b a b' | head -n 1000 >text
+        run --map "tr ' ' '\n'" --reduce count --piece 2K text; field end done"#
+        => "a\t1000; b\t2000; status 0; 3";
+
     a_missing_result_is_computed_again on ALL, r#"
         k='[ $DC_SUBTASK = 1 ] && [ ! -e fixed ] || echo $DC_SUBTASK | dcspool result'
         run --continue job -n 3 --merge concat:all sh -c "$k"; said 'subtask 1 will be computed again'

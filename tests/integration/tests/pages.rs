@@ -98,7 +98,9 @@ fn options_of_dcrun() {
 #[test]
 fn options_in_the_topic_pages_of_dcrun() {
     let help = options_in_help("dcrun", &[]);
-    for name in ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-clusters", "dc-cost"] {
+    for name in
+        ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-mapreduce", "dc-clusters", "dc-cost"]
+    {
         let page = read(&format!("man/{name}.7"));
         let options = options_in_page(&page.lines().collect::<Vec<_>>());
         let unknown: Vec<_> = options.difference(&help).collect();
@@ -337,7 +339,8 @@ fn variables_of_a_rank() {
     let of_merge = variables_in_items(&of_commands.map(|title| section(&page, "Ss", title)).concat());
     let of_mpi = variables_in_items(&section(&page, "Ss", "Set in an MPI job"));
     let of_tables = variables_in_items(&section(&page, "Ss", "Set from the columns of a table"));
-    let of_files = variables_in_items(&section(&page, "Ss", "Set with --bcast"));
+    let of_files = ["Set with --bcast", "Set with --map"].map(|title| section(&page, "Ss", title));
+    let of_files = variables_in_items(&of_files.concat());
     let others: Words =
         of_user(&page).union(&of_merge).chain(&of_mpi).chain(&of_files).chain(&of_tables).cloned().collect();
     let of_clusters = variables_in_items(&section(&page, "Ss", "Set in some jobs of a cluster"));
