@@ -256,7 +256,7 @@ const OF_A_BATCH_JOB: [&str; 7] = [
 fn renew(env: &mut Vec<Vec<u8>>, continues: bool, at: &Surroundings) {
     let begins = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {
-        true => !begins(var, &["PWD="]),
+        true => !begins(var, &["PWD=", "DC_MAP_SCRIPT="]),
         false => begins(var, &OF_A_BATCH_JOB),
     };
     env.retain(|var| !is_new(var));

@@ -111,9 +111,9 @@ fn pieces_of_a_lost_node_are_mapped_again() {
     let mapper = format!(
         r#"{WORDS}; echo mapped >>"$NOTES"; mkdir first.$DC_NODEID 2>/dev/null || until [ -e go ]; do sleep 0.05; done"#
     );
-    let job = map(&place, &["--map", &mapper], "-N 2 --ntasks-per-node 1 --reduce count in in");
+    let job = map(&place, &["--map", &mapper], "-n 2 --ntasks-per-node 1 --reduce count in in");
     let job = job.env("DC_CONFIG", cluster.path("dc.toml")).start();
-    place.notes("mapped", 4);
+    let _ = place.notes("mapped", 4);
     cluster.kill("dcd");
     fs::write(place.path("go"), "").unwrap();
     assert_eq!(job.finish().ends_with(0).out(), counts(2));

@@ -484,7 +484,9 @@ fn check_typed(from: &str, text: &str) -> usize {
         .collect();
     let lines = typed(text);
     for line in &lines {
-        for part in line.split([';', '|']).map(str::trim) {
+        // Options within quotes are another command's.
+        let unquoted = ['"', '\''].iter().fold(line.clone(), |line, quote| line.split(*quote).step_by(2).collect());
+        for part in unquoted.split([';', '|']).map(str::trim) {
             let mut words = part.split_whitespace();
             match words.next().map(|word| word.trim_start_matches("target/release/")) {
                 Some("make") => {
