@@ -154,9 +154,14 @@ impl Daemon {
                 self.followers.forget_job(*job);
             }
             ClusterRecord::NodeSeen { node, name } => info!(node = name, number = node, "a new node"),
-            ClusterRecord::NodeUp { node } => info!(node = self.node_name(*node), "up"),
+            ClusterRecord::NodeUp { node } => {
+                info!(node = self.node_name(*node), "up");
+                self.followers.nodes.insert(*node);
+            }
             ClusterRecord::NodeLost { node } => {
                 warn!(node = self.node_name(*node), "lost: its lease has ended, its work goes to others");
+                // A merge must not wait for results that were there.
+                self.followers.nodes.insert(*node);
             }
             ClusterRecord::NodeForgotten { node } => drop(self.facts.remove(node)),
             ClusterRecord::NodeDrain { node, drain: true, reason } => {
