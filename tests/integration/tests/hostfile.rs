@@ -104,6 +104,43 @@ fn a_dask_cluster_runs_on_the_hosts_of_a_job() {
     assert!(!hidden.contains(".dask-"), "{hidden}");
 }
 
+const RAY_CLIENT: &str = r#"
+import socket, sys, time, ray
+ray.init()
+while sum(node["Alive"] for node in ray.nodes()) < 3:
+    time.sleep(0.2)
+@ray.remote(num_cpus=1)
+class Counter:
+    def host(self):
+        return socket.gethostname()
+print("sum", sum(ray.get([ray.remote(lambda x: x * x).remote(x) for x in range(10)])))
+actors = [Counter.remote() for _ in range(3)]
+for host in ray.get([actor.host.remote() for actor in actors]):
+    print("on", host)
+sys.exit(7)
+"#;
+
+#[test]
+#[ignore = "needs Ray from PyPI: make trust"]
+fn a_ray_cluster_runs_on_the_hosts_of_a_job() {
+    let Ok(tools) = std::env::var("DC_WORKFLOW_TOOLS") else {
+        dc_kit::skip!("Ray is not installed (tools/workflow-tools)");
+        return;
+    };
+    let Some(lab) = Lab::start("a Ray cluster") else { return };
+    let client = lab.write("client.py", RAY_CLIENT);
+    let ask = lab.dcrun("n1:1\nn2:1\nn3:1\n").words("-N 3").arg(root().join("contrib/ray/ray-cluster"));
+    let path = format!("{tools}/bin:{}:/usr/bin:/bin", directory().display());
+    let run = ask.arg(client).dir(lab.net.shared()).env("PATH", path).start();
+    let ended = run.finish_within(std::time::Duration::from_secs(300)).ends_with(7);
+    assert!(ended.out.contains("sum 285\n"), "{}", ended.out);
+    assert_eq!(after("on ", &ended.out).len(), 3, "{}", ended.out);
+    lab.nothing_is_left();
+    let hidden = lab.net.host(0).sh("ls -A").dir(lab.net.shared()).run().out;
+    assert!(!hidden.contains(".ray-"), "{hidden}");
+    println!("trust: Ray's tasks and actors: 3 hosts");
+}
+
 #[test]
 fn a_host_that_cannot_be_reached_is_named() {
     let Some(lab) = Lab::start("a host file with a host that is away") else { return };
