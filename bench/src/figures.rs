@@ -2,6 +2,7 @@
 
 pub mod books;
 pub mod cluster;
+pub mod commands;
 pub mod decide;
 pub mod enforce;
 pub mod flood;

@@ -146,6 +146,8 @@ pub enum Figure {
     Cluster,
     /// On a real Slurm of four nodes: subtasks, arrays, the start and an MPI model beside Slurm's own ways
     Slurm,
+    /// sbatch, srun and squeue on dc beside a real Slurm
+    Commands,
     /// A million queued subtasks on a thousand nodes: time and memory of the scheduler's decisions
     Decide,
 }
@@ -229,6 +231,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Order => ("order", figures::order::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
             Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
+            Figure::Commands => ("commands", figures::commands::measure(&setting)?),
             Figure::Decide => ("decide", figures::decide::measure(&setting)?),
         };
         all.insert(name.to_owned(), value);

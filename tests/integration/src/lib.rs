@@ -14,6 +14,7 @@ pub mod npy;
 pub mod run;
 pub mod scratch;
 pub mod shown;
+pub mod site;
 pub mod slurm;
 pub mod small;
 pub mod strace;

@@ -24,7 +24,7 @@ pub enum By {
 }
 
 impl Slurm {
-    /// Nodes n2, n3 … of two cores; `more`: lines of slurm.conf. Prints why, if there can be none.
+    /// Nodes n2, n3 … of two cores, unless `more`, lines of slurm.conf, describes them. Prints why, if there can be none.
     #[must_use]
     pub fn start(what: &str, by: By, nodes: usize, more: &str) -> Option<Self> {
         Self::start_with(what, by, nodes, more, &[])
@@ -73,7 +73,7 @@ impl Slurm {
              PartitionName=all Nodes=ALL Default=YES State=UP\n\
              SchedulerParameters=batch_sched_delay=0,sched_min_interval=0\nDefMemPerCPU=500\n{more}\n"
         );
-        for host in &net.hosts()[1..] {
+        for host in net.hosts()[1..].iter().filter(|_| !more.contains("NodeName=")) {
             conf += &format!("NodeName={} CPUs=2 RealMemory=1000 State=UNKNOWN\n", host.name());
         }
         let file = dir.join("slurm.conf");

@@ -6,7 +6,9 @@ use super::Cluster;
 pub(super) fn join(cluster: &Cluster) {
     for host in cluster.net.hosts().iter().enumerate() {
         let (index, name) = (host.0, host.1.name());
-        join_one(cluster, index, "token", "join");
+        if index >= cluster.plan.first_node {
+            join_one(cluster, index, "token", "join");
+        }
         // Root needs a key on each host, and each key a name of its own.
         join_one(cluster, index, "token --role client", &format!("join --client --name root.{name}"));
     }

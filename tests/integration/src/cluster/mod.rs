@@ -37,7 +37,7 @@ impl Cluster {
     #[must_use]
     pub fn start(what: &str, plan: Plan) -> Option<Self> {
         let cluster = Self::start_daemons(what, plan)?;
-        cluster.until_up(&(0..cluster.len()).collect::<Vec<_>>());
+        cluster.until_up(&(cluster.plan.first_node..cluster.len()).collect::<Vec<_>>());
         Some(cluster)
     }
 
@@ -47,10 +47,11 @@ impl Cluster {
         let mut cluster = Self::make(what, plan)?;
         cluster.start_dcsched();
         keys::join(&cluster);
-        for index in 0..cluster.len() {
+        let nodes = cluster.plan.first_node..cluster.len();
+        for index in nodes.clone() {
             cluster.start_dcd(index);
         }
-        for index in 0..cluster.len() {
+        for index in nodes {
             cluster.until_journaled(index, "node-up");
         }
         Some(cluster)

@@ -24,6 +24,8 @@ pub struct Plan {
     pub dcd_words: &'static str,
     /// A directory of programs that are installed on each host, and used instead of the built ones.
     pub release: Option<PathBuf>,
+    /// The first host that runs a dcd; earlier ones are login hosts.
+    pub first_node: usize,
 }
 
 impl Plan {
@@ -42,6 +44,7 @@ impl Plan {
             dcsched_words: "",
             dcd_words: "",
             release: None,
+            first_node: 0,
         }
     }
 

@@ -1,0 +1,6 @@
+#!/bin/bash
+#SBATCH -o /dev/null
+exit 1
+#$ a=$(sbatch --parsable -H job.sh)
+#$ submit --kill-on-invalid-dep=yes -d afterok:$a --wrap 'echo ran >ran'
+#$ scontrol release "$a"; ended
