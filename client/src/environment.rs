@@ -59,6 +59,8 @@ const STRIPPED: &[&str] = &[
     // An outer dcrun.
     "DC_COMPAT_ENV",
     "DC_MPI_HINT",
+    "DC_OPEN_MODE",
+    "DC_ONE_THREAD",
     "DC_PIDS",
     "DC_MPI_TIME",
     "DC_ALLOCATION",

@@ -57,6 +57,8 @@ pub enum ClusterError {
         "the scheduler at {place} must be upgraded for --constraint, --qos, --reservation, --licenses and several queues"
     )]
     NoPolicy { place: String },
+    #[error("the scheduler at {place} must be upgraded for this form of --dependency")]
+    NoDependency { place: String },
     /// A message that cannot be sent.
     #[error("cannot send the request to the scheduler at {place}: {source}")]
     Send { place: String, source: SendError },

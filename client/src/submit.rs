@@ -85,7 +85,7 @@ impl Submission {
 
     /// Queues the request; gives its number.
     fn put(&self, connection: &mut Connection) -> Result<u64, ClusterError> {
-        connection.check_policy(self.wants.policy.is_some())?;
+        connection.check_wants(&self.wants)?;
         let (Self { key, wants, record, .. }, request) = (self.clone(), connection.next_request());
         connection
             .send(&FromClient::Submit { request, key, wants: Box::new(wants), record })
@@ -100,7 +100,7 @@ impl Connection {
         mut wants: Wants,
         mut record: JobRecord,
     ) -> Result<Option<String>, ClusterError> {
-        self.check_policy(wants.policy.is_some())?;
+        self.check_wants(&wants)?;
         wants.ticket.subtasks = record.subtasks.len();
         // The scheduler checks it in its loop, so the first task stands for an array.
         record.subtasks = Subtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();
@@ -108,6 +108,14 @@ impl Connection {
         let inquiry = Inquiry::Trial { wants: Box::new(wants), record: dc_spool::job::encode(&record) };
         let text = self.order(|request| FromClient::Inquire { request, inquiry })?;
         Ok(Some(text).filter(|text| !text.is_empty()))
+    }
+
+    /// Refuses a scheduler that would misread a job.
+    fn check_wants(&mut self, wants: &Wants) -> Result<(), ClusterError> {
+        if wants.waits.needs_version_6() && self.version() < dc_model::VERSION_6 {
+            return Err(ClusterError::NoDependency { place: self.place().to_owned() });
+        }
+        self.check_policy(wants.policy.is_some())
     }
 
     fn accepted(&mut self, request: u64, signals: &impl Interrupt) -> Result<Accepted, ClusterError> {

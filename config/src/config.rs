@@ -92,6 +92,10 @@ pub struct Scheduler {
     pub ended_jobs_bytes_max: u64,
     /// How long ended jobs are remembered.
     pub ended_jobs_keep: Duration,
+    /// The program that sends the mails of `--mail-type`.
+    pub mail_command: Option<PathBuf>,
+    /// The base of scripts' temporary directories.
+    pub job_tmp_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -266,6 +270,8 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         tokens: section.path(&keys::TOKENS, state.join("tokens")),
         books: section.path(&keys::BOOKS, state.join("books.sqlite")),
         metrics: section.value(&keys::METRICS),
+        mail_command: section.value(&keys::MAIL_COMMAND),
+        job_tmp_dir: section.value(&keys::JOB_TMP_DIR),
         lease: ms(section.value(&keys::LEASE)),
         on_lease_end: section.value(&keys::ON_LEASE_END),
         outage_max: ms(section.value(&keys::OUTAGE_MAX)),

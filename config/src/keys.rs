@@ -104,6 +104,8 @@ pub static METRICS: Key<LocalPlace> = Key {
     follows: Some("none"),
     is_live: false,
 };
+pub static MAIL_COMMAND: Key<File> = live_path("scheduler", "mail_command", "none");
+pub static JOB_TMP_DIR: Key<File> = live_path("scheduler", "job_tmp_dir", "/tmp");
 pub static LEASE: Key<Time> = live("scheduler", "lease", Time { min_ms: S, max_ms: H }, M);
 pub static ON_LEASE_END: Key<OneOf<OnLeaseEnd>> =
     live("scheduler", "on_lease_end", words(), OnLeaseEnd::Pause);
@@ -237,6 +239,8 @@ pub static ALL: &[&dyn AnyKey] = &[
     &TOKENS,
     &BOOKS,
     &METRICS,
+    &MAIL_COMMAND,
+    &JOB_TMP_DIR,
     &LEASE,
     &ON_LEASE_END,
     &OUTAGE_MAX,

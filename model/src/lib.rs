@@ -33,6 +33,7 @@ pub mod slurm;
 pub mod stored;
 pub mod subtask;
 pub mod timespec;
+pub mod tmpdir;
 pub mod topology;
 pub mod versions;
 pub mod wire;

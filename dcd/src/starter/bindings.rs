@@ -18,7 +18,25 @@ const FIRST_LOOK: Duration = Duration::from_secs(1);
 const NEXT_LOOK: Duration = Duration::from_secs(30);
 const SPREAD_MS: u64 = 5000;
 
+/// The first hardware thread of each core among these CPUs. `siblings` gives the CPUs of a CPU's core.
+fn first_threads(cpus: &CpuSet, siblings: impl Fn(u32) -> Option<CpuSet>) -> CpuSet {
+    cpus.iter()
+        .filter(|cpu| siblings(*cpu).is_none_or(|core| core.and(cpus).iter().all(|it| it >= *cpu)))
+        .collect()
+}
+
 impl Starter {
+    /// Narrows a launch's CPUs for `--hint=nomultithread`. The other threads of its cores stay idle.
+    pub(super) fn narrow_to_one_thread(&self, launch: &mut Launch) {
+        if self.binds && self.hello.as_ref().is_some_and(|hello| hello.options.one_thread) {
+            let siblings = |cpu| {
+                let file = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+                CpuSet::parse(std::fs::read_to_string(file).ok()?.trim())
+            };
+            launch.cpus = first_threads(&launch.cpus, siblings);
+        }
+    }
+
     /// An attempt was launched: schedules its first check.
     pub(super) fn want_first_look(&mut self, key: AttemptKey) {
         if let Some(process) = self.table.get(key).and_then(|entry| entry.process) {
@@ -81,4 +99,15 @@ fn elsewhere(pid: Pid, launch: &Launch) -> Option<CpuSet> {
     let narrowed = sets.len() >= launch.cores as usize && found.len() < launch.cores as usize;
     // A process that is just ending has no threads.
     (!sets.is_empty() && (narrowed || !found.is_subset(&launch.cpus))).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_thread_of_each_core_is_kept() {
+        let siblings = |cpu: u32| (cpu < 8).then(|| [cpu % 4, cpu % 4 + 4].into_iter().collect());
+        assert_eq!(first_threads(&CpuSet::parse("0-1,4-6,9").unwrap(), siblings).to_string(), "0-1,6,9");
+    }
 }

@@ -116,6 +116,12 @@ impl Environment {
         if launch.cpus.is_empty() { &self.allowed } else { &launch.cpus }
     }
 
+    /// Replaces or removes a variable of all ranks.
+    pub fn set_shared(&mut self, name: &str, path: Option<&Path>) {
+        self.shared.retain(|var| var.as_bytes().split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
+        self.shared.extend(path.and_then(|path| of_path(name, path)));
+    }
+
     /// Lets ranks find Python modules in this directory too.
     pub fn add_modules(&mut self, directory: &Path) {
         python::add_path(&mut self.shared, directory);
@@ -247,6 +253,11 @@ impl Environment {
         }
         Ok(own)
     }
+}
+
+/// A variable whose value is a path.
+pub(super) fn of_path(name: &str, path: &Path) -> Option<CString> {
+    CString::new([name.as_bytes(), b"=", path.as_os_str().as_bytes()].concat()).ok()
 }
 
 /// The value of a variable, if it has this name.

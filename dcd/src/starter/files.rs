@@ -1,12 +1,12 @@
 //! The files to which ranks' streams are connected: named by patterns, opened for an attempt, closed when it
 //! has ended. A file is truncated at most once in a job's life; after that it is appended to, after a line
-//! that says where the new output starts.
+//! that says where the new output starts. `--open-mode` replaces these rules.
 
 use super::file_lock::FileLock;
 use super::shared::SharedFile;
 use crate::starter::label::Cursor;
 use dc_model::SubtaskId;
-use dc_model::job::{Array, Source};
+use dc_model::job::{Array, OpenMode, Source};
 use dc_model::pattern::{Names, Pattern};
 use dc_model::wire::{Hello, Launch, Sink, StreamPlan};
 use nix::errno::Errno;
@@ -99,9 +99,11 @@ pub struct Files {
     stderr: Option<Pattern>,
     stdin: Option<Pattern>,
     names: Names,
-    width: usize,
+    ranks: u32,
     /// Whether several nodes run the job, each with its own starter; then the job's number is unique.
     is_in_cluster: bool,
+    mode: Option<OpenMode>,
+    is_script: bool,
     /// Names without a subtask in them that this starter has opened: one, or one per lane.
     seen: HashSet<Vec<u8>>,
     shared: HashMap<Vec<u8>, Weak<SharedFile>>,
@@ -134,7 +136,9 @@ impl Files {
             stdin,
             names,
             is_in_cluster: hello.place.is_some(),
-            width: crate::starter::label::width(hello.ranks),
+            mode: hello.options.open_mode,
+            is_script: hello.host.is_script,
+            ranks: hello.ranks,
             seen: HashSet::new(),
             shared: HashMap::new(),
             is_lockless_told: Arc::default(),
@@ -175,7 +179,10 @@ impl Files {
         let pattern = if stderr { &self.stderr } else { &self.stdout };
         let pattern = pattern.as_ref().ok_or_else(nameless)?;
         let name = self.name(pattern, launch)?;
-        let (by_subtask, by_rank) = (pattern.has_subtask(), pattern.has_rank());
+        // With a mode, a single script has its files to itself, as in Slurm.
+        let is_alone =
+            self.is_script && self.mode.is_some() && self.plan.lanes_are_subtasks && self.ranks == 1;
+        let (by_subtask, by_rank) = (pattern.has_subtask() || is_alone, pattern.has_rank());
         let is_subtasks = by_subtask || (by_rank && self.plan.lanes_are_subtasks);
         // Whether only this node writes the file.
         let is_nodes = !self.is_in_cluster || pattern.has_node();
@@ -183,6 +190,8 @@ impl Files {
         let is_new = !is_subtasks && !self.seen.contains(&name);
         let is_first = is_new && self.plan.fresh;
         let old = match () {
+            () if self.mode == Some(OpenMode::Append) => Old::Stays,
+            () if self.mode == Some(OpenMode::Truncate) && self.is_script && is_subtasks => Old::Goes,
             () if is_subtasks && is_first_run && !is_first_attempt => Old::GoesBefore(self.plan.since_ns),
             () if is_subtasks => Old::goes_if(is_first_attempt),
             () if is_nodes => Old::goes_if(is_first),
@@ -191,6 +200,7 @@ impl Files {
             () => Old::Stays,
         };
         let marks = old != Old::Goes
+            && self.mode.is_none()
             && !is_first_run
             && (!is_first_attempt || (is_new && is_nodes && !self.plan.fresh));
         // Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
@@ -220,7 +230,7 @@ impl Files {
             FileLock::new(reader(&fd, name), since_ns, Arc::clone(&self.is_lockless_told))
         });
         let cursor = if turns.is_some() { Cursor::Start } else { cursor(&fd, name) };
-        let label = self.plan.label.then_some(self.width);
+        let label = self.plan.label.then(|| crate::starter::label::width(self.ranks));
         let file = Arc::new(SharedFile::new(name, label, fd, cursor, turns));
         self.shared.retain(|_, file| file.strong_count() > 0);
         self.shared.insert(name.to_vec(), Arc::downgrade(&file));

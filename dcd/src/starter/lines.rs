@@ -1,5 +1,5 @@
 //! Splits a byte stream into whole lines. At most a part of one line is kept back, never more than
-//! [`LINE_BYTES_MAX`]; a longer line is split.
+//! [`LINE_BYTES_MAX`]; a longer line is split. A carriage return ends a piece too, so that progress lines are seen.
 
 use dc_model::wire::LINE_BYTES_MAX;
 
@@ -7,18 +7,27 @@ use dc_model::wire::LINE_BYTES_MAX;
 #[derive(Default, Debug)]
 pub struct Lines {
     partial: Vec<u8>,
+    /// The last whole line ended with CR LF, so a CR at the end of the bytes is probably half of a line's end.
+    has_crlf: bool,
 }
 
 impl Lines {
     /// Adds bytes, and passes on whole lines, in pieces of at most [`LINE_BYTES_MAX`] bytes that end at a
     /// line's end, unless a single line is longer.
     pub fn push(&mut self, bytes: &[u8], mut piece: impl FnMut(&[u8])) {
-        let Some(newline) = bytes.iter().rposition(|b| *b == b'\n') else {
+        if let Some(newline) = bytes.iter().rposition(|b| *b == b'\n') {
+            self.has_crlf = bytes[..newline].last().or(self.partial.last()) == Some(&b'\r');
+        }
+        let certain = bytes.strip_suffix(b"\r").filter(|_| self.has_crlf).unwrap_or(bytes);
+        let Some(end) = certain.iter().rposition(|b| matches!(b, b'\n' | b'\r')) else {
+            if self.partial.ends_with(b"\r") && !bytes.is_empty() {
+                piece(&self.finish());
+            }
             self.partial.extend_from_slice(bytes);
             self.split_partial(&mut piece);
             return;
         };
-        let (whole, rest) = bytes.split_at(newline + 1);
+        let (whole, rest) = bytes.split_at(end + 1);
         if self.partial.is_empty() {
             pieces(whole, &mut piece);
         } else {
@@ -84,6 +93,16 @@ mod tests {
             assert_eq!([out.concat(), rest].concat(), input);
         }
         assert_eq!(run(input, 100).0.len(), 1, "lines that came together go together");
+    }
+
+    #[test]
+    fn progress_lines_are_not_kept_back() {
+        assert_eq!(run(b"1%\r2%\r3", 3), (vec![b"1%\r".to_vec(), b"2%\r".to_vec()], b"3".to_vec()));
+        assert_eq!(
+            run(b"a\r\nbc\r\n1%\r2", 3).0,
+            [&b"a\r\n"[..], b"bc\r\n", b"1%\r"],
+            "CR LF stays together"
+        );
     }
 
     #[test]

@@ -22,11 +22,13 @@ impl Starter {
             };
             match message {
                 ToStarter::Hello(hello) => self.on_hello(&hello)?,
-                ToStarter::Launch(launch) => {
+                ToStarter::Launch(mut launch) => {
+                    self.narrow_to_one_thread(&mut launch);
                     launches += 1;
                     self.on_launch(launch)?;
                 }
-                ToStarter::Gang(gang) => {
+                ToStarter::Gang(mut gang) => {
+                    gang.ranks.iter_mut().flatten().for_each(|launch| self.narrow_to_one_thread(launch));
                     if let Some(gang) = self.admit_gang(gang)? {
                         self.on_gang(*gang);
                     }
@@ -128,6 +130,7 @@ impl Starter {
         self.drains.set_vacated_max(job.results_waiting_max);
         self.job = Some(job);
         self.hello = Some(hello.clone());
+        self.prepare_tmpdirs(hello);
         if hello.streams.unbuffered {
             self.streams.pass_on_at_once();
         }

@@ -56,6 +56,7 @@ mod supervise;
 mod table;
 mod time_limit;
 mod timers;
+mod tmpdir;
 pub(crate) mod transfer;
 mod unseen_mpi;
 pub mod visit;
@@ -270,6 +271,7 @@ impl Starter {
                 self.tell_all_killed();
             }
         }
+        self.remove_tmpdirs();
         // If processes are left, the socket and lock files stay: whoever finds them looks for leftovers.
         if let Some(serve) = self.serve.take().filter(|_| is_all_gone) {
             serve.close();

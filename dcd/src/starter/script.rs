@@ -1,11 +1,17 @@
-//! The additions for batch scripts, which no command watches: dc's lines in their output, and their ends on disk.
+//! The additions for batch scripts, which no command watches: dc's lines in their output, their ends on disk,
+//! and their TMPDIR.
 
 use super::Starter;
 use super::table::AttemptKey;
 use super::timers::Timer;
+use super::tmpdir::{self, TmpDirs};
 use crate::starter::client::ends;
+use dc_host::launch::Refused;
 use dc_model::SubtaskId;
+use dc_model::job::OpenMode;
+use dc_model::wire::Hello;
 use std::collections::HashMap;
+use std::ffi::CString;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::BorrowedFd;
@@ -18,6 +24,7 @@ const SAVE_AFTER: Duration = Duration::from_millis(20);
 pub struct Scripts {
     /// The lines of reruns that are about to be launched.
     remarks: HashMap<SubtaskId, String>,
+    pub(super) tmpdirs: Option<TmpDirs>,
 }
 
 impl Starter {
@@ -43,7 +50,10 @@ impl Starter {
         let is_script = self.is_script();
         let Some(entry) = self.table.get_mut(key).filter(|_| is_script) else { return };
         entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
-        if let Some(text) = self.scripts.remarks.remove(&entry.launch.subtask) {
+        // An emptied file has no earlier run to set apart.
+        let is_emptied =
+            self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OpenMode::Truncate));
+        if let Some(text) = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied) {
             self.remark(key, &text);
         }
     }
@@ -52,6 +62,37 @@ impl Starter {
         if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
             // The job's state and the books have the same fact.
             let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
+        }
+    }
+
+    /// For a script, notes where its directories are. For a step, makes that of its script on this node.
+    pub(super) fn prepare_tmpdirs(&mut self, hello: &Hello) {
+        let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
+        self.scripts.tmpdirs = TmpDirs::new(hello, &serve.dir);
+        self.scripts.tmpdirs.iter().flat_map(TmpDirs::names).for_each(|name| job.env.set_shared(name, None));
+        match tmpdir::of_step(hello) {
+            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared(name, Some(&dir))),
+            Err(error) => self.control.notice(format!("cannot make the job's TMPDIR: {error}")),
+        }
+    }
+
+    /// Makes the directory of a script's attempt; gives the variables that name it.
+    pub(super) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, Refused> {
+        let (Some(dirs), Some(entry)) = (&self.scripts.tmpdirs, self.table.get(key)) else {
+            return Ok(Vec::new());
+        };
+        match dirs.begin(&entry.launch) {
+            Ok(dir) => Ok(dirs.names().filter_map(|name| super::env::of_path(name, &dir)).collect()),
+            Err(error) => {
+                self.control.notice(format!("cannot make the job's TMPDIR: {error}"));
+                Err(Refused { stage: dc_model::LaunchStage::Files, errno: error.raw_os_error().unwrap_or(0) })
+            }
+        }
+    }
+
+    pub(super) fn remove_tmpdirs(&mut self) {
+        if let (Some(dirs), Some(serve)) = (self.scripts.tmpdirs.take(), &self.serve) {
+            dirs.finish(&serve.dir);
         }
     }
 

@@ -5,10 +5,28 @@ use super::Starter;
 use super::attempt::State;
 use super::table::{AttemptKey, Entry};
 use dc_host::process::calls::{signal_group, signal_process};
+use dc_host::process::children::{descendants, parent_of};
 use dc_model::SubtaskId;
 use nix::libc::{SIGCONT, SIGSTOP};
 
 impl Starter {
+    /// A script's warning is for its steps: signals the ranks of the dcruns that run below it.
+    fn signal_inner_ranks(&mut self, signal: u8, only: Option<SubtaskId>) {
+        let is_meant = |entry: &Entry| only.is_none_or(|only| entry.launch.subtask == only);
+        let mut keys = self.table.keys();
+        keys.retain(|key| self.table.get(*key).is_some_and(is_meant));
+        for pid in keys.into_iter().flat_map(|key| self.processes_of(key)).flat_map(descendants) {
+            // A rank is a child of the starter that has its progress file.
+            let Some(own) = parent_of(pid).map(|parent| format!("DC_PROGRESS=/proc/{parent}/")) else {
+                continue;
+            };
+            let env = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+            if env.split(|byte| *byte == 0).any(|var| var.starts_with(own.as_bytes())) {
+                let _ = signal_group(pid, signal);
+            }
+        }
+    }
+
     /// Sends a signal to every running attempt, or to that of one subtask. Their ends are handled as if dc
     /// had not signalled them.
     pub(super) fn pass_on(
@@ -20,6 +38,9 @@ impl Starter {
     ) {
         if only.is_none() && leaders_only && !wants_checkpoint && self.has_reached_ranks(signal) {
             return;
+        }
+        if wants_checkpoint && !leaders_only && self.is_script() {
+            return self.signal_inner_ranks(signal, only);
         }
         match i32::from(signal) {
             SIGSTOP if only.is_none() => self.is_frozen = true,

@@ -190,7 +190,9 @@ impl Starter {
         key: AttemptKey,
         how: impl FnOnce(&mut Launcher, &Plan<'_>) -> Result<T, Refused>,
     ) -> Result<Made<T>, Refused> {
-        let Strings { variables: own, mut args, program } = self.strings_of(key)?;
+        let tmpdir = self.make_tmpdir(key)?;
+        let Strings { variables: mut own, mut args, program } = self.strings_of(key)?;
+        own.extend(tmpdir);
         let ends = self.connect(key)?;
         self.table.get_mut(key).into_iter().for_each(|entry| entry.outputs = Outputs::of(&ends));
         self.keep_stderr(key, ends.stderr());
@@ -396,6 +398,7 @@ impl Starter {
     fn tell_ended(&mut self, key: AttemptKey) {
         self.free_follower(key);
         let Some(entry) = self.table.remove(key) else { return };
+        self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.end(&entry.launch));
         let ended = || Known { phase: KnownPhase::Ended, ..entry.known() };
         entry.ended().iter().for_each(|message| self.control.tell_end(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {

@@ -2,7 +2,9 @@
 
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, begin, filter};
+use dc_client::Connection;
 use dc_model::cluster::{Change, FromClient, Hold, Ticket, Waits};
+use dc_model::job::Array;
 use dc_model::timespec;
 use dc_spool::files::shown;
 use jiff::Zoned;
@@ -37,23 +39,51 @@ pub(super) fn update(
 }
 
 fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) -> Result<u8, Failed> {
-    let mut ids = Vec::new();
-    for list in jobs {
-        ids.extend(filter::jobs(list)?);
+    let (mut ids, mut requests) = (Vec::new(), Vec::new());
+    for word in jobs.iter().flat_map(|list| filter::items(list)) {
+        let (job, tasks) = match filter::tasks(word)? {
+            Some((job, tasks)) => (job, Some(tasks)),
+            None => {
+                let (job, index) = dc_model::slurm::job_and_task(filter::job(word)?);
+                (job, index.and_then(|index| Array::of(vec![index]).ok()))
+            }
+        };
+        match tasks {
+            None => ids.push(job),
+            tasks => requests.push((vec![job], Change { tasks, ..change.clone() })),
+        }
     }
     ids.sort_unstable();
     ids.dedup();
-    if ids.is_empty() {
+    if !ids.is_empty() {
+        requests.insert(0, (ids, change));
+    }
+    if requests.is_empty() {
         return Err(Failed::own("say which jobs: dcqueue lists their numbers"));
     }
     let mut connection = sched.dial()?;
     connection.check_release()?;
-    if change.priority.is_some() && connection.version() < dc_model::VERSION_6 {
-        return Err(Failed::own("priority: the scheduler must be upgraded for it"));
+    requests.iter().try_for_each(|(_, change)| check_version(&mut connection, change))?;
+    let mut status = 0;
+    for (jobs, change) in requests {
+        let change = Box::new(change);
+        status =
+            status.max(tell(said, connection.order(|request| FromClient::Change { request, jobs, change }))?);
     }
-    let change = Box::new(change);
-    let answer = connection.order(|request| FromClient::Change { request, jobs: ids, change });
-    tell(said, answer)
+    Ok(status)
+}
+
+/// Refuses a change that an older scheduler would misread.
+pub(super) fn check_version(connection: &mut Connection, change: &Change) -> Result<(), Failed> {
+    let new = [
+        ("priority", change.priority.is_some()),
+        ("a single task", change.tasks.is_some()),
+        ("this dependency", change.others.as_ref().is_some_and(Waits::needs_version_6)),
+    ];
+    match new.into_iter().find(|(_, is_used)| *is_used && connection.version() < dc_model::VERSION_6) {
+        Some((what, _)) => Err(Failed::own(format!("{what}: the scheduler must be upgraded for it"))),
+        None => Ok(()),
+    }
 }
 
 /// Adds one KEY=VALUE; an error is one line.

@@ -27,6 +27,7 @@ mod links;
 mod listeners;
 mod listing;
 mod long_answers;
+mod mail;
 mod metrics;
 mod nodes;
 mod noted;
@@ -183,6 +184,9 @@ pub struct Daemon {
     progress: Progress,
     /// Jobs whose ranks are to be warned before their time limit.
     warnings: Warnings,
+    mails: mail::Mails,
+    /// Nodes that were not asked for a starter of a job, since they are too old for this option of it.
+    outdated: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.
     started: BTreeMap<(JobId, SubtaskId), Tick>,
     /// Jobs suspended by a signal: ranks that start later are suspended too.

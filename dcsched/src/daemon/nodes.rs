@@ -54,7 +54,7 @@ impl Daemon {
                 }
                 self.step(Event::Held { node, job, starter, held })?;
                 if let Some(id) = id {
-                    self.plan_warning_again(id);
+                    self.plan_warnings_again(id);
                     self.tell_task_time(id);
                 }
                 // Kills must precede the answer to the next heartbeat, which resumes the ranks.

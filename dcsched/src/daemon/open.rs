@@ -176,6 +176,8 @@ pub(super) fn open_with(options: Options, is_suspendable: bool) -> Result<Daemon
         fences: super::fences::Fences::default(),
         progress: super::progress::Progress::default(),
         warnings: super::warnings::Warnings::default(),
+        mails: super::mail::Mails::default(),
+        outdated: Vec::new(),
         started: BTreeMap::new(),
         continued: Default::default(),
         held: BTreeSet::new(),

@@ -15,6 +15,15 @@ const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
 /// The most bytes of a gang's rank in a message, without its arguments.
 const MEMBER_BYTES: usize = 4096;
 
+/// An option with which an older starter would destroy a file, or signal the script in place of its steps.
+fn needs_version_6(record: &dc_model::job::JobRecord) -> Option<&'static str> {
+    let options = &record.options;
+    let is_for_steps = options.failure.warning.is_some_and(|it| !it.leaders_only) && options.array.is_some();
+    (options.node.open_mode == Some(dc_model::job::OpenMode::Append))
+        .then_some("--open-mode")
+        .or(is_for_steps.then_some("--signal"))
+}
+
 impl Daemon {
     pub(super) fn perform(&mut self, action: Action) -> Result<(), Failed> {
         match action {
@@ -23,7 +32,7 @@ impl Daemon {
             Action::Sync => {}
             Action::Accepted { request, job, uuid } => {
                 if let Some(asked) = self.requests.remove(&request) {
-                    self.warn_of_time(asked.link, job);
+                    self.warn_submitter(asked.link, job);
                     let message = ToClient::Accepted { request: asked.request, id: job, uuid };
                     self.send_client(asked.link, &message);
                 }
@@ -67,7 +76,7 @@ impl Daemon {
                     }
                     self.remark_on_launch(node, job, subtask, attempt);
                     debug!(job, %subtask, %attempt, node, "launch");
-                    self.plan_warning(job, described.record.options.failure.warning);
+                    self.plan_warnings(job, subtask);
                     self.tell_nodes_of_job(node, job);
                     self.order(node, described.record.uuid, &ToStarter::Launch(Box::new(launch)));
                 }
@@ -98,7 +107,7 @@ impl Daemon {
                     return Ok(());
                 }
                 debug!(job, %attempt, node, ranks = gang.ranks.len(), "launch a gang");
-                self.plan_warning(job, described.record.options.failure.warning);
+                self.plan_warnings_again(job);
                 self.tell_nodes_of_gang(node, described.record.uuid, &nodes);
                 self.order(node, described.record.uuid, &ToStarter::Gang(Box::new(gang)));
             }
@@ -167,7 +176,10 @@ impl Daemon {
             ClusterRecord::NodeDrain { node, drain: true, reason } => {
                 warn!(node = self.node_name(*node), reason, "drained")
             }
-            ClusterRecord::Paused { job, .. } | ClusterRecord::Changed { job, .. } => self.move_warning(*job),
+            ClusterRecord::Paused { job, .. } | ClusterRecord::Changed { job, .. } => {
+                self.plan_warnings_again(*job)
+            }
+            ClusterRecord::Requeued { job } => self.warnings.on_ended(*job, None),
             ClusterRecord::Submitted { .. }
             | ClusterRecord::Interrupted { .. }
             | ClusterRecord::Rerun { .. }
@@ -176,7 +188,6 @@ impl Daemon {
             | ClusterRecord::JobBegan { .. }
             | ClusterRecord::JobOver { .. }
             | ClusterRecord::WaitOver { .. }
-            | ClusterRecord::Requeued { .. }
             | ClusterRecord::FilesKept { .. }
             | ClusterRecord::Axis { .. }
             | ClusterRecord::Charged { .. }
@@ -192,6 +203,7 @@ impl Daemon {
         }
         self.account_for(record)?;
         self.journal.append(seq, record)?;
+        self.mail_for(record);
         // After a crash that lost this record, the new run would be stopped too.
         if let ClusterRecord::Requeued { job } = record
             && let Some(view) = self.core.job(*job)
@@ -213,6 +225,7 @@ impl Daemon {
             | Record::GivenUp { subtask, .. } => {
                 self.started.remove(&(job, *subtask));
                 self.progress.forget(job, *subtask);
+                self.warnings.on_ended(job, Some(*subtask));
             }
             _ => {}
         }
@@ -224,6 +237,10 @@ impl Daemon {
             error!(job, "its record cannot be read any more");
             return;
         };
+        let version = self.facts.get(&node).map_or(0, |facts| facts.version);
+        if let Some(option) = needs_version_6(&described.record).filter(|_| version < dc_model::VERSION_6) {
+            return self.outdated.push((node, described.record.uuid, option));
+        }
         let (fresh, place) = (self.known.on_opened(job, node), self.place(node, job));
         let Some(view) = self.core.job(job) else { return };
         let uuid = view.uuid();
@@ -234,12 +251,13 @@ impl Daemon {
             None if view.is_script() => ScriptMemory::Own,
             None => ScriptMemory::None,
         };
+        let tmp_dir = self.settings.job_tmp_dir.as_deref();
         let message = ToNode::Open {
             job: uuid,
             id: job,
             uid: view.uid(),
             record: dc_spool::job::encode(&described.record.of_node()),
-            hello: hello_frame(&described.record, &described.inputs, fresh, place, memory),
+            hello: hello_frame(&described.record, &described.inputs, fresh, place, memory, tmp_dir),
         };
         self.send_orders(node, uuid);
         self.send_node(node, &message);
@@ -256,6 +274,15 @@ impl Daemon {
         }
         // Followers must know the node before a decision names it.
         self.followers.nodes.insert(node);
+    }
+
+    /// Answers in the place of nodes that are too old for a job, so that it goes to others or fails.
+    pub(super) fn refuse_for_outdated(&mut self) -> Result<(), Failed> {
+        while let Some((node, job, option)) = self.outdated.pop() {
+            let why = format!("its dcd must be upgraded for {option}");
+            self.step(dcsched_core::cluster::Event::CannotOpen { node, job, why })?;
+        }
+        Ok(())
     }
 
     /// Queues a frame for a starter, to be sent with others of this turn.
@@ -313,7 +340,7 @@ impl Daemon {
         self.places.on_ended(job);
         self.fences.on_ended(uuid);
         self.progress.forget_job(job);
-        self.warnings.on_ended(job);
+        self.warnings.on_ended(job, None);
         let range = (uuid, 0, 0)..=(uuid, NodeId::MAX, u64::MAX);
         let old: Vec<_> = self.passed_on.range(range).map(|(key, _)| *key).collect();
         for key in old {

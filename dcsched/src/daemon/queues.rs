@@ -121,9 +121,10 @@ impl Daemon {
         Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
     }
 
-    /// Tells the command that has submitted a job if the job will not end in time.
-    pub(super) fn warn_of_time(&mut self, link: LinkId, job: JobId) {
-        if let Some(text) = self.core.job(job).and_then(|view| self.core.time_warning(view.wants())) {
+    /// Tells the command that has submitted a job if the job will not end in time, or get no mail.
+    pub(super) fn warn_submitter(&mut self, link: LinkId, job: JobId) {
+        let of_time = self.core.job(job).and_then(|view| self.core.time_warning(view.wants()));
+        if let Some(text) = of_time.into_iter().chain(self.mail_warning(job)).reduce(|a, b| a + "; " + &b) {
             self.send_client(link, &ToClient::Text { request: WARNING, text });
         }
     }

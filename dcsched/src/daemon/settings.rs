@@ -26,6 +26,8 @@ pub struct Settings {
     pub tokens: PathBuf,
     pub books: PathBuf,
     pub metrics: Option<dc_config::Place>,
+    pub mail_command: Option<PathBuf>,
+    pub job_tmp_dir: Option<PathBuf>,
     /// Times and limits of the core.
     pub core: cluster::Config,
     pub rules: Rules,
@@ -75,6 +77,8 @@ impl Settings {
             tokens: it.tokens.clone(),
             books: it.books.clone(),
             metrics: it.metrics.clone(),
+            mail_command: it.mail_command.clone(),
+            job_tmp_dir: it.job_tmp_dir.clone(),
             rules: Rules::of(config),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
@@ -129,6 +133,8 @@ impl Settings {
         self.submit_bytes_max = new.submit_bytes_max;
         self.subtasks_max = new.subtasks_max;
         self.caps = new.caps;
+        self.mail_command.clone_from(&new.mail_command);
+        self.job_tmp_dir.clone_from(&new.job_tmp_dir);
     }
 }
 

@@ -5,6 +5,7 @@ use super::known::Described;
 use dc_model::cluster::Wants;
 use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
+use dc_model::tmpdir;
 use dc_model::wire::Hello;
 use dc_model::wire::Place;
 use dc_model::{JobUuid, Topology, size};
@@ -165,7 +166,7 @@ pub fn check(
 }
 
 fn check_open(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
-    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None).len();
+    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None).len();
     let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
     if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
         return Err(format!(
@@ -210,7 +211,7 @@ pub enum ScriptMemory {
 }
 
 /// The Hello of a job's starter, as a frame. Its spool is empty where each node has a directory of its own. `fresh`: the job's first starter on this
-/// node; `place`: its place in the job.
+/// node; `place`: its place in the job; `tmp_dir`: the base of a script's TMPDIR, unless its user has named one.
 #[must_use]
 pub fn hello_frame(
     record: &JobRecord,
@@ -218,14 +219,21 @@ pub fn hello_frame(
     fresh: bool,
     place: Option<Place>,
     memory: ScriptMemory,
+    tmp_dir: Option<&Path>,
 ) -> Vec<u8> {
     let mut hello = Hello::of(record, Path::new(OsStr::from_bytes(&inputs.directory)), inputs);
     hello.streams.fresh = fresh;
     hello.place = place;
+    if !matches!(memory, ScriptMemory::OfParent(_)) {
+        tmpdir::leave(&mut hello.env);
+    }
     match memory {
         ScriptMemory::None => {}
         ScriptMemory::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
         ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
+    }
+    if hello.host.is_script && tmpdir::variable(&hello.env, "TMPDIR").is_none() {
+        hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));
     }
     hello.limits = record.limits.clone();
     let mut frame = Vec::new();

@@ -148,6 +148,7 @@ impl Daemon {
         self.serve_providers()?;
         self.submit_runs()?;
         self.submit_notifications()?;
+        self.refuse_for_outdated()?;
         self.close_turn()?;
         Ok(flow)
     }
@@ -158,6 +159,7 @@ impl Daemon {
         self.look_at_keys();
         self.close_doomed()?;
         self.send_all_orders();
+        self.send_mails();
         self.tell_followers();
         self.tell_mergers();
         self.tell_life();

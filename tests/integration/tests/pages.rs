@@ -297,7 +297,8 @@ fn of_user(page: &str) -> Words {
     let by_library = variables_in_items(&section(page, "Ss", "Read, where the user sets it"));
     let by_dcrun = variables_in_items(&section(page, "Ss", "Read by dcrun, where the user sets it"));
     assert!(!by_library.is_empty() && !by_dcrun.is_empty());
-    let by_dcbatch = variables_in_items(&section(page, "Ss", "Set in a task of an array"));
+    let titles = ["Set in a batch script", "Set in a task of an array"];
+    let by_dcbatch = variables_in_items(&titles.map(|title| section(page, "Ss", title)).concat());
     by_library.union(&by_dcrun).chain(&by_dcbatch).cloned().collect()
 }
 

@@ -36,6 +36,7 @@ pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
         false => sweep_job_in(job, dir)?,
     };
     let killed = killed + dc_host::cgroup::ranks::kill_left(job, Some(dir))?;
+    crate::starter::tmpdir::remove_all(dir);
     for name in [SOCKET, LOCK] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

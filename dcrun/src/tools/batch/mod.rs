@@ -57,7 +57,7 @@ pub struct Cli {
     #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     once: Option<String>,
     #[command(flatten)]
-    sched: SchedArgs,
+    pub(super) sched: SchedArgs,
     /// The script, and its arguments; standard input without it
     #[arg(value_name = "SCRIPT", trailing_var_arg = true)]
     pub(super) script: Vec<OsString>,
@@ -161,9 +161,6 @@ pub(super) fn submit(
 fn fit_version_5(options: &Options, request: &mut Request) -> Result<Vec<String>, Failed> {
     const UPGRADE: &str = "the scheduler must be upgraded for it";
     let Request { record, wants, .. } = request;
-    if wants.waits.needs_version_6() {
-        return Err(Failed::own(format!("-d {}: {UPGRADE}", wants.waits)));
-    }
     let lost = [
         ("--no-requeue", std::mem::take(&mut wants.no_requeue)),
         ("--signal", record.options.failure.warning.take().is_some()),

@@ -107,7 +107,7 @@ pub struct Options {
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..))]
     pub cpus_per_gpu: Option<u32>,
     /// Use one hardware thread of each core, or with multithread all
-    #[arg(long, value_name = "HINT", value_parser = ["nomultithread", "compute_bound", "memory_bound", "multithread"])]
+    #[arg(long, value_name = "HINT", value_parser = hint)]
     pub hint: Option<String>,
     /// With 1, the same as --hint=nomultithread
     #[arg(long, value_name = "COUNT")]
@@ -163,6 +163,12 @@ impl Options {
         let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");
         self.threads_per_core.as_ref().map_or(by_hint, |count| count == "1")
     }
+}
+
+fn hint(text: &str) -> Result<String, String> {
+    const HINTS: [&str; 4] = ["nomultithread", "compute_bound", "memory_bound", "multithread"];
+    let known = HINTS.into_iter().find(|hint| hint.eq_ignore_ascii_case(text));
+    known.map(str::to_owned).ok_or_else(|| format!("wanted one of {}", HINTS.join(", ")))
 }
 
 fn note(text: &str) -> Result<String, String> {

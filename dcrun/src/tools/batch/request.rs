@@ -9,6 +9,7 @@ use crate::tools::{Failed, begin};
 use dc_model::cluster::{Hold, NodeRow, Notes, Waits, Wants};
 use dc_model::job::{InputFrom, JobRecord, OpenMode, RunInputs, Source};
 use dc_model::pattern::Pattern;
+use dc_model::tmpdir::KEEP;
 use dc_spool::files::shown;
 use jiff::Zoned;
 use std::ffi::OsString;
@@ -34,11 +35,14 @@ impl Request {
         let array = options.array.as_deref().map(Tasks::read).transpose().map_err(Failed::own)?;
         let (options, layout) = per_gpu::layout(options, nodes).map_err(Failed::own)?;
         forget_outer_job(&mut from.vars, &options);
+        let keeps_tmpdir = exports_tmpdir(&from.vars, &options);
         let (mut record, mut inputs) = record::make(script, args, &options, &layout, array.as_ref(), &from)?;
         record.options.failure.warning = options.signal;
         record.options.node.open_mode = options.open_mode.or(options.is_slurm.then_some(OpenMode::Truncate));
         record.options.node.one_thread = options.wants_one_thread();
-        for (name, value) in step_defaults(&options) {
+        for (name, value) in
+            step_defaults(&options).into_iter().chain([(KEEP, keeps_tmpdir.then(|| "1".into()))])
+        {
             let Some(value) = value else { continue };
             let name = format!("{name}=").into_bytes();
             record.env.retain(|var| !var.starts_with(&name));
@@ -101,6 +105,17 @@ fn step_defaults(options: &Options) -> [(&'static str, Option<String>); 9] {
         ("SLURM_MEM_PER_GPU", options.mem_per_gpu.as_ref().and_then(megabytes)),
         ("SLURM_OPEN_MODE", options.open_mode.map(|mode| mode.word()[..1].to_owned())),
     ]
+}
+
+/// Whether `--export` gives TMPDIR a value. sbatch has applied that option already.
+fn exports_tmpdir(vars: &[(OsString, OsString)], options: &Options) -> bool {
+    let applied =
+        vars.iter().find(|(name, _)| name == "SLURM_EXPORT_ENV").and_then(|(_, list)| list.to_str());
+    options
+        .export
+        .as_deref()
+        .or(applied)
+        .is_some_and(|list| list.split(',').any(|item| item.starts_with("TMPDIR=")))
 }
 
 /// Removes the variables that describe the job from which this one is submitted.

@@ -81,6 +81,13 @@ impl Cluster {
         if wants.holds.is_some() { Some(id) } else { wants.allocation }
     }
 
+    /// The jobs in a script's allocation that have not ended.
+    #[must_use]
+    pub fn jobs_in(&self, script: JobId) -> Vec<JobId> {
+        let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
+        held.copied().filter(|id| *id != script).collect()
+    }
+
     /// Whether a job runs in a script's allocation.
     pub(super) fn is_step(&self, id: JobId) -> bool {
         self.allocation_of(id).is_some_and(|outer| outer != id && self.durable.jobs.contains_key(&outer))

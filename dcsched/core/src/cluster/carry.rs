@@ -83,7 +83,7 @@ impl Cluster {
                 if let dc_model::Record::Launched { subtask, attempt, .. } = record {
                     self.note_launched(id, subtask, attempt, out);
                 }
-                self.note_task_ended(id, &record);
+                self.note_task(id, &record);
                 self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.pending.push_back((self.seq, id, job_seq));
             }
@@ -138,6 +138,13 @@ impl Cluster {
         self.note_begun(now, id, out);
         if self.set_opened(id, node, true) {
             out.push(Action::Open { node, job: id });
+            // The script's starter removes the TMPDIR that its steps use on this node.
+            let goes_on =
+                |script: &JobId| self.job(*script).is_some_and(|it| it.is_script() && it.job().is_some());
+            let script = self.durable.jobs.get(&id).and_then(|kept| kept.wants.allocation).filter(goes_on);
+            if let Some(job) = script.filter(|script| self.set_opened(*script, node, true)) {
+                out.push(Action::Open { node, job });
+            }
         }
         Some(node)
     }

@@ -16,6 +16,7 @@ impl Cluster {
                 Hold::ByUser => "JobHeldUser",
                 Hold::ByOperator => "JobHeldAdmin",
                 Hold::No if self.lost_admission(id).is_some() => "PartitionConfig",
+                Hold::No if waits.stays && self.never_met(id).is_some() => "DependencyNeverSatisfied",
                 Hold::No if !waits.after.is_empty() => "Dependency",
                 Hold::No if waits.begin_ns.is_some_and(|ns| ns > self.order.now) => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",

@@ -3,8 +3,9 @@
 use super::allocation::STOPPED;
 use super::{Action, Cluster, JobId};
 use crate::job::{Event as JobEvent, JobPhase};
-use dc_model::Tick;
 use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::job::Array;
+use dc_model::{SubtaskId, Tick};
 
 /// Gives a job record another name. Must be deterministic.
 pub type Rename = fn(&[u8], &str) -> Option<Vec<u8>>;
@@ -37,6 +38,9 @@ impl Cluster {
         if !matches!(phase, JobPhase::New | JobPhase::Running) {
             return Err(format!("job {id} is ending"));
         }
+        if let Some(tasks) = &change.tasks {
+            return self.check_tasks(id, change, tasks);
+        }
         let runs = self.runs(id);
         // A restore holds running jobs of any kind.
         let may_hold = self.is_array(id) || live.is_held_back;
@@ -59,8 +63,33 @@ impl Cluster {
         self.check_waits(change.others.as_ref().map_or(&[], |others| &others.after), id)
     }
 
+    fn check_tasks(&self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
+        if *change != (Change { requeue: true, tasks: Some(tasks.clone()), ..Change::default() }) {
+            Err(format!("single tasks can only be requeued or cancelled: name the whole array, as {id}"))
+        } else if self.running_tasks(id, tasks).is_empty() {
+            Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The tasks with these indices that run, and so can be requeued.
+    #[must_use]
+    pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
+        let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };
+        let index = |subtask| job.spec().options.array.as_ref()?.index(subtask);
+        let running = job.all_running().into_iter().map(|running| running.subtask);
+        running
+            .filter(|it| job.can_requeue(*it) && index(*it).and_then(|it| tasks.subtask(it)).is_some())
+            .collect()
+    }
+
     /// Changes a job that passes [`Cluster::check_change`] and [`Cluster::check_transfers`].
     pub(super) fn on_change(&mut self, now: Tick, id: JobId, mut change: Box<Change>, out: &mut Vec<Action>) {
+        if let Some(tasks) = &change.tasks {
+            let subtasks = self.check_change(id, &change).map(|()| self.running_tasks(id, tasks));
+            return self.step_job(now, id, JobEvent::Requeue { subtasks: subtasks.unwrap_or_default() }, out);
+        }
         if self.check_change(id, &change).is_ok() && self.transfer(id, &mut change, out).is_ok() {
             self.forget_name(id);
             if change.priority.is_some() {

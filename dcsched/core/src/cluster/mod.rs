@@ -71,6 +71,7 @@ pub use incidents::Interruption;
 pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
 pub use twin::Twin;
 pub use view::{JobView, NodeView};
+pub use waiting::NEVER_MET;
 pub use waiting::NameOf;
 
 use crate::job::JobSpec;

@@ -2,7 +2,7 @@
 //! follows from the states of both jobs, so only the end of the whole wait is a record. docs/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId};
-use crate::job::{Durable, Event as JobEvent, Phase};
+use crate::job::{Durable, Entry, Event as JobEvent, Phase};
 use dc_model::cluster::{After, ClusterRecord, When};
 use dc_model::job::Array;
 use dc_model::{Record, SubtaskId, Tick, exit};
@@ -26,17 +26,19 @@ enum Fate {
 }
 
 /// The job that tasks wait for.
-struct Other<'a> {
+pub(super) struct Other<'a> {
     tasks: Option<(Cow<'a, Array>, Cow<'a, Durable>)>,
     /// The fate of tasks whose counterpart is missing or has not ended.
     rest: Fate,
 }
 
 impl Other<'_> {
+    pub fn task(&self, index: u32) -> Option<&Entry> {
+        self.tasks.as_ref().and_then(|(array, state)| state.entries.get(array.subtask(index)?.index()))
+    }
+
     fn fate(&self, index: u32) -> Fate {
-        let entry =
-            self.tasks.as_ref().and_then(|(array, state)| state.entries.get(array.subtask(index)?.index()));
-        match entry.map(|entry| entry.phase) {
+        match self.task(index).map(|entry| entry.phase) {
             Some(Phase::Computed | Phase::Merging | Phase::Completed) => Fate::Runs,
             Some(Phase::Failed) => Fate::Cancelled,
             _ => self.rest,
@@ -73,13 +75,18 @@ impl Cluster {
         self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.has_blocked())
     }
 
-    pub(super) fn note_task_ended(&mut self, other: JobId, record: &Record) {
-        if let Record::Done { subtask, .. } | Record::AttemptFailed { subtask, retry: false, .. } = record
-            && let Some(arrays) = self.paired.by_other.get(&other)
+    /// A decision about a task: other tasks or jobs may wait for it.
+    pub(super) fn note_task(&mut self, other: JobId, record: &Record) {
+        if let Record::Launched { subtask, .. }
+        | Record::Done { subtask, .. }
+        | Record::AttemptFailed { subtask, retry: false, .. } = record
             && let Some(job) = self.jobs.get(&other).and_then(|live| live.job.as_ref())
             && let Some(index) = job.spec().options.array.as_ref().and_then(|array| array.index(*subtask))
         {
-            self.paired.again.extend(arrays.iter().map(|id| (*id, Some(index))));
+            let arrays =
+                self.paired.by_other.get(&other).filter(|_| !matches!(record, Record::Launched { .. }));
+            self.paired.again.extend(arrays.into_iter().flatten().map(|id| (*id, Some(index))));
+            self.note_other_task(other, index);
         }
     }
 
@@ -125,7 +132,7 @@ impl Cluster {
         Some(lists)
     }
 
-    fn other(&self, id: JobId) -> Other<'_> {
+    pub(super) fn other(&self, id: JobId) -> Other<'_> {
         let live = self.jobs.get(&id);
         let open = || {
             let job = live?.job.as_ref()?;

@@ -3,12 +3,17 @@
 //! with the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId};
+use crate::job::Phase;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
 use dc_model::{StopReason, Tick, TimeSpec, exit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reads a job's name from its record. Must be deterministic.
 pub type NameOf = fn(&[u8]) -> Option<String>;
+
+/// The beginning of the reason of a job whose dependency can never be met.
+pub const NEVER_MET: &str = "dependency ";
+const MINUTE_NS: u64 = 60_000_000_000;
 
 type Named = (u32, String, JobId);
 
@@ -18,6 +23,10 @@ pub(super) struct Waiting {
     again: BTreeSet<JobId>,
     /// Which jobs wait for a job.
     by_other: BTreeMap<JobId, BTreeSet<JobId>>,
+    /// The task of another job that a job waits for, and that job.
+    by_task: BTreeSet<(JobId, u32, JobId)>,
+    /// When a job has first seen such a task begun; no record has that time, so a delay starts again with the scheduler.
+    task_begins: BTreeMap<(JobId, JobId, u32), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     names: BTreeSet<Named>,
     name_of: Option<NameOf>,
@@ -38,6 +47,8 @@ impl Waiting {
 enum Outlook {
     Met,
     NotYet,
+    /// It will be at this time.
+    At(Tick),
     /// It never will be: why.
     Never(String),
 }
@@ -66,6 +77,9 @@ impl Cluster {
             if other >= id {
                 return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
             }
+            if after.task.is_some_and(|index| self.lacks_task(other, index)) {
+                return Err(format!("{after}: there is no task {}", after.other()));
+            }
             let is_any = matches!(after.when, When::After | When::AfterAny);
             if !is_any && !self.jobs.contains_key(&other) {
                 return Err(format!(
@@ -75,6 +89,16 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Whether a job is known, and has no task of this index.
+    fn lacks_task(&self, id: JobId, index: u32) -> bool {
+        let Some(kept) = self.durable.jobs.get(&id) else { return false };
+        let has = |spec: &crate::job::JobSpec| {
+            spec.options.array.as_ref().is_some_and(|it| it.subtask(index).is_some())
+        };
+        let awake = self.job(id).and_then(|view| view.job()).map(|job| has(job.spec()));
+        awake.or_else(|| Some(has(&self.spec_of?(&kept.wants, &kept.record.bytes())?))) == Some(false)
     }
 
     /// Takes note of a job that has not ended, and keeps it out of the queue if it waits for something;
@@ -99,6 +123,7 @@ impl Cluster {
         live.is_hungry = false;
         for after in &kept.wants.waits.after {
             self.waiting.by_other.entry(after.job).or_default().insert(id);
+            self.waiting.by_task.extend(after.task.map(|index| (after.job, index, id)));
         }
         self.waiting.begins.extend(kept.wants.waits.begin_ns.map(|due| (due, id)));
         self.waiting.again.insert(id);
@@ -134,8 +159,16 @@ impl Cluster {
         waiting.again.extend(waiting.by_other.get(&id).into_iter().flatten());
     }
 
+    /// A task has begun or ended: others may wait for that.
+    pub(super) fn note_other_task(&mut self, id: JobId, index: u32) {
+        let jobs = self.waiting.by_task.range((id, index, 0)..=(id, index, JobId::MAX));
+        self.waiting.again.extend(jobs.map(|(.., job)| *job));
+    }
+
     /// A job has ended: others may wait for that.
     pub(super) fn note_other_ended(&mut self, id: JobId) {
+        self.waiting.by_task.extract_if((id, 0, 0)..(id + 1, 0, 0), |_| true).for_each(drop);
+        self.waiting.task_begins.extract_if((id, 0, 0)..(id + 1, 0, 0), |_, _| true).for_each(drop);
         self.waiting.again.extend(self.waiting.by_other.remove(&id).into_iter().flatten());
         self.forget_name(id);
         self.note_counterpart_ended(id);
@@ -160,16 +193,9 @@ impl Cluster {
             if self.is_requeued(id) && !self.try_requeue(now, id, out) {
                 continue;
             }
-            let after = self.durable.jobs.get(&id).map(|kept| kept.wants.waits.after.clone());
-            let mut never = None;
-            for after in after.unwrap_or_default() {
-                match self.outlook(after) {
-                    Outlook::NotYet => {}
-                    Outlook::Never(why) => drop(never.get_or_insert(why)),
-                    Outlook::Met => self.commit(ClusterRecord::WaitOver { job: id, after }, out),
-                }
-            }
-            if let Some(why) = never {
+            self.note_met(now, id, out);
+            let stays = self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.waits.stays);
+            if let Some(why) = self.never_met(id).filter(|_| !stays) {
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if self.waits_for(id).is_none() {
                 self.let_go(now, id, out);
@@ -177,25 +203,87 @@ impl Cluster {
         }
     }
 
-    fn outlook(&self, after: After) -> Outlook {
-        let other = after.job;
-        let live = self.jobs.get(&other);
-        if live.is_some_and(|live| live.ended.is_none()) {
-            let has_begun = self.durable.jobs.get(&other).is_some_and(|kept| kept.began.is_some());
-            return if after.when == When::After && has_begun { Outlook::Met } else { Outlook::NotYet };
-        }
-        match (after.when, live.and_then(|live| live.status)) {
-            (When::After | When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(exit::OK)) => {
-                Outlook::Met
+    /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
+    fn note_met(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let Some(waits) = self.durable.jobs.get(&id).map(|kept| kept.wants.waits.clone()) else { return };
+        let is_over = waits.is_any && waits.is_singleton && self.first_of_name(id).is_none();
+        for after in waits.after {
+            match self.outlook(id, after) {
+                Outlook::At(due) if !is_over => {
+                    self.waiting.begins.insert((due, id));
+                    if let Some(index) = after.task {
+                        self.waiting.task_begins.entry((id, after.job, index)).or_insert(now);
+                    }
+                }
+                Outlook::NotYet | Outlook::Never(_) if !is_over => {}
+                _ => {
+                    self.commit(ClusterRecord::WaitOver { job: id, after }, out);
+                    if waits.is_any {
+                        return;
+                    }
+                }
             }
-            (When::AfterNotOk, Some(status)) if status != exit::OK => Outlook::Met,
-            (_, status) => {
-                let how = status.map_or("with a status that is no longer kept".to_owned(), |it| {
-                    format!("with status {it}")
-                });
-                Outlook::Never(format!("dependency {after} cannot be met: job {other} has ended {how}"))
+        }
+    }
+
+    /// Why the dependencies of a job can never be met.
+    pub(super) fn never_met(&self, id: JobId) -> Option<String> {
+        let waits = &self.durable.jobs.get(&id)?.wants.waits;
+        let mut reasons = waits.after.iter().map(|after| match self.outlook(id, *after) {
+            Outlook::Never(why) => Some(why),
+            _ => None,
+        });
+        match waits.is_any {
+            true if waits.is_singleton => None,
+            true => reasons.collect::<Option<Vec<_>>>()?.pop(),
+            false => reasons.find_map(|why| why),
+        }
+    }
+
+    fn outlook(&self, id: JobId, after: After) -> Outlook {
+        let (began, ended) = self.progress_of(id, after);
+        match (after.when, ended) {
+            (When::After, _) => {
+                match began.map(|at| at.saturating_add(u64::from(after.delay_min) * MINUTE_NS)) {
+                    Some(due) if after.delay_min > 0 && due > self.waiting.seen => Outlook::At(due),
+                    Some(_) => Outlook::Met,
+                    None => Outlook::NotYet,
+                }
+            }
+            (_, None) => Outlook::NotYet,
+            (When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(Some(exit::OK))) => Outlook::Met,
+            (When::AfterNotOk, Some(Some(status))) if status != exit::OK => Outlook::Met,
+            (_, Some(status)) => {
+                let how =
+                    status.map_or("a status that is no longer kept".to_owned(), |it| format!("status {it}"));
+                Outlook::Never(format!(
+                    "{NEVER_MET}{after} cannot be met: job {} has ended with {how}",
+                    after.other()
+                ))
             }
         }
+    }
+
+    /// When the job or task that `id` waits for has begun, or ended without that; and once it has ended its status,
+    /// if that is still kept.
+    fn progress_of(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
+        let Some(view) = self.job(after.job) else { return (Some(0), Some(None)) };
+        let over = self.jobs.get(&after.job).and_then(|live| live.ended);
+        let ended = over.map(|_| view.status());
+        let Some(index) = after.task else { return (view.first_launch().or(over), ended) };
+        let seen = self.waiting.task_begins.get(&(id, after.job, index)).copied();
+        let began = seen.or(over).or(Some(self.waiting.seen));
+        match self.other(after.job).task(index).map(|task| (task.phase, task.last)) {
+            Some((Phase::Computed | Phase::Merging | Phase::Completed, _)) => (began, Some(Some(exit::OK))),
+            Some((Phase::Failed, Some(last))) => (began, Some(Some(last.status()))),
+            Some((Phase::Computing, _)) => (began, ended),
+            _ => (seen.or(over), ended),
+        }
+    }
+
+    /// The earlier job of the same user and name that has not ended.
+    fn first_of_name(&self, id: JobId) -> Option<JobId> {
+        self.first_like(&self.user_and_name(id)?).filter(|first| *first < id)
     }
 
     /// A job that waited gets its place in the queue.
@@ -226,15 +314,18 @@ impl Cluster {
         if let Some(why) = self.lost_admission(id) {
             return Some(format!("held: {why}; dcctl update {id} queue=NAME or account=NAME moves it"));
         }
+        if let Some(why) = waits.stays.then(|| self.never_met(id)).flatten() {
+            return Some(why);
+        }
         if let Some(after) = waits.after.iter().find(|after| !self.is_paired(id, after)) {
             let others = match waits.after.len() - 1 {
                 0 => String::new(),
+                count if waits.is_any => format!(", or for one of {count} more"),
                 count => format!(", and for {count} more"),
             };
-            return Some(format!("waits for job {} ({after}){others}", after.job));
+            return Some(format!("waits for job {} ({after}){others}", after.other()));
         }
-        let named = self.user_and_name(id).filter(|_| waits.is_singleton);
-        if let Some(first) = named.and_then(|named| self.first_like(&named)).filter(|first| *first < id) {
+        if let Some(first) = waits.is_singleton.then(|| self.first_of_name(id)).flatten() {
             return Some(format!("waits for job {first}, which has the same name (singleton)"));
         }
         let left_ns = waits.begin_ns?.checked_sub(self.waiting.seen).filter(|left| *left > 0)?;

@@ -124,3 +124,56 @@ fn what_is_over_is_known_after_a_restart() {
     ends(&mut world, long, 0);
     assert_eq!(became(&world, job), "begins");
 }
+
+#[test]
+fn one_alternative_is_enough_and_all_must_fail() {
+    for (statuses, wanted) in [([3, 0], "begins"), ([3, 3], "ends")] {
+        let mut world = named();
+        world.node("a", 3);
+        let others =
+            [1, 2].map(|key| world.submit_with(key, &[1], Wants { detached: true, ..Wants::default() }));
+        let job = submit(&mut world, 3, "afterok:1?afterok:2");
+        ends(&mut world, others[0], statuses[0]);
+        assert_eq!(became(&world, job), "waits");
+        ends(&mut world, others[1], statuses[1]);
+        assert_eq!(became(&world, job), wanted);
+    }
+    let mut world = named();
+    world.node("a", 3);
+    world.submit_with(1, &[2], Wants { detached: true, ..Wants::default() });
+    let job = submit(&mut world, 2, "afterok:1?singleton");
+    assert_eq!(became(&world, job), "begins", "the other has another name");
+}
+
+#[test]
+fn a_delay_counts_from_the_others_begin() {
+    let mut world = named();
+    let other = world.submit_with(1, &[1], Wants { detached: true, ..Wants::default() });
+    let job = submit(&mut world, 2, "after:1+1");
+    world.wait(50 * SECOND);
+    world.node("a", 2);
+    for (number, wanted) in [(1, "waits"), (2, "waits"), (3, "begins")] {
+        world.wait(21 * SECOND);
+        world.step(Event::Heard { node: 1, number });
+        world.sync();
+        assert_eq!(became(&world, job), wanted, "{number}");
+        if number == 1 {
+            ends(&mut world, other, 0);
+        }
+    }
+}
+
+#[test]
+fn a_job_may_stay_when_its_dependency_has_failed() {
+    let mut world = named();
+    world.node("a", 2);
+    let other = world.submit_with(1, &[1], Wants { detached: true, ..Wants::default() });
+    let waits = Waits { stays: true, ..Waits::parse("afterok:1").unwrap() };
+    let job = world.submit_with(2, &[1], Wants { waits, detached: true, ..Wants::default() });
+    ends(&mut world, other, 3);
+    assert_eq!((became(&world, job), world.cluster.cause(job)), ("waits", "DependencyNeverSatisfied"));
+    let change = dc_model::cluster::Change { others: Some(Waits::default()), ..Default::default() };
+    world.step(Event::Change { job, change: Box::new(change) });
+    world.sync();
+    assert_eq!(became(&world, job), "begins");
+}

@@ -93,6 +93,10 @@ pub enum Event {
     Cancel {
         subtasks: Vec<SubtaskId>,
     },
+    /// The attempts of these subtasks are stopped, and they wait again.
+    Requeue {
+        subtasks: Vec<SubtaskId>,
+    },
     /// These waiting subtasks get no grant while they are blocked, and the job does not end without them.
     Block {
         subtasks: Vec<SubtaskId>,

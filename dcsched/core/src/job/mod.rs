@@ -27,6 +27,7 @@ mod parts;
 mod past;
 mod pause;
 mod queue;
+mod requeue;
 mod resize;
 mod restart;
 mod rules;
@@ -92,6 +93,8 @@ pub struct Job {
     rules: Rules,
     /// The highest attempt of each subtask that has gone back to an earlier one.
     superseded: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
+    /// The latest attempt of each subtask that was stopped by [`Event::Requeue`].
+    requeued: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
     /// Why the job was stopped, once it has ended.
     stopped_for: Option<dc_model::StopReason>,
     /// See [`Event::Yield`].
@@ -168,6 +171,7 @@ impl Job {
             rules: Rules::default(),
             stopped_for: None,
             superseded: Default::default(),
+            requeued: Default::default(),
             yields: false,
             observed: resize::Observed::default(),
         };
@@ -256,6 +260,7 @@ impl Job {
             Event::Paused(is_paused) => self.on_paused(is_paused, out),
             Event::Block { subtasks, is_blocked } => self.on_block(subtasks, is_blocked),
             Event::Cancel { subtasks } => self.on_cancel(&subtasks, out),
+            Event::Requeue { subtasks } => self.on_requeue(&subtasks, out),
             Event::Yield(node) => self.on_yield(node, out),
             Event::TakeUp => self.on_take_up(out),
             Event::Adopted { subtask, attempt, rank, part, cores } => {

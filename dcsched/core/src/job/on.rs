@@ -87,7 +87,9 @@ impl Job {
         if end.stopped && end.outcome.is_start_failure() {
             return self.put_back(subtask, attempt, GiveUp::Stopped, out);
         }
-        if end.stopped {
+        // A script that has asked for its own requeue may exit before the stop arrives.
+        if end.stopped || self.rules.is_script && !end.outcome.success() && self.is_requeued(subtask, attempt)
+        {
             return self.give_up(subtask, attempt, GiveUp::Stopped, out);
         }
         if end.outcome.success() {

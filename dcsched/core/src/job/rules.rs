@@ -43,8 +43,7 @@ impl Job {
         if !self.rules.is_script || phase != Phase::Computing || self.durable.phase != JobPhase::Running {
             return false;
         }
-        // A paused job is requeued on purpose.
-        if !self.rules.no_requeue || self.is_paused {
+        if !self.rules.no_requeue || self.is_requeued(subtask, attempt) {
             out.push(Action::Interrupted { subtask, attempt, node });
             return false;
         }

@@ -43,14 +43,14 @@ fn items(list: &str) -> Vec<&str> {
 
 /// The variables of the user's login shell on this host; none if it fails.
 fn of_login(own: &Vars) -> Vars {
-    const MARK: &[u8] = b"DC_LOGIN";
+    const MARK: &[u8] = b"login";
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
     let shell = user.map_or("/bin/sh".into(), |user| user.shell);
     let kept = own.iter().filter(|(name, _)| ["HOME", "USER", "LOGNAME"].iter().any(|kept| name == kept));
     let mut command = Command::new(&shell);
     std::os::unix::process::CommandExt::arg0(&mut command, "-sh");
     command.env_clear().envs(kept).env("SHELL", &shell).env("PATH", "/usr/local/bin:/usr/bin:/bin");
-    let printed = command.stdin(Stdio::null()).args(["-c", r"printf '\0DC_LOGIN\0'; env -0"]).output();
+    let printed = command.stdin(Stdio::null()).args(["-c", r"printf '\0login\0'; env -0"]).output();
     let printed = printed.map(|done| done.stdout).unwrap_or_default();
     let entries = printed.split(|byte| *byte == 0).skip_while(|entry| *entry != MARK);
     let split = |entry: &[u8]| {

@@ -19,8 +19,6 @@ use std::process::ExitCode;
 const NAME: &str = "sbatch";
 /// Slurm's status for an option that it cannot read; its other errors have 1.
 const WRONG_OPTION: u8 = 255;
-/// The name of the cluster, for `--clusters`.
-const CLUSTER: &str = "dc";
 
 pub fn main() -> ExitCode {
     let mut out = io::stdout();
@@ -77,7 +75,7 @@ fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
         warnings.extend(other_systems(&script, header.is_empty())?);
     }
     warnings.extend(meaning::apply(&mut cli.options, &script.name)?);
-    let cluster = cluster(&matches)?;
+    let cluster = cluster(&matches, &cli)?;
     let vars = export::environment(cli.options.export.take().as_deref(), batch::login_environment());
     let submitted = batch::submit(&cli, &script, vars)?;
     match submitted.id {
@@ -160,14 +158,18 @@ fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Fail
 }
 
 /// The cluster's name, if `--clusters` was given.
-fn cluster(matches: &ArgMatches) -> Result<Option<&'static str>, Failed> {
-    match matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) {
-        Some(given) if !given.split(',').any(|name| name == CLUSTER || name == "all") => Err(error(format!(
-            "'{}' is an invalid entry for --clusters: this cluster is called {CLUSTER}, and DC_SCHED names another",
-            shown(given)
-        ))),
-        given => Ok(given.map(|_| CLUSTER)),
+fn cluster(matches: &ArgMatches, cli: &Cli) -> Result<Option<String>, Failed> {
+    let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
+        return Ok(None);
+    };
+    let own = cli.sched.dial()?.setup(nix::unistd::getuid().as_raw())?.name;
+    if given.split(',').any(|name| name == own || name == "all") {
+        return Ok(Some(own));
     }
+    let given = shown(given);
+    Err(error(format!(
+        "'{given}' is an invalid entry for --clusters: this is cluster {own}; DC_SCHED names another"
+    )))
 }
 
 #[cfg(test)]

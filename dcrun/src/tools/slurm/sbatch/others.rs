@@ -16,8 +16,8 @@ enum Takes {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// sbatch itself obeys it.
-    Obeyed,
+    /// sbatch itself obeys it; with its help.
+    Obeyed(&'static str),
     /// It permits something, or asks for what dc does anyway.
     Met,
     /// It would only change the job's speed, its place or its turn: a warning names it.
@@ -29,12 +29,12 @@ enum Fate {
 use {Fate::*, Takes::*};
 
 const OPTIONS: &[(&str, Option<char>, Takes, Fate)] = &[
-    ("clusters", Some('M'), Value, Obeyed),
-    ("ignore-pbs", None, Nothing, Obeyed),
-    ("nodefile", Some('F'), Value, Obeyed),
-    ("quiet", Some('Q'), Nothing, Obeyed),
-    ("usage", None, Nothing, Obeyed),
-    ("version", Some('V'), Nothing, Obeyed),
+    ("clusters", Some('M'), Value, Obeyed("The cluster's name, or all")),
+    ("ignore-pbs", None, Nothing, Obeyed("Accept a script with #PBS or #BSUB lines")),
+    ("nodefile", Some('F'), Value, Obeyed("A file with the nodes for -w")),
+    ("quiet", Some('Q'), Nothing, Obeyed("Do not print the job's number")),
+    ("usage", None, Nothing, Obeyed("Print the usage")),
+    ("version", Some('V'), Nothing, Obeyed("Print version")),
     ("acctg-freq", None, Value, Met),
     ("delay-boot", None, Value, Met),
     ("get-user-env", None, Optional, Met),
@@ -83,7 +83,8 @@ const OPTIONS: &[(&str, Option<char>, Takes, Fate)] = &[
 
 pub fn args() -> impl Iterator<Item = Arg> {
     OPTIONS.iter().map(|&(name, letter, takes, fate)| {
-        let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set).hide(fate != Obeyed);
+        let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set);
+        let arg = if let Obeyed(help) = fate { arg.help(help) } else { arg.hide(true) };
         match takes {
             Nothing => arg.num_args(0).default_missing_value(""),
             Value => arg.allow_hyphen_values(true),

@@ -1,0 +1,186 @@
+//! The TMPDIR of a script's run: `BASE/dc-JOB-UUID/RUN`, the same path on each of its nodes. The script's starter makes it
+//! for the script, a step's starter on the other nodes.
+//!
+//! BASE may be shared, so a node removes only the runs that it has made. Each has an empty directory of its name in
+//! `BASE/dc-JOB-UUID/@NODE`, the node's *list*. The script has a starter on each node of its steps, which links the list in
+//! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
+
+use dc_model::job::Array;
+use dc_model::tmpdir::{FALLBACK, KEEP, OWN, variable};
+use dc_model::wire::{Hello, Launch};
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+
+/// The link in the job's directory. Its prefix has it removed with the job.
+const LINK: &str = ".tmp-tmpdir";
+
+/// The directories of a script's runs on this node.
+#[derive(Debug)]
+pub struct TmpDirs {
+    list: PathBuf,
+    /// Whether TMPDIR stays as the user has set it.
+    keeps_tmpdir: bool,
+    removals: Vec<JoinHandle<()>>,
+}
+
+fn path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+fn list_in(top: &Path, node: &[u8]) -> PathBuf {
+    top.join(path(&[b"@", node].concat()))
+}
+
+/// A list, and its place if its base cannot be used.
+fn with_fallback(list: &Path) -> [PathBuf; 2] {
+    let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
+    [list.to_owned(), Path::new(FALLBACK).join(base.unwrap_or(list))]
+}
+
+/// Makes a private directory; returns whether it is new. Another user's is an error.
+fn make_dir(dir: &Path) -> io::Result<bool> {
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && is_own(dir) => Ok(false),
+        made => made.map(|()| true),
+    }
+}
+
+fn is_own(dir: &Path) -> bool {
+    fs::symlink_metadata(dir).is_ok_and(|it| it.is_dir() && it.uid() == nix::unistd::geteuid().as_raw())
+}
+
+/// Makes the directory of a run, unless it is there.
+fn make(list: &Path, run: &OsStr) -> io::Result<PathBuf> {
+    let make_in = |list: &Path| {
+        make_dir(list.parent().unwrap_or(list))?;
+        let dir = list.with_file_name(run);
+        if make_dir(&dir)? {
+            make_dir(list)?;
+            make_dir(&list.join(run))?;
+        }
+        Ok(dir)
+    };
+    let [first, second] = with_fallback(list);
+    make_in(&first).or_else(|_: io::Error| make_in(&second))
+}
+
+/// Removes a tree, even where it is read-only.
+fn remove_tree(dir: &Path) {
+    if fs::remove_dir_all(dir).is_ok() {
+        return;
+    }
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        if is_own(&dir) && fs::set_permissions(&dir, Permissions::from_mode(0o700)).is_ok() {
+            let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+            dirs.extend(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()));
+        }
+    }
+    let _ = fs::remove_dir_all(dir);
+}
+
+/// The places of a list that exist, in a directory of this user.
+fn found(list: &Path) -> impl Iterator<Item = PathBuf> {
+    with_fallback(list).into_iter().filter(|list| list.parent().is_some_and(is_own) && is_own(list))
+}
+
+/// Removes the runs that the job with this directory has on this node.
+pub fn remove_all(job_dir: &Path) {
+    let Ok(list) = fs::read_link(job_dir.join(LINK)) else { return };
+    for list in found(&list) {
+        for run in fs::read_dir(&list).into_iter().flatten().flatten() {
+            remove_tree(&list.with_file_name(run.file_name()));
+        }
+        remove_tree(&list);
+        // It fails while other nodes have runs there.
+        let _ = list.parent().map(fs::remove_dir);
+    }
+}
+
+impl TmpDirs {
+    /// For the starter of a script, which has this directory.
+    pub fn new(hello: &Hello, job_dir: &Path) -> Option<Self> {
+        let place = hello.place.as_ref().filter(|_| hello.host.is_script)?;
+        let base = variable(&hello.env, "TMPDIR").map(path).filter(|base| base.is_absolute());
+        let top = format!("dc-{}-{:.8}", place.job, hello.job.to_string());
+        let list = list_in(&base.unwrap_or(FALLBACK.as_ref()).join(top), &place.host);
+        // An earlier starter may have made it.
+        let _ = symlink(&list, job_dir.join(LINK));
+        Some(Self { list, keeps_tmpdir: variable(&hello.env, KEEP).is_some(), removals: Vec::new() })
+    }
+
+    /// The variables that name the directory of an attempt.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        OWN.into_iter().chain((!self.keeps_tmpdir).then_some("TMPDIR"))
+    }
+
+    /// Makes the directory of an attempt.
+    pub fn begin(&self, launch: &Launch) -> io::Result<PathBuf> {
+        make(&self.list, run(launch).as_ref())
+    }
+
+    /// Takes the directory of an attempt away at once, and removes its files beside the loop.
+    pub fn end(&mut self, launch: &Launch) {
+        self.removals.retain(|removal| !removal.is_finished());
+        for listed in found(&self.list).map(|list| list.join(run(launch))) {
+            let dir = listed.ancestors().nth(2).unwrap_or(&listed).join(run(launch));
+            if fs::rename(dir, &listed).is_ok() && fs::remove_dir(&listed).is_err() {
+                self.removals.extend(std::thread::Builder::new().spawn(move || remove_tree(&listed)));
+            }
+        }
+    }
+
+    pub fn finish(self, job_dir: &Path) {
+        self.removals.into_iter().for_each(|removal| drop(removal.join()));
+        remove_all(job_dir);
+    }
+}
+
+fn run(launch: &Launch) -> String {
+    let index = launch.args.last().and_then(|entry| Array::index_in(entry));
+    index.map_or(launch.attempt.to_string(), |index| format!("{index}.{}", launch.attempt))
+}
+
+/// Makes the directory that a step has inherited from its script; gives the variables that name it.
+pub fn of_step(hello: &Hello) -> io::Result<Vec<(&'static str, PathBuf)>> {
+    let inherited = variable(&hello.env, OWN[0]).filter(|_| !hello.host.is_script);
+    let (Some(place), Some(given)) = (&hello.place, inherited) else { return Ok(Vec::new()) };
+    let (Some(top), Some(run)) = (path(given).parent(), path(given).file_name()) else {
+        return Ok(Vec::new());
+    };
+    let dir = make(&list_in(top, &place.host), run)?;
+    let names = OWN.into_iter().chain(["TMPDIR"]).filter(|name| variable(&hello.env, name) == Some(given));
+    Ok(names.map(|name| (name, dir.clone())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_removes_only_its_own_runs_from_a_shared_base() {
+        let base = tempfile::tempdir().unwrap();
+        let top = base.path().join("dc-1-x");
+        let [a, b] = ["a", "b"].map(|node| {
+            let (job_dir, list) = (base.path().join(node), list_in(&top, node.as_bytes()));
+            fs::create_dir(&job_dir).unwrap();
+            symlink(&list, job_dir.join(LINK)).unwrap();
+            // The first node's run is a step's on the second.
+            make(&list, "a".as_ref()).unwrap();
+            let locked = make(&list, node.as_ref()).unwrap().join("locked");
+            fs::create_dir_all(locked.join("inner")).unwrap();
+            symlink(&job_dir, locked.join("link")).unwrap();
+            fs::set_permissions(locked, Permissions::from_mode(0o500)).unwrap();
+            job_dir
+        });
+        remove_all(&b);
+        assert!(top.join("a/locked").exists() && !top.join("b").exists());
+        remove_all(&a);
+        assert!(!top.exists() && a.join(LINK).is_symlink());
+    }
+}

@@ -1,0 +1,169 @@
+//! `--mail-type`: mails about a job, sent by the site's mail command on this host. A mail is handed over once its event is
+//! on disk, and is not repeated after a restart.
+
+use super::Daemon;
+use dc_model::cluster::{ClusterRecord, MailOn, is_mail_address};
+use dc_model::shown::plain;
+use dc_model::{EndState, Record, SubtaskId, exit, notify};
+use dcsched_core::cluster::{JobId, NEVER_MET};
+use nix::unistd::{Uid, User};
+use std::collections::VecDeque;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+use tracing::warn;
+
+/// The most mails that wait for the command.
+const WAITING_MAX: usize = 10_000;
+/// The most characters of a job's name in a mail.
+const NAME_CHARS_MAX: usize = 100;
+
+#[derive(Debug)]
+struct Mail {
+    command: PathBuf,
+    job: JobId,
+    uid: u32,
+    /// Addresses with commas between; empty: the user's name.
+    to: String,
+    subject: String,
+    /// No line begins with a user's text: `~` there would be an escape of mail(1).
+    body: String,
+}
+
+#[derive(Debug, Default)]
+pub struct Mails {
+    /// Each with the journal's mark of its event.
+    undurable: VecDeque<(u64, Mail)>,
+    /// The queue of the thread that runs the command.
+    sender: Option<SyncSender<Mail>>,
+}
+
+impl Mail {
+    fn send(&self) -> Result<(), String> {
+        let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
+        let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
+        if !to.split(',').all(is_mail_address) {
+            return Err(format!("{} is not an address", plain(&to)));
+        }
+        let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", self.command.display());
+        let mut command = Command::new(&self.command);
+        command.args(["-s", &self.subject]).args(to.split(',')).stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut child = command.spawn().map_err(|error| failed(&error))?;
+        // The body fits into the pipe. A command that does not read it says so by its status.
+        let _ = child.stdin.take().map(|mut stdin| stdin.write_all(self.body.as_bytes()));
+        let due = Instant::now() + Duration::from_secs(notify::LIMIT_S);
+        loop {
+            match child.try_wait().map_err(|error| failed(&error))? {
+                Some(status) if status.success() => return Ok(()),
+                Some(status) => return Err(failed(&status)),
+                None if Instant::now() > due => drop(child.kill()),
+                None => {}
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+fn start_sender() -> Option<SyncSender<Mail>> {
+    let (sender, mails) = sync_channel::<Mail>(WAITING_MAX);
+    let send_all = move || {
+        for mail in mails {
+            let _ = mail.send().inspect_err(|why| warn!(job = mail.job, "a mail was not sent: {why}"));
+        }
+    };
+    std::thread::Builder::new().name("mail".to_owned()).spawn(send_all).ok().map(|_| sender)
+}
+
+impl Daemon {
+    pub(super) fn mail_on(&self, job: JobId) -> MailOn {
+        self.core
+            .job(job)
+            .and_then(|view| view.wants().notes.as_ref())
+            .map_or(MailOn::NONE, |notes| notes.mail_on)
+    }
+
+    /// Why a job will not get the mails that it asks for.
+    pub(super) fn mail_warning(&self, job: JobId) -> Option<String> {
+        let notes =
+            self.core.job(job)?.wants().notes.as_ref().filter(|notes| notes.mail_on != MailOn::NONE)?;
+        if self.settings.mail_command.is_none() {
+            return Some("no mail will be sent: the cluster's dc.toml has no mail_command".to_owned());
+        }
+        let wrong = notes.mail_user.split(',').find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
+        wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", plain(to)))
+    }
+
+    /// Call after the decision is appended.
+    pub(super) fn mail_for(&mut self, decision: &ClusterRecord) {
+        use ClusterRecord::{Interrupted, Job, JobBegan, Requeued};
+        let (Job { job, .. } | JobBegan { job, .. } | Interrupted { job, .. } | Requeued { job }) = *decision
+        else {
+            return;
+        };
+        let on = if self.settings.mail_command.is_some() { self.mail_on(job) } else { MailOn::NONE };
+        let Some(view) = self.core.job(job).filter(|_| on != MailOn::NONE) else { return };
+        let is_array = self.known.arrays.contains_key(&job);
+        let of_tasks = is_array && on.has(MailOn::ARRAY_TASKS);
+        let ended = |state: EndState, status: u8| {
+            let is_wanted = on.has(MailOn::END)
+                || status != exit::OK && on.has(MailOn::FAIL)
+                || state == EndState::Timeout && on.has(MailOn::TIME_LIMIT)
+                || view.reason_of_end().starts_with(NEVER_MET) && on.has(MailOn::INVALID_DEPEND);
+            is_wanted.then(|| format!("has ended: {}, status {status}", state.word()))
+        };
+        let began = || on.has(MailOn::BEGIN).then(|| "has begun".to_owned());
+        let requeued = || on.has(MailOn::REQUEUE).then(|| "is requeued".to_owned());
+        let (task, event) = match *decision {
+            JobBegan { .. } if !of_tasks => (None, began()),
+            Requeued { .. } if is_array && !of_tasks => (None, requeued()),
+            Interrupted { subtask, .. } if !is_array || of_tasks => (of_tasks.then_some(subtask), requeued()),
+            Job { record: Record::Ended { status }, .. } => (None, ended(view.end_state(status), status)),
+            Job { record: Record::Launched { subtask, .. }, .. } if of_tasks => (Some(subtask), began()),
+            Job { record: Record::Done { subtask, .. }, .. } if of_tasks => {
+                (Some(subtask), ended(EndState::Completed, exit::OK))
+            }
+            Job { record: Record::AttemptFailed { subtask, outcome, retry: false, .. }, .. } if of_tasks => {
+                (Some(subtask), ended(EndState::of_outcome(outcome, true), outcome.status()))
+            }
+            _ => return,
+        };
+        if let Some(event) = event {
+            self.mail(job, task, &event);
+        }
+    }
+
+    /// Queues a mail about a job, or a task of it.
+    pub(super) fn mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
+        let (Some(command), Some(described), Some(view)) =
+            (self.settings.mail_command.clone(), self.known.described(&self.core, job), self.core.job(job))
+        else {
+            return;
+        };
+        let id = task.map_or(job.to_string(), |task| format!("{job}_{}", self.shown_subtask(job, task)));
+        let name: String = described.record.name.chars().take(NAME_CHARS_MAX).collect();
+        let subject = format!("dc job {id} ({}) {event}", plain(&name));
+        let mut body = format!("{subject}\nCluster: {}\n", self.settings.name);
+        if !view.reason_of_end().is_empty() {
+            body += &format!("Reason: {}\n", plain(view.reason_of_end()));
+        }
+        let to = view.wants().notes.as_ref().map(|notes| notes.mail_user.clone()).unwrap_or_default();
+        let mail = Mail { command, job, uid: view.uid(), to, subject, body };
+        self.mails.undurable.push_back((self.journal.mark(), mail));
+    }
+
+    /// Hands over the mails whose events are on disk.
+    pub(super) fn send_mails(&mut self) {
+        let Mails { undurable, sender } = &mut self.mails;
+        while undurable.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
+            && let Some((_, mail)) = undurable.pop_front()
+        {
+            let job = mail.job;
+            *sender = sender.take().or_else(start_sender);
+            if sender.as_ref().is_none_or(|sender| sender.try_send(mail).is_err()) {
+                warn!(job, "a mail was not sent: {WAITING_MAX} others wait for the mail command");
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The variables that name the temporary directory of a script's run.
+
+/// They always name it. TMPDIR does too, unless [`KEEP`] is set.
+pub const OWN: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
+pub const KEEP: &str = "DC_KEEP_TMPDIR";
+/// The base of these directories where no other is named, or can be used.
+pub const FALLBACK: &str = "/tmp";
+
+/// The value of a variable in a list of `NAME=value`.
+#[must_use]
+pub fn variable<'a>(env: &'a [Vec<u8>], name: &str) -> Option<&'a [u8]> {
+    env.iter().rev().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+/// For a job that a script has submitted, and that may outlive it: replaces the script's directory by its base.
+pub fn leave(env: &mut Vec<Vec<u8>>) {
+    let Some(dir) = variable(env, OWN[0]).map(<[u8]>::to_vec) else { return };
+    let is_inside = variable(env, "TMPDIR").is_some_and(|tmpdir| tmpdir.starts_with(&dir));
+    let names = || OWN.into_iter().chain(is_inside.then_some("TMPDIR"));
+    env.retain(|var| names().all(|name| variable(std::slice::from_ref(var), name).is_none()));
+    let base = dir.rsplitn(3, |byte| *byte == b'/').nth(2).filter(|_| is_inside);
+    env.extend(base.map(|base| [b"TMPDIR=", base].concat()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_submitted_job_gets_the_base_back() {
+        let left = |tmpdir: &str| {
+            let mut env =
+                ["DC_TMPDIR=/s/dc-1-x/1", "SLURM_TMPDIR=/s/dc-1-x/1", "A=a", tmpdir].map(Vec::from).to_vec();
+            leave(&mut env);
+            String::from_utf8(env.join(&b' ')).unwrap()
+        };
+        assert_eq!(
+            [left("TMPDIR=/s/dc-1-x/1/sub"), left("TMPDIR=/own")],
+            ["A=a TMPDIR=/s", "A=a TMPDIR=/own"]
+        );
+    }
+}

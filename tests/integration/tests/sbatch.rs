@@ -1,0 +1,260 @@
+//! sbatch, and what the options of Slurm's headers ask for, in a cluster of two nodes with two cores each.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+use dc_integration::small::Small;
+use dc_integration::{built, until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+/// A shell command that returns once the file `go` exists.
+const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.05; done";
+
+fn command(small: &Small, args: &[&str]) -> Command {
+    let mut command = small.command("dcrun", args);
+    command.arg0("sbatch").env_remove("TMPDIR");
+    command
+}
+
+/// The status, and the text of both streams.
+fn said(command: &mut Command) -> (i32, String) {
+    let done = command.output().unwrap();
+    (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+}
+
+/// Submits a command with these options; gives the job's number.
+fn submit(small: &Small, options: &str, wrapped: &str) -> String {
+    let args: Vec<&str> = options.split_whitespace().chain(["--parsable", "--wrap", wrapped]).collect();
+    let (status, text) = said(&mut command(small, &args));
+    assert!(status == 0 && text.trim().parse::<u64>().is_ok(), "{options}: {text}");
+    text.trim().to_owned()
+}
+
+fn status(small: &Small, id: &str) -> u64 {
+    until("the end of a job", || small.rows("dcqueue", &["-a", "-j", id], "jobs").first()?["status"].as_u64())
+}
+
+fn text(small: &Small, file: &str) -> String {
+    fs::read_to_string(small.path(file)).unwrap_or_default()
+}
+
+fn has_text(small: &Small, file: &str, wanted: &str) {
+    until(&format!("{wanted:?} in {file}"), || (text(small, file) == wanted).then_some(()));
+}
+
+fn dcctl(small: &Small, line: &str) -> (i32, String) {
+    said(&mut small.command("dcctl", &line.split(' ').collect::<Vec<_>>()))
+}
+
+#[test]
+fn options_names_messages_and_statuses_are_slurms() {
+    let small = Small::start();
+    let script = "#!/bin/sh\n  # indented\n#SBATCH --job=header --wait --qos= --comment a\\#b#c\n#SBATCH -i in\n\
+                  echo $SLURM_JOB_NAME $SLURM_NNODES $1; cat; exit 7\n";
+    fs::write(small.path("job"), script).unwrap();
+    fs::write(small.path("in"), "input\n").unwrap();
+    let variable = |args: &[&str]| said(command(&small, args).env("SBATCH_JOB_NAME", "variable"));
+    assert_eq!(variable(&["-w", "n1,n2", "job", "-n"]), (7, "Submitted batch job 1\n".into()));
+    assert_eq!(text(&small, "slurm-1.out"), "variable 2 -n\ninput\n");
+    assert_eq!(
+        variable(&["--parsable", "-Mdc", "-Jtyped", "-o", "%x.%J.%a.%q", "job"]),
+        (7, "2;dc\n".into())
+    );
+    assert_eq!(text(&small, "typed.2.4294967294.%q"), "typed 1\ninput\n");
+    for file in [&[][..], &["/dev/stdin"]] {
+        let mut piped = command(&small, &[&["-Q", "-o", "piped"], file].concat());
+        assert_eq!(said(piped.stdin(fs::File::open(small.path("job")).unwrap())), (7, String::new()));
+        assert_eq!(text(&small, "piped"), "header 1\ninput\n");
+    }
+
+    let wait = |options: &str, wrapped| {
+        let args: Vec<&str> = options.split_whitespace().chain(["-QW", "--wrap", wrapped]).collect();
+        said(command(&small, &args).env("A", "a").env("B", "b"))
+    };
+    assert_eq!(wait("-a 2,4 --export=NIL,A,C='c,d'", "echo $A$B$C; exit $SLURM_ARRAY_TASK_ID").0, 4);
+    assert_eq!(text(&small, "slurm-5_2.out"), "a'c,d'\n");
+    assert_eq!([wait("", "kill -9 $$").0, wait("", "exit 137").0], [1, 137]);
+    assert_eq!(wait("--nice=5", "true"), (0, "sbatch: Warning: without effect in dc: --nice\n".into()));
+    for (options, wanted, why) in [
+        ("--nonsense", 255, "--nonsense"),
+        ("-t soon", 255, "Invalid --time specification"),
+        ("--deadline now", 1, "--deadline is not supported"),
+        ("-M other", 1, "this is cluster dc"),
+        ("-d afterburstbuffer:1", 1, "Batch job submission failed: -d afterburstbuffer:1"),
+    ] {
+        let (status, text) = wait(options, "true");
+        assert!(
+            status == wanted && text.starts_with("sbatch: error: ") && text.contains(why),
+            "{options}: {text}"
+        );
+    }
+    assert_eq!(
+        said(&mut command(&small, &["none"])),
+        (1, "sbatch: error: Unable to open file none\n".into())
+    );
+}
+
+#[test]
+fn jobs_wait_for_single_tasks() {
+    let small = Small::start();
+    let array =
+        submit(&small, "-a 1-3", &format!("case $SLURM_ARRAY_TASK_ID in 2) exit 3;; 3) {UNTIL_GO};; esac"));
+    let own = dc_model::slurm::job_id(1, Some(1));
+    for (after, wanted) in [
+        (format!("afterok:{own},1_2"), 0),
+        ("afternotok:1_2,after:1_3".into(), 0),
+        ("afterok:1_[1-2]".into(), 125),
+        ("afterok:1?afterok:1_2?afterok:1_1".into(), 0),
+    ] {
+        assert_eq!(status(&small, &submit(&small, &format!("-d {after}"), "true")), wanted, "{after}");
+    }
+    let (refused, why) = said(&mut command(&small, &["-d", "afterok:1_4", "--wrap", "true"]));
+    assert!(refused == 1 && why.contains("there is no task 1_4"), "{why}");
+    let last = submit(&small, "-d afterok:1_3", "test -e go");
+    let stays = submit(&small, "-d afterok:1_2 --kill-on-invalid-dep=no", "true");
+    fs::write(small.path("go"), "").unwrap();
+    assert_eq!([status(&small, &array), status(&small, &last)], [3, 0]);
+    assert_eq!(
+        status(&small, &submit(&small, "-d afterok:1_1,afternotok:1_2", "true")),
+        0,
+        "after the array's end"
+    );
+    let row = &small.rows("dcqueue", &["-j", &stays], "jobs")[0];
+    assert!(row["reason"].as_str().unwrap().contains("job 1_2 has ended with status 3"), "{row}");
+}
+
+#[test]
+fn a_requeued_run_truncates_or_appends() {
+    let small = Small::start();
+    let run = format!("echo run $DC_ATTEMPT; {UNTIL_GO}");
+    for file in ["t1", "t2", "appended"] {
+        fs::write(small.path(file), "old\n").unwrap();
+    }
+    let array = submit(&small, "-a 1,2 -o t%a --no-requeue", &run);
+    let single = submit(&small, "-o appended -e err --open-mode=append", &run);
+    for (file, wanted) in [("t1", "run 1\n"), ("t2", "run 1\n"), ("appended", "old\nrun 1\n")] {
+        has_text(&small, file, wanted);
+    }
+    assert_eq!(dcctl(&small, "requeue 1_2"), (0, "1 task of job 1 is being stopped and requeued\n".into()));
+    assert_eq!(dcctl(&small, "requeue 2").0, 0);
+    has_text(&small, "t2", "run 2\n");
+    has_text(&small, "appended", "old\nrun 1\nrun 2\n");
+    for line in ["requeue 1_3", "hold 1_1", "requeue 2_1"] {
+        assert_eq!(dcctl(&small, line).0, 1, "{line}");
+    }
+    fs::write(small.path("go"), "").unwrap();
+    assert_eq!([status(&small, &array), status(&small, &single)], [0, 0]);
+    assert_eq!(text(&small, "t1"), "run 1\n");
+}
+
+#[test]
+fn the_signal_reaches_the_steps_or_the_script_and_progress_is_seen() {
+    let small = Small::start();
+    let waits = |who: &str| {
+        format!("trap 'echo {who}; exit 0' USR1; printf '1%%\\r'; while :; do sleep 0.05; done 2>/dev/null\n")
+    };
+    fs::write(small.path("rank"), waits("rank")).unwrap();
+    let step = format!("trap 'echo script' USR1; {} -q -n 1 sh rank; echo end", built("dcrun").display());
+    for (options, wrapped, wanted) in [
+        ("--signal=USR1@3000", &step, "1%\rrank\nend\n"),
+        ("--signal=USR1@3000 -a 1", &step, "1%\rrank\nend\n"),
+        ("--signal=B:USR1@3000", &waits("script"), "1%\rscript\n"),
+    ] {
+        let args: Vec<&str> =
+            options.split(' ').chain(["--parsable", "-t2h", "-o%A", "--wrap", wrapped]).collect();
+        let id = small.said("dcbatch", &args).1.trim().to_owned();
+        has_text(&small, &id, "1%\r");
+        // The warning moves with the limit.
+        assert_eq!(dcctl(&small, &format!("update {id} time=3001s")).0, 0);
+        assert_eq!((status(&small, &id), text(&small, &id)), (0, wanted.into()), "{options}");
+    }
+}
+
+#[test]
+fn each_run_has_a_tmpdir_that_is_removed_however_it_ends() {
+    let small = Small::start();
+    let base = small.path("tmp");
+    fs::create_dir(&base).unwrap();
+    small.configure("lease = \"60s\"\njob_tmp_dir = \"tmp\"");
+    assert_eq!(dcctl(&small, "reload").0, 0);
+    let is_empty = || until("an empty base", || fs::read_dir(&base).unwrap().next().is_none().then_some(()));
+    let used = |file: &str| {
+        let line = until("a TMPDIR", || Some(text(&small, file)).filter(|text| text.ends_with('\n')));
+        let (dir, starter) = line.trim().split_once(' ').unwrap();
+        assert!(Path::new(dir).starts_with(&base), "{line}");
+        (Path::new(dir).to_owned(), Pid::from_raw(starter.parse().unwrap()))
+    };
+    let fill = "mkdir $TMPDIR/a && touch $SLURM_TMPDIR/a/b && chmod 500 $TMPDIR/a && echo $TMPDIR $PPID";
+
+    let array =
+        submit(&small, "-a 1,2 -o t%a", &format!("{fill}; [ $SLURM_ARRAY_TASK_ID = 1 ] || {UNTIL_GO}"));
+    let ((first, _), (second, _)) = (used("t1"), used("t2"));
+    until("the first task's clean-up", || (!first.exists()).then_some(()));
+    assert!(second.join("a/b").exists());
+    small.said("dccancel", &[&array]);
+    is_empty();
+
+    let killed = submit(&small, "--no-requeue -o killed", &format!("{fill}; {UNTIL_GO}"));
+    kill(used("killed").1, Signal::SIGKILL).unwrap();
+    assert_ne!(status(&small, &killed), 0);
+    is_empty();
+
+    // Without the script's own directory, the other node is as one with a disk of its own.
+    let step = format!("{} -q -n 1 -w $other", built("dcrun").display());
+    let steps = format!(
+        "other=$(echo $DC_NODELIST | tr 12 21); rmdir $TMPDIR; {step} touch $TMPDIR/x; {step} ls $TMPDIR; ls $TMPDIR/.. | grep -c @"
+    );
+    assert_eq!(status(&small, &submit(&small, "-N 2 -o steps", &steps)), 0);
+    assert_eq!(text(&small, "steps"), "x\n2\n");
+    is_empty();
+
+    let inner = format!("{} -W -o inner --wrap '{fill}' >/dev/null; ls $TMPDIR", built("dcbatch").display());
+    assert_eq!(
+        (status(&small, &submit(&small, "-o outer", &inner)), text(&small, "outer")),
+        (0, String::new())
+    );
+    assert_eq!(used("inner").0.ancestors().nth(2), Some(&*base));
+    assert_eq!(status(&small, &submit(&small, "-o own --export=ALL,TMPDIR=/var", "echo $TMPDIR")), 0);
+    assert_eq!(text(&small, "own"), "/var\n");
+    is_empty();
+}
+
+#[test]
+fn mails_go_to_the_sites_command() {
+    let small = Small::start();
+    let warning = |args: &[&str]| said(&mut command(&small, &[args, &["-QW", "--wrap", "true"]].concat())).1;
+    assert!(warning(&["--mail-type=END"]).contains("no mail_command"));
+    let program = format!(
+        "#!/bin/sh\n{{ printf '%s|' \"$@\"; grep -c '^~'; }} >>{}\nexit 0\n",
+        small.path("sent").display()
+    );
+    fs::write(small.path("mail"), program).unwrap();
+    fs::set_permissions(small.path("mail"), fs::Permissions::from_mode(0o755)).unwrap();
+    small.configure("lease = \"60s\"\nmail_command = \"mail\"");
+    assert_eq!(dcctl(&small, "reload").0, 0);
+    assert!(warning(&["--mail-type=END", "--mail-user=-Sx"]).contains("-Sx is not an address"));
+    assert_eq!(warning(&["--mail-type=FAIL", "--mail-user=a"]), "");
+    assert_eq!(warning(&["--mail-type=all", "--mail-user=a@b.org,c", "-J", "$(x)\n~!y"]), "");
+    status(
+        &small,
+        &submit(&small, "--mail-type=FAIL,ARRAY_TASKS --mail-user=a -a 0,3", "exit $SLURM_ARRAY_TASK_ID"),
+    );
+    status(&small, &submit(&small, "--mail-type=INVALID_DEPEND --mail-user=a -d afterok:5", "true"));
+    status(&small, &submit(&small, "--mail-type=TIME_LIMIT_90,TIME_LIMIT --mail-user=a -t 0:2", UNTIL_GO));
+    let wanted = [
+        "4 ($(x)\\n~!y) has begun|a@b.org|c",
+        "4 ($(x)\\n~!y) has ended: completed, status 0|a@b.org|c",
+        "5_3 (wrap) has ended: failed, status 3|a",
+        "5 (wrap) has ended: failed, status 3|a",
+        "6 (wrap) has ended: failed, status 125|a",
+        "7 (wrap) has used 90 % of its time limit|a",
+        "7 (wrap) has ended: timeout, status 124|a",
+    ];
+    until("all mails", || (text(&small, "sent").lines().count() >= wanted.len()).then_some(()));
+    assert_eq!(text(&small, "sent"), wanted.map(|mail| format!("-s|dc job {mail}|0\n")).concat());
+}
