@@ -9,6 +9,7 @@ pub mod flood;
 pub mod gang;
 pub mod gather;
 pub mod held;
+pub mod items;
 pub mod kills;
 pub mod launch;
 pub mod learned;

@@ -1,5 +1,6 @@
 //! The kernels that the figures are measured with: subcommands of this program.
 
+pub mod answer;
 pub mod cut;
 pub mod decisions;
 pub mod note;

@@ -86,6 +86,8 @@ enum Kernel {
         /// Bytes, at most
         bytes: u64,
     },
+    /// As a worker for --frames: answer each item with its bytes
+    Answer,
     /// Read and split a mask, and tell how long that took
     Cut {
         /// The mask
@@ -128,6 +130,8 @@ pub enum Figure {
     Tiles,
     /// 200 Python subtasks that import numpy, with and without dc_next, beside a process pool
     Next,
+    /// Ten million items with a compiled worker, with the log and with awk, beside each worker alone; memory
+    Items,
     /// A run with 20 random SIGKILLs beside an undisturbed one
     Kills,
     /// From a rank's SIGKILL to its restart, beside kill, wait and posix_spawn
@@ -222,6 +226,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Mask => ("mask", figures::mask::measure(&setting)?),
             Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),
             Figure::Next => ("next", figures::next::measure(&setting)?),
+            Figure::Items => ("items", figures::items::measure(&setting)?),
             Figure::Kills => ("kills", figures::kills::measure(&setting)?),
             Figure::Restart => ("restart", figures::restart::measure(&setting)?),
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
@@ -255,6 +260,7 @@ fn main() -> ExitCode {
         Some(Kernel::Print { way, seconds, bytes }) => {
             return kernels::print::run(way, Duration::from_secs(seconds), bytes);
         }
+        Some(Kernel::Answer) => return ExitCode::from(u8::from(kernels::answer::run().is_err())),
         Some(Kernel::Cut { mask, parts }) => return kernels::cut::run(&mask, parts),
         Some(Kernel::Decisions { jobs, subtasks }) => return kernels::decisions::run(jobs, subtasks),
         None => {}

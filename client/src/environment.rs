@@ -63,6 +63,7 @@ const STRIPPED: &[&str] = &[
     "DC_ONE_THREAD",
     "DC_PIDS",
     "DC_MPI_TIME",
+    "DC_ITEMS",
     "DC_ALLOCATION",
     "DC_VOUCH",
     "DC_RESUMED_JOB",

@@ -13,7 +13,7 @@ use std::path::PathBuf;
     version,
     about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
     after_help = "Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).",
-    override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
+    override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --items FILE [OPTIONS] WORKER [ARGS]...\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
                       dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
                       dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
     disable_version_flag = true,
@@ -78,6 +78,18 @@ pub struct Cli {
 
     #[command(flatten)]
     pub map_options: crate::map::MapOptions,
+
+    /// Give the lines of a file to workers that answer each with a line; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands", "weights", "map", "pty"], help_heading = "Work")]
+    pub items: Option<PathBuf>,
+
+    /// Items and answers are binary frames, not lines
+    #[arg(long, requires = "items", help_heading = "Work")]
+    pub frames: bool,
+
+    /// Write answers as they come, not in the order of the items
+    #[arg(long, requires = "items", help_heading = "Work")]
+    pub unordered: bool,
 
     /// The ranks' working directory
     #[arg(short = 'D', long = "chdir", value_name = "DIR", help_heading = "Work")]

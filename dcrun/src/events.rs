@@ -166,6 +166,24 @@ pub enum Event<'a> {
         why: Option<&'a str>,
         took_ns: u64,
     },
+    /// An item has killed its worker too often.
+    SetAside {
+        /// From 0 on.
+        item: u64,
+        why: &'a str,
+    },
+    /// The counts of a run with items, at its end.
+    Items {
+        read: u64,
+        /// With those from the log.
+        answered: u64,
+        from_log: u64,
+        set_aside: u64,
+        /// Of workers.
+        deaths: u64,
+        /// The most at a time.
+        workers: u64,
+    },
     /// The merged file is in place.
     Merged {
         file: &'a str,

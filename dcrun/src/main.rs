@@ -9,6 +9,7 @@ mod export;
 mod front;
 mod history;
 mod input;
+mod items;
 mod journal;
 mod launchers;
 mod local;
@@ -144,7 +145,8 @@ fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine)
         Task::Resume { spool: Some(spool), force, merges, nodes, typed } => {
             typed.iter().try_for_each(|typed| setup::check_same_job(&spool, typed, at, machine))?;
             let changes = Changes { force, merges: &merges, files: &nodes.bcast };
-            let find = if session.view.continues { remote::find } else { remote::find_for_directory };
+            let is_anywhere = session.view.continues || items::are_in(&at.cwd.join(&spool));
+            let find = if is_anywhere { remote::find } else { remote::find_for_directory };
             if let Some(target) = find(sched, at)? {
                 return remote::resume_directory(
                     with_events(session)?,

@@ -34,6 +34,19 @@ pub fn parse_journal(name: &OsStr) -> Option<u32> {
     (epoch > 0 && journal(epoch) == text).then_some(epoch)
 }
 
+/// A segment of the log of answers to items, one per run, from 1 on: `answers.000001`.
+#[must_use]
+pub fn answers(segment: u32) -> String {
+    format!("answers.{segment:06}")
+}
+
+/// The number of such a segment's name.
+#[must_use]
+pub fn parse_answers(name: &OsStr) -> Option<u32> {
+    let text = name.to_str()?;
+    number(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
+}
+
 /// Directory of a subtask's checkpoints, in [`CKPT`]: `00000007`.
 #[must_use]
 pub fn subtask_dir(subtask: SubtaskId) -> String {

@@ -90,7 +90,7 @@ fn answer(
         FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
             Err(LineError::Refused("only a starter accepts this request".to_owned()))
         }
-        FromData::Stacks { job } | FromData::Run { job, .. } => {
+        FromData::Stacks { job } | FromData::Run { job, .. } | FromData::Items { job, .. } => {
             visit::serve(line, who, job, &message, serving)
         }
         FromData::Piece(_) | FromData::Signal(_) | FromData::Written => {

@@ -20,7 +20,7 @@ pub(super) fn serve(
     let Ok(dir) = JobDir::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref()) else {
         return client.say(&ToData::No("the job does not run there any more".to_owned()));
     };
-    if !may_visit(who, dir.dir(), serving.exec.is_some(), matches!(request, FromData::Run { .. })) {
+    if !may_visit(who, dir.dir(), serving.exec.is_some(), !matches!(request, FromData::Stacks { .. })) {
         return client.say(&ToData::No("the job belongs to another user".to_owned()));
     }
     let why = match open(&dir, Opening::Visit) {

@@ -79,10 +79,11 @@ impl Job {
             missing.extend(env.add_mpi_time().err());
         }
         let files_max = raise_files_max(hello.ranks, &hello.streams, false);
+        let (program, argv) = super::items::command(hello)?;
         Ok(Self {
             uuid: hello.job,
-            program: CString::new(&hello.program[..])?,
-            argv: hello.argv.iter().map(|arg| CString::new(&arg[..])).collect::<Result<_, _>>()?,
+            program,
+            argv,
             cwd: (!entered).then_some(cwd),
             env,
             broadcast_dir: hello.broadcast_dir.clone(),

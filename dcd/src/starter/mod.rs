@@ -23,6 +23,7 @@ mod gang;
 mod grouping;
 mod held;
 mod inherited;
+mod items;
 mod job;
 pub mod label;
 mod ledger;

@@ -20,6 +20,7 @@ pub fn main() -> ExitCode {
             crate::starter::pmix::main()
         }
         Some(word) if word == super::pty::WORD => super::pty::main(words),
+        Some(word) if word == super::items::KEEPER_WORD => super::items::keep(words),
         Some(word) if word == super::visit::WORD => super::visit::main(words),
         Some(word) if word == SERVE_WORD => super::serve(words),
         Some(word) if word == SWEEP_WORD => helper::main(words),

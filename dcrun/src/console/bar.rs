@@ -22,7 +22,9 @@ impl Bar {
     /// Draws how far the job is now.
     pub fn show(&self, progress: &Progress) {
         self.0.set_message(progress.beside_bar());
-        self.0.set_position(progress.cells_done);
+        // The number of items may be unknown, and then the bar stays empty.
+        self.0.set_length(progress.cells_total.max(1));
+        self.0.set_position(progress.cells_done.min(progress.cells_total));
         self.0.tick();
     }
 

@@ -40,6 +40,7 @@ pub enum Notice {
     Console(console::Told),
     /// Standard input was read; no bytes mean its end.
     Input(std::io::Result<Vec<u8>>),
+    Items(crate::items::Told),
     Merged(MergeEnd),
     Gathered(Gathered),
 }
@@ -50,6 +51,7 @@ pub struct Front {
     pub mailbox: Mailbox<Notice>,
     /// Standard input, where ranks are sent it.
     pub input: Option<Input>,
+    pub items: Option<crate::items::Items>,
     /// Sources of output that the console still reads.
     open_outputs: u32,
     /// The predicted time of this run, in ns.
@@ -136,6 +138,7 @@ impl Front {
             console: Console::start(setup, move |what| told.push(Notice::Console(what)))?,
             input: Input::new(&stdin.0, stdin.1, Arc::new(move |bytes| read.push(Notice::Input(bytes)))),
             mailbox,
+            items: None,
             open_outputs: 0,
             predicted_ns,
             pulse: Pulse::new(style, has_events),
@@ -178,7 +181,7 @@ impl Front {
 
     #[must_use]
     pub fn is_output_written(&self) -> bool {
-        self.open_outputs == 0
+        self.open_outputs == 0 && self.items.as_ref().is_none_or(crate::items::Items::is_settled)
     }
 
     /// Writes an event, if events were asked for.

@@ -105,6 +105,7 @@ impl Tally {
         let cells_done = self.cells_done + reached.values().sum::<u64>();
         Progress {
             one_each: self.one_each,
+            counts_items: false,
             done: self.done,
             total: self.total,
             running: running.len() as u64,

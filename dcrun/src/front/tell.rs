@@ -9,6 +9,7 @@ use crate::request::Verbosity;
 use crate::setup::plan::Plan;
 use crate::show::amount::plural;
 use crate::show::failure::{self, Failure, Then};
+use crate::show::progress::Progress;
 use crate::show::{self, amount, state};
 use dc_client::replica::Lane;
 use dc_model::{Cause, LaunchStage, Outcome, Record, Restart, StopReason, exit, size};
@@ -72,7 +73,7 @@ impl Front {
             Some((id, place)) => format!("job {id}: {name} ({uuid}), of the scheduler at {place}"),
             None => format!("job {name} ({uuid}), run {epoch}, in {}", shown(spool)),
         });
-        if epoch > 1 {
+        if epoch > 1 && self.record.options.items.is_none() {
             let total = self.record.subtasks.len();
             self.say_if_not_quiet(format!("resuming {name}: {completed} of {total} subtasks are done"));
         }
@@ -264,26 +265,32 @@ impl Front {
 
     pub fn tell_state(&self) {
         let now_ns = self.now_ns();
-        let progress = self.tally.progress(&self.job, now_ns);
+        let progress = self.progress(self.tally.progress(&self.job, now_ns));
         let rows = self.tally.rows(&self.job, &self.record, now_ns);
         self.say(state::lines(&progress, &rows).join("\n"));
+    }
+
+    /// The progress that the user is shown, given that of the subtasks.
+    fn progress(&self, of_subtasks: Progress) -> Progress {
+        self.items.as_ref().map_or(of_subtasks, |items| items.progress(of_subtasks))
     }
 
     /// How far the job is.
     pub fn tell_progress(&self, due: Due) {
         let mut progress = self.tally.progress(&self.job, self.now_ns());
         progress.limit_ns = self.limit_left_ns();
+        let shown = self.progress(progress);
         if due.display {
-            self.console.show(progress);
+            self.console.show(shown);
         }
         if due.event {
             self.event(|| Event::Progress {
                 done: progress.done,
                 running: progress.running,
                 subtasks_total: progress.total,
-                cells_done: progress.cells_done,
-                cells_total: progress.cells_total,
-                left_ns: progress.left_ns,
+                cells_done: shown.cells_done,
+                cells_total: shown.cells_total,
+                left_ns: shown.left_ns,
                 restarts: progress.restarts,
             });
         }
@@ -309,7 +316,8 @@ impl Front {
             StopReason::BrokenPipe => exit::BROKEN_PIPE,
             _ => exit::DC_ERROR,
         });
-        stdout.filter(|_| status == exit::OK).unwrap_or(status)
+        let own = || self.items.as_ref().map_or(status, |items| items.status(status, self.stop_reason));
+        stdout.filter(|_| status == exit::OK).unwrap_or_else(own)
     }
 
     /// The status seen from outside: that of dcrun's own errors can be set by the user, a kernel's stays.
@@ -321,6 +329,7 @@ impl Front {
 
     /// Prints the job's report; if subtasks cost alike, as in four times `hostname`, only when asked for.
     pub fn tell_report(&self) {
+        self.items.iter().for_each(|items| items.tell_report(self));
         let wants_lines = match self.view.verbosity {
             Verbosity::Quiet => false,
             Verbosity::Normal => self.has_costs || self.record.options.node.mpi_time,

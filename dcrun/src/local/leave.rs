@@ -64,6 +64,9 @@ impl Local {
         if status == exit::OK {
             return false;
         }
+        if let Some(items) = &self.front.record.options.items {
+            return items.is_logged;
+        }
         let by_itself =
             matches!(self.front.stop_reason, None | Some(StopReason::SubtaskFailed | StopReason::BrokenPipe));
         self.named_spool || !by_itself || self.has_gained()

@@ -243,6 +243,10 @@ impl Backend for Remote {
         self.files_max
     }
 
+    fn reach(&self) -> Option<Arc<dyn Reach>> {
+        Some(Arc::clone(&self.reach))
+    }
+
     fn on_merged(&mut self, verdict: Verdict) {
         let is_lost = matches!(verdict, Verdict::Lost(_));
         self.has_recomputed |= is_lost;

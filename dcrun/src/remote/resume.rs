@@ -110,6 +110,9 @@ fn refuse_running(
     let Some(job) = jobs.iter().find(|job| job.uuid == record.uuid && job.status.is_none()) else {
         return Ok(());
     };
+    if record.options.items.is_some() {
+        return crate::items::end_orphan(&mut scheduler.connection, job.id, &session.signals);
+    }
     let text = format!("the same job has not ended yet: dcrun --attach {} follows it", job.id);
     Err(ClusterError::Refused { status: exit::RUNS_ALREADY, text })
 }

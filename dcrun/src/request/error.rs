@@ -250,6 +250,8 @@ pub enum RequestError {
     #[error("--columns {}: wanted pairs such as cells=ncells,name=id; name, cells, cores, mem and args can \
              be renamed", given.escape_debug())]
     Columns { given: String },
+    #[error("{option} does not work with --items: {why}")]
+    NotWithItems { option: &'static str, why: &'static str },
     /// A program beside a list of commands.
     #[error("--commands takes no KERNEL: each line of the list is a command of its own")]
     KernelWithCommands,

@@ -3,6 +3,7 @@
 mod cost;
 mod error;
 mod failure;
+mod items;
 mod merge;
 mod nodes;
 mod parts;
@@ -460,6 +461,7 @@ fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
         ("--columns", cli.columns.is_some()),
         ("--commands", cli.commands.is_some()),
         ("--map", cli.map_options.map.is_some()),
+        ("--items", cli.items.is_some()),
         ("-o", cli.output.is_some()),
         ("-e", cli.error.is_some()),
         ("-i", cli.input.is_some()),
@@ -547,6 +549,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
     if cli.kernel.is_empty() && cli.plan.is_none() {
         return Err(RequestError::NoKernel);
     }
+    let items = items::of(&mut cli, view)?;
     let (ranks_min, ranks) = ranks(cli.ntasks.as_deref())?;
     let (cores, auto_cores) = cores(cli.cores.as_deref())?;
     let merges = merges(&cli)?;
@@ -592,6 +595,7 @@ fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
         },
         ..JobOptions::default()
     };
+    items::apply(items, &mut options);
     options.node.compat_env = cli.compat_env;
     options.node.mpi_time = cli.cost.mpi_time || cutting.is_learned || view.save_cost.is_some();
     view.apply(&mut options);

@@ -3,11 +3,13 @@
 use crate::front::{Driver, Front};
 use crate::merge::MergeEnd;
 use crate::signals::Wish;
+use dc_client::nodes::Reach;
 use dc_gather::Part;
 use dc_model::SubtaskId;
 use dc_spool::files::Dir;
 use dc_spool::spool::Spool;
 use nix::poll::PollFd;
+use std::sync::Arc;
 
 /// What the loop is to do next.
 pub enum Due {
@@ -81,6 +83,11 @@ pub trait Backend: Driver {
 
     /// The limits of open files that a merge command gets, if they are not this process's.
     fn files_max(&self) -> Option<(u64, u64)> {
+        None
+    }
+
+    /// The way to the nodes of a cluster.
+    fn reach(&self) -> Option<Arc<dyn Reach>> {
         None
     }
 

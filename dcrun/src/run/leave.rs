@@ -44,6 +44,7 @@ impl<B: Backend> Run<B> {
         }
         // The back end may wait for a disk that hangs: only a later signal ends dcrun then.
         while self.signals.next().is_some() {}
+        self.backend.front().items.iter().for_each(|items| items.close(job_status));
         self.backend.close(job_status);
         self.keep_taught();
         let cut = self.drain();

@@ -14,6 +14,7 @@ use crate::console::{self, Events};
 use crate::error::Error;
 use crate::front::{self, Front, Notice};
 use crate::history::Log;
+use crate::items::{self, Items};
 use crate::merge::MergeEnd;
 use crate::notify::Notify;
 use crate::request::{Verbosity, View};
@@ -105,7 +106,12 @@ pub fn run<B: Backend>(
     let (stdin, predicted_ns) = ((inputs.stdin, stdin_kept_bytes), outlook.predicted_ns);
     let parts =
         front::Parts { record, job, view, events, began, slots, account, has_costs, stdin, predicted_ns };
-    let mut backend = Front::start(parts).and_then(make).map_err(SetupError::system("begin the run"))?;
+    let with_items = |mut front: Front| {
+        front.items = Items::start(&front, directory.as_deref())?;
+        make(front)
+    };
+    let mut backend =
+        Front::start(parts).and_then(with_items).map_err(SetupError::system("begin the run"))?;
 
     let again = backend.resume_command();
     let front = backend.front();
@@ -139,6 +145,7 @@ impl<B: Backend> Run<B> {
                 Some(Due::Merge) => self.start_merge(None),
                 None => {}
             }
+            items::follow(&mut self.backend);
             self.wait();
             self.on_notices().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {
@@ -182,6 +189,7 @@ impl<B: Backend> Run<B> {
                     let trouble = front.input.as_mut().and_then(|input| input.on_read(read));
                     trouble.into_iter().for_each(|text| front.say(text));
                 }
+                Notice::Items(told) => items::on_told(&mut self.backend, told),
                 Notice::Gathered(gathered) => front.tell_gathered(&gathered),
                 Notice::Merged(end) => merged = Some(end),
             }

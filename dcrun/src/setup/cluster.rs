@@ -33,7 +33,10 @@ pub struct ClusterJob {
 
 impl ClusterJob {
     fn at_home(mut self, home: Home) -> Self {
-        self.prepared.inputs.directory = home.spool.path().as_os_str().as_bytes().to_vec();
+        // Answers to items are logged by dcrun alone.
+        if self.prepared.record.options.items.is_none() {
+            self.prepared.inputs.directory = home.spool.path().as_os_str().as_bytes().to_vec();
+        }
         Self { home: Some(home), ..self }
     }
 }
@@ -57,7 +60,8 @@ pub fn new(
     broadcast::run_copies(record, &files);
     let (source, kept_bytes) = draft.input(at)?;
     let input = (stdin::relayed(source)?, kept_bytes);
-    let home = view.continues.then(|| draft.create(directory, &files, at)).transpose()?;
+    let has_home = view.continues || job.options.items.as_ref().is_some_and(|items| items.is_logged);
+    let home = has_home.then(|| draft.create(directory, &files, at)).transpose()?;
     if home.is_none() && draft.piped.is_some() {
         let Home { spool, .. } = draft.create(directory, &[], at)?;
         let path = spool.path().join(layout::DOMAIN);
@@ -134,12 +138,14 @@ pub fn resume_kept(
 
 /// A job that another dcrun has submitted; `before`: the state that it went on from.
 pub fn attached(
-    record: JobRecord,
+    mut record: JobRecord,
     inputs: RunInputs,
     before: Option<&Durable>,
     view: &mut View,
 ) -> Result<Prepared, SetupError> {
     view.inherit(&record.options);
+    // Only the dcrun that has the items deals them.
+    record.options.items = None;
     // It is unknown here when the time limit began to count.
     view.warning = None;
     let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());

@@ -239,6 +239,7 @@ fn merge_targets(
     ranks_at: &Path,
 ) -> Result<Vec<MergeTarget>, SetupError> {
     let used = merge_target::used_by(job, view, kernel, &at.cwd, ranks_at);
+    super::items::check(&job.options, used.clone())?;
     merge_target::check(&job.options.merges, view.fill.as_ref(), &at.cwd, &used)
 }
 

@@ -10,6 +10,7 @@ mod edited;
 mod error;
 mod fit;
 mod interpreter;
+mod items;
 pub mod kernel;
 pub mod learned;
 mod machine;

@@ -32,7 +32,7 @@ pub fn new(
     machine: &mut Machine,
 ) -> Result<Ready, SetupError> {
     let uuid = uuid()?;
-    if job.work == Work::Plain {
+    if job.work == Work::Plain && job.options.items.is_none() {
         // If nothing else determines the number of ranks, the starter need not wait for the rest.
         machine.call_crew(job.ranks.unwrap_or(1), uuid)?;
     }

@@ -105,6 +105,8 @@ impl Offer {
 fn set_ranks(job: &mut NewJob, offer: &Offer, is_on_one: bool) {
     let wants = &mut job.nodes.wants;
     match (&job.work, job.ranks) {
+        // Workers take all cores of their nodes.
+        _ if job.options.items.is_some() => {}
         // As srun has it: one on each node, or as many as are asked for there.
         (Work::Plain, None) if wants.nodes_min > 0 || wants.ranks_per_node > 0 => {
             wants.ranks_per_node = wants.ranks_per_node.max(1);

@@ -262,7 +262,8 @@ pub fn predict_on_copies(spec: &JobSpec, wants: &NodeWants, known: Option<&Known
 
 impl Outlook {
     pub(super) fn of_new(draft: &Draft, cores: &Cores<'_>, view: &View, at: &Surroundings) -> Self {
-        if cores.count() == 0 {
+        // A worker's time depends on the input, and says nothing about the next job.
+        if cores.count() == 0 || draft.record.options.items.is_some() {
             return Self::default();
         }
         let domain = draft.domain.as_ref().map(|found| &found.domain);
@@ -280,6 +281,9 @@ impl Outlook {
 
     /// For the subtasks that are unfinished in this state.
     pub(super) fn of_rest(record: &JobRecord, state: &Durable, cores: &Cores<'_>, at: &Surroundings) -> Self {
+        if record.options.items.is_some() {
+            return Self::default();
+        }
         let learning = Learning::look(record, None, &cores.shape(), at);
         let left = (0..).map(SubtaskId).zip(&state.entries).filter(|(_, entry)| entry.is_unfinished());
         let left = left.map(|(id, _)| id);

@@ -157,6 +157,7 @@ pub(super) fn prepare_again(
     at: &Surroundings,
 ) -> Result<Prepared, SetupError> {
     merge_target::check_again(&record.options.merges, &merge_target::used_again(&record, view, &at.cwd))?;
+    super::items::check(&record.options, merge_target::used_again(&record, view, &at.cwd))?;
     let_end(|| check_kernel(&mut record, force))?;
     let launcher =
         record.options.mpi.map(|family| mpi::again(family, &record.kernel.path, at)).transpose()?;

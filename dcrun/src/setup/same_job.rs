@@ -6,14 +6,14 @@ use super::{Machine, SetupError, Surroundings, find_parts, kernel};
 use crate::request::{NewJob, Work};
 use dc_model::args::Entry;
 use dc_model::domain::Selection;
-use dc_model::job::{JobRecord, MergeTarget, Subtasks};
+use dc_model::job::{Items, JobRecord, MergeTarget, Subtasks};
 use dc_model::shell::quoted;
 use dc_spool::files::Dir;
 use dc_spool::spool::Spool;
 use dc_spool::{domain_file, layout};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What differs, as the stored job has it, and as it was typed.
 type Difference = (&'static str, String, String);
@@ -34,6 +34,7 @@ pub fn check_same_job(
     };
     let difference = of_command(&record, typed, at, machine)
         .or_else(|| of_domain(&record, typed, &at.cwd))
+        .or_else(|| of_items(&record, typed))
         .or_else(|| of_merges(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else { return Ok(()) };
     // A job that still runs is reported as that.
@@ -134,6 +135,19 @@ fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Differenc
     let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
         && Selection::parse(old_selection).is_ok_and(is_selected);
     (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+}
+
+/// The items themselves are compared with the log as they are read.
+fn of_items(record: &JobRecord, typed: &NewJob) -> Option<Difference> {
+    let words = |items: &Option<Items>| {
+        let Some(items) = items else { return "none".to_owned() };
+        let path = |path: &Option<PathBuf>| path.as_ref().map_or("-".to_owned(), quoted);
+        let frames = if items.is_framed { " --frames" } else { "" };
+        let unordered = if items.is_unordered { " --unordered" } else { "" };
+        format!("--items {}{frames}{unordered} --merge concat:{}", path(&items.input), path(&items.output))
+    };
+    let (stored, given) = (words(&record.options.items), words(&typed.options.items));
+    (stored != given).then_some(("other items", stored, given))
 }
 
 fn of_merges(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {

@@ -152,7 +152,11 @@ fn plain(job: &NewJob, topology: Machine<'_>) -> Result<Made, SetupError> {
     if job.options.cores > 1 {
         check_cores(job, &topology()?)?;
     }
-    let ranks = job.ranks.unwrap_or(1);
+    let ranks = match job.ranks {
+        Some(ranks) => ranks,
+        None if job.options.items.is_some() => (allowed_cores(job, &topology()?) / job.options.cores).max(1),
+        None => 1,
+    };
     Ok(Made::new(job, Subtasks::plain(ranks, 1, job.options.cores).unwrap_or_default(), ranks))
 }
 

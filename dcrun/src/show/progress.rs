@@ -1,12 +1,14 @@
 //! How far a job is, in numbers and in words.
 
-use super::amount::{count, duration, percent, plural};
+use super::amount::{count, counted, duration, percent, plural};
 
 /// How far a job is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     /// Whether each rank has one subtask.
     pub one_each: bool,
+    /// Whether the numbers are of items; then a total of 0 is unknown.
+    pub counts_items: bool,
     pub done: u64,
     pub total: u64,
     pub running: u64,
@@ -55,8 +57,27 @@ impl Progress {
         }
     }
 
+    fn of_items(&self) -> String {
+        let mut out = match self.total {
+            0 => format!("{} answered", counted(self.done, "item", "items")),
+            total => {
+                format!(
+                    "{} %, {} of {} items answered",
+                    percent(self.done, total),
+                    count(self.done),
+                    count(total)
+                )
+            }
+        };
+        self.tail(&mut out);
+        out
+    }
+
     #[must_use]
     pub fn line(&self) -> String {
+        if self.counts_items {
+            return self.of_items();
+        }
         let mut out = format!("{} of {} {} done", self.done, self.total, self.unit());
         if self.has_cells() {
             let (done, total) = (self.cells_done, self.cells_total);
@@ -74,6 +95,9 @@ impl Progress {
     /// The text beside the bar.
     #[must_use]
     pub fn beside_bar(&self) -> String {
+        if self.counts_items {
+            return self.of_items();
+        }
         let mut out = format!(
             "{} %, {}/{} {}",
             percent(self.cells_done, self.cells_total),

@@ -4,11 +4,13 @@
 //! - [`fetch`] for results.
 //! - [`push`] for a file for many nodes, which forward it along a [`tree`].
 //! - [`pipe`] for the streams of a command that runs beside a job.
+//! - [`duplex`] for items and their answers.
 //! - [`dial`] connects, through a [`relay`] if necessary. [`mod@line`] carries blocking messages for both sides.
 
 pub mod client;
 pub mod clock;
 pub mod dial;
+pub mod duplex;
 pub mod fetch;
 pub mod line;
 pub mod pipe;

@@ -14,7 +14,7 @@ use thiserror::Error;
 /// Limit of frames received while sending: no correct peer sends that many without waiting for an answer.
 const AHEAD_MAX: usize = 64;
 /// Keepalive kinds of the dialling and of the accepting side, the same as for streams.
-const ALIVE: [u8; 2] = [0x8f, 0x9f];
+pub(crate) const ALIVE: [u8; 2] = [0x8f, 0x9f];
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LineError {

@@ -42,6 +42,7 @@ pub const FROM_DATA: &[Kind] = &[
     (0xab, "run", RUN_BYTES_MAX),
     (0xac, "signal", 64),
     (0xad, "written", 64),
+    (0xae, "items", 64),
 ];
 
 /// What the accepting node may send.
@@ -178,6 +179,13 @@ pub enum FromData {
     Signal(u8),
     /// The last piece of the command's output or errors is written.
     Written,
+    /// Starts the dealer of a job with `--items`. From here on pieces and `Written` carry a stream of bytes in each
+    /// direction (`link/data/src/duplex.rs`); the node sends first.
+    Items {
+        job: JobUuid,
+        is_framed: bool,
+        deaths_max: u32,
+    },
 }
 
 /// Messages from a node's dcd to the connecting side.

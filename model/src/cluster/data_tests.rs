@@ -40,7 +40,8 @@ fn to_data() -> Vec<ToData> {
 
 fn from_data_6() -> Vec<FromData> {
     let run = FromData::Run { job: JOB, argv: vec![b"ps".to_vec()] };
-    vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written]
+    let items = FromData::Items { job: JOB, is_framed: true, deaths_max: 3 };
+    vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written, items]
 }
 
 fn to_data_6() -> Vec<ToData> {
@@ -74,7 +75,7 @@ fn the_bytes_of_visits_are_these() {
     let job = "07".repeat(16);
     let backtrace = "010000000200000003000000010000006b010100000001000000660100000065";
     let golden = format!(
-        "aa {job}\nab {job}01000000020000007073\nac 02\nad \nb8 {backtrace}\nb9 0100000001\nba \nbb 03\n"
+        "aa {job}\nab {job}01000000020000007073\nac 02\nad \nae {job}0103000000\nb8 {backtrace}\nb9 0100000001\nba \nbb 03\n"
     );
     assert_eq!(text, golden);
 }

@@ -305,6 +305,7 @@ layouts! { Wire;
         0xab => Run { job, argv },
         0xac => Signal(signal),
         0xad => Written,
+        0xae => Items { job, is_framed, deaths_max },
     }
     struct WantedResult { subtask, attempt, at, meta }
     enum ToData: u8, "message" {

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 const COMPAT_ENV: &str = "DC_COMPAT_ENV=";
 const MPI_TIME: &str = "DC_MPI_TIME=";
+const ITEMS: &str = "DC_ITEMS=";
 const BROADCAST: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
@@ -33,6 +34,8 @@ pub struct NodeOptions {
     pub open_mode: Option<OpenMode>,
     /// Whether ranks get only the first hardware thread of each core.
     pub one_thread: bool,
+    /// Whether the kernel is a worker for items: each rank is then a keeper, which starts it.
+    pub has_items: bool,
 }
 
 /// `--open-mode`.
@@ -89,9 +92,11 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
-        let Self { compat_env, mpi_time, broadcast, resumed_job, mpi, open_mode, one_thread } = self;
+        let Self { compat_env, mpi_time, broadcast, resumed_job, mpi, open_mode, one_thread, has_items } =
+            self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
+            has_items.then(|| format!("{ITEMS}1")),
             mpi_time.then(|| format!("{MPI_TIME}1")),
             (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
@@ -112,6 +117,7 @@ impl NodeOptions {
             let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
             options.compat_env |= value(COMPAT_ENV) == Some("1");
             options.mpi_time |= value(MPI_TIME) == Some("1");
+            options.has_items |= value(ITEMS) == Some("1");
             options.one_thread |= value(ONE_THREAD) == Some("1");
             options.open_mode = options.open_mode.or_else(|| OpenMode::parse(value(OPEN_MODE)?));
             if options.broadcast.is_empty() {
@@ -153,7 +159,7 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD]
+        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD, ITEMS]
             .iter()
             .any(|name| entry.starts_with(name.as_bytes()))
 }

@@ -6,7 +6,7 @@
 
 use super::section::options;
 use super::streams::StreamOptions;
-use super::{Array, NodeOptions};
+use super::{Array, Items, NodeOptions};
 use crate::codec::{DecodeError, Present};
 use crate::stored::Stored;
 use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn, layout, layouts};
@@ -21,6 +21,8 @@ options! {
         ranks_min: Option<u32> = None, section 0x78 "ranks-min" Present<Positive>;
         /// The indices of the subtasks, if they are the tasks of an array.
         array: Option<Array> = None, section 0x80 "array" Present<Stored>;
+        /// The items that its subtasks answer, if these are workers.
+        items: Option<Items> = None, section 0x90 "items" Present<Stored>;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
         /// Counted resources of each rank.

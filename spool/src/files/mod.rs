@@ -9,6 +9,7 @@
 //!
 //! No format is known here.
 
+mod appended;
 mod dir;
 mod disk;
 mod error;
@@ -17,6 +18,7 @@ mod new_file;
 mod read_file;
 mod unfinished;
 
+pub use appended::Appended;
 pub use dc_model::shown::{Shown, shown};
 pub use dir::{Dir, Entry, Kind};
 pub use disk::{Disk, Linux};

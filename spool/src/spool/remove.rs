@@ -46,7 +46,7 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
             }
             Some(layout::BCAST) if is_dir => files(dir, &entry, &mut left, |_| true)?,
             Some(layout::DOMAIN) if !is_dir => drop(dir.remove(&entry.name)?),
-            _ if !is_dir && (is_tmp(&entry) || layout::parse_journal(&entry.name).is_some()) => {
+            _ if !is_dir && (is_tmp(&entry) || is_segment(&entry)) => {
                 dir.remove(&entry.name)?;
             }
             _ => left.push(dir.path_of(&entry.name)),
@@ -64,7 +64,11 @@ pub(super) fn is_remains(entry: &Entry) -> bool {
         .iter()
         .any(|name| entry.name == *name)
         || is_tmp(entry)
-        || layout::parse_journal(&entry.name).is_some()
+        || is_segment(entry)
+}
+
+fn is_segment(entry: &Entry) -> bool {
+    layout::parse_journal(&entry.name).or_else(|| layout::parse_answers(&entry.name)).is_some()
 }
 
 fn checkpoints(dir: &Dir, entry: &Entry, left: &mut Vec<PathBuf>) -> Result<(), FileError> {

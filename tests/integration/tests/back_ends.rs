@@ -131,6 +131,13 @@ scenarios! {
         run --map "tr ' ' '\n'" --reduce count --piece 2K text; field end done"#
         => "a\t1000; b\t2000; status 0; 3";
 
+    items_are_answered_set_aside_and_resumed on ALL, r#"
+        seq 3000 >in; w='while read a; do [ $a != 7 ] || [ -e fixed ] || exit 9; echo $((2 * a)); done'
+        run --spool job -n 2 --items in --merge concat:all sh -c "$w"; said 'line 7 kills'; field items answered
+        touch fixed
+        run --resume job; field items from_log; seq 2 2 6000 | cmp - all; ls -d job 2>/dev/null"#
+        => "status 9; 1; 2999; status 0; 2999";
+
     a_missing_result_is_computed_again on ALL, r#"
         k='[ $DC_SUBTASK = 1 ] && [ ! -e fixed ] || echo $DC_SUBTASK | dcspool result'
         run --continue job -n 3 --merge concat:all sh -c "$k"; said 'subtask 1 will be computed again'

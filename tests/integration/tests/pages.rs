@@ -98,9 +98,16 @@ fn options_of_dcrun() {
 #[test]
 fn options_in_the_topic_pages_of_dcrun() {
     let help = options_in_help("dcrun", &[]);
-    for name in
-        ["dc-inputs", "dc-placement", "dc-output", "dc-merging", "dc-mapreduce", "dc-clusters", "dc-cost"]
-    {
+    for name in [
+        "dc-inputs",
+        "dc-placement",
+        "dc-output",
+        "dc-merging",
+        "dc-mapreduce",
+        "dc-items",
+        "dc-clusters",
+        "dc-cost",
+    ] {
         let page = read(&format!("man/{name}.7"));
         let options = options_in_page(&page.lines().collect::<Vec<_>>());
         let unknown: Vec<_> = options.difference(&help).collect();
@@ -340,7 +347,8 @@ fn variables_of_a_rank() {
     let of_merge = variables_in_items(&of_commands.map(|title| section(&page, "Ss", title)).concat());
     let of_mpi = variables_in_items(&section(&page, "Ss", "Set in an MPI job"));
     let of_tables = variables_in_items(&section(&page, "Ss", "Set from the columns of a table"));
-    let of_files = ["Set with --bcast", "Set with --map"].map(|title| section(&page, "Ss", title));
+    let of_files =
+        ["Set with --bcast", "Set with --map", "Set with --items"].map(|title| section(&page, "Ss", title));
     let of_files = variables_in_items(&of_files.concat());
     let others: Words =
         of_user(&page).union(&of_merge).chain(&of_mpi).chain(&of_files).chain(&of_tables).cloned().collect();
@@ -486,7 +494,8 @@ fn check_typed(from: &str, text: &str) -> usize {
     let lines = typed(text);
     for line in &lines {
         // Options within quotes are another command's.
-        let unquoted = ['"', '\''].iter().fold(line.clone(), |line, quote| line.split(*quote).step_by(2).collect());
+        let unquoted =
+            ['"', '\''].iter().fold(line.clone(), |line, quote| line.split(*quote).step_by(2).collect());
         for part in unquoted.split([';', '|']).map(str::trim) {
             let mut words = part.split_whitespace();
             match words.next().map(|word| word.trim_start_matches("target/release/")) {

@@ -1,6 +1,7 @@
 //! The process that serves one visit. Its standard input is the connection.
 
 use super::{command, stacks};
+use crate::starter::items;
 use crate::starter::transfer::{UP_NS, accepted};
 use dc_data::line::{Line, LineError};
 use dc_model::cluster::{FromData, ToData};
@@ -46,6 +47,10 @@ fn serve(has_cores: bool, ranks: &[Member]) -> Result<(), LineError> {
     let last = match line.hear(UP_NS)? {
         FromData::Stacks { .. } => stacks::send(&mut line, ranks)?,
         FromData::Run { argv, .. } if has_cores => command::run(&mut line, &argv, ranks)?,
+        FromData::Items { job, is_framed, deaths_max } => match items::listen(job) {
+            Ok(listener) => return items::deal(conn, &listener, is_framed, deaths_max),
+            Err(error) => ToData::No(format!("cannot listen for the job's workers: {error}")),
+        },
         _ => ToData::No("no rank of the job runs there at the moment".to_owned()),
     };
     line.say(&last)?;

@@ -5,6 +5,7 @@ mod config;
 mod data;
 mod domain;
 mod exec;
+mod items;
 mod journal;
 mod list;
 mod neighbours;
@@ -194,6 +195,14 @@ pub const TARGETS: &[Target] = &[
         times_input: 4096,
         free_bytes: FREE_BYTES,
     },
+    Target {
+        name: "item_frames",
+        run: items::frames,
+        seeds: items::streams,
+        times_input: 64,
+        free_bytes: FREE_BYTES,
+    },
+    Target { name: "item_log", run: items::log, seeds: items::logs, times_input: 64, free_bytes: FREE_BYTES },
 ];
 
 /// The target of this name.

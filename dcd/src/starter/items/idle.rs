@@ -1,0 +1,33 @@
+//! Tells a filter that waits for more input from one that works on a slow item: both are silent, with an empty pipe.
+//! A wrong "idle" only gives a busy filter one more item ahead.
+
+use dc_host::process::children::descendants;
+use nix::unistd::Pid;
+use std::fs;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Activity {
+    Idle,
+    /// A process waits for a timer: that may be the work, or a helper beside it.
+    Sleeps,
+    Busy,
+}
+
+/// Of all processes below a keeper.
+pub(super) fn below(keeper: Pid) -> Activity {
+    descendants(keeper).into_iter().map(of_process).max().unwrap_or(Activity::Idle)
+}
+
+fn of_process(pid: Pid) -> Activity {
+    let is_busy = |thread: fs::DirEntry| {
+        let stat = fs::read(thread.path().join("stat")).unwrap_or_default();
+        // The state follows the name, which is in parentheses.
+        let state = stat.iter().rposition(|byte| *byte == b')').and_then(|at| stat.get(at + 2));
+        state.is_some_and(|state| !b"SZXI".contains(state))
+    };
+    if fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(is_busy) {
+        return Activity::Busy;
+    }
+    let waits_in = fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
+    if waits_in.contains("nanosleep") { Activity::Sleeps } else { Activity::Idle }
+}

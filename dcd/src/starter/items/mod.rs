@@ -1,0 +1,60 @@
+//! A node's part in `dcrun --items`. Each rank is a *keeper*: it starts the user's worker when told to, and reports
+//! its end, so a worker's death costs no attempt. The *dealer* is the helper process of a visit by dcrun: it owns the
+//! workers' pipes, and carries out what `items/src/dealer.rs` decides.
+//!
+//! Keepers connect to the dealer's abstract socket. They send numbers u32: first their subtask, then for each worker
+//! its exit status, or [`SIGNALLED`] and its signal. The dealer sends single bytes: [`START`] with the worker's
+//! standard input and output, or [`RELEASE`].
+
+mod dealer;
+mod idle;
+mod keeper;
+mod seat;
+
+pub(super) use dealer::deal;
+pub(super) use keeper::keep;
+
+use super::ROLE_WORD;
+use dc_model::wire::Hello;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::{Pid, geteuid};
+use std::ffi::{CString, NulError};
+use std::fmt::Display;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+
+/// The argument that makes the starter's program act as a keeper.
+pub(super) const KEEPER_WORD: &str = "keep";
+const START: u8 = b'S';
+const RELEASE: u8 = b'R';
+const SIGNALLED: u32 = 0x100;
+
+/// The program and arguments of a job's ranks.
+pub(super) fn command(hello: &Hello) -> Result<(CString, Vec<CString>), NulError> {
+    let argv = hello.argv.iter().map(Vec::as_slice);
+    if !hello.options.has_items {
+        return Ok((CString::new(&hello.program[..])?, argv.map(CString::new).collect::<Result<_, _>>()?));
+    }
+    let keeper = [b"dc-starter", ROLE_WORD.as_bytes(), KEEPER_WORD.as_bytes(), &hello.program];
+    let argv = keeper.into_iter().chain(argv).map(CString::new).collect::<Result<_, _>>()?;
+    Ok((c"/proc/self/exe".to_owned(), argv))
+}
+
+/// Dealer and keepers are children of the same starter, and several nodes may share a host.
+fn address(job: impl Display) -> io::Result<SocketAddr> {
+    let node = std::env::var("DC_NODEID").unwrap_or_default();
+    SocketAddr::from_abstract_name(format!("dc-items-{job}-{node}-{}", nix::unistd::getppid()))
+}
+
+pub(super) fn listen(job: impl Display) -> io::Result<UnixListener> {
+    let listener = UnixListener::bind_addr(&address(job)?)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// The process at the other end, if it is this user's: anybody can reach an abstract socket.
+fn own_peer(socket: &UnixStream) -> Option<Pid> {
+    let peer = getsockopt(socket, PeerCredentials).ok()?;
+    (peer.uid() == geteuid().as_raw()).then(|| Pid::from_raw(peer.pid()))
+}

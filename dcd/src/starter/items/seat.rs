@@ -1,0 +1,178 @@
+//! The dealer's ends of one rank: the keeper's connection, and the pipes of its worker.
+
+use super::idle::{self, Activity};
+use super::{RELEASE, SIGNALLED, START};
+use dc_host::process::calls::bytes_readable;
+use dc_items::dealer::{End, Order, Watch};
+use dc_items::frame::Buffer;
+use dc_model::exit;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::signal::Signal;
+use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
+use nix::unistd::{Pid, pipe2, read, write};
+use std::io::{IoSlice, Read};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+
+/// A filter that sleeps this long without an answer is offered another item.
+const SLEEP_NS_MAX: u64 = 10_000_000_000;
+
+#[derive(Debug)]
+pub(super) struct Seat {
+    keeper: UnixStream,
+    pid: Pid,
+    pipes: Option<Pipes>,
+    pub looked_ns: u64,
+}
+
+#[derive(Debug)]
+struct Pipes {
+    /// `None` once closed.
+    input: Option<OwnedFd>,
+    /// The worker's end of it, which tells how much is unread.
+    theirs: OwnedFd,
+    unwritten: Buffer,
+    closes: bool,
+    /// `None` at its end.
+    output: Option<OwnedFd>,
+    /// When it was last offered an item although it slept.
+    offered_ns: Option<u64>,
+    /// It has taken such an item at once: its sleeping says nothing.
+    always_sleeps: bool,
+}
+
+impl Seat {
+    pub fn new(keeper: UnixStream, pid: Pid) -> Self {
+        Self { keeper, pid, pipes: None, looked_ns: 0 }
+    }
+
+    /// The keeper's connection, the worker's output and its input, as far as they are waited for.
+    pub fn interest(&self) -> [Option<PollFd<'_>>; 3] {
+        let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
+        let input = self.pipes.as_ref().filter(|pipes| !pipes.unwritten.front().is_empty());
+        [
+            Some(PollFd::new(self.keeper.as_fd(), PollFlags::POLLIN)),
+            output.map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN)),
+            input
+                .and_then(|pipes| pipes.input.as_ref())
+                .map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLOUT)),
+        ]
+    }
+
+    /// The keeper's next number, once its connection is ready; `None` if the keeper is gone.
+    pub fn hear(&mut self) -> Option<u32> {
+        let mut number = [0; 4];
+        self.keeper.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
+    }
+
+    pub fn obey(&mut self, order: Order) -> nix::Result<()> {
+        match (order, &mut self.pipes) {
+            (Order::Start, _) => self.start()?,
+            (Order::Release, _) => self.tell(RELEASE, &[])?,
+            (Order::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
+            (Order::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
+            (Order::Close, Some(pipes)) => pipes.closes = true,
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
+    fn start(&mut self) -> nix::Result<()> {
+        let ((theirs, input), (output, their_output)) = (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
+        fcntl(&input, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        self.tell(START, &[theirs.as_raw_fd(), their_output.as_raw_fd()])?;
+        self.pipes = Some(Pipes {
+            input: Some(input),
+            theirs,
+            unwritten: Buffer::default(),
+            closes: false,
+            output: Some(output),
+            offered_ns: None,
+            always_sleeps: false,
+        });
+        Ok(())
+    }
+
+    fn tell(&self, word: u8, fds: &[RawFd]) -> nix::Result<()> {
+        let (rights, flags) = ([ControlMessage::ScmRights(fds)], MsgFlags::MSG_NOSIGNAL);
+        let rights = if fds.is_empty() { &[][..] } else { &rights };
+        match sendmsg::<UnixAddr>(self.keeper.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None) {
+            // The end of its connection is read next.
+            Ok(_) | Err(Errno::EPIPE | Errno::ECONNRESET) => Ok(()),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// Writes what the worker's input takes.
+    pub fn write(&mut self) {
+        let Some(Pipes { input, unwritten, closes, .. }) = &mut self.pipes else { return };
+        if let Some(fd) = input.as_ref().filter(|_| !unwritten.front().is_empty()) {
+            // The pipe always has a reader, so it can only be full.
+            unwritten.take(write(fd, unwritten.front()).unwrap_or(0));
+        }
+        input.take_if(|_| *closes && unwritten.front().is_empty());
+    }
+
+    /// Reads the worker's output once.
+    pub fn read<'a>(&mut self, scratch: &'a mut [u8]) -> Option<&'a [u8]> {
+        let output = &mut self.pipes.as_mut()?.output;
+        match read(output.as_ref()?, scratch) {
+            Ok(count @ 1..) => return Some(&scratch[..count]),
+            Err(Errno::EAGAIN | Errno::EINTR) => {}
+            _ => *output = None,
+        }
+        None
+    }
+
+    /// The bytes that wait in the worker's output.
+    pub fn readable_bytes(&self) -> usize {
+        let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
+        output.and_then(|fd| bytes_readable(fd).ok()).unwrap_or(0)
+    }
+
+    fn unread_bytes(&self) -> usize {
+        let unread =
+            |pipes: &Pipes| pipes.unwritten.front().len() + bytes_readable(&pipes.theirs).unwrap_or(0);
+        self.pipes.as_ref().map_or(0, unread)
+    }
+
+    /// Closes the pipes of a worker that has ended. `report`: the keeper's, unless that is gone too.
+    pub fn end(&mut self, report: Option<u32>) -> Option<End> {
+        let unread_bytes = self.unread_bytes() as u64;
+        self.pipes.take()?;
+        let (is_signal, code) =
+            report.map_or((true, Signal::SIGKILL as u8), |it| (it >= SIGNALLED, it as u8));
+        let text = match Signal::try_from(i32::from(code)) {
+            _ if report.is_none() => "killed with its rank".to_owned(),
+            _ if !is_signal => format!("exit status {code}"),
+            Ok(signal) => format!("killed by {signal}"),
+            Err(_) => format!("killed by signal {code}"),
+        };
+        let status = if is_signal { exit::SIGNAL_BASE.saturating_add(code) } else { code };
+        Some(End { status, is_signal, text, unread_bytes })
+    }
+
+    /// Whether the worker has read everything and wants more.
+    pub fn is_drained(&mut self, watch: Watch, now_ns: u64) -> bool {
+        self.looked_ns = now_ns;
+        if self.unread_bytes() > 0 {
+            self.pipes.iter_mut().for_each(|pipes| pipes.offered_ns = None);
+            return false;
+        }
+        let Some(pipes) = self.pipes.as_mut().filter(|_| !watch.is_eager) else { return true };
+        let is_idle = match idle::below(self.pid) {
+            Activity::Busy => false,
+            Activity::Idle => true,
+            Activity::Sleeps => {
+                pipes.always_sleeps |= pipes.offered_ns.is_some_and(|at| at == watch.since_ns);
+                pipes.offered_ns = (now_ns - watch.since_ns > SLEEP_NS_MAX).then_some(now_ns);
+                pipes.always_sleeps || pipes.offered_ns.is_some()
+            }
+        };
+        // It may have answered since its output was read.
+        is_idle && self.readable_bytes() == 0
+    }
+}

@@ -1,0 +1,432 @@
+//! The dealer of one node: asks the hub for items, divides them among the node's workers by measured time, and finds
+//! the items that kill a worker (docs/item-states.md).
+
+use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
+use crate::run::{Run, Runs, measure};
+use crate::worker::{Process, State, Worker};
+use crate::{Format, ITEM_BYTES_MAX};
+use std::collections::{BTreeMap, VecDeque};
+
+/// A worker that is killed this often in a row before it reads anything stops the job.
+const STILLBORN_MAX: u32 = 10;
+/// The status of dc's own errors.
+const OWN_STATUS: u8 = 125;
+const MS: u64 = 1_000_000;
+
+/// How a worker's process has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct End {
+    /// As a shell shows it.
+    pub status: u8,
+    pub is_signal: bool,
+    /// Such as "killed by SIGSEGV".
+    pub text: String,
+    /// Bytes left in its input.
+    pub unread_bytes: u64,
+}
+
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// The next bytes from the hub.
+    Hub(&'a [u8]),
+    /// A rank is ready to run this worker.
+    Joined(u32),
+    Output(u32, &'a [u8]),
+    /// A filter has read all its input, and has not answered all of it.
+    Drained(u32),
+    /// Comes after all of the process's output.
+    Ended(u32, End),
+    /// The rank is gone; comes after the end of its process.
+    Left(u32),
+    /// All events of the moment are told: deals.
+    Turn,
+}
+
+#[derive(Debug)]
+pub enum Order {
+    Start,
+    Items(Run),
+    Note(Vec<u8>),
+    /// Closes the input, after all that was ordered before.
+    Close,
+    /// The rank ends with success.
+    Release,
+}
+
+#[derive(Default, Debug)]
+pub struct Actions {
+    pub to_hub: Vec<u8>,
+    pub orders: Vec<(u32, Order)>,
+}
+
+/// When to look whether a filter is [`Event::Drained`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Watch {
+    pub since_ns: u64,
+    pub due_ns: u64,
+    /// Whether an empty input suffices. Otherwise the filter must be idle, too.
+    pub is_eager: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Dealing,
+    /// All items of the job are answered; workers end.
+    Ending,
+    Ended,
+    Released,
+    Failed,
+}
+
+#[derive(Debug)]
+pub struct Dealer {
+    format: Format,
+    deaths_max: u32,
+    phase: Phase,
+    inbox: Buffer,
+    workers: BTreeMap<u32, Worker>,
+    queue: Runs,
+    /// Items that were unanswered at a worker's death.
+    suspects: VecDeque<Run>,
+    /// How often a suspect was alone at a death.
+    deaths: BTreeMap<u64, u32>,
+    received: u64,
+    /// The total that the hub was last asked for.
+    asked: Option<u64>,
+    /// The hub sends nothing more before it has answers.
+    is_flushing: bool,
+    /// Whether a filter was found idle while it owed answers.
+    buffers: bool,
+}
+
+impl Dealer {
+    /// An item is set aside when it has killed a worker `deaths_max` times.
+    #[must_use]
+    pub fn new(format: Format, deaths_max: u32) -> Self {
+        Self {
+            format,
+            deaths_max,
+            phase: Phase::Dealing,
+            inbox: Buffer::default(),
+            workers: BTreeMap::new(),
+            queue: Runs::default(),
+            suspects: VecDeque::new(),
+            deaths: BTreeMap::new(),
+            received: 0,
+            asked: None,
+            is_flushing: false,
+            buffers: false,
+        }
+    }
+
+    pub fn step(&mut self, now_ns: u64, event: Event<'_>, out: &mut Actions) {
+        match event {
+            _ if self.phase == Phase::Failed => {}
+            Event::Hub(bytes) => {
+                let mut inbox = std::mem::take(&mut self.inbox);
+                inbox.push(bytes);
+                if self.on_hub(&mut inbox, out).is_none() {
+                    self.fail(frame::FAULT, OWN_STATUS, "dcrun sent an invalid message", out);
+                }
+                self.inbox = inbox;
+            }
+            Event::Joined(id) => {
+                self.workers.insert(id, Worker::new());
+                match self.phase {
+                    Phase::Dealing => self.start(id, out),
+                    Phase::Released => out.orders.push((id, Order::Release)),
+                    _ => {}
+                }
+            }
+            Event::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
+            Event::Drained(id) => {
+                self.buffers = true;
+                self.workers.entry(id).and_modify(|worker| worker.relieve(now_ns, 0));
+            }
+            Event::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
+            Event::Left(id) => drop(self.workers.remove(&id)),
+            Event::Turn => self.turn(now_ns, out),
+        }
+    }
+
+    /// `looked_ns`: the time of the last look. `None`: this worker cannot be drained now.
+    #[must_use]
+    pub fn watch(&self, id: u32, looked_ns: u64) -> Option<Watch> {
+        let worker = self.workers.get(&id)?;
+        let Process { load, since_ns, .. } = worker.process;
+        if self.format == Format::Frames || worker.state != State::Open || load == 0 {
+            return None;
+        }
+        let (is_eager, from_ns) = (self.buffers && worker.is_quick(), looked_ns.max(since_ns));
+        let (silent_ns, expected_ns) = (from_ns - since_ns, worker.item_ns.map(|ns| ns.saturating_mul(load)));
+        let pause_ns = match expected_ns {
+            Some(expected_ns) if is_eager => (expected_ns.max(silent_ns) / 4).max(MS / 10),
+            // It has answered promptly so far.
+            Some(_) if !self.buffers => (silent_ns / 2).max(50 * MS),
+            _ => (silent_ns / 16).max(2 * MS),
+        };
+        Some(Watch { since_ns, due_ns: from_ns + pause_ns.min(1000 * MS), is_eager })
+    }
+
+    fn fail(&mut self, kind: u8, status: u8, text: &str, out: &mut Actions) {
+        self.phase = Phase::Failed;
+        put(&mut out.to_hub, kind, status.into(), text.as_bytes());
+    }
+
+    fn miscount(&mut self, id: u32, answers: u64, items: u64, out: &mut Actions) {
+        let text = format!(
+            "worker {id} gave too {} answers: {answers} for {items} items; it must write exactly one {} for each",
+            if answers < items { "few" } else { "many" },
+            if self.format == Format::Lines { "line to standard output" } else { "ANSWER" }
+        );
+        // Frames have numbers: the answers so far are right.
+        let kind = if self.format == Format::Lines { frame::MISCOUNT } else { frame::FAULT };
+        self.fail(kind, OWN_STATUS, &text, out);
+    }
+
+    fn start(&mut self, id: u32, out: &mut Actions) {
+        self.workers.entry(id).and_modify(|worker| worker.state = State::Open);
+        out.orders.push((id, Order::Start));
+        put(&mut out.to_hub, frame::STARTED, id.into(), &[]);
+    }
+
+    fn on_hub(&mut self, inbox: &mut Buffer, out: &mut Actions) -> Option<()> {
+        while let Some(frame) = Frame::front(inbox.front(), INNER_BYTES_MAX).ok()? {
+            match frame.kind {
+                frame::RUN => {
+                    let run = Run::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
+                    (self.received, self.is_flushing) = (self.received + run.count, false);
+                    self.queue.insert(run);
+                }
+                frame::NOTE => {
+                    let id = u32::try_from(frame.number).ok()?;
+                    if let Some(worker) = self.workers.get_mut(&id).filter(|it| it.state == State::Open) {
+                        worker.process.written_bytes += frame.size() as u64;
+                        out.orders.push((id, Order::Note(inbox.front()[..frame.size()].to_vec())));
+                    }
+                }
+                frame::FLUSH => self.is_flushing = true,
+                frame::END => self.phase = Phase::Ending,
+                frame::RELEASE => {
+                    self.phase = Phase::Released;
+                    out.orders.extend(self.workers.keys().map(|id| (*id, Order::Release)));
+                }
+                _ => return None,
+            }
+            inbox.take(frame.size());
+        }
+        Some(())
+    }
+
+    fn on_output(&mut self, now_ns: u64, id: u32, bytes: &[u8], out: &mut Actions) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
+        let mut output = std::mem::take(&mut worker.process.output);
+        output.push(bytes);
+        let taken = take_answers(self.format, id, &mut output, &mut worker.process, &mut out.to_hub);
+        (worker.process.output, worker.process.has_written) = (output, true);
+        worker.relieve(now_ns, worker.process.owes());
+        let Process { given, answered, .. } = worker.process;
+        let text = match taken {
+            Ok(()) => return,
+            Err(Wrong::Lines(extra)) => return self.miscount(id, answered + extra, given, out),
+            Err(Wrong::Answer(item)) => {
+                format!("worker {id} answered item {item} twice, or was never given it")
+            }
+            Err(Wrong::Malformed(error)) => format!("the output of worker {id} {error}"),
+        };
+        self.fail(frame::FAULT, OWN_STATUS, &text, out);
+    }
+
+    fn on_ended(&mut self, now_ns: u64, id: u32, end: &End, out: &mut Actions) {
+        let has_rest = self.workers.get(&id).is_some_and(|it| !it.process.output.front().is_empty());
+        match self.format {
+            _ if end.status != 0 || !has_rest => {}
+            Format::Lines => self.on_output(now_ns, id, b"\n", out),
+            Format::Frames => {
+                let text = format!("the output of worker {id} {}", Malformed::Cut);
+                self.fail(frame::FAULT, OWN_STATUS, &text, out);
+            }
+        }
+        let is_over = matches!(self.phase, Phase::Failed | Phase::Released);
+        let Some(worker) = self.workers.get_mut(&id).filter(|_| !is_over) else { return };
+        let was_closed = std::mem::replace(&mut worker.state, State::Stopped) == State::Closed;
+        let process = std::mem::take(&mut worker.process);
+        let has_read = process.written_bytes > end.unread_bytes;
+        let is_stillborn = !has_read && !process.has_written && !(was_closed && process.owes() == 0);
+        worker.stillborn = if is_stillborn { worker.stillborn + 1 } else { 0 };
+        if is_stillborn && (!end.is_signal || worker.stillborn >= STILLBORN_MAX) {
+            let text = format!("worker {id} ended before it read an item: {}", end.text);
+            return self.fail(
+                frame::FAULT,
+                if end.status == 0 { OWN_STATUS } else { end.status },
+                &text,
+                out,
+            );
+        }
+        if end.status == 0 && process.owes() > 0 {
+            return self.miscount(id, process.answered, process.given, out);
+        }
+        if was_closed && process.owes() == 0 && has_read && end.status != 0 && !end.is_signal {
+            let text = format!("worker {id} failed after its last answer: {}", end.text);
+            return self.fail(frame::FAULT, end.status, &text, out);
+        }
+        let is_death = end.status != 0 && !(was_closed && process.given == 0);
+        put(&mut out.to_hub, frame::GONE, id.into(), if is_death { end.text.as_bytes() } else { &[] });
+        self.suspect(process, end, out);
+    }
+
+    /// Takes back the items of a process that has died.
+    fn suspect(&mut self, process: Process, end: &End, out: &mut Actions) {
+        let (is_alone, was_on_trial) = (process.owes() == 1, process.is_on_trial);
+        let owed = process.into_owed();
+        let is_unread = owed.iter().map(|run| run.bytes().len() as u64).sum::<u64>() <= end.unread_bytes;
+        for mut run in owed.into_iter().rev() {
+            if is_unread && self.format == Format::Lines && !was_on_trial {
+                self.queue.insert(run);
+                continue;
+            }
+            // With frames, unread bytes may be notes.
+            if is_alone && !(is_unread && end.unread_bytes == run.bytes().len() as u64) {
+                let deaths = self.deaths.remove(&run.first).unwrap_or(0) + 1;
+                if deaths >= self.deaths_max {
+                    let why = [&[end.status], end.text.as_bytes()].concat();
+                    put(&mut out.to_hub, frame::SET_ASIDE, run.first, &why);
+                    continue;
+                }
+                self.deaths.insert(run.first, deaths);
+            }
+            let half = run.take(if was_on_trial { run.count / 2 } else { 0 });
+            [run, half].into_iter().filter(|it| it.count > 0).for_each(|it| self.suspects.push_front(it));
+        }
+    }
+
+    fn turn(&mut self, now_ns: u64, out: &mut Actions) {
+        if self.phase == Phase::Dealing {
+            self.restart(out);
+            self.try_suspects(now_ns, out);
+            self.deal(now_ns, out);
+            self.ask(now_ns, out);
+        }
+        let is_starved = self.is_flushing && self.queue.count == 0;
+        for (id, worker) in self.workers.iter_mut().filter(|(_, it)| it.state == State::Open) {
+            let process = &worker.process;
+            // Only the end of its input makes a filter write what it has buffered.
+            let holds_back = process.load == 0 && process.owes() > 0 && (is_starved || process.is_on_trial);
+            if holds_back || self.phase == Phase::Ending {
+                worker.state = State::Closed;
+                out.orders.push((*id, Order::Close));
+            }
+        }
+        if self.phase == Phase::Ending && self.workers.values().all(|it| it.state == State::Stopped) {
+            self.phase = Phase::Ended;
+            put(&mut out.to_hub, frame::ENDED, 0, &[]);
+        }
+    }
+
+    /// A filter is started again when there is work for it; a framed worker at once, since it may be sent notes.
+    fn restart(&mut self, out: &mut Actions) {
+        if self.format == Format::Frames || self.queue.count > 0 || !self.suspects.is_empty() {
+            let stopped = self.workers.iter().filter(|(_, it)| it.state == State::Stopped);
+            stopped.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.start(id, out));
+        }
+    }
+
+    /// Frames are tried one at a time. Lines are bisected, since each trial may cost a filter's restart.
+    fn try_suspects(&mut self, now_ns: u64, out: &mut Actions) {
+        let is_free = |worker: &Worker| worker.state == State::Open && worker.process.owes() == 0;
+        for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
+            let Some(front) = self.suspects.front_mut() else { return };
+            let run = front.take(if self.format == Format::Lines { u64::MAX } else { 1 });
+            if front.count == 0 {
+                self.suspects.pop_front();
+            }
+            worker.process.give(now_ns, run.clone());
+            worker.process.is_on_trial = true;
+            out.orders.push((*id, Order::Items(run)));
+        }
+    }
+
+    /// The least loaded workers come first, and a short queue is shared evenly.
+    fn deal(&mut self, now_ns: u64, out: &mut Actions) {
+        if self.queue.count == 0 {
+            return;
+        }
+        let takes = |worker: &Worker| worker.state == State::Open && worker.room(now_ns) > 0;
+        let mut takers: Vec<_> = self.workers.iter_mut().filter(|(_, worker)| takes(worker)).collect();
+        takers.sort_by_key(|(_, worker)| worker.process.load);
+        for (left, (id, worker)) in (1..=takers.len() as u64).rev().zip(takers) {
+            let mut share = worker.room(now_ns).min(self.queue.count.div_ceil(left));
+            while let Some(run) = self.queue.take(share) {
+                share -= run.count;
+                worker.process.give(now_ns, run.clone());
+                out.orders.push((*id, Order::Items(run)));
+            }
+        }
+    }
+
+    fn ask(&mut self, now_ns: u64, out: &mut Actions) {
+        let demand: u64 = self.workers.values().map(|worker| worker.demand(now_ns)).sum();
+        let total = self.received + demand.saturating_sub(self.queue.count);
+        // More is asked for in large steps, unless the hub has sent all that it may.
+        let is_due = |asked: u64| {
+            total > asked && (asked <= self.received || total - asked > demand / 4)
+                || total < asked && asked - total > demand
+        };
+        if self.asked.is_none_or(is_due) {
+            self.asked = Some(total);
+            put(&mut out.to_hub, frame::WANT, total, &[]);
+        }
+    }
+}
+
+/// What is wrong with a worker's output.
+enum Wrong {
+    /// This many lines more than items.
+    Lines(u64),
+    /// An answer to an item that it does not owe.
+    Answer(u64),
+    Malformed(Malformed),
+}
+
+/// Passes the whole answers and notes of a worker's output on to the hub.
+fn take_answers(
+    format: Format,
+    id: u32,
+    output: &mut Buffer,
+    process: &mut Process,
+    to_hub: &mut Vec<u8>,
+) -> Result<(), Wrong> {
+    loop {
+        let (first, whole) = match format {
+            Format::Lines => (process.next_owed().unwrap_or(0), output.lines().map_err(Wrong::Malformed)?),
+            Format::Frames => match Frame::front(output.front(), ITEM_BYTES_MAX).map_err(Wrong::Malformed)? {
+                None => return Ok(()),
+                Some(frame) if frame.kind == frame::ANSWER => (frame.number, output.front().len()),
+                Some(frame) if frame.kind == frame::NOTE => {
+                    put(to_hub, frame::NOTE, id.into(), frame.bytes);
+                    output.take(frame.size());
+                    continue;
+                }
+                Some(frame) => return Err(Wrong::Malformed(Malformed::Kind(frame.kind))),
+            },
+        };
+        let (mut left, _) = measure(format, &output.front()[..whole], frame::ANSWER, first, u64::MAX);
+        if left == 0 {
+            return Ok(());
+        }
+        if format == Format::Lines && left > process.owes() {
+            return Err(Wrong::Lines(left));
+        }
+        let mut next = first;
+        while left > 0 {
+            let first = process.next_owed().filter(|_| format == Format::Lines).unwrap_or(next);
+            let count = process.settle(first, left);
+            if count == 0 {
+                return Err(Wrong::Answer(first));
+            }
+            let (_, length) = measure(format, output.front(), frame::ANSWER, first, count);
+            put(to_hub, frame::ANSWERS, first, output.take(length));
+            (left, next) = (left - count, first + count);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Frames: length u32, kind u8, number u64, bytes (docs/item-frames.md).
+
+use crate::ITEM_BYTES_MAX;
+use thiserror::Error;
+
+pub const HEAD_BYTES: usize = 13;
+/// The longest frame between hub and dealer: one item of the largest size, and what was read with it.
+pub(crate) const INNER_BYTES_MAX: usize = 2 * ITEM_BYTES_MAX;
+
+pub const ITEM: u8 = 1;
+pub const ANSWER: u8 = 2;
+pub const FAILED: u8 = 3;
+pub const OPEN: u8 = 4;
+pub const NOTE: u8 = 5;
+pub const GONE: u8 = 6;
+
+// Only from the hub to a dealer.
+pub(crate) const RUN: u8 = 0x80;
+pub(crate) const FLUSH: u8 = 0x81;
+pub(crate) const END: u8 = 0x82;
+pub(crate) const RELEASE: u8 = 0x83;
+// Only from a dealer to the hub.
+pub(crate) const WANT: u8 = 0x90;
+pub(crate) const ANSWERS: u8 = 0x91;
+pub(crate) const SET_ASIDE: u8 = 0x92;
+pub(crate) const STARTED: u8 = 0x93;
+pub(crate) const FAULT: u8 = 0x94;
+pub(crate) const MISCOUNT: u8 = 0x95;
+pub(crate) const ENDED: u8 = 0x96;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Frame<'a> {
+    pub kind: u8,
+    pub number: u64,
+    pub bytes: &'a [u8],
+}
+
+/// Bytes that are not what the protocol allows. The text follows the name of their writer.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum Malformed {
+    #[error("has a frame of {0} bytes; the limit is 64 MiB, and with --frames all output must be frames")]
+    LongFrame(u32),
+    #[error("has a line of more than 64 MiB, which is the limit")]
+    LongLine,
+    #[error("has a frame of kind {0}, which is not allowed there; see dc-items(7)")]
+    Kind(u8),
+    #[error("has item {found} where item {wanted} is due: items are numbered 0, 1, 2 and so on")]
+    Number { found: u64, wanted: u64 },
+    #[error("ends inside a frame")]
+    Cut,
+}
+
+impl<'a> Frame<'a> {
+    /// The frame at the front of `bytes`, if all of it is there.
+    ///
+    /// # Errors
+    /// When it announces more than `bytes_max` bytes.
+    #[inline]
+    pub fn front(bytes: &'a [u8], bytes_max: usize) -> Result<Option<Self>, Malformed> {
+        let Some((&[a, b, c, d, kind, ref number @ ..], rest)) = bytes.split_first_chunk::<HEAD_BYTES>()
+        else {
+            return Ok(None);
+        };
+        let length = u32::from_le_bytes([a, b, c, d]);
+        if length as usize > bytes_max {
+            return Err(Malformed::LongFrame(length));
+        }
+        Ok(rest.get(..length as usize).map(|bytes| Self { kind, number: u64::from_le_bytes(*number), bytes }))
+    }
+
+    /// Its length with the head.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        HEAD_BYTES + self.bytes.len()
+    }
+}
+
+pub fn put(out: &mut Vec<u8>, kind: u8, number: u64, bytes: &[u8]) {
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+    out.push(kind);
+    out.extend_from_slice(&number.to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// The consecutive frames of one kind at the front of `bytes`, numbered from `first`: their count and length.
+pub(crate) fn consecutive(bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
+    let (mut count, mut length) = (0, 0);
+    while count < count_max
+        && let Ok(Some(frame)) = Frame::front(&bytes[length..], ITEM_BYTES_MAX)
+        && (frame.kind, Some(frame.number)) == (kind, first.checked_add(count))
+    {
+        (count, length) = (count + 1, length + frame.size());
+    }
+    (count, length)
+}
+
+/// A queue of bytes.
+#[derive(Default, Debug)]
+pub struct Buffer {
+    bytes: Vec<u8>,
+    start: usize,
+    /// This many bytes at the front are known to have no line's end.
+    searched: usize,
+}
+
+impl Buffer {
+    pub fn push(&mut self, bytes: &[u8]) {
+        if self.start >= self.bytes.len() - self.start {
+            self.bytes.drain(..self.start);
+            self.start = 0;
+            // The room of one large item is given back.
+            self.bytes.shrink_to((2 * self.bytes.len()).max(4 << 20));
+        }
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    #[must_use]
+    pub fn front(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+
+    /// Removes bytes from the front, and returns them.
+    pub fn take(&mut self, length: usize) -> &[u8] {
+        self.searched = self.searched.saturating_sub(length);
+        self.start += length;
+        &self.bytes[self.start - length..self.start]
+    }
+
+    /// The length of the whole lines at the front.
+    pub(crate) fn lines(&mut self) -> Result<usize, Malformed> {
+        let front = &self.bytes[self.start..];
+        let first = memchr::memchr(b'\n', &front[self.searched..]).map(|at| self.searched + at);
+        self.searched = first.unwrap_or(front.len());
+        if self.searched > ITEM_BYTES_MAX {
+            return Err(Malformed::LongLine);
+        }
+        Ok(first.and_then(|_| memchr::memrchr(b'\n', front)).map_or(0, |last| last + 1))
+    }
+}

@@ -1,0 +1,409 @@
+//! dcrun's side: holds each item until it is answered, sends nodes as many as they ask for, and puts the answers in
+//! order (docs/item-states.md).
+
+use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
+use crate::input::Piece;
+use crate::run::{Run, Runs};
+use crate::{Format, log};
+use std::collections::BTreeMap;
+
+/// Input is read when less than this waits to be dealt.
+const QUEUED_BYTES: usize = 256 << 10;
+/// Dealing pauses when this much output is not written yet.
+const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
+/// What keeping a run costs beside its bytes.
+const RUN_BYTES: usize = 96;
+/// A job stops when this many items are set aside before the first answer.
+const HOPELESS: u64 = 10;
+const OWN_STATUS: u8 = 125;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub format: Format,
+    pub is_unordered: bool,
+    pub is_logged: bool,
+    /// The limit for the items on nodes, and that for answers that wait for earlier ones.
+    pub held_bytes_max: usize,
+}
+
+#[derive(Debug)]
+pub enum Event<'a> {
+    Input(Piece),
+    /// The next `count` items have these answers from an earlier run.
+    Logged {
+        count: u64,
+        answers: Vec<u8>,
+    },
+    /// A node's dealer is connected.
+    Linked(u32, &'a str),
+    Node(u32, &'a [u8]),
+    Lost(u32),
+    /// This many bytes of output and log are written.
+    Written(usize),
+    /// The job is being stopped: nothing more is dealt, and deaths are nobody's fault.
+    Stop,
+    /// All output is durable: ranks may end.
+    Release,
+    /// All events of the moment are told: deals.
+    Turn,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Told {
+    Died {
+        worker: u64,
+        why: String,
+    },
+    /// `content`: the beginning of the item.
+    SetAside {
+        item: u64,
+        content: Vec<u8>,
+        why: String,
+    },
+    /// The job must stop. `voids_log`: answers may have been taken for those of other items.
+    Fault {
+        status: u8,
+        text: String,
+        voids_log: bool,
+    },
+    /// Each item is answered or set aside, and all workers have ended. `status`: that of a set-aside item, or 0.
+    Finished {
+        status: u8,
+    },
+}
+
+#[derive(Default, Debug)]
+pub struct Actions {
+    pub to_nodes: BTreeMap<u32, Vec<u8>>,
+    pub output: Vec<u8>,
+    pub log: Vec<u8>,
+    pub told: Vec<Told>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Counts {
+    pub read: u64,
+    /// Includes those from the log.
+    pub answered: u64,
+    pub from_log: u64,
+    pub set_aside: u64,
+    pub deaths: u64,
+    /// The most workers at a time.
+    pub workers: u64,
+    pub has_input_ended: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Dealing,
+    Ending,
+    Finished,
+    Released,
+    Stopped,
+}
+
+#[derive(Default, Debug)]
+struct Node {
+    name: String,
+    inbox: Buffer,
+    owed: Runs,
+    sent: u64,
+    /// The total that it has asked for; `None` until it has spoken, and nothing is sent to it before.
+    wanted: Option<u64>,
+    /// For each worker that has a process, the number by which the caller knows that process.
+    workers: BTreeMap<u64, u64>,
+    /// The last of `FLUSH`, `END` and `RELEASE` that it was sent since its last items.
+    told: u8,
+    has_ended: bool,
+}
+
+#[derive(Debug)]
+pub struct Hub {
+    settings: Settings,
+    phase: Phase,
+    /// Whether the input began with `OPEN`.
+    has_caller: bool,
+    nodes: BTreeMap<u32, Node>,
+    /// The node and worker of each process.
+    processes: BTreeMap<u64, (u32, u64)>,
+    last_process: u64,
+    queue: Runs,
+    /// Answers that wait for earlier ones, by their first numbers, with their counts.
+    waiting: BTreeMap<u64, (u64, Vec<u8>)>,
+    waiting_bytes: usize,
+    next_output: u64,
+    unwritten_bytes: usize,
+    counts: Counts,
+    status: u8,
+}
+
+impl Hub {
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            phase: Phase::Dealing,
+            has_caller: false,
+            nodes: BTreeMap::new(),
+            processes: BTreeMap::new(),
+            last_process: 0,
+            queue: Runs::default(),
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+            next_output: 0,
+            unwritten_bytes: 0,
+            counts: Counts::default(),
+            status: 0,
+        }
+    }
+
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    #[must_use]
+    pub fn wants_input(&self) -> bool {
+        let has_room = || self.queue.bytes < QUEUED_BYTES && !self.is_backlogged() && !self.is_full();
+        self.phase == Phase::Dealing && !self.counts.has_input_ended && (self.has_caller || has_room())
+    }
+
+    /// Whether it waits for [`Event::Written`].
+    #[must_use]
+    pub fn is_backlogged(&self) -> bool {
+        self.unwritten_bytes >= UNWRITTEN_BYTES_MAX
+    }
+
+    /// Whether answers must come before more is read. Items of any size keep all workers busy.
+    fn is_full(&self) -> bool {
+        let sum = |(count, bytes), node: &Node| (count + node.owed.count, bytes + node.owed.bytes);
+        let (count, bytes) = self.nodes.values().fold((0, 0), sum);
+        let max = self.settings.held_bytes_max;
+        self.waiting_bytes >= max || (bytes >= max && count > self.counts.workers)
+    }
+
+    pub fn step(&mut self, event: Event<'_>, out: &mut Actions) {
+        let before = out.output.len() + out.log.len();
+        match event {
+            Event::Input(piece) => self.on_input(piece, out),
+            Event::Logged { count, answers } => {
+                self.emit(self.counts.read, count, &answers, out);
+                let Counts { read, answered, from_log, .. } = &mut self.counts;
+                [read, answered, from_log].into_iter().for_each(|it| *it += count);
+            }
+            Event::Linked(id, name) => {
+                self.nodes.insert(id, Node { name: name.to_owned(), ..Node::default() });
+            }
+            Event::Node(id, bytes) => self.on_node(id, bytes, out),
+            Event::Lost(id) => self.on_lost(id, out),
+            Event::Written(bytes) => self.unwritten_bytes -= bytes,
+            Event::Stop if self.phase == Phase::Released => {}
+            Event::Stop => self.phase = Phase::Stopped,
+            Event::Release if self.phase == Phase::Finished => self.phase = Phase::Released,
+            Event::Release => {}
+            Event::Turn => self.turn(out),
+        }
+        self.unwritten_bytes += out.output.len() + out.log.len() - before;
+    }
+
+    fn fail(&mut self, status: u8, text: String, voids_log: bool, out: &mut Actions) {
+        // A worker that is being stopped may end with status 0 and too few answers.
+        if !matches!(self.phase, Phase::Stopped | Phase::Released) {
+            self.phase = Phase::Stopped;
+            out.told.push(Told::Fault { status, text, voids_log });
+        }
+    }
+
+    fn on_input(&mut self, piece: Piece, out: &mut Actions) {
+        match piece {
+            Piece::Items(run) => {
+                self.counts.read += run.count;
+                self.queue.insert(run);
+            }
+            Piece::Open if self.settings.is_logged || !self.settings.is_unordered => {
+                let text = "the frame OPEN needs --unordered, and does not work with --spool or --continue";
+                self.fail(OWN_STATUS, text.to_owned(), false, out);
+            }
+            Piece::Open => self.has_caller = true,
+            Piece::Note { process, bytes } => {
+                if let Some((node, worker)) = self.processes.get(&process) {
+                    put(out.to_nodes.entry(*node).or_default(), frame::NOTE, *worker, &bytes);
+                }
+            }
+            Piece::End => self.counts.has_input_ended = true,
+        }
+    }
+
+    fn on_node(&mut self, id: u32, bytes: &[u8], out: &mut Actions) {
+        let Some(mut node) = self.nodes.remove(&id) else { return };
+        let mut inbox = std::mem::take(&mut node.inbox);
+        inbox.push(bytes);
+        let is_valid = loop {
+            match Frame::front(inbox.front(), INNER_BYTES_MAX) {
+                Ok(None) => break true,
+                Ok(Some(frame)) if self.on_frame(id, &mut node, frame, out).is_some() => {
+                    inbox.take(frame.size())
+                }
+                _ => break false,
+            };
+        };
+        if is_valid {
+            node.inbox = inbox;
+        } else {
+            self.fail(OWN_STATUS, format!("{} sent an invalid message", node.name), false, out);
+        }
+        self.nodes.insert(id, node);
+    }
+
+    fn on_frame(&mut self, id: u32, node: &mut Node, frame: Frame<'_>, out: &mut Actions) -> Option<()> {
+        let Frame { kind, number, bytes } = frame;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
+        let on_node = |bytes: &[u8]| format!("{} on {}", text(bytes), node.name);
+        match kind {
+            frame::WANT => node.wanted = Some(number),
+            frame::ANSWERS => {
+                let mut answers = Run::parse(self.settings.format, frame::ANSWER, number, bytes)?;
+                while answers.count > 0 {
+                    let items = node.owed.take_at(answers.first, answers.count)?;
+                    let theirs = answers.take(items.count);
+                    if self.settings.is_logged {
+                        log::put(&mut out.log, &items, theirs.bytes());
+                    }
+                    self.counts.answered += items.count;
+                    self.emit(items.first, items.count, theirs.bytes(), out);
+                }
+            }
+            frame::SET_ASIDE if self.phase != Phase::Dealing => {}
+            frame::SET_ASIDE => {
+                let (status, why) = bytes.split_first().map(|(status, why)| (*status, on_node(why)))?;
+                self.set_aside(&node.owed.take_at(number, 1)?, status.max(1), why, out);
+            }
+            frame::STARTED => {
+                self.last_process += 1;
+                node.workers.insert(number, self.last_process);
+                self.processes.insert(self.last_process, (id, number));
+                self.counts.workers = self.counts.workers.max(self.processes.len() as u64);
+            }
+            frame::GONE => {
+                let why = on_node(if bytes.is_empty() { b"exit status 0" } else { bytes });
+                self.gone(node.workers.remove(&number)?, &why, out);
+                if !bytes.is_empty() && self.phase == Phase::Dealing {
+                    self.counts.deaths += 1;
+                    out.told.extend((!self.has_caller).then_some(Told::Died { worker: number, why }));
+                }
+            }
+            frame::NOTE if self.has_caller => {
+                put(&mut out.output, frame::NOTE, *node.workers.get(&number)?, bytes)
+            }
+            frame::NOTE => {}
+            frame::FAULT | frame::MISCOUNT => {
+                let status = u8::try_from(number).ok().filter(|status| *status != 0)?;
+                self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT, out);
+            }
+            frame::ENDED => node.has_ended = true,
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn set_aside(&mut self, item: &Run, status: u8, why: String, out: &mut Actions) {
+        let mut failed = Vec::new();
+        if self.settings.format == Format::Frames {
+            put(&mut failed, frame::FAILED, item.first, why.as_bytes());
+        }
+        self.emit(item.first, 1, &failed, out);
+        self.counts.set_aside += 1;
+        if self.has_caller {
+            return;
+        }
+        self.status = self.status.max(status);
+        let content = item.content().iter().take(256).copied().collect();
+        out.told.push(Told::SetAside { item: item.first, content, why });
+        if self.counts.answered == 0 && self.counts.set_aside >= HOPELESS {
+            let text = format!("the worker has died of {HOPELESS} items and answered none; try it by hand");
+            self.fail(self.status, text, false, out);
+        }
+    }
+
+    fn gone(&mut self, process: u64, why: &str, out: &mut Actions) {
+        self.processes.remove(&process);
+        if self.has_caller && self.phase == Phase::Dealing {
+            put(&mut out.output, frame::GONE, process, why.as_bytes());
+        }
+    }
+
+    fn on_lost(&mut self, id: u32, out: &mut Actions) {
+        let Some(mut node) = self.nodes.remove(&id) else { return };
+        out.to_nodes.remove(&id);
+        node.workers.values().for_each(|process| self.gone(*process, &format!("{} is lost", node.name), out));
+        while let Some(run) = node.owed.take(u64::MAX) {
+            self.queue.insert(run);
+        }
+    }
+
+    fn emit(&mut self, first: u64, count: u64, answers: &[u8], out: &mut Actions) {
+        if !self.settings.is_unordered && first != self.next_output {
+            self.waiting_bytes += RUN_BYTES + answers.len();
+            self.waiting.insert(first, (count, answers.to_vec()));
+            return;
+        }
+        out.output.extend_from_slice(answers);
+        self.next_output += count;
+        while let Some((count, answers)) = self.waiting.remove(&self.next_output) {
+            out.output.extend_from_slice(&answers);
+            self.waiting_bytes -= RUN_BYTES + answers.len();
+            self.next_output += count;
+        }
+    }
+
+    fn turn(&mut self, out: &mut Actions) {
+        let Counts { read, answered, set_aside, has_input_ended, .. } = self.counts;
+        if self.phase == Phase::Dealing && has_input_ended && answered + set_aside == read {
+            self.phase = Phase::Ending;
+        }
+        if self.phase == Phase::Ending && self.nodes.values().all(|it| it.has_ended || it.wanted.is_none()) {
+            self.phase = Phase::Finished;
+            out.told.push(Told::Finished { status: self.status });
+        }
+        let word = match self.phase {
+            Phase::Dealing => {
+                let is_held_up = self.deal(out);
+                if !is_held_up && !(self.queue.count == 0 && (has_input_ended || self.is_full())) {
+                    return;
+                }
+                frame::FLUSH
+            }
+            Phase::Ending | Phase::Finished => frame::END,
+            Phase::Released => frame::RELEASE,
+            Phase::Stopped => return,
+        };
+        for (id, node) in self.nodes.iter_mut().filter(|(_, it)| it.wanted.is_some() && it.told != word) {
+            node.told = word;
+            put(out.to_nodes.entry(*id).or_default(), word, 0, &[]);
+        }
+    }
+
+    /// Returns whether too many answers wait: then only the items that they wait for are dealt.
+    fn deal(&mut self, out: &mut Actions) -> bool {
+        let is_held_up = self.waiting_bytes >= self.settings.held_bytes_max;
+        let is_due = !is_held_up || self.queue.first() == Some(self.next_output);
+        if self.queue.count == 0 || !is_due || self.is_backlogged() {
+            return is_held_up;
+        }
+        let credit = |node: &Node| node.wanted.unwrap_or(0).saturating_sub(node.sent);
+        let mut takers: Vec<_> = self.nodes.iter_mut().filter(|(_, node)| credit(node) > 0).collect();
+        takers.sort_by_key(|(_, node)| node.owed.count * 16 / node.workers.len().max(1) as u64);
+        for (left, (id, node)) in (1..=takers.len() as u64).rev().zip(takers) {
+            let mut share = credit(node).min(self.queue.count.div_ceil(left));
+            while let Some(run) = self.queue.take(share) {
+                put(out.to_nodes.entry(*id).or_default(), frame::RUN, run.first, run.bytes());
+                (share, node.sent, node.told) = (share - run.count, node.sent + run.count, 0);
+                node.owed.insert(run);
+                if is_held_up {
+                    return true;
+                }
+            }
+        }
+        is_held_up
+    }
+}

@@ -1,0 +1,40 @@
+//! `dcrun --items` without its I/O. The [`hub`] in dcrun hands runs of items to nodes as they ask for them, and puts
+//! the answers in order. The [`dealer`] on each node divides them among its workers. Both are state machines
+//! (docs/item-states.md) that work on whole buffers: nothing is allocated for a single item.
+
+pub mod dealer;
+pub mod frame;
+pub mod hub;
+pub mod input;
+pub mod log;
+pub mod run;
+mod worker;
+
+#[cfg(test)]
+mod tests;
+
+/// The longest item, answer or note, in bytes.
+pub const ITEM_BYTES_MAX: usize = 64 << 20;
+
+/// How items and answers are delimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Format {
+    Lines,
+    Frames,
+}
+
+impl Format {
+    #[must_use]
+    pub fn of(is_framed: bool) -> Self {
+        if is_framed { Self::Frames } else { Self::Lines }
+    }
+
+    /// An item as messages name it: lines count from 1, frames from 0.
+    #[must_use]
+    pub fn name(self, item: u64) -> String {
+        match self {
+            Self::Lines => format!("line {}", item.saturating_add(1)),
+            Self::Frames => format!("item {item}"),
+        }
+    }
+}

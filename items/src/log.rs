@@ -1,0 +1,106 @@
+//! The bytes of the answer log (docs/item-log.md), and which items its segments answer.
+
+use crate::run::Run;
+use std::collections::BTreeMap;
+pub use xxhash_rust::xxh3::Xxh3Default as Hasher;
+
+const MAGIC: &[u8; 8] = b"dcitems1";
+pub const HEADER_BYTES: usize = 24;
+pub const HEAD_BYTES: usize = 32;
+
+/// The first bytes of a segment of this job.
+#[must_use]
+pub fn header(job: [u8; 16]) -> Vec<u8> {
+    [&MAGIC[..], &job].concat()
+}
+
+/// Appends the record of these items' answers.
+pub fn put(out: &mut Vec<u8>, items: &Run, answers: &[u8]) {
+    let at = out.len();
+    out.extend_from_slice(&[0; 4]);
+    out.extend_from_slice(&(answers.len() as u32).to_le_bytes());
+    for number in [items.first, items.count, xxhash_rust::xxh3::xxh3_64(items.bytes())] {
+        out.extend_from_slice(&number.to_le_bytes());
+    }
+    out.extend_from_slice(answers);
+    let crc = crc32c::crc32c(&out[at + 4..]);
+    out[at..at + 4].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// The head of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Head {
+    crc: u32,
+    crc_of_head: u32,
+    /// The length of the answers that follow.
+    pub bytes: u32,
+    pub first: u64,
+    pub count: u64,
+    /// Of the items.
+    pub hash: u64,
+}
+
+impl Head {
+    /// `None` if no record begins like this.
+    #[must_use]
+    pub fn read(head: &[u8; HEAD_BYTES]) -> Option<Self> {
+        let word = |at: usize| Some(u64::from_le_bytes(*head[at..].first_chunk()?));
+        let (crc, bytes) = (word(0)? as u32, (word(0)? >> 32) as u32);
+        let (first, count, hash) = (word(8)?, word(16)?, word(24)?);
+        let is_possible = (1..=u64::from(bytes)).contains(&count)
+            && bytes as usize <= crate::frame::INNER_BYTES_MAX
+            && first.checked_add(count).is_some();
+        is_possible.then(|| Self { crc, crc_of_head: crc32c::crc32c(&head[4..]), bytes, first, count, hash })
+    }
+
+    /// Whether the record is intact.
+    #[must_use]
+    pub fn verifies(&self, answers: &[u8]) -> bool {
+        crc32c::crc32c_append(self.crc_of_head, answers) == self.crc
+    }
+}
+
+/// The logged items as ranges, each with its segment.
+#[derive(Default, Debug)]
+pub struct Index {
+    ranges: BTreeMap<u64, (u64, usize)>,
+    count: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Place {
+    Segment(usize),
+    /// The item is not logged, nor are those before this one, if there is one.
+    MissingUntil(Option<u64>),
+}
+
+impl Index {
+    /// Adds a record, unless one of its items has an answer already: the first in the log counts.
+    pub fn add(&mut self, head: &Head, segment: usize) {
+        let (mut first, mut end) = (head.first, head.first + head.count);
+        match self.ranges.range(..end).next_back() {
+            Some((_, (before_end, _))) if *before_end > first => return,
+            Some((before, range)) if *range == (first, segment) => first = *before,
+            _ => {}
+        }
+        if let Some((after_end, _)) = self.ranges.get(&end).copied().filter(|(_, of)| *of == segment) {
+            self.ranges.remove(&end);
+            end = after_end;
+        }
+        self.ranges.insert(first, (end, segment));
+        self.count += head.count;
+    }
+
+    #[must_use]
+    pub fn find(&self, item: u64) -> Place {
+        match self.ranges.range(..=item).next_back() {
+            Some((_, (end, segment))) if item < *end => Place::Segment(*segment),
+            _ => Place::MissingUntil(self.ranges.range(item..).next().map(|(first, _)| *first)),
+        }
+    }
+
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+}

@@ -1,0 +1,126 @@
+//! A run: items or answers with consecutive numbers, as the bytes in which they are read and written.
+
+use crate::Format;
+use crate::frame::{self, Frame};
+use std::ops::Range;
+use std::rc::Rc;
+
+/// Lines are counted in blocks of this size, which is faster than finding each.
+const BLOCK_BYTES: usize = 512;
+
+/// The parts of a run share its buffer.
+#[derive(Clone, Debug)]
+pub struct Run {
+    pub first: u64,
+    pub count: u64,
+    format: Format,
+    buffer: Rc<[u8]>,
+    range: Range<usize>,
+}
+
+impl Run {
+    /// `bytes` must be `count` whole lines or frames.
+    pub(crate) fn new(format: Format, first: u64, count: u64, bytes: &[u8]) -> Self {
+        Self { first, count, format, buffer: bytes.into(), range: 0..bytes.len() }
+    }
+
+    /// `None` unless `bytes` are one or more whole lines, or frames of this kind that are numbered from `first`.
+    pub(crate) fn parse(format: Format, kind: u8, first: u64, bytes: &[u8]) -> Option<Self> {
+        let (count, length) = measure(format, bytes, kind, first, u64::MAX);
+        let is_whole = count > 0 && length == bytes.len() && first.checked_add(count).is_some();
+        is_whole.then(|| Self::new(format, first, count, bytes))
+    }
+
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.buffer[self.range.clone()]
+    }
+
+    /// The number after its last.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.first + self.count
+    }
+
+    /// Splits off the first `count` items, or all if it has fewer.
+    pub(crate) fn take(&mut self, count: u64) -> Self {
+        let (count, length) = match count < self.count {
+            true => {
+                let kind = self.bytes().get(4).copied().unwrap_or_default();
+                measure(self.format, self.bytes(), kind, self.first, count)
+            }
+            false => (self.count, self.range.len()),
+        };
+        let front = Self { count, range: self.range.start..self.range.start + length, ..self.clone() };
+        (self.first, self.count, self.range.start) = (front.end(), self.count - count, front.range.end);
+        front
+    }
+
+    /// The content of its first item, without a frame's head or a line's end.
+    pub(crate) fn content(&self) -> &[u8] {
+        match self.format {
+            Format::Lines => self.bytes().split(|byte| *byte == b'\n').next(),
+            Format::Frames => Frame::front(self.bytes(), usize::MAX).ok().flatten().map(|frame| frame.bytes),
+        }
+        .unwrap_or_default()
+    }
+}
+
+/// Count and length of the whole items at the front of `bytes`, at most `count_max`.
+pub(crate) fn measure(format: Format, bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
+    if format == Format::Frames {
+        return frame::consecutive(bytes, kind, first, count_max);
+    }
+    if count_max == 0 {
+        return (0, 0);
+    }
+    let mut count = 0;
+    for (index, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
+        let here = memchr::memchr_iter(b'\n', block).count() as u64;
+        if count + here >= count_max
+            && let Some(at) = memchr::memchr_iter(b'\n', block).nth((count_max - count - 1) as usize)
+        {
+            return (count_max, index * BLOCK_BYTES + at + 1);
+        }
+        count += here;
+    }
+    (count, memchr::memrchr(b'\n', bytes).map_or(0, |at| at + 1))
+}
+
+/// Runs by their first numbers.
+#[derive(Default, Debug)]
+pub(crate) struct Runs {
+    runs: std::collections::BTreeMap<u64, Run>,
+    pub count: u64,
+    pub bytes: usize,
+}
+
+impl Runs {
+    pub fn insert(&mut self, run: Run) {
+        if run.count > 0 {
+            (self.count, self.bytes) = (self.count + run.count, self.bytes + run.range.len());
+            self.runs.insert(run.first, run);
+        }
+    }
+
+    /// The lowest number.
+    pub fn first(&self) -> Option<u64> {
+        self.runs.first_key_value().map(|(first, _)| *first)
+    }
+
+    /// Removes the items from `first` on, as far as one run has them, and at most `count_max`.
+    pub fn take_at(&mut self, first: u64, count_max: u64) -> Option<Run> {
+        let key = *self.runs.range(..=first).next_back().filter(|(_, run)| first < run.end())?.0;
+        let mut run = self.runs.remove(&key)?;
+        (self.count, self.bytes) = (self.count - run.count, self.bytes - run.range.len());
+        self.insert(run.take(first - key));
+        let taken = run.take(count_max);
+        self.insert(run);
+        Some(taken)
+    }
+
+    /// Removes the lowest numbers.
+    pub fn take(&mut self, count_max: u64) -> Option<Run> {
+        self.take_at(self.first().filter(|_| count_max > 0)?, count_max)
+    }
+}

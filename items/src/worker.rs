@@ -1,0 +1,117 @@
+//! What a dealer knows of one worker: the items that it owes, and how many it should have.
+
+use crate::frame::Buffer;
+use crate::run::Run;
+use std::collections::VecDeque;
+
+/// A worker is given items for this long ahead: enough to hide the dealer's delay, too little to matter at the end.
+const AHEAD_NS: u64 = 4_000_000;
+const WINDOW_MAX: u64 = 1 << 16;
+/// Items that take longer are not kept in stock for a worker that is still busy.
+const QUICK_NS: u64 = 50_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum State {
+    /// Its rank runs, without a process.
+    Stopped,
+    Open,
+    /// Its input is closed, and its end is awaited.
+    Closed,
+}
+
+#[derive(Debug)]
+pub(crate) struct Worker {
+    pub state: State,
+    pub process: Process,
+    /// How many items it should have in work.
+    window: u64,
+    /// The time of one item, as last measured.
+    pub item_ns: Option<u64>,
+    /// Processes in a row that were killed before they read or wrote anything.
+    pub stillborn: u32,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct Process {
+    /// In the order in which they were written.
+    owed: VecDeque<Run>,
+    pub given: u64,
+    pub answered: u64,
+    pub written_bytes: u64,
+    /// Owed items that it is still working on. A filter that buffers owes more.
+    pub load: u64,
+    /// When its load last fell, or rose from nothing.
+    pub since_ns: u64,
+    /// It has suspects, and gets nothing else until they are answered.
+    pub is_on_trial: bool,
+    pub has_written: bool,
+    pub output: Buffer,
+}
+
+impl Process {
+    pub fn owes(&self) -> u64 {
+        self.given - self.answered
+    }
+
+    pub fn give(&mut self, now_ns: u64, run: Run) {
+        if self.load == 0 {
+            self.since_ns = now_ns;
+        }
+        (self.load, self.given) = (self.load + run.count, self.given + run.count);
+        self.written_bytes += run.bytes().len() as u64;
+        self.owed.push_back(run);
+    }
+
+    /// The number of the item that the next line answers.
+    pub fn next_owed(&self) -> Option<u64> {
+        self.owed.front().map(|run| run.first)
+    }
+
+    /// Marks items from `first` on as answered, as far as one run has them; returns how many.
+    pub fn settle(&mut self, first: u64, count_max: u64) -> u64 {
+        let found = self.owed.iter().position(|run| (run.first..run.end()).contains(&first));
+        let Some((at, mut run)) = found.and_then(|at| Some((at, self.owed.remove(at)?))) else { return 0 };
+        let before = run.take(first - run.first);
+        let count = run.take(count_max).count;
+        [run, before].into_iter().filter(|rest| rest.count > 0).for_each(|rest| self.owed.insert(at, rest));
+        self.answered += count;
+        self.is_on_trial &= self.owes() > 0;
+        count
+    }
+
+    pub fn into_owed(self) -> VecDeque<Run> {
+        self.owed
+    }
+}
+
+impl Worker {
+    pub fn new() -> Self {
+        Self { state: State::Stopped, process: Process::default(), window: 1, item_ns: None, stillborn: 0 }
+    }
+
+    /// It has finished all but `left` of its load: adapts the window, which at most doubles with each filling.
+    pub fn relieve(&mut self, now_ns: u64, left: u64) {
+        let process = &mut self.process;
+        let finished = process.load.saturating_sub(left);
+        let Some(item_ns) = now_ns.saturating_sub(process.since_ns).checked_div(finished) else { return };
+        self.window = (AHEAD_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
+        (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
+    }
+
+    pub fn is_quick(&self) -> bool {
+        self.item_ns.is_some_and(|item_ns| item_ns < QUICK_NS)
+    }
+
+    /// How many items it takes now. A worker that is overdue may have met a slow item, and takes none.
+    pub fn room(&self, now_ns: u64) -> u64 {
+        let Process { load, since_ns, is_on_trial, .. } = self.process;
+        let is_overdue = load > 0 && now_ns.saturating_sub(since_ns) > 2 * AHEAD_NS;
+        let is_full = self.state == State::Closed || is_on_trial || is_overdue || load > self.window / 2;
+        if is_full { 0 } else { self.window - load }
+    }
+
+    /// How many items its node should have for it: its room, and the next filling.
+    pub fn demand(&self, now_ns: u64) -> u64 {
+        self.room(now_ns) + if self.is_quick() { self.window } else { 0 }
+    }
+}

@@ -1,0 +1,23 @@
+//! The options of a job whose subtasks are workers that answer items (dc-items(7)).
+
+use crate::layouts;
+use crate::stored::Stored;
+use std::path::PathBuf;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Items {
+    /// The absolute path of their file; `None`: dcrun's standard input.
+    pub input: Option<PathBuf>,
+    /// The absolute path of the file for the answers; `None`: dcrun's standard output.
+    pub output: Option<PathBuf>,
+    pub is_framed: bool,
+    pub is_unordered: bool,
+    /// Whether answers are logged in the job's directory.
+    pub is_logged: bool,
+    /// An item is set aside when it has killed a worker this often.
+    pub deaths_max: u32,
+}
+
+layouts! { Stored;
+    struct Items { input, output, is_framed, is_unordered, is_logged, deaths_max }
+}

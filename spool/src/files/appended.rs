@@ -1,0 +1,47 @@
+//! A file that grows under its final name, for records whose reader can tell a torn end.
+
+use super::{Dir, FileError, Op};
+use nix::errno::Errno;
+use std::fs::File;
+use std::os::fd::AsFd;
+
+#[derive(Debug)]
+pub struct Appended {
+    dir: Dir,
+    name: String,
+    file: File,
+    len_bytes: u64,
+}
+
+impl Appended {
+    /// Makes an empty file, and its name durable.
+    ///
+    /// # Errors
+    /// When the name is taken, or any step fails.
+    pub fn create(dir: &Dir, name: String, mode: u32) -> Result<Self, FileError> {
+        let file = dir.create_file(&name, mode)?;
+        dir.sync()?;
+        Ok(Self { dir: dir.clone(), name, file, len_bytes: 0 })
+    }
+
+    /// Appends all of `bytes`: they outlast this process, and after [`Appended::sync`] the machine.
+    pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), FileError> {
+        while !bytes.is_empty() {
+            match self.dir.disk().write(self.file.as_fd(), bytes, self.len_bytes) {
+                Err(Errno::EINTR) => {}
+                Err(errno) => return Err(self.failed(Op::Write, errno)),
+                Ok(0) => return Err(self.failed(Op::Write, Errno::ENOSPC)),
+                Ok(count) => (bytes, self.len_bytes) = (&bytes[count..], self.len_bytes + count as u64),
+            }
+        }
+        Ok(())
+    }
+
+    pub fn sync(&self) -> Result<(), FileError> {
+        self.dir.disk().sync_data(self.file.as_fd()).map_err(|errno| self.failed(Op::SyncData, errno))
+    }
+
+    fn failed(&self, op: Op, errno: Errno) -> FileError {
+        FileError::os(op, &self.dir.path_of(&self.name), errno)
+    }
+}
