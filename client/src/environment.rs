@@ -2,6 +2,7 @@
 //! its ranks. This file has the only list of those.
 
 use dc_model::job::OPENMP;
+use dc_model::slurm::OWN_JOB;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -143,8 +144,31 @@ const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
     ("FLUX_TASK_RANK", &["OMPI_MCA_pmix", "OMPI_MCA_schizo"]),
 ];
 
-/// These describe a task of an array. The ranks of a dcrun in the task keep them; a script that it submits does not.
-const OF_ARRAY: &[&str] = &["DC_ARRAY_*", "SLURM_ARRAY_*"];
+/// These describe a script's job. Its steps and the ranks of its dcruns keep them; a script that it submits does not.
+const OF_SCRIPT: &[&str] = &[
+    "DC_ARRAY_*",
+    "DC_JOB_NODELIST",
+    OWN_JOB,
+    "SLURMD_NODENAME",
+    "SLURM_ARRAY_*",
+    "SLURM_CLUSTER_NAME",
+    "SLURM_CPUS_*",
+    "SLURM_GPUS*",
+    "SLURM_HET_*",
+    "SLURM_JOBID",
+    "SLURM_JOB_*",
+    "SLURM_MEM_PER_*",
+    "SLURM_NNODES",
+    "SLURM_NODELIST",
+    "SLURM_NODE_ALIASES",
+    "SLURM_NTASKS_PER_*",
+    "SLURM_PTY_*",
+    "SLURM_RESTART_COUNT",
+    "SLURM_SUBMIT_*",
+    "SLURM_TASKS_PER_NODE",
+    "SLURM_TOPOLOGY_*",
+    "SLURM_TRES_*",
+];
 
 /// Exceptions from [`STRIPPED`]: settings that a user makes.
 const KEPT: &[&str] = &["PMIX_MCA_*"];
@@ -165,7 +189,8 @@ pub struct Environment {
 pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut vars: Vec<_> = vars.into_iter().collect();
     let has = |name: &str, vars: &[(OsString, OsString)]| vars.iter().any(|(n, _)| n == name);
-    let is_in_rank = has("DC_RANK", &vars) && has("DC_CPUS", &vars);
+    let is_in_script = has(OWN_JOB, &vars) && has("SLURM_PROCID", &vars) && !has("DC_COMPAT_ENV", &vars);
+    let is_in_rank = has("DC_RANK", &vars) && has("DC_CPUS", &vars) && !is_in_script;
     // If all three are set, they come from an outer dcrun.
     if is_in_rank && OPENMP.iter().all(|name| has(name, &vars)) {
         vars.retain(|(name, _)| !OPENMP.iter().any(|own| name == own));
@@ -186,8 +211,8 @@ pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environmen
 }
 
 #[must_use]
-pub fn is_of_array(name: &OsStr) -> bool {
-    is_any(name, OF_ARRAY)
+pub fn is_of_script(name: &OsStr) -> bool {
+    is_any(name, OF_SCRIPT)
 }
 
 fn is_any(name: &OsStr, table: &[&str]) -> bool {

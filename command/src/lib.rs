@@ -1,5 +1,7 @@
 //! Functions shared by all commands: parsing of arguments, error messages, exit statuses.
 
+pub mod slurm;
+
 use clap::Parser;
 use dc_model::exit;
 use dc_model::shown::plain;

@@ -37,11 +37,7 @@ pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
     if [&cli.ntasks, &cli.nodes].into_iter().flatten().any(|count| count != "1") {
         return Err(RequestError::Pty("runs one rank: ask for its cores with -c"));
     }
-    let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
-    *terminal() = Some(Terminal { mode, window: None });
-    // The rank's parent is the starter, wherever the node has its program.
-    let line = format!("exec /proc/$PPID/exe {ROLE_WORD} {WORD} \"$@\"");
-    cli.kernel.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
+    wrap(&mut cli.kernel, "")?;
     cli.job_name.get_or_insert_with(|| "interactive".to_owned());
     (cli.ntasks, cli.restarts) = (Some("1".to_owned()), Some("0".to_owned()));
     (cli.input, cli.mpi) = (Some("0".into()), Some("none".to_owned()));
@@ -49,6 +45,16 @@ pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
     // Progress would be drawn into the program's screen.
     cli.quiet |= !cli.verbose && io::stderr().is_terminal();
     Ok(cli)
+}
+
+/// Makes a command run on a terminal that stands for this process's. `before`: shell commands that run first.
+pub fn wrap(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
+    let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
+    *terminal() = Some(Terminal { mode, window: None });
+    // The rank's parent is the starter, wherever the node has its program.
+    let line = format!("{before}exec /proc/$PPID/exe {ROLE_WORD} {WORD} \"$@\"");
+    command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
+    Ok(())
 }
 
 pub fn is_on() -> bool {

@@ -1,12 +1,14 @@
-//! The Slurm job that dcrun runs in: its remaining time, its memory, and its requeue.
+//! The Slurm job that dcrun runs in: its remaining time, its memory, and its requeue. A script of dc has Slurm's
+//! variables too, and is none.
 
 use crate::words;
+use dc_command::slurm::{command, is_in_dc_job};
 use std::env;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 fn number(name: &str) -> Option<u64> {
-    env::var(name).ok()?.parse().ok()
+    env::var(name).ok().filter(|_| !is_in_dc_job())?.parse().ok()
 }
 
 /// The nodes of the allocation, unless this process belongs to a task of a step, which keeps to its own cores.
@@ -45,7 +47,7 @@ pub fn left_by_environment() -> Option<Duration> {
 pub fn ask_left() -> Option<Duration> {
     let ask = || {
         let job = nodes().and(number("SLURM_JOB_ID"))?.to_string();
-        let mut squeue = Command::new("squeue");
+        let mut squeue = command("squeue");
         squeue.args(["--noheader", "--states=all", "--format=%A %L", "--jobs", &job]);
         let mut child =
             squeue.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
@@ -67,11 +69,13 @@ pub fn requeue() {
     // One member of an array has the array's number, which stands for all members.
     let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
     let member = member.map(|(array, index)| format!("{array}_{index}").into());
-    let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID")) else { return };
+    let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID").filter(|_| !is_in_dc_job())) else {
+        return;
+    };
     crate::remote::leave_allocation();
     // A job that was cancelled meanwhile ends here.
     crate::signals::let_end(|| ());
-    let error = match Command::new("scontrol").arg("requeue").arg(&job).output() {
+    let error = match command("scontrol").arg("requeue").arg(&job).output() {
         Ok(done) if done.status.success() => return,
         Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),
         Err(error) => error.to_string(),

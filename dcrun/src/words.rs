@@ -4,10 +4,16 @@ use crate::events::{self, Event};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::Write;
 use std::os::fd::AsFd;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Before each line of dcrun's own.
-pub const PREFIX: &str = "dcrun: ";
+/// The command's name, before each line of its own.
+static NAME: OnceLock<&str> = OnceLock::new();
+
+/// From here on lines begin with another command's name.
+pub fn speak_as(name: &'static str) {
+    let _ = NAME.set(name);
+}
 
 /// Whether standard error holds events alone.
 static ARE_EVENTS: AtomicBool = AtomicBool::new(false);
@@ -25,7 +31,8 @@ pub fn append_events(out: &mut Vec<u8>, text: &str, t_ns: Option<u64>) {
 /// Appends the text as whole lines of dcrun's own, with `stamp` before the text of each.
 pub fn append(out: &mut Vec<u8>, text: &str, stamp: &str) {
     for line in text.lines() {
-        out.extend_from_slice(PREFIX.as_bytes());
+        out.extend_from_slice(NAME.get().unwrap_or(&"dcrun").as_bytes());
+        out.extend_from_slice(b": ");
         out.extend_from_slice(stamp.as_bytes());
         append_escaped(out, line);
         out.push(b'\n');
@@ -52,7 +59,7 @@ fn is_obeyed(c: char) -> bool {
 
 /// Writes the text to standard error at once: for use before the console starts and after it ends.
 pub fn say(text: &str) {
-    let mut bytes = Vec::with_capacity(text.len() + PREFIX.len() + 1);
+    let mut bytes = Vec::new();
     if ARE_EVENTS.load(Ordering::Relaxed) {
         append_events(&mut bytes, text, None);
     } else {

@@ -52,7 +52,10 @@ pub fn find(declared: &Counts) -> Inventory {
     let var = |name: &&str| std::env::var(name).ok();
     let selectors = if are_gpus_amd { &SELECTORS[..4] } else { &[selector(false)] };
     if let Some(visible) = selectors.iter().find_map(var) {
-        let of_slurm = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var).unwrap_or_default();
+        let of_slurm = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var);
+        // A script of dc has these variables too, but its devices are not renumbered.
+        let is_of_dc = var(&dc_model::slurm::OWN_JOB).is_some_and(|id| Some(id) == var(&"SLURM_JOB_ID"));
+        let of_slurm = of_slurm.filter(|_| !is_of_dc).unwrap_or_default();
         cards = selected(&cards, &visible, &of_slurm);
     } else if let Some(mask) = var(&INTEL_SELECTOR).filter(|mask| cards.is_empty() && !mask.is_empty()) {
         cards.extend((0..mask.split(',').count()).map(|index| unseen(&index.to_string())));

@@ -48,6 +48,21 @@ pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<
     programs.next().unwrap_or_default()
 }
 
+/// The entry that sets a variable.
+#[must_use]
+pub fn variable_entry(name: &str, value: &str) -> Vec<u8> {
+    [&[VARIABLE_MARK], name.as_bytes(), b"=", value.as_bytes()].concat()
+}
+
+/// The value that these entries give a variable.
+#[must_use]
+pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
+    let value = |entry: &'a Vec<u8>| {
+        entry.strip_prefix(&[VARIABLE_MARK])?.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+    };
+    std::str::from_utf8(entries.iter().find_map(value)?).ok()
+}
+
 /// A list of arguments, as bytes.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Args(Box<[u8]>);

@@ -6,8 +6,6 @@ use thiserror::Error;
 
 /// The largest width to which numbers are padded; larger widths are reduced to it.
 pub const WIDTH_MAX: usize = 10;
-/// The step number in `%s` and `%J`: a job on a single machine is one step.
-const STEP: u64 = 0;
 
 /// A placeholder.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,6 +14,8 @@ enum Hole {
     Subtask,
     Step,
     Job,
+    /// `SLURM_JOB_ID`: each task of an array has its own.
+    JobOrTask,
     JobAndStep,
     Name,
     Node,
@@ -24,13 +24,14 @@ enum Hole {
 }
 
 /// The letters, their meanings in words, and their placeholders.
-const LETTERS: [(u8, Hole); 11] = [
+const LETTERS: [(u8, Hole); 12] = [
     (b't', Hole::Rank),
     (b'T', Hole::Subtask),
     (b'a', Hole::Subtask),
     (b'A', Hole::Job),
     (b's', Hole::Step),
     (b'j', Hole::Job),
+    (b'i', Hole::JobOrTask),
     (b'J', Hole::JobAndStep),
     (b'x', Hole::Name),
     (b'n', Hole::Node),
@@ -44,7 +45,7 @@ pub enum PatternError {
     /// An unknown letter.
     #[error(
         "%{} is not a known placeholder; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), \
-         %x (job's name), %n (node), %N (host), %u (user), %A (array), %a (its task) or %%", letter.escape_default()
+         %x (job's name), %n (node), %N (host), %u (user), %A (array), %a (its task), %i (its id) or %%", letter.escape_default()
     )]
     Unknown { letter: char },
     /// A percent sign at the end.
@@ -83,6 +84,10 @@ pub struct Pattern {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Names {
     pub job: u64,
+    /// The index of a task of an array.
+    pub task: Option<u32>,
+    /// The number of a step of a script; 0 for other jobs.
+    pub step: u32,
     pub name: Vec<u8>,
     pub user: Vec<u8>,
     /// The host's name, without its domain.
@@ -148,6 +153,12 @@ impl Pattern {
         self.has(Hole::Subtask)
     }
 
+    /// Whether each task of an array has a file of its own.
+    #[must_use]
+    pub fn has_task(&self) -> bool {
+        self.has_subtask() || self.has(Hole::JobOrTask)
+    }
+
     /// Whether each rank has a file of its own.
     #[must_use]
     pub fn has_rank(&self) -> bool {
@@ -157,7 +168,13 @@ impl Pattern {
     /// Whether each job has a file of its own.
     #[must_use]
     pub fn has_job(&self) -> bool {
-        self.has(Hole::Job) || self.has(Hole::JobAndStep)
+        self.has(Hole::Job) || self.has(Hole::JobOrTask) || self.has(Hole::JobAndStep)
+    }
+
+    /// Whether each step of a script has a file of its own.
+    #[must_use]
+    pub fn has_step(&self) -> bool {
+        self.has(Hole::Step)
     }
 
     /// Whether each node has a file of its own.
@@ -181,12 +198,32 @@ impl Pattern {
             out += &match part {
                 Part::Text(text) => String::from_utf8_lossy(text).into_owned(),
                 Part::Hole { hole: Hole::Job, width, .. } => format!("{job:0width$}"),
-                Part::Hole { hole: Hole::JobAndStep, .. } => format!("{job}.{STEP}"),
+                Part::Hole { hole: Hole::JobAndStep, .. } => format!("{job}.0"),
                 Part::Hole { letter, width: 0, .. } => format!("%{}", char::from(*letter)),
                 Part::Hole { letter, width, .. } => format!("%{width}{}", char::from(*letter)),
             };
         }
         out
+    }
+
+    /// The pattern for a step of a script: the placeholders that name a job are replaced by the script's numbers and name.
+    #[must_use]
+    pub fn in_script(&self, job: u64, task: Option<u32>, name: &str) -> Vec<u8> {
+        let id = crate::slurm::job_id(job, task);
+        let text = |part: &Part| match *part {
+            Part::Text(ref text) => text.split(|byte| *byte == b'%').collect::<Vec<_>>().join(&b"%%"[..]),
+            Part::Hole { letter, width, .. } => match letter {
+                b'j' | b'i' => format!("{id:0width$}"),
+                b'J' => format!("{id:0width$}.%s"),
+                b'x' => name.replace('%', "%%"),
+                b'A' => format!("{job:0width$}"),
+                // Slurm's number for "no value".
+                b'a' => format!("{:0width$}", task.unwrap_or(u32::MAX - 1)),
+                _ => format!("%{width}{}", char::from(letter)),
+            }
+            .into_bytes(),
+        };
+        self.parts.iter().flat_map(text).collect()
     }
 
     /// Fills in the file's name.
@@ -206,7 +243,8 @@ impl Pattern {
             let number = match hole {
                 Hole::Rank => Some(u64::from(rank.0)),
                 Hole::Subtask => Some(u64::from(subtask.0)),
-                Hole::Step => Some(STEP),
+                Hole::Step => Some(u64::from(names.step)),
+                Hole::JobOrTask => Some(crate::slurm::job_id(names.job, names.task)),
                 Hole::Job => Some(names.job),
                 Hole::Node => Some(u64::from(names.node)),
                 Hole::JobAndStep | Hole::Name | Hole::Host | Hole::User => None,
@@ -215,7 +253,7 @@ impl Pattern {
                 out.extend_from_slice(format!("{number:0width$}").as_bytes());
                 continue;
             }
-            let both = format!("{}.{STEP}", names.job);
+            let both = format!("{}.{}", names.job, names.step);
             let value = match hole {
                 Hole::Name => &names.name,
                 Hole::Host => &names.host,
@@ -237,7 +275,13 @@ mod tests {
     use super::*;
 
     fn names() -> Names {
-        Names { job: 42, name: b"ocean".to_vec(), user: b"ada".to_vec(), host: b"n1".to_vec(), node: 0 }
+        Names {
+            job: 42,
+            name: b"ocean".to_vec(),
+            user: b"ada".to_vec(),
+            host: b"n1".to_vec(),
+            ..Names::default()
+        }
     }
 
     fn filled(text: &str) -> String {

@@ -1,5 +1,13 @@
 //! Slurm's way to number jobs and to write counts, for scripts and commands that were written for it.
 
+/// Has the value of `SLURM_JOB_ID` where that names a job of dc, and not one of a real Slurm.
+pub const OWN_JOB: &str = "DC_SLURM_JOB_ID";
+/// The name of the partition of a site without queues.
+pub const ONLY_PARTITION: &str = "main";
+/// The commands that dcrun stands in for.
+pub const COMMANDS: [&str; 10] =
+    ["sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun", "sshare"];
+
 /// Numbers of array tasks begin here, above those of jobs. It is larger than every index.
 const TASKS_FROM: u64 = 10_000_000_000;
 /// Spreads the last four digits, which programs use as a port, over arrays with the same indices.
@@ -33,6 +41,41 @@ pub fn counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
     of_nodes.chunk_by(|a, b| a == b).map(run).collect::<Vec<_>>().join(",")
 }
 
+/// Reads a list of [`counts`] for at most `nodes_max` nodes.
+#[must_use]
+pub fn parse_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
+    let mut all = Vec::new();
+    for run in text.split(',') {
+        let (count, nodes) = run.strip_suffix(')').and_then(|run| run.split_once("(x")).unwrap_or((run, "1"));
+        let nodes = nodes.parse().ok().filter(|nodes| *nodes <= nodes_max - all.len())?;
+        all.extend(std::iter::repeat_n(count.parse::<u32>().ok()?, nodes));
+    }
+    Some(all)
+}
+
+/// How many of so many tasks each node gets: equally many, and the first nodes one more.
+#[must_use]
+pub fn spread(tasks: u32, nodes: u32) -> Vec<u32> {
+    (0..nodes).map(|node| tasks / nodes + u32::from(node < tasks % nodes)).collect()
+}
+
+/// The tasks in their order, as runs of a node's index and a number of tasks. `plane`: as in [`crate::cluster::StepWants`].
+#[must_use]
+pub fn runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
+    if plane == 0 || nodes <= 1 {
+        return (0..).zip(spread(tasks, nodes)).collect();
+    }
+    (0..tasks.div_ceil(plane)).map(|run| (run % nodes, plane.min(tasks - run * plane))).collect()
+}
+
+/// The tasks of each node in such [`runs`].
+#[must_use]
+pub fn tasks_of_nodes(runs: &[(u32, u32)]) -> Vec<u32> {
+    let mut counts = vec![0; runs.iter().map(|(node, _)| *node as usize + 1).max().unwrap_or(0)];
+    runs.iter().for_each(|(node, tasks)| counts[*node as usize] += tasks);
+    counts
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,5 +98,17 @@ mod tests {
     #[test]
     fn equal_counts_are_joined() {
         assert_eq!([counts([4]), counts([2, 2, 2, 1]), counts([1, 2, 1])], ["4", "2(x3),1", "1,2,1"]);
+        assert_eq!(parse_counts("2(x3),1", 4), Some(vec![2, 2, 2, 1]));
+        assert_eq!(
+            [parse_counts("2(x3),1", 3), parse_counts("", 3), parse_counts("2(x", 3)],
+            [None, None, None]
+        );
+    }
+
+    #[test]
+    fn tasks_are_dealt_in_blocks_or_in_turn() {
+        assert_eq!(runs(5, 2, 0), [(0, 3), (1, 2)]);
+        assert_eq!(runs(3, 2, 1), [(0, 1), (1, 1), (0, 1)]);
+        assert_eq!(tasks_of_nodes(&runs(7, 2, 3)), [4, 3]);
     }
 }

@@ -2,6 +2,7 @@
 //! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
 //! version of the file: `dcsched/tests/stored_bytes.rs` has the golden bytes.
 
+use crate::cluster::StepWants;
 use crate::cluster::books::Entry as BookEntry;
 use crate::cluster::cron::{Entry, Overlap, Table};
 use crate::cluster::{
@@ -29,8 +30,9 @@ layouts! { Stored;
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
         no_requeue | priority | task_time_s,
-        policy, notes,
+        policy, notes, step,
     }
+    struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyWants {
         constraint, qos: Label, reservation: Label, licenses, queues: List<Label, 16>, has_default_time, array_lanes,
     }

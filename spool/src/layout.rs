@@ -15,6 +15,8 @@ pub const RESULT: &str = "result";
 pub const DOMAIN: &str = "domain";
 /// The directory of the copies of the files of `--bcast`.
 pub const BCAST: &str = "bcast";
+/// Links by which a script finds Slurm's commands, where dc is not installed.
+pub const COMMANDS: &str = "slurm-commands";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
 /// Mode of every file of a job.

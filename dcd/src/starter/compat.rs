@@ -47,18 +47,7 @@ pub(super) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<Var> {
 
 /// The ranks of each node as Slurm writes them, such as `2(x3),1`.
 pub(super) fn of_nodes(counts: impl IntoIterator<Item = u32>) -> Vec<String> {
-    let mut runs: Vec<(u32, u32)> = Vec::new();
-    for count in counts {
-        match runs.last_mut().filter(|(same, _)| *same == count) {
-            Some((_, nodes)) => *nodes += 1,
-            None => runs.push((count, 1)),
-        }
-    }
-    let run = |(count, nodes): &(u32, u32)| match nodes {
-        1 => count.to_string(),
-        _ => format!("{count}(x{nodes})"),
-    };
-    let list = runs.iter().map(run).collect::<Vec<_>>().join(",");
+    let list = dc_model::slurm::counts(counts);
     OF_NODES.iter().map(|name| format!("{name}={list}")).collect()
 }
 

@@ -76,7 +76,7 @@ impl Environment {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
             OWN.iter().any(|own| own.as_bytes() == name) || compat && compat::is_any(name)
         };
-        let of_node = hello.place.as_ref().map(|_| super::slurm::localised(&env));
+        let of_node = hello.place.as_ref().map(|place| super::slurm::localised(&env, hello, place));
         let mut shared: Vec<CString> = of_node
             .as_ref()
             .unwrap_or(&env)
@@ -125,6 +125,11 @@ impl Environment {
     /// Lets ranks find Python modules in this directory too.
     pub fn add_modules(&mut self, directory: &Path) {
         python::add_path(&mut self.shared, directory);
+    }
+
+    /// Puts Slurm's commands first on the ranks' PATH.
+    pub fn add_commands(&mut self, directory: &Path) {
+        super::commands::add_path(&mut self.shared, directory);
     }
 
     /// Lets ranks measure their time outside MPI; the error is a line for the user.

@@ -121,7 +121,8 @@ impl Files {
             Some(place) => (place.job, place.host.clone(), place.node),
             None => (hello.job.number(), host, 0),
         };
-        let names = Names { job, name: plan.name.clone(), user: plan.user.clone(), host, node };
+        let names =
+            Names { job, name: plan.name.clone(), user: plan.user.clone(), host, node, ..Names::default() };
         let pattern = |sink: &Sink| match sink {
             Sink::File(text) => Pattern::parse(text).ok(),
             _ => None,
@@ -166,7 +167,12 @@ impl Files {
 
     fn name(&self, pattern: &Pattern, launch: &Launch) -> Result<Vec<u8>, FileTrouble> {
         let index = launch.args.last().and_then(|entry| Array::index_in(entry));
-        let filled = pattern.fill(&self.names, launch.rank, index.map_or(launch.subtask, SubtaskId));
+        // The scheduler numbers a step and its nodes.
+        let number = |name| dc_model::args::variable(&launch.args, name)?.parse().ok();
+        let (step, node) =
+            (number("SLURM_STEP_ID").unwrap_or(0), number("SLURM_NODEID").unwrap_or(self.names.node));
+        let names = Names { task: index, step, node, ..self.names.clone() };
+        let filled = pattern.fill(&names, launch.rank, index.map_or(launch.subtask, SubtaskId));
         filled.map_err(|unfit| FileTrouble { text: unfit.to_string(), errno: Errno::EINVAL })
     }
 
@@ -182,7 +188,8 @@ impl Files {
         // With a mode, a single script has its files to itself, as in Slurm.
         let is_alone =
             self.is_script && self.mode.is_some() && self.plan.lanes_are_subtasks && self.ranks == 1;
-        let (by_subtask, by_rank) = (pattern.has_subtask() || is_alone, pattern.has_rank());
+        let is_tasks = self.is_script && pattern.has_task();
+        let (by_subtask, by_rank) = (pattern.has_subtask() || is_tasks || is_alone, pattern.has_rank());
         let is_subtasks = by_subtask || (by_rank && self.plan.lanes_are_subtasks);
         // Whether only this node writes the file.
         let is_nodes = !self.is_in_cluster || pattern.has_node();

@@ -75,6 +75,14 @@ impl Job {
         let mut env = Environment::new(hello, host, std::process::id(), allowed)?;
         let modules = std::env::current_exe().ok().and_then(|program| python::directory(&program));
         modules.iter().for_each(|modules| env.add_modules(modules));
+        if hello.host.is_script || hello.options.mpi.is_step() {
+            match super::commands::directory(&spool) {
+                Ok(directory) => env.add_commands(&directory),
+                Err(error) => {
+                    missing.push(format!("srun and Slurm's other commands are not on PATH: {error}"))
+                }
+            }
+        }
         if hello.options.mpi_time {
             missing.extend(env.add_mpi_time().err());
         }

@@ -2,6 +2,8 @@
 
 use super::Starter;
 use super::attempt::State;
+use dc_model::slurm::OWN_JOB;
+use dc_model::wire::{Hello, Place};
 use nix::libc::{SIGCHLD, SIGCONT, SIGTERM};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,7 +26,8 @@ const OF_GPUS: [&str; 5] = [
     "GPU_DEVICE_ORDINAL",
 ];
 
-static IS_INSIDE: LazyLock<bool> = LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some());
+static IS_INSIDE: LazyLock<bool> =
+    LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some() && !dc_command::slurm::is_in_dc_job());
 
 thread_local! {
     /// When each signal has last come to the starter itself.
@@ -32,10 +35,18 @@ thread_local! {
 }
 
 /// A job's environment, with this node's values of the variables by which Slurm describes a node.
-pub fn localised(env: &[Vec<u8>]) -> Vec<Vec<u8>> {
+pub fn localised(env: &[Vec<u8>], hello: &Hello, place: &Place) -> Vec<Vec<u8>> {
     let mut env = env.to_vec();
+    let value = |name: &str| env.iter().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    let is_in_script = value(OWN_JOB).is_some() && value(OWN_JOB) == value("SLURM_JOB_ID");
+    // In a script the variables describe dc's job, also if this node is part of a job of Slurm.
+    let is_own = |name: &&&str| (is_in_script || hello.host.is_script) && name.starts_with("SLURM");
+    if is_in_script {
+        let names = env.iter_mut().filter(|var| var.starts_with(b"SLURMD_NODENAME="));
+        names.for_each(|var| *var = [b"SLURMD_NODENAME=", &place.host[..]].concat());
+    }
     let has_gpus = std::env::var_os("SLURM_STEP_GPUS").is_some();
-    for name in OF_NODE.iter().chain(OF_GPUS.iter().filter(|_| has_gpus)) {
+    for name in OF_NODE.iter().chain(OF_GPUS.iter().filter(|_| has_gpus)).filter(|name| !is_own(name)) {
         let Some(value) = std::env::var_os(name) else { continue };
         let prefix = format!("{name}=").into_bytes();
         env.retain(|var| !var.starts_with(&prefix));

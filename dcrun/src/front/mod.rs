@@ -5,6 +5,7 @@ mod gathered;
 mod limit;
 mod pulse;
 mod repeats;
+mod step;
 mod tally;
 mod tell;
 mod watch;
@@ -12,6 +13,7 @@ mod watch;
 pub use gathered::{Gathered, NotByMpi};
 pub use limit::mind_limit;
 pub use pulse::Pulse;
+pub use step::{OnFailure, StepView, mind_step};
 pub use tally::Tally;
 pub use tell::{Ending, Verdict};
 pub use watch::Driver;
@@ -71,6 +73,7 @@ pub struct Front {
     /// The batch job is to be queued again when this job has stopped.
     pub is_requeue_due: bool,
     limit: limit::Limit,
+    step: step::Tasks,
     /// Whether the report is shown without being asked for.
     pub has_costs: bool,
     /// The exit status of a failed rank, if dcrun uses the same one, and that rank.
@@ -151,6 +154,7 @@ impl Front {
             presses: Presses::default(),
             is_requeue_due: false,
             limit: limit::Limit::new(),
+            step: step::Tasks::default(),
             has_costs,
             own_status: None,
             ranks: (Attempt(0), ranks),
@@ -223,6 +227,9 @@ impl Front {
         if self.view.requeues && signal == Signal::SIGUSR1 as u8 {
             self.is_requeue_due = true;
             return Wish::SaveAndEnd;
+        }
+        if self.view.step.is_some() && signal == Signal::SIGHUP as u8 {
+            return Wish::Pass(signal);
         }
         let wish = self.presses.on_signal(signal, now_ns, has_terminal());
         if matches!(wish, Wish::End(_) | Wish::Interrupt) {

@@ -140,6 +140,9 @@ impl Front {
 
     /// An attempt has failed by itself. The decision about it is made, and `job` includes it.
     pub fn tell_failed(&mut self, verdict: &Verdict) {
+        if self.view.step.is_some() {
+            return;
+        }
         let job = &self.job;
         let Verdict { lane, outcome, memory_short, checkpoint, advanced, retry } = *verdict;
         let Lane { subtask, attempt, rank, node } = lane;
@@ -212,6 +215,7 @@ impl Front {
     pub fn tell_record(&self, record: &Record) {
         let Record::Stopping { reason } = record else { return };
         let text = match reason {
+            _ if self.view.step.is_some() => None,
             StopReason::TimeLimit if self.is_closing() => {
                 Some("no more work fits before the end of the Slurm job; the job is stopped".to_owned())
             }

@@ -41,6 +41,7 @@ impl Front {
         self.tally.on_record(record, self.job.spec());
         self.tell_record(record);
         self.note_for_limit(record, ended);
+        self.note_for_step(record, ended);
         match record {
             Record::Launched { subtask, .. } => self.tally.on_started(*subtask, self.now_ns()),
             Record::Done { .. } => {
@@ -105,6 +106,9 @@ impl Front {
 
     /// Handles a starter's report, in its place among the records.
     pub fn on_report(&mut self, node: u32, report: &FromStarter) {
+        if self.take_for_step(node, report) {
+            return;
+        }
         match report {
             FromStarter::Started { subtask, attempt, pid, from } => {
                 let lane = self.job.running(*subtask).map(|(lane, _)| lane);
@@ -197,10 +201,16 @@ impl Front {
     /// When the display is due, or the merge command is to be killed.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
-        [self.pulse.due_ns(), self.command_dies_ns, self.limit.due_ns, self.warning_due_ns()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.pulse.due_ns(),
+            self.command_dies_ns,
+            self.limit.due_ns,
+            self.warning_due_ns(),
+            self.step_due_ns(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Does what is due; gives what is to be shown of the progress, if anything.

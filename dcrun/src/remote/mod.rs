@@ -23,7 +23,7 @@ pub use allocation::leave as leave_allocation;
 pub use hosts::Hosts;
 pub use pbs::forget_threads as without_pbs_threads;
 pub use resume::{resume_directory, resume_job};
-pub use submit::{offer, submit};
+pub use submit::{offer, submit, submit_step};
 pub use target::{find, find_for_directory, find_for_job, private, socket_of_allocation};
 
 use crate::error::Error;

@@ -112,6 +112,7 @@ impl Remote {
         if JobState::of(row) != JobState::Waiting || row.reason.is_empty() || self.runs_something() {
             return;
         }
+        self.front.tell_step_waits();
         if self.waits.as_ref() != Some(&row.reason) {
             self.front.say_if_not_quiet(format!("job {} waits: {}", self.id, row.reason));
             self.waits = Some(row.reason.clone());
@@ -173,6 +174,12 @@ impl Remote {
                 "rank {rank} (subtask {subtask}) on {host} was given CPUs {wanted}, but runs on {found}: its kernel or MPI \
                  binds itself; --bind none leaves it alone"
             ));
+        }
+        // A step's successful tasks are given up with one that has failed, but their output is owed all the same.
+        if let (FromStarter::Ended { subtask, outcome, .. }, Some(_)) = (report, &self.front.view.step)
+            && let Some((lane, _)) = self.front.job.running(*subtask)
+        {
+            if outcome.is_start_failure() { self.streams.void(lane) } else { self.streams.ended(lane) }
         }
         self.has_checkpoints |= matches!(report, FromStarter::Ended { checkpoint: Some(_), .. });
         // The scheduler passes reports on at once, and records at the end of its turn or within the window.

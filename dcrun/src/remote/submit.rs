@@ -13,6 +13,7 @@ use dc_client::nodes::Nodes;
 use dc_client::{
     Accepted, ClusterError, Connection, Interrupt, PATIENCE_BEFORE, Submission, Target, broadcast,
 };
+use dc_command::Failed;
 use dc_model::cluster::{NodeRow, NodeWants, Waits, Wants};
 use dc_model::exit;
 use dc_spool::files::shown;
@@ -99,6 +100,17 @@ pub fn submit(session: Session<'_>, target: Target, job: &NewJob, spool: Option<
     deliver(session, scheduler, made, (job.nodes.detach, &job.nodes.waits), spool)
 }
 
+/// Runs a step of srun, which `make` builds for the scheduler's nodes.
+pub fn submit_step(
+    mut session: Session<'_>,
+    target: Target,
+    make: impl FnOnce(&[NodeRow], &mut View) -> Result<ClusterJob, Failed>,
+) -> Result<u8, Failed> {
+    let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
+    let job = make(&scheduler.nodes, &mut session.view)?;
+    Ok(deliver(session, scheduler, job, (false, &Waits::default()), None)?)
+}
+
 /// Submits a job that is made.
 pub(super) fn deliver(
     session: Session<'_>,
@@ -167,6 +179,7 @@ fn send(
         policy: view.policy.clone(),
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
+        step: view.step.as_ref().map(|step| step.wants.clone()),
         state: job.state.clone(),
         waits: waits.clone(),
         ..Wants::default()

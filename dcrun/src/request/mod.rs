@@ -88,6 +88,8 @@ pub struct View {
     pub requeues: bool,
     /// The file that the measured cost is written to.
     pub save_cost: Option<PathBuf>,
+    /// Set if the job is a step of srun.
+    pub step: Option<crate::front::StepView>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -337,7 +339,7 @@ fn merges(cli: &Cli) -> Result<Vec<MergeTarget>, RequestError> {
     cli.merge.iter().map(|given| merge::of(given)).chain(cli.map_options.merge().transpose()).collect()
 }
 
-fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
+pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
     let verbosity = match (cli.quiet, cli.verbose) {
         (true, _) => Verbosity::Quiet,
         (_, true) => Verbosity::Verbose,
@@ -374,6 +376,7 @@ fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         continues: false,
         requeues: cli.requeue,
         save_cost: cli.cost.save_cost.clone(),
+        step: None,
     })
 }
 

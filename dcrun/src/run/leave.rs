@@ -61,6 +61,7 @@ impl<B: Backend> Run<B> {
         let front = self.backend.front();
         let is_unsaved = status == exit::OK && kept.unsaved.is_some();
         let status = front.last_status(if is_unsaved { exit::DC_ERROR } else { status });
+        let (status, advice) = front.end_step(status).map_or((status, advice), |status| (status, None));
         self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept));
         front.tell_report();
         tell_kept(front, &kept);

@@ -100,7 +100,8 @@ pub fn run<B: Backend>(
     let Prepared { record, inputs, domain, outlook, account, has_costs, stdin_kept_bytes, .. } = prepared;
     let id = at_scheduler.as_ref().map(|(id, _)| *id);
     let spool = directory.clone().unwrap_or_default();
-    let log = Log::begin(&record, &spool, id.filter(|_| directory.is_none()), at);
+    let begin_log = || Log::begin(&record, &spool, id.filter(|_| directory.is_none()), at);
+    let log = view.step.is_none().then(begin_log).flatten();
     let notify = Notify::of(&view, &record, id);
     let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
     let (stdin, predicted_ns) = ((inputs.stdin, stdin_kept_bytes), outlook.predicted_ns);
@@ -153,6 +154,7 @@ impl<B: Backend> Run<B> {
                 self.backend.on_wish(wish, signal);
             }
             front::mind_limit(&mut self.backend);
+            front::mind_step(&mut self.backend);
             if let Some(due) = self.backend.front().on_time() {
                 self.backend.look();
                 self.backend.front().tell_progress(due);

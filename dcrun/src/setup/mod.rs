@@ -26,6 +26,7 @@ mod program;
 mod resume;
 mod same_job;
 mod stdin;
+pub mod step;
 mod work;
 
 pub use claim::Claimed;

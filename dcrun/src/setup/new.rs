@@ -219,7 +219,7 @@ fn inherited(environment: &Environment, topology: &dc_model::Topology) -> Vec<St
     let around =
         [("Slurm", "SLURM_JOB_ID"), ("PBS", "PBS_JOBID"), ("Flux", "FLUX_JOB_ID"), ("LSF", "LSB_JOBID")];
     for (system, name) in around {
-        if let Some(job) = value(name) {
+        if let Some(job) = value(name).filter(|job| Some(*job) != value(dc_model::slurm::OWN_JOB)) {
             let job = job.to_string_lossy().escape_debug().to_string();
             lines.push(format!("inside job {job} of {system}; its CPU variables are ignored"));
         }

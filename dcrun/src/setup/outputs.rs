@@ -29,6 +29,7 @@ pub fn begin_outputs(plan: &StreamPlan, cwd: &Path) -> u64 {
     let is_subtasks =
         |pattern: &Pattern| pattern.has_subtask() || (pattern.has_rank() && plan.lanes_are_subtasks);
     let of_nodes = files.filter(|pattern| !is_subtasks(pattern) && !pattern.has_node() && !pattern.has_job());
+    let of_nodes = of_nodes.filter(|pattern| !pattern.has_step());
     let begun = of_nodes.map(|pattern| {
         let name = pattern.fill(&names, Rank(0), SubtaskId(0)).ok();
         // The directory may exist on the nodes only.

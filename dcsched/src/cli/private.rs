@@ -37,7 +37,7 @@ enum What {
 }
 
 pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    if !matches!(args.what, Some(What::Hosts { .. })) && std::env::var_os("SLURM_JOB_ID").is_none() {
+    if !matches!(args.what, Some(What::Hosts { .. })) && !dc_command::slurm::is_in_real_job() {
         return Err(Failed::own("not inside a Slurm allocation"));
     }
     super::run::log();

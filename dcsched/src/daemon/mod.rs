@@ -57,6 +57,7 @@ mod tasks;
 mod tell;
 mod turn;
 mod usage;
+mod variables;
 mod warnings;
 mod why;
 

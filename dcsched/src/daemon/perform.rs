@@ -74,6 +74,7 @@ impl Daemon {
                     {
                         self.known.launch_marks.insert(described.record.uuid, self.journal.mark());
                     }
+                    self.add_script_variables(job, node, &described.record, &mut launch);
                     self.remark_on_launch(node, job, subtask, attempt);
                     debug!(job, %subtask, %attempt, node, "launch");
                     self.plan_warnings(job, subtask);
@@ -87,7 +88,7 @@ impl Daemon {
                     warn!(job, "an MPI job without a launcher");
                     return Ok(());
                 };
-                let gang = dcsched_core::job::order::gang(
+                let mut gang = dcsched_core::job::order::gang(
                     &described.record,
                     launcher,
                     attempt,
@@ -95,6 +96,7 @@ impl Daemon {
                     &nodes,
                     before,
                 );
+                self.add_step_variables(job, node, &nodes, &mut gang);
                 let launches = gang.ranks.iter().flatten();
                 let bytes: usize = launches
                     .map(|launch| MEMBER_BYTES + launch.args.iter().map(|arg| arg.len() + 4).sum::<usize>())
@@ -247,7 +249,11 @@ impl Daemon {
 
         let script = view.wants().allocation.and_then(|id| self.core.job(id)).filter(|it| it.is_script());
         let memory = match script.and_then(|script| script.job()) {
-            Some(script) => ScriptMemory::OfParent(script.most().mem_bytes),
+            Some(script) => {
+                let limits =
+                    [script.most().mem_bytes, view.wants().step.as_ref().map_or(0, |step| step.mem_bytes)];
+                ScriptMemory::OfParent(limits.into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0))
+            }
             None if view.is_script() => ScriptMemory::Own,
             None => ScriptMemory::None,
         };

@@ -167,6 +167,9 @@ impl Daemon {
                     tickets.map(|it| it.map(|it| [it.queue.clone(), it.account.clone()]).unwrap_or_default());
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
             }
+            Inquiry::Variables { job, task } => {
+                self.variables_of(uid, job, task).map(|text| ToClient::Text { request, text })
+            }
             Inquiry::Trial { wants, record } => {
                 let warning = self.try_out(Sent { uid, key: [0; 16], wants, record });
                 warning.map(|text| ToClient::Text { request, text: text.unwrap_or_default() })

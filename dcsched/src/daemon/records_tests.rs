@@ -17,6 +17,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             task_time_s: None,
             policy: None,
             notes: None,
+            step: None,
             nodes: NodeWants { nodes_min: 1, nodes_max: 2, only: vec!["n1".into()], ..NodeWants::default() },
             time_limit_ns: Some(5),
             detached: true,

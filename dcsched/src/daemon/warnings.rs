@@ -135,7 +135,7 @@ impl Daemon {
         let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
         let is_own = leaders_only || view.wants().holds.is_none();
         if view.is_script() && !leaders_only {
-            for step in self.core.jobs_in(job) {
+            for step in self.core.steps_of(job, task.map(|task| self.shown_subtask(job, task).0)) {
                 self.signal_job(step, &message(None));
             }
         }

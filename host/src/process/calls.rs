@@ -23,6 +23,13 @@ pub enum End {
     Signalled(u8),
 }
 
+/// The system's description of a signal, such as "Terminated".
+#[must_use]
+pub fn signal_text(signal: u8) -> String {
+    // SAFETY: strsignal gives a valid string for any number, which lasts until this thread's next call.
+    unsafe { std::ffi::CStr::from_ptr(libc::strsignal(signal.into())) }.to_string_lossy().into_owned()
+}
+
 /// Which children to look at.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whose {

@@ -145,8 +145,9 @@ layouts! { Wire;
     struct Wants {
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Wire>, state, holds: Holds<Wire>, waits, ticket, no_requeue | priority | task_time_s,
-        policy, notes,
+        policy, notes, step,
     }
+    struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyWants {
         constraint, qos: Label, reservation: Label, licenses, queues: List<Label, QUEUES_MAX>, has_default_time, array_lanes,
     }
@@ -173,6 +174,7 @@ layouts! { Wire;
         20 => Details(selection), 21 => Setup { uid },
         1 => Standing, 2 => Nodes(ticket), 3 => Trial { wants: Delimited<Wire>, record }, 4 => Labels(jobs),
         8 => NodesFor(ticket, policy), 9 => Site,
+        30 => Variables { job, task },
     }
     struct Query {
         ids, uids, positions, names: Filter, accounts: Filter, queues: Filter, states: Filter, by: Filter,

@@ -15,6 +15,8 @@ pub enum Inquiry {
     Nodes(Ticket),
     /// Queue and account of at most [`Inquiry::JOBS_MAX`] jobs.
     Labels(Vec<u64>),
+    /// Slurm's variables of the user's running script. The answer is a text with a zero byte after each.
+    Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
     Trial { wants: Box<Wants>, record: Vec<u8> },
     /// As [`Inquiry::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.

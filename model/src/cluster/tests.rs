@@ -17,6 +17,7 @@ fn wants() -> Box<Wants> {
         task_time_s: None,
         policy: None,
         notes: None,
+        step: None,
         nodes: NodeWants {
             nodes_min: 1,
             nodes_max: 4,

@@ -54,6 +54,8 @@ pub struct Wants {
     /// Read it by [`Wants::policy`]. Since version 6.
     pub policy: Option<Arc<PolicyWants>>,
     pub notes: Option<Box<Notes>>,
+    /// Set if it is a step of the script in `allocation`.
+    pub step: Option<Arc<super::StepWants>>,
 }
 
 /// What an allocation requires.

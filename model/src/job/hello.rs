@@ -29,7 +29,7 @@ impl Hello {
             ranks: options.ranks,
             grace_ms: options.grace_ms,
             openmp: match &options.bind {
-                _ if record.sets_openmp() => OpenMp::Untold,
+                _ if options.is_step || record.sets_openmp() => OpenMp::Untold,
                 Some(Bind::Numa | Bind::Socket) => OpenMp::OnePlace,
                 _ => OpenMp::Places,
             },

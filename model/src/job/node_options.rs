@@ -77,10 +77,21 @@ pub enum NodeMpi {
     Oversubscribed,
     /// An MPI job whose kernel does not spawn, so that it needs no port for that.
     WithoutSpawn,
+    /// A step, whose tasks need not be an MPI's ranks.
+    Step,
+    /// A step whose tasks get no connection to PMI, such as the daemons of an mpirun.
+    StepWithoutPmi,
 }
 
 impl NodeMpi {
-    const WORDS: [(Self, &str); 3] = [
+    #[must_use]
+    pub fn is_step(self) -> bool {
+        matches!(self, Self::Step | Self::StepWithoutPmi)
+    }
+
+    const WORDS: [(Self, &str); 5] = [
+        (Self::Step, "step"),
+        (Self::StepWithoutPmi, "step-without-pmi"),
         (Self::Unexpected, "unexpected"),
         (Self::Oversubscribed, "oversubscribed"),
         (Self::WithoutSpawn, "without-spawn"),

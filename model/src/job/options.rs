@@ -19,6 +19,8 @@ options! {
         ranks: u32 = 1;
         /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
         ranks_min: Option<u32> = None, section 0x78 "ranks-min" Present<Positive>;
+        /// Whether it is a step of a script: a gang that runs once, and whose ranks may fail singly (`keep_going`).
+        is_step: bool = false, section 0x7c "step" Stored;
         /// The indices of the subtasks, if they are the tasks of an array.
         array: Option<Array> = None, section 0x80 "array" Present<Stored>;
         /// The items that its subtasks answer, if these are workers.

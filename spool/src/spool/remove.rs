@@ -45,6 +45,11 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
                 files(dir, &entry, &mut left, |name| layout::parse_result(name).is_some())?;
             }
             Some(layout::BCAST) if is_dir => files(dir, &entry, &mut left, |_| true)?,
+            Some(layout::COMMANDS) if is_dir => {
+                let links = dir.subdir(&entry.name)?;
+                dc_model::slurm::COMMANDS.iter().try_for_each(|name| links.remove(name).map(drop))?;
+                files(dir, &entry, &mut left, |_| false)?;
+            }
             Some(layout::DOMAIN) if !is_dir => drop(dir.remove(&entry.name)?),
             _ if !is_dir && (is_tmp(&entry) || is_segment(&entry)) => {
                 dir.remove(&entry.name)?;
@@ -60,7 +65,7 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
 
 /// Whether an entry may belong to the remains of a job that has no record.
 pub(super) fn is_remains(entry: &Entry) -> bool {
-    [layout::LOCK, layout::CKPT, layout::RESULT, layout::DOMAIN, layout::BCAST]
+    [layout::LOCK, layout::CKPT, layout::RESULT, layout::DOMAIN, layout::BCAST, layout::COMMANDS]
         .iter()
         .any(|name| entry.name == *name)
         || is_tmp(entry)

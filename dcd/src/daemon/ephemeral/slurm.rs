@@ -1,6 +1,6 @@
 //! What Slurm tells a task about its node, and the requeue of a job that has lost its batch host.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// So many nodes watch for the loss of the batch host; more would flood Slurm's controller.
 const WATCHERS: u64 = 4;
@@ -39,7 +39,9 @@ pub fn is_among_first() -> bool {
 /// With --no-kill Slurm lets a job run on whose script is lost with its host. The first remaining node requeues it,
 /// once Slurm has noticed the loss.
 pub fn requeue_if_lost(batch_host: &str) {
-    let run = |program: &str, args: &[&str]| Command::new(program).args(args).stdin(Stdio::null()).output();
+    let run = |program: &str, args: &[&str]| {
+        dc_command::slurm::command(program).args(args).stdin(Stdio::null()).output()
+    };
     let job = job();
     let Ok(listed) = run("squeue", &["-h", "-t", "R", "-j", &job, "-o", "%A %N"]) else { return };
     let listed = String::from_utf8_lossy(&listed.stdout);

@@ -14,6 +14,9 @@ use std::time::{Duration, Instant};
 /// How long a rank that has called MPI_Abort waits, so that the failure behind it is reported first.
 const ABORTS_WAIT: Duration = Duration::from_millis(150);
 
+/// The notice on which srun kills the other tasks of a step: they would wait for this one for ever.
+pub const STEP_FAILS: &str = "a task has ended inside MPI: the step is killed";
+
 impl Starter {
     /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
     /// that failure must be reported first.
@@ -25,8 +28,10 @@ impl Starter {
 
     /// Ends the ranks that are in MPI after another has exited without it: they would wait for it for ever.
     pub(super) fn end_stranded(&mut self) {
-        let Some(gang) = self.gang.as_mut().filter(|gang| gang.succeeded > 0) else { return };
-        let Some(native) = &mut gang.native else { return };
+        let Some(gang) = &mut self.gang else { return };
+        let Some(native) = gang.native.as_mut().filter(|it| gang.succeeded > 0 || it.hint.is_step()) else {
+            return;
+        };
         let is_gone = |at: &usize| gang.seats[*at].is_over && native.server().phase(*at) == Phase::Outside;
         let Some(gone) = (0..gang.seats.len()).find(is_gone) else { return };
         for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
@@ -104,6 +109,12 @@ impl Starter {
             ));
         }
         let Some(entry) = self.table.get(key) else { return outcome };
+        if native.hint.is_step()
+            && native.server().phase(seat) == Phase::Inside
+            && !entry.state.is_stopped_by_dc()
+        {
+            self.control.notice(STEP_FAILS);
+        }
         match native.server().aborted(seat) {
             Some(code) => Outcome::of_abort(code),
             None if outcome.success() && native.server().phase(seat) == Phase::Inside => {

@@ -30,6 +30,7 @@ use dc_host::launch::{Launched, Refused};
 use dc_host::process::calls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
+pub use ends::STEP_FAILS;
 pub use fences::Parts;
 use listener::{Incoming, Listener};
 use native::Native;
@@ -355,7 +356,7 @@ impl Starter {
             }
             self.on_event(rider, Event::Exited);
         }
-        if report.outcome.success() {
+        if report.outcome.success() || self.native().is_some_and(|native| native.hint.is_step()) {
             self.end_stranded();
         }
     }

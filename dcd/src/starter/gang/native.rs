@@ -139,7 +139,7 @@ impl Native {
     pub(super) fn may_spawn(&self) -> bool {
         match self.hint {
             NodeMpi::Oversubscribed => true,
-            NodeMpi::WithoutSpawn => false,
+            NodeMpi::WithoutSpawn | NodeMpi::Step | NodeMpi::StepWithoutPmi => false,
             NodeMpi::Nothing | NodeMpi::Unexpected => self.universe as usize > self.worlds[&JOB].nodes.len(),
         }
     }
@@ -172,7 +172,11 @@ impl Native {
             format!("MPI_LOCALRANKID={seat}"),
             format!("MPI_LOCALNRANKS={here}"),
         ]);
-        if family == MpiFamily::Pmix {
+        if self.hint.is_step() {
+            // A step's task may call an mpirun, which would take itself for a rank.
+            let has_pmi = self.hint == NodeMpi::Step;
+            variables.retain(|it| it.starts_with("DC_") || has_pmi && it.starts_with("PMI_"));
+        } else if family == MpiFamily::Pmix {
             variables.extend([
                 format!("OMPI_COMM_WORLD_RANK={}", world.server.rank_at(seat)),
                 format!("OMPI_COMM_WORLD_SIZE={}", world.nodes.len()),
@@ -218,13 +222,14 @@ impl Starter {
         gang.listener.add_rank(world, seat, &ours).map_err(refused)?;
         native.worlds.get_mut(&world).ok_or(refused(Errno::ECHILD))?.sockets[seat] = Some(ours);
         // On one host MPICH's transport needs no port.
-        let transports = (native.nodes == 1).then_some(("UCX_TLS", "^tcp"));
+        let is_mpi = native.hint != NodeMpi::StepWithoutPmi;
+        let transports = (native.nodes == 1 && !native.hint.is_step()).then_some(("UCX_TLS", "^tcp"));
         let defaults = transports
             .into_iter()
             .chain(native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE.map(|name| (name, &*it.best))))
             .chain(command::NO_OWN_BINDING)
             .chain([CHECKPOINT_BUDGET])
-            .filter(|(name, _)| !command::is_set(job.env.shared(), name));
+            .filter(|(name, _)| is_mpi && !command::is_set(job.env.shared(), name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
         let own = native.variables(&native.worlds[&world], seat, gang.what.family);
         Ok((theirs, strings(own.into_iter().chain(defaults))))
@@ -240,14 +245,16 @@ impl Starter {
         let (socket, own) = self.connect_rank(JOB, seat)?;
         let (Some(gang), Some(job)) = (&self.gang, &self.job) else { return Err(refused(Errno::ECHILD)) };
         let native = gang.native.as_ref().ok_or(refused(Errno::ECHILD))?;
-        let may_spawn = native.may_spawn();
+        let (may_spawn, hint) = (native.may_spawn(), native.hint);
         let compat = job.env.is_compat().then(|| compat::of_gang(native.node, seat as u32, &gang.what.nodes));
         let compat = strings(compat.unwrap_or_default());
         let own = [command::without(&own, &compat), compat, strings([list])].concat();
         let made = self.make(lead, |launcher, plan| {
             let own = [command::without(plan.env[1], &own), own].concat();
-            let others = command::without_misleading(&command::without(plan.env[0], &own));
-            launcher.launch(&Plan { env: [&others, &own], pmi: Some(socket.as_fd()), ..*plan })
+            let others = command::without(plan.env[0], &own);
+            let others = if hint.is_step() { others } else { command::without_misleading(&others) };
+            let pmi = (hint != NodeMpi::StepWithoutPmi).then(|| socket.as_fd());
+            launcher.launch(&Plan { env: [&others, &own], pmi, ..*plan })
         })?;
         if let Some(gang) = &mut self.gang {
             let copy =

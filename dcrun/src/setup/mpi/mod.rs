@@ -322,6 +322,23 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
     })
 }
 
+/// How the tasks of a step find each other, and whether their program is known to use MPI.
+pub fn of_step(
+    argv: &[OsString],
+    kernel: &Path,
+    at: &Surroundings,
+    cwd: &Path,
+) -> Result<(Launcher, bool), MpiError> {
+    let (argv, program) = wrapped::unwrap(argv, kernel, at.var("PATH"), cwd);
+    let kind = recognise(&program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
+    let (family, path) = match kind {
+        Kind::Mpi { family: MpiFamily::Mpich, .. } => (MpiFamily::Pmi, None),
+        _ => (MpiFamily::Pmix, own_pmix(&program, &kind, at)),
+    };
+    let is_mpi = !matches!(kind, Kind::Plain) || wrapped::runs_mpi4py(argv);
+    Ok((Launcher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
+}
+
 /// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.
 fn own_pmix(program: &Path, kind: &Kind, at: &Surroundings) -> Option<PathBuf> {
     let Kind::Mpi { library, .. } = kind else { return None };

@@ -23,14 +23,14 @@ pub struct Layout {
     nodes_fit: u32,
 }
 
-fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
+pub fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
     let Some(given) = given else { return Ok(None) };
     let number = given.parse().ok().filter(|number| (1..=COUNT_MAX).contains(number));
     let wrong = || format!("{option} {}: wanted a number from 1 to {COUNT_MAX}", given.escape_debug());
     number.map(Some).ok_or_else(wrong)
 }
 
-fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
+pub fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
     let read = |given: &str| {
         size::parse(given).map_err(|error| format!("{option} {}: {error}", given.escape_debug()))
     };
@@ -42,7 +42,7 @@ fn share(node: &NodeRow, mem_bytes: u64) -> u32 {
     (u128::from(mem_bytes) * u128::from(node.cores)).div_ceil(u128::from(node.memory_bytes.max(1))) as u32
 }
 
-fn range(given: &str) -> Result<(u32, u32), String> {
+pub fn range(given: &str) -> Result<(u32, u32), String> {
     let (min, max) = given.split_once('-').unwrap_or((given, given));
     match (count("-N", Some(min)), count("-N", Some(max))) {
         (Ok(Some(min)), Ok(Some(max))) if min <= max => Ok((min, max)),
@@ -63,7 +63,7 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
 }
 
 /// The counted resources on each of `nodes` nodes with `tasks` tasks each.
-fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
+pub fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
     let (mut most, mut model) = (None, None);
     for (option, given, times, parts) in [
         ("--gpus-per-node", &options.gpus_per_node, 1, 1),
@@ -120,7 +120,9 @@ impl Layout {
             // The limit is for each task.
             holds.time_limit_ns = None;
         }
-        Wants { holds: Some(holds.into()), ..Wants::default() }
+        // Each task of an array runs on the first of its own nodes.
+        let nodes = NodeWants { ranks_per_node: array.is_some().into(), ..NodeWants::default() };
+        Wants { holds: Some(holds.into()), nodes, ..Wants::default() }
     }
 
     /// For people.

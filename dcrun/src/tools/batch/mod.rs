@@ -1,7 +1,7 @@
 //! `dcbatch`: submits a script, which runs in an allocation of its own.
 
 mod array;
-mod layout;
+pub(super) mod layout;
 pub(super) mod options;
 pub(super) mod per_gpu;
 pub(super) mod policy;
@@ -10,6 +10,7 @@ pub(super) mod request;
 pub(super) mod script;
 mod slurm;
 mod stored;
+mod variables;
 mod wait;
 
 pub(super) use record::login_environment;

@@ -6,7 +6,7 @@ use super::layout::Layout;
 use super::options::Options;
 use super::script::Script;
 use crate::tools::Failed;
-use dc_client::environment::{is_of_array, strip};
+use dc_client::environment::is_of_script;
 use dc_client::{JobBuilder, new_uuid, run_inputs};
 use dc_config::{CONFIG_VARIABLE, SCHEDULER_VARIABLE};
 use dc_model::job::{
@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const SHELL: &str = "/bin/sh";
+const BASH: &str = "/bin/bash";
 /// The longest argument of a process, in bytes: Linux's, with its final zero.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
 /// The file of the output, where no other is named.
@@ -66,6 +67,19 @@ fn begin(script: &Script, exports: &str) -> Vec<u8> {
     text
 }
 
+/// The shell that runs [`begin`], and its option. dash drops variables whose names it could not set itself, such as exported
+/// functions. bash keeps them, and with `-p` it does not even read them.
+fn shell(script: &Script, env: &[(OsString, OsString)]) -> (&'static str, &'static str) {
+    let is_plain = |name: &[u8]| {
+        !name.first().is_some_and(u8::is_ascii_digit)
+            && name.iter().all(|it| it.is_ascii_alphanumeric() || *it == b'_')
+    };
+    match env.iter().all(|(name, _)| is_plain(name.as_bytes())) || !Path::new(BASH).exists() {
+        true => (SHELL, "-c"),
+        false => (BASH, if script.is_wrapped { "-c" } else { "-pc" }),
+    }
+}
+
 /// A word for any shell; unlike `dc_model::shell::quoted` without bash's `$'…'`.
 fn quoted(text: &[u8]) -> Vec<u8> {
     let pieces: Vec<&[u8]> = text.split(|byte| *byte == b'\'').collect();
@@ -76,7 +90,7 @@ fn output(option: &str, given: &str, is_array: bool) -> Result<OutputTo, Failed>
     let wrong = |error| Failed::own(format!("{option} {}: {error}", shown(given)));
     let pattern = Pattern::parse(given.as_bytes()).map_err(wrong)?;
     // In Slurm each task has a job number of its own, so scripts expect a file for each from %j.
-    let job = if is_array && !pattern.has_subtask() { "%A_%a" } else { "%j" };
+    let job = if is_array && !pattern.has_task() { "%A_%a" } else { "%j" };
     let given = given.split("%%").map(|piece| piece.replace("%j", job)).collect::<Vec<_>>().join("%%");
     Ok(if given == "/dev/null" { OutputTo::Nowhere } else { OutputTo::File(given.into()) })
 }
@@ -105,20 +119,21 @@ fn environment(
     layout: &Layout,
     name: &str,
 ) -> Result<Vec<(OsString, OsString)>, Failed> {
-    let mut vars = strip(from.vars.iter().filter(|(name, _)| !is_of_array(name)).cloned()).vars;
+    let mut vars = super::variables::inherited(&from.vars);
     super::slurm::export(options.export.as_deref().unwrap_or("ALL"), &mut vars).map_err(Failed::own)?;
+    // With `--export=NAME` the user may have named one.
+    vars.retain(|(name, _)| !is_of_script(name));
+    if vars.iter().all(|(name, _)| name != "ENVIRONMENT") {
+        vars.push(("ENVIRONMENT".into(), "BATCH".into()));
+    }
     let mut set = |name: &str, value: OsString| {
         vars.retain(|(known, _)| known != name);
         vars.push((name.into(), value));
     };
-    // For scripts that were written for Slurm. Not SLURM_JOB_ID: dcrun and MPIs would then call srun.
     set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
-    set("SLURM_NTASKS", layout.tasks.to_string().into());
-    set("SLURM_JOB_NAME", name.into());
-    for variable in ["SLURM_JOB_NUM_NODES", "SLURM_NNODES"] {
-        set(variable, layout.wants.nodes.nodes_min.to_string().into());
-    }
-    options.cpus_per_task.iter().for_each(|cores| set("SLURM_CPUS_PER_TASK", cores.into()));
+    super::variables::of_request(options, layout, name)
+        .into_iter()
+        .for_each(|(name, value)| set(name, value.into()));
     // The script may change its directory, so that relative names would be lost.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
@@ -138,7 +153,13 @@ pub fn make(
     let job_name = options.job_name.as_ref().unwrap_or(&script.name);
     let env = environment(from, options, layout, job_name)?;
     let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
-    let mut exports = format!("export DC_NTASKS={};", layout.tasks);
+    let mut exports = format!("export DC_NTASKS={} SLURM_TASK_PID=$$;", layout.tasks);
+    if options.is_slurm {
+        exports += ": \"${SLURM_JOB_ID:?is not set: the scheduler must be upgraded for sbatch}\";";
+    }
+    if sets(&"HOSTNAME") {
+        exports += "read -r HOSTNAME </proc/sys/kernel/hostname;";
+    }
     if layout.holds(array) {
         exports += "export DC_ALLOCATION=$DC_JOB_ID;";
     }
@@ -161,7 +182,8 @@ pub fn make(
     let whole = layout.wants.cores == 0;
     let uuid = new_uuid().map_err(|error| Failed::own(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
-    let argv = [b"sh".to_vec(), b"-c".to_vec(), text, script.name.clone().into_bytes()];
+    let (shell, option) = shell(script, &env);
+    let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
     let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::plain(1, layout.wants.cores.max(1)) };
     let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
     let job_options = JobOptions {
@@ -190,7 +212,7 @@ pub fn make(
     };
     let argv = argv.into_iter().chain(args.iter().map(name)).collect();
     let cwd = from.cwd.join(options.chdir.as_deref().unwrap_or_default());
-    let record = JobBuilder::new(uuid, dc_spool::hash::identify(Path::new(SHELL))?, argv, cwd)
+    let record = JobBuilder::new(uuid, dc_spool::hash::identify(Path::new(shell))?, argv, cwd)
         .name(Some(job_name.clone()))
         .process(&env, dc_host::limits::own())
         .options(job_options)

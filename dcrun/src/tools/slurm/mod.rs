@@ -1,7 +1,11 @@
 //! Slurm's commands as front ends of dc: dc-from-slurm(7).
 
+mod command_line;
+mod holder;
 mod query;
+mod salloc;
 mod sbatch;
+mod srun;
 
 use std::process::ExitCode;
 
@@ -14,11 +18,13 @@ type Main = fn() -> ExitCode;
 const COMMANDS: &[(&str, Main)] = &[
     ("sacct", query::sacct),
     ("sacctmgr", query::sacctmgr),
+    ("salloc", salloc::main),
     ("sbatch", sbatch::main),
     ("scancel", query::scancel),
     ("scontrol", query::scontrol),
     ("sinfo", query::sinfo),
     ("squeue", query::squeue),
+    ("srun", srun::main),
     ("sshare", query::sshare),
 ];
 

@@ -86,6 +86,9 @@ impl Cluster {
             return Served::Some;
         }
         let (spec, is_new) = (job.spec(), live.parts.is_empty());
+        if spec.options.is_step {
+            return self.serve_step(now, id, out);
+        }
         if spec.is_gang() {
             return self.serve_gang(now, id, &wants, appetite, looks, out);
         }

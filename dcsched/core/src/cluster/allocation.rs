@@ -40,6 +40,9 @@ impl LiveAllocation {
 impl Cluster {
     /// The pools that a job in an allocation takes cores from, by node.
     pub(super) fn pools(&self, id: JobId, allocation: JobId) -> Option<&BTreeMap<NodeId, Cores>> {
+        if let Some(own) = self.pools_key(id) {
+            return self.steps.pools.get(&own);
+        }
         let Some(live) = self.allocations.get(&allocation) else {
             return self.gathers.get(&allocation).map(|gather| &gather.pools);
         };
@@ -64,6 +67,9 @@ impl Cluster {
     }
 
     pub(super) fn pool_mut(&mut self, id: JobId, node: NodeId) -> Option<&mut Cores> {
+        if let Some(own) = self.pools_key(id) {
+            return self.steps.pools.get_mut(&own)?.get_mut(&node);
+        }
         match self.allocation_of(id) {
             Some(allocation) => {
                 let Some(live) = self.allocations.get_mut(&allocation) else {
@@ -79,13 +85,6 @@ impl Cluster {
     pub(super) fn allocation_of(&self, id: JobId) -> Option<JobId> {
         let wants = &self.durable.jobs.get(&id)?.wants;
         if wants.holds.is_some() { Some(id) } else { wants.allocation }
-    }
-
-    /// The jobs in a script's allocation that have not ended.
-    #[must_use]
-    pub fn jobs_in(&self, script: JobId) -> Vec<JobId> {
-        let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
-        held.copied().filter(|id| *id != script).collect()
     }
 
     /// Whether a job runs in a script's allocation.
@@ -374,6 +373,7 @@ impl Cluster {
 
     /// Adds a job to its allocation, which lasts until all its jobs have ended.
     pub(super) fn enter_allocation(&mut self, job: JobId) {
+        self.enter_script(job);
         let allocation = self.allocation_of(job);
         if let Some(live) = allocation.and_then(|id| self.allocations.get_mut(&id)) {
             live.jobs.insert(job);
@@ -382,6 +382,7 @@ impl Cluster {
 
     /// A job in an allocation has ended. The allocation ends with the job of its own number.
     pub(super) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<Action>) {
+        self.leave_script(now, job, out);
         let Some(id) = self.allocation_of(job) else { return };
         if let Some(live) = self.allocations.get_mut(&id) {
             live.jobs.remove(&job);

@@ -84,6 +84,7 @@ impl Cluster {
                     self.note_launched(id, subtask, attempt, out);
                 }
                 self.note_task(id, &record);
+                self.stop_steps_of_task(now, id, &record, out);
                 self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.pending.push_back((self.seq, id, job_seq));
             }

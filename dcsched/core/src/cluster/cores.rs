@@ -1,7 +1,7 @@
 //! The cores and the memory of a node, and which of them are free to be given to jobs.
 
 use super::stock::Stock;
-use dc_model::{CpuSet, Topology};
+use dc_model::{CpuSet, Device, Topology};
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Cores {
@@ -135,6 +135,14 @@ impl Cores {
             all.give_back(&[core], 0);
         }
         Some(all.carve(&[core]))
+    }
+
+    /// A pool of the cores with these CPUs, or of all without any, that is not taken from this one.
+    pub fn shared(&self, cpus: &CpuSet, devices: &[Device]) -> Self {
+        let mut all = Self::default();
+        self.topology.iter().for_each(|topology| all.set_topology(topology, self.memory_bytes));
+        let cores = if cpus.is_empty() { all.pick(all.free) } else { all.with_cpus(cpus) };
+        Self { stock: Stock::new(devices.to_vec()), ..all.carve(&cores) }
     }
 
     /// Takes back a pool made by `carve`. All its cores become free: jobs that had some have lost them.

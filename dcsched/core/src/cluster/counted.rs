@@ -103,6 +103,9 @@ impl Cluster {
     /// all cores.
     pub(super) fn share_allocation(&self, id: JobId, placement: &mut Placement) {
         let Some(allocation) = self.allocation_of(id) else { return };
+        if self.shares_devices(id) {
+            return placement.devices = self.devices_of_step(id, placement.node);
+        }
         if let Some(pool) = self.pool(id, placement.node).filter(|_| placement.devices.is_empty()) {
             placement.devices.clone_from(&pool.stock.all);
         }

@@ -96,6 +96,7 @@ impl Cluster {
     pub(super) fn stop_gathers(&mut self, now: Tick, out: &mut Vec<Action>) {
         let gathers = self.durable.jobs.iter().filter(|(_, kept)| {
             kept.over.is_none()
+                && kept.wants.step.is_none()
                 && kept.wants.allocation.is_some_and(|of| !self.durable.allocations.contains_key(&of))
         });
         for id in gathers.map(|(id, _)| *id).collect::<Vec<_>>() {

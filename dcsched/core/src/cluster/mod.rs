@@ -51,6 +51,7 @@ mod share;
 mod standing;
 mod start_failure;
 mod state;
+mod step;
 mod stock;
 mod submit;
 mod transfer;
@@ -160,6 +161,7 @@ pub struct Cluster {
     allocations: BTreeMap<JobId, LiveAllocation>,
     /// By the job whose results they bring.
     gathers: BTreeMap<JobId, gather::Gather>,
+    steps: step::Steps,
     /// Allocations asked for, on their way to the disk.
     allocated: Vec<(u64, Request, JobId)>,
     order: Order,
@@ -220,6 +222,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
             gathers: BTreeMap::new(),
+            steps: step::Steps::default(),
             allocated: Vec::new(),
             order: Order::default(),
             rooms: BTreeSet::new(),

@@ -36,13 +36,15 @@ impl Cluster {
             if allocation != from.0 {
                 passed_over = 0;
             }
+            self.open_pools(id);
             let has_room =
                 self.pools(id, allocation).is_some_and(|pools| pools.values().any(|it| it.free() > 0));
             if has_room && self.serve(now, id, &mut looks, out) != Served::Some {
                 passed_over += 1;
             }
-            // A script has pools of its own; all other jobs of an allocation share theirs.
-            let goes_on = (has_room || id == allocation) && passed_over <= PASSED_OVER_MAX;
+            // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
+            let has_others = id == allocation || self.has_steps_with_pools(allocation);
+            let goes_on = (has_room || has_others) && passed_over <= PASSED_OVER_MAX;
             from = (allocation, if goes_on { id + 1 } else { JobId::MAX });
         }
         self.settle(out);

@@ -127,6 +127,7 @@ impl Cluster {
         };
         let _ = starter;
         self.wake(now, id, out);
+        self.open_pools(id);
         self.set_opened(id, node, true);
         self.reinstate(now, node, id, &held, out);
         let mut known = BTreeSet::new();
@@ -240,7 +241,7 @@ impl Cluster {
         if !of_each.is_empty() {
             self.note_begun(now, id, out);
         }
-        if self.counting(id).is_some()
+        if (self.counting(id).is_some() || self.shares_devices(id))
             && let Some(pool) = self.pool_mut(id, node)
         {
             pool.stock.tie(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());

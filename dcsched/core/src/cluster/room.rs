@@ -85,6 +85,9 @@ impl Cluster {
             rooms.retain(|(free, _, node)| free.0 > 0 && self.is_usable_for(id, *node));
             if id != allocation {
                 rooms.sort_unstable();
+            } else {
+                // A script runs on the first node of its list.
+                rooms.sort_by_key(|(.., node)| dc_model::hostlist::order(self.name_of(*node)));
             }
             return Some(rooms);
         }

@@ -86,6 +86,7 @@ impl Cluster {
         // A shortage of processes or descriptors passes, and other jobs than scripts have restarts for it.
         let is_passing = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !self.is_script(id);
         if is_passing
+            || kept.wants.step.is_some()
             || live.is_at_fault
             || !live.job.as_ref().is_some_and(|job| job.is_heard(attempt.0, attempt.1))
         {

@@ -37,6 +37,7 @@ impl Cluster {
         }
         let mut gather = None;
         let allocation = match job.wants.allocation {
+            _ if job.wants.step.is_some() || job.told.spec().options.is_step => self.admit_step(&mut job),
             Some(of) if self.is_merging(of) => {
                 self.admit_gather(of, &mut job).map(|pools| gather = Some((of, pools)))
             }

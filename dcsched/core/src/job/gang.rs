@@ -258,6 +258,7 @@ impl Job {
         self.live.unknown.remove(subtask);
         let further = self.live.on_reached(subtask, end.progress_cells);
         let is_running = self.durable.phase == JobPhase::Running && !self.is_paused;
+        let fails_singly = self.spec.options.is_step && self.spec.options.failure.keep_going;
         let Some(gang) = &mut self.gang else { return };
         let count = gang.subtasks();
         let Some(flight) = gang.flight.as_mut().filter(|flight| !flight.ends.contains_key(&subtask)) else {
@@ -269,11 +270,15 @@ impl Job {
             if was_well && is_running {
                 flight.lost = Some(subtask);
             }
-        } else if !end.outcome.success() {
+        } else if !end.outcome.success() && !fails_singly {
             flight.culprit.get_or_insert(subtask);
         }
         flight.ends.insert(subtask, end);
         if flight.ends.len() == count {
+            if fails_singly {
+                let failed = flight.ends.iter().filter(|(_, end)| !end.stopped && !end.outcome.success());
+                flight.culprit = failed.max_by_key(|(_, end)| end.outcome.status()).map(|(id, _)| *id);
+            }
             return self.on_gang_over(out);
         }
         if was_well && flight.is_stopped() {
@@ -367,6 +372,14 @@ impl Job {
             // No rank of a gang can continue alone, with --keep-going or without.
             self.on_stop(StopReason::SubtaskFailed, out);
         }
+        self.end_step(out);
+    }
+
+    /// A step has one attempt.
+    pub(super) fn end_step(&mut self, out: &mut Vec<Action>) {
+        if self.spec.options.is_step {
+            self.on_stop(StopReason::Error, out);
+        }
     }
 
     /// The starter or the node is lost, and the gang with it.
@@ -383,6 +396,7 @@ impl Job {
             self.commit(Record::GivenUp { subtask, attempt, why }, out);
             self.live.wait(&self.spec, subtask);
         }
+        self.end_step(out);
     }
 
     /// Ends the gang's attempt and frees its cores.

@@ -155,6 +155,9 @@ impl Job {
         if let JobPhase::Stopping(reason) = phase {
             self.on_stop(reason, out);
         }
+        if self.durable.entries.iter().any(|entry| entry.phase == Phase::Completed || entry.last.is_some()) {
+            self.end_step(out);
+        }
     }
 
     /// A node reports that it runs this subtask of the gang. A rank has the same cores for all its subtasks.

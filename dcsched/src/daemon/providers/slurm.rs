@@ -5,14 +5,14 @@ use dcsched_core::provider::{Listed, Phase};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 /// Jobs by name and number.
 pub type List = BTreeMap<String, BTreeMap<u64, Listed>>;
 
 /// The command's output; an error is one line.
 fn run(program: &str, args: &[String], input: &str) -> Result<String, String> {
-    let mut command = Command::new(program);
+    let mut command = dc_command::slurm::command(program);
     // They would hide jobs, which then count as ended.
     let filters = std::env::vars_os().map(|(name, _)| name);
     for name in

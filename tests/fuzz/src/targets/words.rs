@@ -78,8 +78,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// A name pattern: filled in, it has no zero byte, and exactly the slashes that were typed.
 pub fn pattern(data: &[u8]) {
     let Ok(pattern) = Pattern::parse(data) else { return };
-    let names =
-        Names { job: 77, name: b"ocean".to_vec(), user: b"ada".to_vec(), host: b"n1".to_vec(), node: 0 };
+    let names = Names {
+        job: 77,
+        name: b"ocean".to_vec(),
+        user: b"ada".to_vec(),
+        host: b"n1".to_vec(),
+        ..Names::default()
+    };
     let filled = pattern.fill(&names, Rank(3), SubtaskId(12)).expect("these values fit into names");
     let slashes = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'/').count();
     assert_eq!(slashes(&filled), slashes(data));

@@ -135,6 +135,7 @@ pub fn file(job: &Detail, task: Option<u32>, node: &str, pattern: fn(&Files) -> 
     let Some(files) = &job.files else { return String::new() };
     let Ok(parsed) = Pattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
     let names = Names {
+        task,
         job: job.id,
         name: job.name.clone().into(),
         user: values::owner(job.uid).name.into(),

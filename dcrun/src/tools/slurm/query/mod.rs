@@ -23,13 +23,12 @@ use clap::Parser;
 use dc_client::Connection;
 use dc_model::cluster::detail::Setup;
 use dc_model::shown::{plain, shown};
+use dc_model::slurm::ONLY_PARTITION;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 
 /// Slurm's status for any error.
 const ERROR: u8 = 1;
-/// The partition of a site without queues.
-const ONLY_PARTITION: &str = "main";
 
 pub fn sacct() -> ExitCode {
     run("sacct", sacct::run)

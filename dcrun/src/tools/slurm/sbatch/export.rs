@@ -30,7 +30,7 @@ pub fn environment(given: Option<&str>, own: Vec<(OsString, OsString)>) -> Vec<(
 }
 
 /// Splits at the commas outside of quotes, which stay.
-fn items(list: &str) -> Vec<&str> {
+pub fn items(list: &str) -> Vec<&str> {
     let mut quote = None;
     let separates = |c| {
         if matches!(c, '"' | '\'') && quote.take_if(|open| *open == c).is_none() {

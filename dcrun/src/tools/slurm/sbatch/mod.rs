@@ -1,9 +1,9 @@
 //! `sbatch`: dcbatch with Slurm's defaults, variables, messages and statuses.
 
-mod export;
-mod meaning;
-mod others;
-mod variables;
+pub(super) mod export;
+pub(super) mod meaning;
+pub(super) mod others;
+pub(super) mod variables;
 
 use super::VERSION;
 use crate::tools::batch::script::{self, Mark, Script};
@@ -29,21 +29,26 @@ pub fn main() -> ExitCode {
     dc_command::end(NAME, &mut out, ended)
 }
 
-fn error(text: impl AsRef<str>) -> Failed {
+pub(super) fn error(text: impl AsRef<str>) -> Failed {
     Failed::Status(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
 }
 
-fn wrong_option(text: impl std::fmt::Display) -> Failed {
+pub(super) fn wrong_option(text: impl std::fmt::Display) -> Failed {
     Failed::Status(WRONG_OPTION, format!("error: {text}"))
 }
 
 fn command() -> Command {
+    with_others(Cli::command().name(NAME))
+}
+
+/// Adds the options that dcbatch lacks.
+pub(super) fn with_others(command: Command) -> Command {
     // As with getopt, the word after an option is its value, whatever it begins with.
     let any_value = |arg: clap::Arg| {
         let has_value = !arg.is_positional() && arg.get_action().takes_values();
         if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
     };
-    Cli::command().name(NAME).disable_version_flag(true).mut_args(any_value).args(others::args())
+    command.disable_version_flag(true).mut_args(any_value).args(others::args())
 }
 
 fn parse(

@@ -1,0 +1,81 @@
+//! Lets scripts and their steps find srun and Slurm's other commands, which are links to dcrun.
+
+use dc_model::slurm::COMMANDS;
+use dc_spool::layout;
+use std::ffi::CString;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+const NAME: &[u8] = b"PATH=";
+const PATH_DEFAULT: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
+
+/// The directory of this program's installation, else one that is made in the job's directory.
+pub fn directory(spool: &Path) -> io::Result<PathBuf> {
+    directory_of(&std::env::current_exe()?, spool)
+}
+
+fn directory_of(program: &Path, spool: &Path) -> io::Result<PathBuf> {
+    let mut installed = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("libexec/dc/slurm"));
+    let dcrun = program.with_file_name("dcrun");
+    // A build tree may be below the prefix of another installation.
+    let is_own = |found: &PathBuf| {
+        found.join("srun").canonicalize().is_ok_and(|target| target == dcrun || !dcrun.exists())
+    };
+    if let Some(found) = installed.find(is_own) {
+        return Ok(found);
+    }
+    if !dcrun.exists() {
+        return Err(io::Error::other(format!("{} is missing", dcrun.display())));
+    }
+    let made = spool.join(layout::COMMANDS);
+    let unless_there =
+        |error: io::Error| if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) };
+    std::fs::create_dir(&made).or_else(unless_there)?;
+    for name in COMMANDS {
+        std::os::unix::fs::symlink(&dcrun, made.join(name)).or_else(unless_there)?;
+    }
+    Ok(made)
+}
+
+/// Puts the directory first in PATH, in place of those of other jobs.
+pub fn add_path(vars: &mut Vec<CString>, directory: &Path) {
+    let directory = directory.as_os_str().as_bytes();
+    let at = vars.iter().position(|var| var.as_bytes().starts_with(NAME));
+    let path =
+        at.map_or_else(|| PATH_DEFAULT.to_vec(), |at| vars.remove(at).into_bytes().split_off(NAME.len()));
+    let others = path.split(|byte| *byte == b':');
+    let others = others.filter(|other| *other != directory && !other.ends_with(layout::COMMANDS.as_bytes()));
+    let path = [directory].into_iter().chain(others).collect::<Vec<_>>().join(&b':');
+    // Neither a variable nor a path holds a zero byte.
+    vars.extend(CString::new([NAME, &path].concat()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commands_go_first_and_once() {
+        let mut vars = vec![c"PATH=/old/slurm-commands:/bin:/p".to_owned()];
+        add_path(&mut vars, Path::new("/p"));
+        assert_eq!(vars, [c"PATH=/p:/bin"]);
+    }
+
+    #[test]
+    fn an_installation_has_its_own_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().canonicalize().unwrap().join(path);
+        ["bin", "libexec/dc/slurm", "build", "job"]
+            .iter()
+            .for_each(|it| std::fs::create_dir_all(at(it)).unwrap());
+        ["bin/dcrun", "build/dcrun"].iter().for_each(|it| std::fs::write(at(it), "").unwrap());
+        std::os::unix::fs::symlink("../../../bin/dcrun", at("libexec/dc/slurm/srun")).unwrap();
+        let of = |program: &str| directory_of(&at(program), &at("job")).unwrap();
+        assert_eq!(
+            [of("libexec/dc/dc-starter"), of("bin/dcrun")],
+            [at("libexec/dc/slurm"), at("libexec/dc/slurm")]
+        );
+        assert_eq!(of("build/dc-starter").join("sbatch").canonicalize().unwrap(), at("build/dcrun"));
+    }
+}

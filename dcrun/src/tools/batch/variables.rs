@@ -1,0 +1,68 @@
+//! The variables of Slurm that follow from a script's request. The scheduler adds those that depend on its nodes
+//! (`dcsched/src/daemon/variables.rs`).
+
+use super::layout::Layout;
+use super::options::Options;
+use dc_client::environment::{is_of_script, strip};
+use dc_model::slurm::{counts, spread};
+use nix::unistd::{getgid, gethostname, getuid};
+use std::ffi::OsString;
+
+/// A step's variables that are also a user's defaults for srun.
+const DEFAULTS: [&str; 3] = ["SLURM_CPU_BIND", "SLURM_DISTRIBUTION", "SLURM_MPI_TYPE"];
+
+/// These variables without those that describe the job, step or rank that submits.
+pub fn inherited(vars: &[(OsString, OsString)]) -> Vec<(OsString, OsString)> {
+    let mut kept = strip(vars.iter().cloned()).vars;
+    kept.retain(|(name, _)| !is_of_script(name));
+    if vars.iter().all(|(name, _)| name != "SLURM_STEP_ID") {
+        kept.extend(vars.iter().filter(|(name, _)| DEFAULTS.iter().any(|it| name == it)).cloned());
+    }
+    kept
+}
+
+pub fn of_request(options: &Options, layout: &Layout, name: &str) -> Vec<(&'static str, String)> {
+    let nodes = layout.wants.nodes.nodes_min;
+    let tasks = || spread(layout.tasks, nodes).into_iter().map(|tasks| tasks.max(1));
+    let host = gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let mut variables = vec![
+        ("SLURM_JOB_NAME", name.to_owned()),
+        ("SLURM_JOB_USER", dc_client::user_name(getuid())),
+        ("SLURM_JOB_UID", getuid().to_string()),
+        ("SLURM_JOB_GID", getgid().to_string()),
+        ("SLURM_SUBMIT_HOST", host),
+        ("SLURM_JOB_NUM_NODES", nodes.to_string()),
+        ("SLURM_NNODES", nodes.to_string()),
+    ];
+    variables.extend(
+        ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS"].map(|it| (it, "0".to_owned())),
+    );
+    let has_tasks = options.ntasks.is_some() || options.ntasks_per_node.is_some();
+    // Scripts of dcbatch may rely on it without having asked for tasks.
+    if has_tasks || !options.is_slurm {
+        variables.extend(["SLURM_NTASKS", "SLURM_NPROCS"].map(|it| (it, layout.tasks.to_string())));
+    }
+    let is_whole = layout.wants.cores == 0;
+    if has_tasks || !is_whole {
+        variables.push(("SLURM_TASKS_PER_NODE", counts(tasks())));
+    }
+    if !is_whole {
+        let each: u32 = options.cpus_per_task.as_ref().and_then(|it| it.parse().ok()).unwrap_or(1);
+        let cpus = || tasks().map(|tasks| tasks.saturating_mul(each));
+        variables.push(("SLURM_CPUS_ON_NODE", counts(cpus().take(1))));
+        variables.push(("SLURM_JOB_CPUS_PER_NODE", counts(cpus())));
+    }
+    let megabytes =
+        |given: &Option<String>| Some((dc_model::size::parse(given.as_ref()?).ok()? >> 20).to_string());
+    let given = [
+        ("SLURM_NTASKS_PER_NODE", options.ntasks_per_node.clone()),
+        ("SLURM_CPUS_PER_TASK", options.cpus_per_task.clone()),
+        ("SLURM_MEM_PER_NODE", megabytes(&options.mem)),
+        ("SLURM_MEM_PER_CPU", megabytes(&options.mem_per_cpu)),
+        ("SLURM_GPUS", options.gpus.clone()),
+        ("SLURM_GPUS_PER_NODE", options.gpus_per_node.clone()),
+        ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),
+    ];
+    variables.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    variables
+}

@@ -1,0 +1,51 @@
+//! `--multi-prog`: a file with a program for each task, as a shell script that every task runs.
+
+use dc_model::job::Array;
+
+/// The script for so many tasks. Its arguments are added to each program's. An error is one line.
+pub fn script(file: &str, tasks: u32) -> Result<String, String> {
+    let (mut script, mut is_given) = ("case $SLURM_PROCID in\n".to_owned(), vec![false; tasks as usize]);
+    for line in
+        file.replace("\\\n", "").lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'))
+    {
+        let wrong = || format!("wanted tasks from 0 to {} and a program: {}", tasks - 1, line.escape_debug());
+        let (list, command) = line.split_once(char::is_whitespace).ok_or_else(wrong)?;
+        let named = if list == "*" { Array::of((0..tasks).collect()) } else { Array::parse(list) };
+        for (offset, task) in named.map_err(|_| wrong())?.indices().enumerate() {
+            if !std::mem::replace(is_given.get_mut(task as usize).ok_or_else(wrong)?, true) {
+                let command = command.replace("%t", &task.to_string()).replace("%o", &offset.to_string());
+                script += &format!("{task}) exec {} \"$@\";;\n", words(&command).join(" "));
+            }
+        }
+    }
+    match is_given.iter().position(|is_given| !is_given) {
+        Some(task) => Err(format!("no executable program specified for task {task}")),
+        None => Ok(script + "esac"),
+    }
+}
+
+/// Splits at spaces outside of single quotes, and quotes each word for a shell.
+fn words(command: &str) -> Vec<String> {
+    let mut is_quoted = false;
+    let separates = |c: char| {
+        is_quoted ^= c == '\'';
+        c.is_whitespace() && !is_quoted
+    };
+    command
+        .split(separates)
+        .filter(|it| !it.is_empty())
+        .map(|word| format!("'{}'", word.replace('\'', "")))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_task_gets_the_first_line_that_names_it() {
+        let wanted = "case $SLURM_PROCID in\n1) exec 'a' '1/0' '$x y' \"$@\";;\n0) exec 'b' \"$@\";;\nesac";
+        assert_eq!(script("# c\n1 a %t/%o '$x y'\n* b\n", 2).as_deref(), Ok(wanted));
+        assert!(script("0 a", 2).unwrap_err().ends_with("task 1") && script("0-2 a", 2).is_err());
+    }
+}

@@ -1,0 +1,347 @@
+//! Steps: jobs in a running script whose tasks start together, on nodes that the step names in order. A step takes cores
+//! from the script's allocation. One that overlaps has a copy of that pool, and the steps of an array's task without an
+//! allocation share a copy of the task's cores. docs/cluster-states.md has the rules.
+
+use super::allocate::Served;
+use super::cores::Cores;
+use super::{Action, Cluster, JobId, NodeId, Submission};
+use crate::job::{Event as JobEvent, JobSpec, Most};
+use crate::place::Placement;
+use dc_model::cluster::{StepWants, Wants};
+use dc_model::{Bind, Counts, Device, Record, StopReason, Tick, hostlist, slurm};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The cores of a task are given to others at its end, so its steps get no grace period.
+const KILLED: StopReason = StopReason::Signal(9);
+
+/// A script, and the index of its task.
+type Script = (JobId, Option<u32>);
+/// A script, and the step if the pools are its own.
+type PoolsKey = (Script, Option<JobId>);
+
+#[derive(Default, Debug)]
+pub(super) struct Steps {
+    /// The steps that have not ended.
+    open: BTreeSet<(Script, JobId)>,
+    /// How many steps each script has had.
+    counts: BTreeMap<Script, u32>,
+    pub pools: BTreeMap<PoolsKey, BTreeMap<NodeId, Cores>>,
+}
+
+/// The cores and devices that a step needs on one node.
+struct Share {
+    tasks: u32,
+    cores: u32,
+    /// The devices of each task, or of all.
+    devices: (Counts, u32),
+}
+
+impl Share {
+    fn all(spec: &JobSpec, wants: &Wants, step: &StepWants) -> Vec<Self> {
+        let (each, options) = (Most::of(&spec.needs).cores, &spec.options);
+        let share = |tasks: u32| Self {
+            tasks,
+            // CPUs by number may be any of the script's.
+            cores: if matches!(spec.bind(), Bind::Fixed(_)) { u32::MAX } else { tasks.saturating_mul(each) },
+            devices: step
+                .resources
+                .clone()
+                .map_or_else(|| (options.resources.clone(), tasks), |all| (all, 1)),
+        };
+        let runs = slurm::runs(options.ranks, wants.nodes.nodes_min, step.plane);
+        slurm::tasks_of_nodes(&runs).into_iter().map(share).collect()
+    }
+
+    /// The cores that it takes of a pool, if they and its devices are free.
+    fn cores_in(&self, pool: &Cores, may_overcommit: bool) -> Option<u32> {
+        let cores = if may_overcommit { self.cores.min(pool.all_carved()) } else { self.cores };
+        let (devices, times) = &self.devices;
+        (pool.free() >= cores && (devices.is_empty() || devices.times_in(&pool.stock.free) >= *times))
+            .then_some(cores)
+    }
+}
+
+/// The first of these pools that have room for the shares, one after another, with the cores to take of each.
+fn choose<'a>(
+    shares: &[Share],
+    may_overcommit: bool,
+    mut pools: impl Iterator<Item = (NodeId, &'a Cores)>,
+) -> Option<Vec<(NodeId, u32)>> {
+    let first =
+        |share: &Share| pools.find_map(|(node, pool)| Some((node, share.cores_in(pool, may_overcommit)?)));
+    shares.iter().map(first).collect()
+}
+
+impl Cluster {
+    fn step_wants(&self, id: JobId) -> Option<(Script, &Wants, &StepWants)> {
+        let wants = &self.durable.jobs.get(&id)?.wants;
+        let step = wants.step.as_deref()?;
+        Some(((wants.allocation?, step.task), wants, step))
+    }
+
+    /// The steps and other jobs that have not ended in a script. With `task`, the steps of other tasks are left out.
+    #[must_use]
+    pub fn steps_of(&self, script: JobId, task: Option<u32>) -> Vec<JobId> {
+        let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
+        let mut ids: BTreeSet<JobId> = self.steps.open.range(range).map(|(_, id)| *id).collect();
+        let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
+        ids.extend(held.filter(|id| **id != script && self.step_wants(**id).is_none()));
+        ids.into_iter().collect()
+    }
+
+    /// Where a script or one of its tasks runs.
+    #[must_use]
+    pub fn placement_of(&self, script: JobId, task: Option<u32>) -> Option<&Placement> {
+        let job = self.job(script).filter(|view| view.is_script())?.job()?;
+        let subtask = match (&job.spec().options.array, task) {
+            (Some(array), Some(index)) => array.subtask(index)?,
+            (None, None) => dc_model::SubtaskId(0),
+            _ => return None,
+        };
+        Some(&job.running(subtask)?.placement)
+    }
+
+    /// The nodes of a script or task that runs on `node`, with its cores on each. That node is the first.
+    #[must_use]
+    pub fn nodes_of_script(&self, script: JobId, node: NodeId) -> Vec<(NodeId, u32)> {
+        let Some(view) = self.job(script) else { return Vec::new() };
+        let Some(options) = view.job().map(|job| &job.spec().options) else { return Vec::new() };
+        if view.wants().holds.is_none() {
+            let whole = self.nodes.get(&node).filter(|_| view.wants().nodes.exclusive);
+            return vec![(node, whole.map_or(options.cores, |it| it.cores.all()))];
+        }
+        let mut held: Vec<_> = self.held(script).collect();
+        held.sort_by_key(|(id, _)| hostlist::order(self.name_of(*id)));
+        // The tasks of an array run on the first nodes, one on each, and divide the others among them.
+        let lanes = options.ranks.max(1) as usize;
+        let lane = held.iter().position(|(id, _)| *id == node).unwrap_or(0) % lanes;
+        let mut own: Vec<_> = held.into_iter().skip(lane).step_by(lanes).collect();
+        own.sort_by_key(|(id, _)| *id != node);
+        own
+    }
+
+    #[must_use]
+    pub fn cores_on(&self, id: JobId, node: NodeId) -> u32 {
+        self.jobs.get(&id).map_or(0, |live| live.parts.cores_on(node))
+    }
+
+    /// Numbers a new step, or refuses one that its script has no room for even when it is idle.
+    pub(super) fn admit_step(&self, job: &mut Submission) -> Result<(), String> {
+        let (spec, wants) = (job.told.spec(), &mut *job.wants);
+        let is_step = spec.options.is_step
+            && spec.may_spread()
+            && spec.needs.len() == spec.options.ranks as usize
+            && (1..=spec.options.ranks).contains(&wants.nodes.nodes_min)
+            && wants.holds.is_none();
+        let (Some(id), Some(mut step), true) = (wants.allocation, wants.step.as_deref().cloned(), is_step)
+        else {
+            return Err("it is not a valid step of a script".to_owned());
+        };
+        let is_own = self
+            .job(id)
+            .is_some_and(|view| view.uid() == job.uid && view.phase() == crate::job::JobPhase::Running);
+        let at = self.placement_of(id, step.task).filter(|_| is_own && !self.is_requeued(id));
+        let at = at.ok_or("Job/step already completing or completed")?;
+        step.number = self.steps.counts.get(&(id, step.task)).copied().unwrap_or(0);
+        (step.cpus, step.devices) = match self.durable.allocations.contains_key(&id) {
+            true => Default::default(),
+            false => (at.cpus.clone(), at.devices.clone()),
+        };
+        let own = self.nodes_of_script(id, at.node);
+        let is_own = |name: &String| own.iter().any(|(node, _)| self.name_of(*node) == name);
+        wants.nodes.only.retain(is_own);
+        let idle: Vec<_> = self.idle_pools(id, wants, &step).collect();
+        if let Bind::Fixed(masks) = spec.bind() {
+            let has_all = |pool: &Cores| {
+                let cpus = pool.cpus(&pool.pick(pool.free()));
+                masks.iter().all(|mask| mask.and(&cpus) == *mask)
+            };
+            if !idle.iter().all(|(_, pool)| has_all(pool)) {
+                return Err("CPU binding outside of job step allocation".to_owned());
+            }
+        }
+        let shares = Share::all(spec, wants, &step);
+        if choose(&shares, spec.options.oversubscribe, idle.iter().map(|(node, pool)| (*node, pool)))
+            .is_none()
+        {
+            return Err("Requested node configuration is not available".to_owned());
+        }
+        wants.step = Some(Arc::new(step));
+        Ok(())
+    }
+
+    /// The nodes that a step may use, in its order.
+    fn named_nodes<'a>(&'a self, wants: &'a Wants) -> impl Iterator<Item = NodeId> + 'a {
+        let mut seen = BTreeSet::new();
+        wants
+            .nodes
+            .only
+            .iter()
+            .filter_map(|name| self.node_by_name(name))
+            .filter(move |node| seen.insert(*node))
+    }
+
+    /// Copies of the script's pools on these nodes, with all cores free.
+    fn idle_pools<'a>(
+        &'a self,
+        script: JobId,
+        wants: &'a Wants,
+        step: &'a StepWants,
+    ) -> impl Iterator<Item = (NodeId, Cores)> + 'a {
+        self.named_nodes(wants).filter_map(move |node| {
+            let (cpus, devices) = match self.durable.allocations.get(&script) {
+                Some(held) => (held.holds.get(&node)?, held.devices.get(&node).map_or(&[][..], |all| all)),
+                None => (&step.cpus, &step.devices[..]),
+            };
+            let all = &self.nodes.get(&node).filter(|it| it.cores.all() > 0)?.cores;
+            Some((node, all.shared(cpus, devices)))
+        })
+    }
+
+    /// Set for a step that does not use the pools of an allocation.
+    pub(super) fn pools_key(&self, id: JobId) -> Option<PoolsKey> {
+        if self.steps.open.is_empty() {
+            return None;
+        }
+        let (script, _, step) = self.step_wants(id)?;
+        let holds = self.durable.jobs.get(&script.0).is_some_and(|kept| kept.wants.holds.is_some());
+        (step.overlaps || !holds).then_some((script, step.overlaps.then_some(id)))
+    }
+
+    pub(super) fn has_steps_with_pools(&self, script: JobId) -> bool {
+        let mut steps = self.steps.open.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX));
+        steps.any(|(_, id)| self.pools_key(*id).is_some())
+    }
+
+    /// Makes such a step's pools on the nodes that have registered.
+    pub(super) fn open_pools(&mut self, id: JobId) {
+        let (Some(key), Some(((script, _), wants, step))) = (self.pools_key(id), self.step_wants(id)) else {
+            return;
+        };
+        if self.steps.pools.get(&key).is_none_or(|pools| pools.len() < wants.nodes.only.len()) {
+            let idle: Vec<_> = self.idle_pools(script, wants, step).collect();
+            let pools = self.steps.pools.entry(key).or_default();
+            idle.into_iter().for_each(|(node, pool)| _ = pools.entry(node).or_insert(pool));
+        }
+    }
+
+    /// Gives a step all its cores, or none.
+    pub(super) fn serve_step(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> Served {
+        let spec = self.jobs.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
+        let (Some((_, wants, step)), Some(spec)) = (self.step_wants(id), spec) else {
+            return Served::Nothing;
+        };
+        let (shares, runs) = (
+            Share::all(spec, wants, step),
+            slurm::runs(spec.options.ranks, wants.nodes.nodes_min, step.plane),
+        );
+        let is_left = |node: &NodeId| {
+            self.durable.nodes.get(node).is_some_and(|seen| seen.up) && !self.cannot_run(*node, id)
+        };
+        if self.named_nodes(wants).filter(is_left).count() < shares.len() {
+            self.stop_job(now, id, StopReason::Error, "a node of its script has failed".to_owned(), out);
+            return Served::Some;
+        }
+        let ready = self.named_nodes(wants).filter(|node| is_left(node) && self.is_usable_for(id, *node));
+        let pools = ready.filter_map(|node| Some((node, self.pool(id, node)?)));
+        let Some(chosen) = choose(&shares, spec.options.oversubscribe, pools) else { return Served::Waits };
+        let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
+        let (mut events, mut served) = (Vec::new(), BTreeSet::new());
+        // Ranks are seated in the order of the parts, so each run of tasks is a part.
+        for (at, tasks) in runs {
+            let ((node, all), share) = (chosen[at as usize], &shares[at as usize]);
+            let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
+            let Some(pool) = self.pool_mut(id, node).filter(|pool| pool.free() >= count) else { continue };
+            let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
+                (each, false) if !each.is_empty() => {
+                    pool.pick_with(count, each, if is_shared { 1 } else { tasks })
+                }
+                _ if turn > 0 => (in_turn(pool, count, turn), Vec::new()),
+                _ => (pool.pick(count), Vec::new()),
+            };
+            pool.stock.tie(&cores, devices);
+            for mut event in self.take_part(now, id, node, &cores, 0).into_iter().flat_map(|part| part.1) {
+                if let JobEvent::PartJoined(part) = &mut event {
+                    part.ranks_max = Some(tasks);
+                }
+                events.push(event);
+            }
+        }
+        self.step_job_all(now, id, events, out);
+        Served::Some
+    }
+
+    /// Whether a step has devices that all its tasks on a node share.
+    pub(super) fn shares_devices(&self, id: JobId) -> bool {
+        self.step_wants(id).is_some_and(|(.., step)| step.resources.is_some())
+    }
+
+    pub(super) fn devices_of_step(&self, id: JobId, node: NodeId) -> Vec<Device> {
+        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else { return Vec::new() };
+        let parts = live.parts.iter().filter(|(_, part)| part.node == node);
+        parts.flat_map(|(_, part)| pool.stock.tied_to(&part.has())).collect()
+    }
+
+    pub(super) fn enter_script(&mut self, id: JobId) {
+        let Some((script, number)) = self.step_wants(id).map(|(script, _, step)| (script, step.number))
+        else {
+            return;
+        };
+        self.steps.open.insert((script, id));
+        let count = self.steps.counts.entry(script).or_default();
+        *count = number.saturating_add(1).max(*count);
+    }
+
+    /// A job has ended: a step, or a script whose steps end with it.
+    pub(super) fn leave_script(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        if let Some((script, ..)) = self.step_wants(id) {
+            self.steps.open.remove(&(script, id));
+            self.steps.pools.remove(&(script, Some(id)));
+            if self.steps.open.range((script, 0)..=(script, JobId::MAX)).next().is_none() {
+                self.steps.pools.remove(&(script, None));
+            }
+        }
+        let counted = self.steps.counts.range((id, None)..=(id, Some(u32::MAX))).map(|(script, _)| *script);
+        for script in counted.collect::<Vec<_>>() {
+            self.end_steps(now, script, out);
+        }
+    }
+
+    /// Kills the steps of an array's task whose attempt this decision ends.
+    pub(super) fn stop_steps_of_task(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        record: &Record,
+        out: &mut Vec<Action>,
+    ) {
+        if let Record::Done { subtask, .. }
+        | Record::AttemptFailed { subtask, .. }
+        | Record::GivenUp { subtask, .. } = record
+            && !self.steps.counts.is_empty()
+            && let Some(array) = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref())
+        {
+            self.end_steps(now, (id, array.index(*subtask)), out);
+        }
+    }
+
+    fn end_steps(&mut self, now: Tick, (id, task): Script, out: &mut Vec<Action>) {
+        self.steps.counts.remove(&(id, task));
+        // An allocation stops its jobs itself.
+        let steps = self.steps.open.range(((id, task), 0)..=((id, task), JobId::MAX));
+        for step in steps.filter(|_| task.is_some()).map(|(_, step)| *step).collect::<Vec<_>>() {
+            self.stop_job(now, step, KILLED, format!("its task of array {id} has ended"), out);
+        }
+    }
+}
+
+/// Cores for an overlapping step: successive steps begin at different ones.
+fn in_turn(pool: &Cores, count: u32, turn: u32) -> Vec<u32> {
+    let mut free = pool.pick(pool.free());
+    let first = turn as usize * count as usize % free.len();
+    free.rotate_left(first);
+    free.truncate(count as usize);
+    free.sort_unstable();
+    free
+}
