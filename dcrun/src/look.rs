@@ -80,6 +80,7 @@ pub fn report(spool: Option<&Path>, view: &View, at: &Surroundings) -> Result<u8
         events::line(&show::report::event(&subtasks, &report), None)
     } else {
         let mut lines = vec![show::report::standing(&report.standing)];
+        lines.extend(crate::items::logged(&at.cwd.join(&spool)));
         lines.extend(show::report::lines(&subtasks, &report, &|node| format!("node {node}")));
         (lines.join("\n") + "\n").into_bytes()
     };

@@ -38,6 +38,8 @@ pub enum Event<'a> {
     Ended(u32, End),
     /// The rank is gone; comes after the end of its process.
     Left(u32),
+    /// The node cannot go on, for this reason.
+    Broken(&'a str),
     /// All events of the moment are told: deals.
     Turn,
 }
@@ -97,6 +99,8 @@ pub struct Dealer {
     is_flushing: bool,
     /// Whether a filter was found idle while it owed answers.
     buffers: bool,
+    /// Workers may wait for notes: they are never taken to buffer.
+    has_caller: bool,
 }
 
 impl Dealer {
@@ -116,6 +120,7 @@ impl Dealer {
             asked: None,
             is_flushing: false,
             buffers: false,
+            has_caller: false,
         }
     }
 
@@ -145,6 +150,7 @@ impl Dealer {
             }
             Event::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
             Event::Left(id) => drop(self.workers.remove(&id)),
+            Event::Broken(why) => self.fail(frame::FAULT, OWN_STATUS, why, out),
             Event::Turn => self.turn(now_ns, out),
         }
     }
@@ -154,10 +160,11 @@ impl Dealer {
     pub fn watch(&self, id: u32, looked_ns: u64) -> Option<Watch> {
         let worker = self.workers.get(&id)?;
         let Process { load, since_ns, .. } = worker.process;
-        if self.format == Format::Frames || worker.state != State::Open || load == 0 {
+        if self.has_caller || worker.state != State::Open || load == 0 {
             return None;
         }
-        let (is_eager, from_ns) = (self.buffers && worker.is_quick(), looked_ns.max(since_ns));
+        let (is_eager, from_ns) =
+            (self.buffers && worker.has_answered && worker.is_quick(), looked_ns.max(since_ns));
         let (silent_ns, expected_ns) = (from_ns - since_ns, worker.item_ns.map(|ns| ns.saturating_mul(load)));
         let pause_ns = match expected_ns {
             Some(expected_ns) if is_eager => (expected_ns.max(silent_ns) / 4).max(MS / 10),
@@ -205,6 +212,7 @@ impl Dealer {
                         out.orders.push((id, Order::Note(inbox.front()[..frame.size()].to_vec())));
                     }
                 }
+                frame::OPEN => self.has_caller = true,
                 frame::FLUSH => self.is_flushing = true,
                 frame::END => self.phase = Phase::Ending,
                 frame::RELEASE => {
@@ -222,8 +230,10 @@ impl Dealer {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let mut output = std::mem::take(&mut worker.process.output);
         output.push(bytes);
+        worker.process.held_ns = now_ns;
         let taken = take_answers(self.format, id, &mut output, &mut worker.process, &mut out.to_hub);
         (worker.process.output, worker.process.has_written) = (output, true);
+        worker.has_answered |= worker.process.answered > 0;
         worker.relieve(now_ns, worker.process.owes());
         let Process { given, answered, .. } = worker.process;
         let text = match taken {
@@ -281,11 +291,11 @@ impl Dealer {
         let owed = process.into_owed();
         let is_unread = owed.iter().map(|run| run.bytes().len() as u64).sum::<u64>() <= end.unread_bytes;
         for mut run in owed.into_iter().rev() {
-            if is_unread && self.format == Format::Lines && !was_on_trial {
+            if is_unread && !self.has_caller && !was_on_trial {
                 self.queue.insert(run);
                 continue;
             }
-            // With frames, unread bytes may be notes.
+            // With a caller, unread bytes may be notes behind the item.
             if is_alone && !(is_unread && end.unread_bytes == run.bytes().len() as u64) {
                 let deaths = self.deaths.remove(&run.first).unwrap_or(0) + 1;
                 if deaths >= self.deaths_max {
@@ -302,20 +312,19 @@ impl Dealer {
 
     fn turn(&mut self, now_ns: u64, out: &mut Actions) {
         if self.phase == Phase::Dealing {
+            // Only the end of its input makes a filter write what it has buffered.
+            let holds = |process: &Process| process.load == 0 && process.owes() > 0;
+            self.close(|it| holds(it) && (it.is_on_trial || it.holds_too_long(now_ns)), out);
             self.restart(out);
             self.try_suspects(now_ns, out);
             self.deal(now_ns, out);
+            if self.is_flushing && self.queue.count == 0 {
+                self.close(holds, out);
+            }
             self.ask(now_ns, out);
         }
-        let is_starved = self.is_flushing && self.queue.count == 0;
-        for (id, worker) in self.workers.iter_mut().filter(|(_, it)| it.state == State::Open) {
-            let process = &worker.process;
-            // Only the end of its input makes a filter write what it has buffered.
-            let holds_back = process.load == 0 && process.owes() > 0 && (is_starved || process.is_on_trial);
-            if holds_back || self.phase == Phase::Ending {
-                worker.state = State::Closed;
-                out.orders.push((*id, Order::Close));
-            }
+        if self.phase == Phase::Ending {
+            self.close(|_| true, out);
         }
         if self.phase == Phase::Ending && self.workers.values().all(|it| it.state == State::Stopped) {
             self.phase = Phase::Ended;
@@ -323,20 +332,29 @@ impl Dealer {
         }
     }
 
-    /// A filter is started again when there is work for it; a framed worker at once, since it may be sent notes.
+    fn close(&mut self, is_due: impl Fn(&Process) -> bool, out: &mut Actions) {
+        for (id, worker) in
+            self.workers.iter_mut().filter(|(_, it)| it.state == State::Open && is_due(&it.process))
+        {
+            worker.state = State::Closed;
+            out.orders.push((*id, Order::Close));
+        }
+    }
+
+    /// A worker is started again when there is work for it, or may be notes.
     fn restart(&mut self, out: &mut Actions) {
-        if self.format == Format::Frames || self.queue.count > 0 || !self.suspects.is_empty() {
+        if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() {
             let stopped = self.workers.iter().filter(|(_, it)| it.state == State::Stopped);
             stopped.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.start(id, out));
         }
     }
 
-    /// Frames are tried one at a time. Lines are bisected, since each trial may cost a filter's restart.
+    /// Frames are tried one at a time. Where each trial may cost a restart, suspects are bisected.
     fn try_suspects(&mut self, now_ns: u64, out: &mut Actions) {
         let is_free = |worker: &Worker| worker.state == State::Open && worker.process.owes() == 0;
         for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
             let Some(front) = self.suspects.front_mut() else { return };
-            let run = front.take(if self.format == Format::Lines { u64::MAX } else { 1 });
+            let run = front.take(if self.format == Format::Lines || self.buffers { u64::MAX } else { 1 });
             if front.count == 0 {
                 self.suspects.pop_front();
             }

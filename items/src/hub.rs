@@ -15,6 +15,8 @@ const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 const RUN_BYTES: usize = 96;
 /// A job stops when this many items are set aside before the first answer.
 const HOPELESS: u64 = 10;
+/// Also when a node is lost this often in a row without an answer.
+const LOSSES_MAX: u32 = 10;
 const OWN_STATUS: u8 = 125;
 
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +116,7 @@ struct Node {
     workers: BTreeMap<u64, u64>,
     /// The last of `FLUSH`, `END` and `RELEASE` that it was sent since its last items.
     told: u8,
+    knows_caller: bool,
     has_ended: bool,
 }
 
@@ -127,6 +130,8 @@ pub struct Hub {
     /// The node and worker of each process.
     processes: BTreeMap<u64, (u32, u64)>,
     last_process: u64,
+    /// How often each node was lost with items since its last answer.
+    losses: BTreeMap<u32, u32>,
     queue: Runs,
     /// Answers that wait for earlier ones, by their first numbers, with their counts.
     waiting: BTreeMap<u64, (u64, Vec<u8>)>,
@@ -147,6 +152,7 @@ impl Hub {
             nodes: BTreeMap::new(),
             processes: BTreeMap::new(),
             last_process: 0,
+            losses: BTreeMap::new(),
             queue: Runs::default(),
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
@@ -263,6 +269,7 @@ impl Hub {
             frame::WANT => node.wanted = Some(number),
             frame::ANSWERS => {
                 let mut answers = Run::parse(self.settings.format, frame::ANSWER, number, bytes)?;
+                self.losses.remove(&id);
                 while answers.count > 0 {
                     let items = node.owed.take_at(answers.first, answers.count)?;
                     let theirs = answers.take(items.count);
@@ -336,6 +343,15 @@ impl Hub {
         let Some(mut node) = self.nodes.remove(&id) else { return };
         out.to_nodes.remove(&id);
         node.workers.values().for_each(|process| self.gone(*process, &format!("{} is lost", node.name), out));
+        let losses = self.losses.entry(id).or_default();
+        *losses += u32::from(node.owed.count > 0);
+        if *losses >= LOSSES_MAX {
+            let text = format!(
+                "{} was lost {LOSSES_MAX} times in a row without an answer; is it out of memory?",
+                node.name
+            );
+            self.fail(OWN_STATUS, text, false, out);
+        }
         while let Some(run) = node.owed.take(u64::MAX) {
             self.queue.insert(run);
         }
@@ -364,6 +380,11 @@ impl Hub {
         if self.phase == Phase::Ending && self.nodes.values().all(|it| it.has_ended || it.wanted.is_none()) {
             self.phase = Phase::Finished;
             out.told.push(Told::Finished { status: self.status });
+        }
+        for (id, node) in self.nodes.iter_mut().filter(|(_, node)| self.has_caller && node.wanted.is_some()) {
+            if !std::mem::replace(&mut node.knows_caller, true) {
+                put(out.to_nodes.entry(*id).or_default(), frame::OPEN, 0, &[]);
+            }
         }
         let word = match self.phase {
             Phase::Dealing => {

@@ -164,8 +164,9 @@ struct Seen {
     output: Vec<u64>,
     told: Vec<Told>,
     log: Vec<u8>,
+    first_output_ns: Option<u64>,
     took_ns: u64,
-    /// The most items that were read and not written.
+    /// The most answers that waited for an earlier one.
     held_max: u64,
 }
 
@@ -207,6 +208,7 @@ fn simulate(case: &Case, seed: u64) -> Seen {
         hub.step(hub::Event::Written(written), &mut out);
         let mut rest = &output[..];
         while let Some((number, length)) = first_unit(format, rest) {
+            seen.first_output_ns.get_or_insert(now_ns);
             seen.output.push(number);
             rest = &rest[length..];
         }
@@ -255,11 +257,7 @@ fn each_item_is_answered_once_or_set_aside_whatever_dies() {
             nodes: 1 + random.below(3) as u32,
             workers: 1 + random.below(3) as u32,
             item_ns: |item| if item % 400 == 7 { 3_000_000 } else { 20_000 },
-            buffer_bytes: if format == Format::Lines {
-                [0, 300, usize::MAX][random.below(3) as usize]
-            } else {
-                0
-            },
+            buffer_bytes: [0, 300, usize::MAX][random.below(3) as usize],
             poison,
             kills: [600, 1 << 40][random.below(2) as usize],
             held_bytes_max: [500, 1 << 20][random.below(2) as usize],
@@ -268,10 +266,7 @@ fn each_item_is_answered_once_or_set_aside_whatever_dies() {
         let mut seen = simulate(&case, seed);
         assert_eq!(set_aside(&seen), case.poison, "seed {seed}");
         let status = if case.poison.is_empty() { 0 } else { 139 };
-        assert!(
-            matches!(seen.told.last(), Some(Told::Finished { status: it }) if it.min(&138) == status.min(&138)),
-            "seed {seed}"
-        );
+        assert_eq!(seen.told.last(), Some(&Told::Finished { status }), "seed {seed}");
         if case.is_unordered {
             seen.output.sort_unstable();
         }
@@ -290,6 +285,14 @@ fn slow_items_are_dealt_one_at_a_time_also_to_filters_that_buffer() {
         let took_ns = simulate(&case, 1).took_ns;
         assert!(took_ns < 450_000_000, "{took_ns} with a buffer of {buffer_bytes}");
     }
+}
+
+#[test]
+fn a_filter_that_buffers_slow_answers_is_made_to_write_them() {
+    let case =
+        Case { items: 30, nodes: 1, workers: 1, item_ns: |_| 200_000_000, buffer_bytes: 4096, ..PLAIN };
+    let seen = simulate(&case, 1);
+    assert!(seen.first_output_ns.unwrap() < 2_500_000_000 && seen.took_ns < 6_500_000_000);
 }
 
 #[test]
@@ -324,6 +327,8 @@ fn a_wrong_number_of_answers_is_a_fault() {
     assert!(text.contains("too few answers: 1999 for 2000 items") && voids_log, "{text}");
     let (text, voids_log) = fault(Format::Lines, |item| 1 + usize::from(item == 500));
     assert!(text.contains("too many answers") && voids_log, "{text}");
+    let (text, voids_log) = fault(Format::Frames, |item| usize::from(item != 500));
+    assert!(text.contains("too few answers: 1999 for 2000 items") && !voids_log, "{text}");
     let (text, voids_log) = fault(Format::Frames, |item| 1 + usize::from(item == 500));
     assert!(text.contains("answered item 500 twice") && !voids_log, "{text}");
 }
@@ -369,7 +374,9 @@ fn the_bytes_of_the_log_are_these() {
     let mut bytes = log::header([7; 16]);
     log::put(&mut bytes, &Run::new(Format::Lines, 5, 2, b"a\nb\n"), b"A\nB\n");
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, "GOLDEN");
+    let (header, head) =
+        ("64636974656d7331", "fd8a5cc90400000005000000000000000200000000000000def96152f1433429");
+    assert_eq!(hex, format!("{header}{}{head}410a420a", "07".repeat(16)));
 }
 
 #[test]

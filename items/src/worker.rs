@@ -9,6 +9,9 @@ const AHEAD_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
 /// Items that take longer are not kept in stock for a worker that is still busy.
 const QUICK_NS: u64 = 50_000_000;
+/// A filter may hold its answers back this long, or for [`HOLD_STARTS`] times its start-up if that is longer.
+const HOLD_NS: u64 = 2_000_000_000;
+const HOLD_STARTS: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
@@ -27,6 +30,8 @@ pub(crate) struct Worker {
     window: u64,
     /// The time of one item, as last measured.
     pub item_ns: Option<u64>,
+    /// Before that, an item that it has read may only be in its buffer.
+    pub has_answered: bool,
     /// Processes in a row that were killed before they read or wrote anything.
     pub stillborn: u32,
 }
@@ -42,6 +47,10 @@ pub(crate) struct Process {
     pub load: u64,
     /// When its load last fell, or rose from nothing.
     pub since_ns: u64,
+    /// When it last answered, or began to owe.
+    pub held_ns: u64,
+    /// The time of its first item, which includes its start-up, and that of the second.
+    first_ns: [Option<u64>; 2],
     /// It has suspects, and gets nothing else until they are answered.
     pub is_on_trial: bool,
     pub has_written: bool,
@@ -56,6 +65,9 @@ impl Process {
     pub fn give(&mut self, now_ns: u64, run: Run) {
         if self.load == 0 {
             self.since_ns = now_ns;
+        }
+        if self.owes() == 0 {
+            self.held_ns = now_ns;
         }
         (self.load, self.given) = (self.load + run.count, self.given + run.count);
         self.written_bytes += run.bytes().len() as u64;
@@ -79,6 +91,12 @@ impl Process {
         count
     }
 
+    /// Whether its answers are worth a restart: otherwise neither the user nor the log sees them.
+    pub fn holds_too_long(&self, now_ns: u64) -> bool {
+        let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
+        now_ns.saturating_sub(self.held_ns) > HOLD_NS.max(HOLD_STARTS * first_ns.saturating_sub(second_ns))
+    }
+
     pub fn into_owed(self) -> VecDeque<Run> {
         self.owed
     }
@@ -86,7 +104,14 @@ impl Process {
 
 impl Worker {
     pub fn new() -> Self {
-        Self { state: State::Stopped, process: Process::default(), window: 1, item_ns: None, stillborn: 0 }
+        Self {
+            state: State::Stopped,
+            process: Process::default(),
+            window: 1,
+            item_ns: None,
+            has_answered: false,
+            stillborn: 0,
+        }
     }
 
     /// It has finished all but `left` of its load: adapts the window, which at most doubles with each filling.
@@ -95,6 +120,7 @@ impl Worker {
         let finished = process.load.saturating_sub(left);
         let Some(item_ns) = now_ns.saturating_sub(process.since_ns).checked_div(finished) else { return };
         self.window = (AHEAD_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
+        process.first_ns.iter_mut().filter(|it| it.is_none()).take(1).for_each(|it| *it = Some(item_ns));
         (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
     }
 

@@ -67,6 +67,11 @@ fn numbers(dir: &Dir) -> Result<Vec<u32>, FileError> {
     Ok(dir.list()?.iter().filter_map(|entry| layout::parse_answers(&entry.name)).collect())
 }
 
+/// The number of the last run that has logged an answer.
+pub fn last_run(dir: &Dir) -> Option<u32> {
+    numbers(dir).ok()?.into_iter().max()
+}
+
 impl Log {
     pub fn open(directory: &Path) -> Result<Self, FileError> {
         let dir = Dir::open(directory)?;
@@ -104,8 +109,9 @@ impl Log {
         record.map(|(head, answers)| Found::Record(head, answers)).ok_or_else(changed)
     }
 
-    pub fn next_segment(&self, job: JobUuid) -> Appender {
-        Appender { dir: self.dir.clone(), job, number: self.last.saturating_add(1), file: None }
+    /// The segment of the job's run with this number.
+    pub fn next_segment(&self, job: JobUuid, run: u32) -> Appender {
+        Appender { dir: self.dir.clone(), job, number: self.last.saturating_add(1).max(run), file: None }
     }
 }
 

@@ -8,6 +8,8 @@ mod pump;
 mod source;
 mod writer;
 
+pub use log::last_run;
+
 use crate::events::Event;
 use crate::front::{Front, Notice};
 use crate::request::Verbosity;
@@ -79,7 +81,7 @@ impl Items {
                 .map(log::Log::open)
                 .transpose()
                 .map_err(io::Error::other)?,
-            is_resumed: front.account.next_run() > 1,
+            run: front.account.next_run().try_into().unwrap_or(u32::MAX),
             console: front.console.pass(),
             notices: front.mailbox.clone(),
             orders: orders.clone(),
@@ -166,6 +168,15 @@ impl Items {
 pub fn are_in(directory: &Path) -> bool {
     let record = dc_spool::files::Dir::open(directory).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
     record.is_some_and(|record| record.options.items.is_some())
+}
+
+/// What the log in a job's directory holds, as a line of its report.
+pub fn logged(directory: &Path) -> Option<String> {
+    let mut log = log::Log::open(directory).ok()?;
+    let record = dc_spool::job::load(&log.dir).ok()?;
+    let answers =
+        record.options.items.filter(|items| items.is_logged).and_then(|_| log.scan(record.uuid).ok())?;
+    Some(format!("its subtasks are workers; the log has {}", counted(answers, "answer", "answers")))
 }
 
 /// Cancels a job whose dcrun is gone, and waits for its end: its workers get no more items.

@@ -43,7 +43,8 @@ pub struct Plan {
     pub job: JobUuid,
     pub options: job::Items,
     pub log: Option<Log>,
-    pub is_resumed: bool,
+    /// The number of this run of the job, from 1.
+    pub run: u32,
     pub console: Pass,
     pub notices: Mailbox<Notice>,
     pub orders: Mailbox<Order>,
@@ -88,16 +89,17 @@ impl Pump {
     }
 
     fn new(plan: Plan) -> Result<Self, String> {
-        let Plan { job, options, mut log, is_resumed, console, notices, orders, standing } = plan;
+        let Plan { job, options, mut log, run, console, notices, orders, standing } = plan;
         let job::Items { input, output, is_framed, is_unordered, deaths_max, .. } = options;
         let logged = log.as_mut().map_or(Ok(0), |log| log.scan(job)).map_err(|error| error.to_string())?;
+        let is_resumed = run > 1;
         if is_resumed {
-            notices.push(
-                Told::Say(format!("resuming: the log has {}", counted(logged, "answer", "answers"))).into(),
-            );
+            let again = if input.is_none() { "; standard input must have all items again" } else { "" };
+            let text = format!("resuming: the log has {}{again}", counted(logged, "answer", "answers"));
+            notices.push(Told::Say(text).into());
         }
         let (format, is_logged, written_bytes) = (Format::of(is_framed), log.is_some(), Arc::default());
-        let appender = log.as_ref().map(|log| log.next_segment(job));
+        let appender = log.as_ref().map(|log| log.next_segment(job, run));
         let source = Source::open(input.as_deref(), format, log, is_resumed)?;
         let (works, theirs) = channel();
         let writer = Writer {

@@ -30,13 +30,16 @@ pub(super) fn is_worthwhile(directory: &Path, at: &Surroundings) -> bool {
     false
 }
 
-/// Whether one of the last runs has completed a subtask or written a later checkpoint; `None` if there were fewer
+/// Whether one of the last runs has completed a subtask, logged an answer or written a later checkpoint; `None` if there were fewer
 /// runs, or the directory cannot be read.
 fn has_gained(directory: &Path, runs: usize) -> Option<bool> {
     let dir = Dir::open(directory).ok()?;
     let uuid = dc_spool::job::load(&dir).ok()?.uuid;
     let records = dc_spool::journal::read_all(&dir, uuid).ok()?.records;
     let all: Vec<_> = records.split_inclusive(|(_, record)| matches!(record, Record::Ended { .. })).collect();
+    if crate::items::last_run(&dir).is_some_and(|run| run as usize + runs > all.len()) {
+        return Some(true);
+    }
     // Each subtask's first attempt in these runs, and the step that it went on from.
     let mut began = BTreeMap::<SubtaskId, (Attempt, Option<u64>)>::new();
     for (_, record) in all[all.len().checked_sub(runs)?..].iter().copied().flatten() {

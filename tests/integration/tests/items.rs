@@ -1,7 +1,7 @@
 //! `dcrun --items`, as dc-items(7) describes it.
 
 use dc_integration::installed::blocks;
-use dc_integration::{Finished, Scratch, Small, events, until};
+use dc_integration::{Finished, Scratch, Small, Terminal, events, until};
 use dc_kit::process::{self, Process};
 use dc_kit::random::{Random, count};
 use nix::sys::signal::Signal;
@@ -69,6 +69,63 @@ fn the_examples_of_the_page() {
 }
 
 #[test]
+fn a_caller_exchanges_notes_with_workers_and_learns_of_their_deaths() {
+    const BOTH: &str = r#"
+import os, struct, subprocess, sys
+def talk(source, sink):
+    def say(kind, number, data=b""):
+        sink.write(struct.pack("<IBQ", len(data), kind, number) + data)
+        sink.flush()
+    def hear():
+        length, kind, number = struct.unpack("<IBQ", source.read(13) or sys.exit())
+        return kind, number, source.read(length)
+    return say, hear
+if "DC_ITEMS" in os.environ:
+    say, hear = talk(sys.stdin.buffer, sys.stdout.buffer)
+    while True:
+        _, item, data = hear()
+        if data == b"die":
+            os.abort()
+        say(5, 0, b"what?")
+        say(2, item, data + hear()[2])
+line = "dcrun -q -n 1 --restarts 0 --items - --frames --unordered python3 both.py".split()
+dcrun = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+say, hear = talk(dcrun.stdout, dcrun.stdin)
+say(4, 0)
+for item, data in enumerate([b"a", b"die", b"b"]):
+    say(1, item, data)
+    for _ in range(2):
+        kind, number, text = hear()
+        print(kind, number, text.decode().split(" on ")[0])
+        if kind == 5:
+            say(5, number, b"!")
+dcrun.stdin.close()
+print(dcrun.stdout.read(), dcrun.wait())
+"#;
+    let place = Scratch::new();
+    place.write("both.py", BOTH);
+    let done = sh(&place, "ulimit -c 0; python3 both.py").ends_with(0);
+    let wanted =
+        "5 1 what?\n2 0 a!\n6 1 killed by SIGABRT\n3 1 killed by SIGABRT\n5 2 what?\n2 2 b!\nb'' 0\n";
+    assert_eq!((done.out().as_str(), done.err().as_str()), (wanted, ""));
+}
+
+#[test]
+fn a_bar_counts_items() {
+    let place = Scratch::new();
+    place.write("in", lines(1..=4));
+    place.script(
+        "worker",
+        "while read a; do until [ $a != 4 ] || [ -e go ]; do sleep 0.05; done; echo $a; done",
+    );
+    let mut terminal = Terminal::start(&place.dcrun("-n 1 --items in ./worker").env("TERM", "xterm"));
+    terminal.shows("75 %, 3 of 4 items answered");
+    place.write("go", "");
+    terminal.shows("4 items answered in");
+    assert_eq!(terminal.status(), 0);
+}
+
+#[test]
 fn an_item_that_kills_is_named_and_a_resume_does_only_that() {
     let place = Scratch::new();
     // `tee` notes each item that a worker is given; awk buffers.
@@ -78,6 +135,8 @@ fn an_item_that_kills_is_named_and_a_resume_does_only_that() {
     place.write("in", input("bad", "1"));
     let done = run().ends_with(3).says_in_a_line(&["line 1234 kills its worker (exit status 3", "\"bad\""]);
     assert_eq!(done.says(&["1 item has no answer"]).out(), lines((1..=2000).filter(|it| *it != 1234)));
+
+    assert!(place.dcrun("--report job").run().out().contains("the log has 1,999 answers"));
 
     place.write("in", input("1234", "one"));
     run().ends_with(125).says_in_a_line(&["is not the input of the earlier run", "line 1"]);
@@ -109,6 +168,11 @@ fn wrong_workers_and_wrong_input_are_clear_errors() {
         ("--items in sh -c 'cat; exit 5'", 5, "failed after its last answer"),
         ("--items in sh -c 'read a; exit 6'", 6, "died of 10 items and answered none"),
         ("--items in --merge concat:all sh -c 'read a; exit 6'", 6, "is set aside"),
+        (
+            "-n 1 --items in sh -c 'while read a; do [ $a != 7 ] || kill -9 0; echo $a; done'",
+            137,
+            "line 7 kills",
+        ),
         ("--items /dev/zero cat", 125, "has a line of more than 64 MiB"),
         ("-n 1 --items in cat /dev/zero", 125, "the output of worker 0 has a line of more than 64 MiB"),
         ("--items none cat", 125, "cannot read"),

@@ -57,7 +57,7 @@ pub(crate) fn deal(
     };
     loop {
         table.step(Event::Turn);
-        table.obey().map_err(|errno| LineError::Ended(errno.to_string()))?;
+        table.obey().unwrap_or_else(|errno| table.fail(errno.desc()));
         hub.send(&mut table.out.to_hub)?;
         let mut ready =
             table.wait([hub.interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)]).into_iter();
@@ -73,7 +73,7 @@ pub(crate) fn deal(
             }
         }
         if has_arrival {
-            table.accept(listener).map_err(|error| LineError::Ended(error.to_string()))?;
+            table.accept(listener).unwrap_or_else(|error| table.fail(error));
         }
         if is_hub_ready {
             hub.receive(|bytes| table.step(Event::Hub(bytes)))?;
@@ -85,6 +85,12 @@ pub(crate) fn deal(
 impl Table {
     fn step(&mut self, event: Event<'_>) {
         self.dealer.step(self.now_ns, event, &mut self.out);
+    }
+
+    fn fail(&mut self, why: impl std::fmt::Display) {
+        self.step(Event::Broken(&format!(
+            "cannot connect a worker: {why}; each needs four open files (ulimit -Hn)"
+        )));
     }
 
     fn obey(&mut self) -> nix::Result<()> {
@@ -160,6 +166,7 @@ impl Table {
             self.step(Event::Ended(id, end));
         }
         if report.is_none() && self.seats.remove(&id).is_some() {
+            self.out.orders.retain(|(to, _)| *to != id);
             self.step(Event::Left(id));
         }
     }
