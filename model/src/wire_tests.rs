@@ -197,6 +197,19 @@ fn only_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
 }
 
 #[test]
+fn a_waiting_process_is_a_flag_behind_the_old_fields() {
+    let (subtask, attempt) = (SubtaskId(1), Attempt(2));
+    let (asks, dismiss) =
+        (FromStarter::Vacated { subtask, attempt, stays: true }, ToStarter::Dismiss { subtask, attempt });
+    let (mut up, mut down) = (Vec::new(), Vec::new());
+    asks.encode(&mut up);
+    dismiss.encode(&mut down);
+    assert_eq!(only_frame(&up), (0x49, vec![1, 0, 0, 0, 2, 0, 0, 0, 1]));
+    assert_eq!(only_frame(&down), (0x2d, vec![1, 0, 0, 0, 2, 0, 0, 0]));
+    assert_eq!(FromStarter::decode(0x49, &only_frame(&up).1), Ok(asks));
+}
+
+#[test]
 fn messages_read_what_they_write() {
     for message in to_starter() {
         let mut bytes = Vec::new();

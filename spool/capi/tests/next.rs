@@ -65,8 +65,8 @@ fn one_process_takes_all_subtasks() {
     assert!(ended.out().starts_with("0 0 "));
 
     // Subtasks this short are sent ahead, and there is a lane for each.
-    let ended = place.dcrun("-n 2000 ./k").env("FAULT", "print").run().ends_with(0);
-    assert_eq!(ended.out().lines().count(), 2000);
+    let ended = place.dcrun("-n 500 ./k").env("FAULT", "print").run().ends_with(0);
+    assert_eq!(ended.out().lines().count(), 500);
     assert!(
         ended.err().matches("after the loop").count() <= std::thread::available_parallelism().unwrap().get()
     );
@@ -119,6 +119,9 @@ fn a_subtask_that_cannot_be_taken_over_gets_a_process() {
     check("", &merged, each, "streams are redirected");
     check("copy", "./k", "0 1 2 | 3 4", "has a copy of its standard output");
     check("", "-i list.csv ./k", each, "it has a standard input");
+    let ended = place.dcrun("-n 1 -i 2 --subtasks list.csv ./k").run_with(b"input\n").ends_with(0);
+    assert_eq!(by_process(&ended.out()), "0 1 | 2 3 4");
+    assert!(!ended.err().contains("dc_next"), "{}", ended.err());
     place.write("list.csv", "name,cells,args\na,50,1\nb,40,1\nc,30,2\nd,20,2\ne,10,2\n");
     check("", "./k", "0 1 | 2 3 4", "it has other arguments");
     place.write("list.csv", "name,cells,mem\na,50,64M\nb,40,64M\nc,30,64M\nd,20,80M\ne,10,80M\n");

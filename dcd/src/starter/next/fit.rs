@@ -75,8 +75,9 @@ fn command_line(launch: &Launch) -> impl Iterator<Item = Entry<'_>> {
 }
 
 impl Starter {
-    fn has_input(&self, launch: &Launch) -> bool {
-        self.job.as_ref().is_some_and(|job| job.files.plan().stdin.is_for(launch.subtask))
+    pub(super) fn has_input(&self, key: AttemptKey) -> bool {
+        let both = self.job.as_ref().zip(self.table.get(key));
+        both.is_some_and(|(job, entry)| job.files.plan().stdin.is_for(entry.launch.subtask))
     }
 
     /// Why the process of an attempt can take no other subtask.
@@ -85,7 +86,7 @@ impl Starter {
         let (pid, outputs) = (entry.process?.pid, entry.outputs);
         let reads_nothing =
             || std::fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|it| it == Path::new("/dev/null"));
-        if Outputs::of_process(pid) != outputs || !(self.has_input(&entry.launch) || reads_nothing()) {
+        if Outputs::of_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
             return Some(Unfit::Redirected);
         }
         let roots = self.processes_of(key).into_iter();
@@ -102,6 +103,6 @@ impl Starter {
         if !command_line(old).eq(command_line(new)) {
             return Some(Unfit::Arguments);
         }
-        self.has_input(new).then_some(Unfit::Input)
+        self.has_input(key).then_some(Unfit::Input)
     }
 }

@@ -213,6 +213,8 @@ impl Starter {
         self.table.get(ahead).filter(|entry| entry.follower == Some(key) && entry.state.holds_cores())?;
         let Some(pid) = self.waiting_pid(ahead) else { return Some(Event::Early) };
         let event = match self.unfit_follower(ahead, key) {
+            // The one subtask that gets dcrun's own input is not worth a message.
+            Some(Unfit::Input) if !self.has_input(ahead) => Event::Early,
             Some(unfit) => {
                 self.tell_unfit(unfit);
                 Event::Early
