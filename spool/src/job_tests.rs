@@ -233,6 +233,7 @@ fn outputs_of_every_kind() {
         target(MergeKind::Mean, "/a.npy"),
         target(MergeKind::Min, "/i.npy"),
         target(MergeKind::Max, "/j.npy"),
+        target(MergeKind::Reduce, "sum"),
         target(MergeKind::GridNetCdf, "/n.nc"),
         MergeTarget { variable: Some("sst".to_owned()), ..target(MergeKind::GridNetCdf, "/m.nc") },
     ];
@@ -258,7 +259,7 @@ fn an_unknown_kind_of_merge() {
     let job = JobRecord { options: JobOptions { merges, ..small().options }, ..small() };
     let mut payload = payload_of(&job);
     let path = payload.windows(6).rposition(|bytes| bytes == b"/j.npy").unwrap();
-    assert_eq!(std::mem::replace(&mut payload[path - 5], 12), 10);
+    assert_eq!(std::mem::replace(&mut payload[path - 5], 13), 10);
     assert!(with_payload(&payload).unwrap_err().to_string().contains("unknown kind of merge"));
 }
 
