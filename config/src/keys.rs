@@ -256,6 +256,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &order::PRIORITY_AGE,
     &order::PRIORITY_SIZE,
     &order::PRIORITY_FAIR_SHARE,
+    &order::PRIORITY_GPU_CORES,
     &order::PRIORITY_AGE_MAX,
     &order::PRIORITY_HALF_LIFE,
     &order::PRIORITY_OVERDUE,
@@ -264,6 +265,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &order::LIMIT_SUBTASKS,
     &order::LIMIT_BYTES,
     &order::LIMIT_CORES,
+    &order::LIMIT_GPUS,
     &order::LIMIT_CONNECTIONS,
     &NODE_SCHEDULER,
     &NODE_LISTEN,
@@ -276,6 +278,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &NODE_CPUS,
     &NODE_MEMORY,
     &NODE_RESOURCES,
+    &order::NODE_FEATURES,
     &NODE_ENFORCE,
     &NODE_SPEED,
     &NODE_KILL,
@@ -310,13 +313,16 @@ pub static ALL: &[&dyn AnyKey] = &[
 ];
 
 /// The tables; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 13] = [
+pub const TABLES: [&str; 16] = [
     "cluster",
     "scheduler",
     "priority",
     "limits",
     "queues",
     "accounts",
+    "qos",
+    "licenses",
+    "reservations",
     "maintenance",
     "node",
     "nodes",

@@ -5,6 +5,7 @@ use crate::config::Entry;
 use crate::key::AnyKey;
 use crate::keys;
 use crate::kinds::{Kind, Told};
+use crate::order::keys::NODE_FEATURES;
 use crate::pattern::filled;
 use crate::place::{HostPort, Place};
 use crate::reader::Section;
@@ -35,6 +36,7 @@ pub(crate) struct Part {
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
     resources: Option<Counts>,
+    features: Option<Vec<String>>,
     enforce: Option<Enforced>,
     speed: Option<u32>,
     kill: Option<crate::Kill>,
@@ -63,6 +65,7 @@ impl Part {
             cpus: section.take(&keys::NODE_CPUS),
             memory: section.take(&keys::NODE_MEMORY),
             resources: section.take(&keys::NODE_RESOURCES),
+            features: section.take(&NODE_FEATURES),
             enforce: section.take(&keys::NODE_ENFORCE),
             speed: section.take(&keys::NODE_SPEED),
             kill: section.take(&keys::NODE_KILL),
@@ -101,6 +104,7 @@ impl Part {
         one(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
         one(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
         one(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
+        one(&mut out, &NODE_FEATURES, self.features.as_ref());
         one(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
         one(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
         one(&mut out, &keys::NODE_KILL, self.kill.as_ref());
@@ -149,6 +153,7 @@ pub struct Node {
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
     pub resources: Counts,
+    pub features: Vec<String>,
     pub enforce: Enforced,
     /// Its speed, in thousandths of a usual node's; 0: to be measured.
     pub speed_permille: u32,
@@ -205,6 +210,7 @@ impl Config {
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
+            features: said!(features).unwrap_or_default(),
             enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.initial),
             speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.initial),
             kill: said!(kill).unwrap_or(keys::NODE_KILL.initial),
@@ -224,6 +230,12 @@ impl Config {
             entries: Vec::new(),
         };
         Ok(Node { entries: entries(&node), ..node })
+    }
+
+    /// The features in `[node]`, and the nodes that have their own.
+    pub fn features(&self) -> (&[String], impl Iterator<Item = (&Name, &[String])>) {
+        let own = self.nodes.iter().filter_map(|(name, part)| Some((name, part.features.as_deref()?)));
+        (self.node.features.as_deref().unwrap_or_default(), own)
     }
 
     /// The names in `[[nodes]]`, in order.
@@ -250,6 +262,7 @@ fn entries(node: &Node) -> Vec<Entry> {
         cpus: Some(node.cpus.clone()),
         memory: Some(node.memory_bytes),
         resources: Some(node.resources.clone()),
+        features: Some(node.features.clone()),
         enforce: Some(node.enforce),
         speed: Some(node.speed_permille),
         kill: Some(node.kill),

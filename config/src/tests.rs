@@ -169,7 +169,9 @@ fn every_key_is_read_and_its_default_accepted() {
     for key in keys::ALL.iter().chain(keys::LISTED) {
         let default = key.default();
         let (table, name) = (key.table(), key.name());
-        if ["provider", "queues", "accounts", "maintenance"].contains(&table) {
+        if ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
+            .contains(&table)
+        {
             // These tables need several keys to be valid; the error shows that this one is read.
             let error = parse_at("/p", &format!("[[{table}]]\n{name} = true\n")).unwrap_err().to_string();
             assert!(error.contains(&format!("{table}.{name}: wanted")), "{error}");
@@ -180,6 +182,7 @@ fn every_key_is_read_and_its_default_accepted() {
             _ if default.starts_with('"') || default.parse::<f64>().is_ok() => {
                 default.split(';').next().unwrap()
             }
+            "features" => "[]",
             "metrics" => "\"[::1]:1\"",
             "listen" => "\"*:1\"",
             _ => "\"h:1\"",

@@ -4,7 +4,9 @@
 use dc_config::order::Hours;
 use dc_config::{Config, NODES_MAX, Users};
 use dc_model::{Tick, hostlist};
-use dcsched_core::cluster::{Account, Among, Calendar, Event, Limits, Maintenance, Policy, Queue};
+use dcsched_core::cluster::{
+    Account, Among, Calendar, Event, Features, License, Limits, Maintenance, Policy, Qos, Queue, Reserved,
+};
 use jiff::civil::DateTime;
 use jiff::{ToSpan, Zoned};
 use nix::unistd::User;
@@ -49,7 +51,7 @@ impl Rules {
     #[must_use]
     pub fn of(config: &Config) -> Self {
         let (order, scheduler, mut unknown) = (&config.order, &config.scheduler, BTreeSet::new());
-        let limits = |jobs, cores| Limits { jobs, cores, ..Limits::default() };
+        let limits = |jobs, cores, gpus| Limits { jobs, cores, gpus, ..Limits::default() };
         let queues = order.queues.iter().map(|it| Queue {
             name: it.name.clone(),
             nodes: nodes(it.nodes.as_deref()),
@@ -58,8 +60,8 @@ impl Rules {
             priority: it.priority,
             time_default_ns: it.time_default.or(it.time_max).map(|ms| ms * MS_NS),
             time_max_ns: it.time_max.map(|ms| ms * MS_NS),
-            per_user: limits(it.jobs_per_user, it.cores_per_user),
-            per_account: limits(it.jobs_per_account, it.cores_per_account),
+            per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
+            per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
         });
         let queues = queues.chain(order.queues.is_empty().then(Queue::default)).collect();
         let accounts = order.accounts.iter().map(|it| Account {
@@ -68,17 +70,53 @@ impl Rules {
             users: users(it.users.as_deref(), &mut unknown),
             shares: it.shares,
             budget: it.budget,
-            limits: limits(it.jobs, it.cores),
+            limits: limits(it.jobs, it.cores, it.gpus),
         });
+        let accounts = [Account::default()].into_iter().chain(accounts).collect();
+        let qos = order.qos.iter().map(|it| Qos {
+            name: it.name.clone(),
+            users: users(it.users.as_deref(), &mut unknown),
+            accounts: among(it.accounts.clone()),
+            queues: among(it.queues.clone()),
+            priority: it.priority,
+            time_max_ns: it.time_max.map(|ms| ms * MS_NS),
+            per_user: Limits {
+                runs: it.running_per_user,
+                ..limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user)
+            },
+            limits: limits(None, it.cores, it.gpus),
+        });
+        let qos = qos.collect();
+        let reserved = order.reservations.iter().map(|it| Reserved {
+            name: it.name.clone(),
+            nodes: nodes(Some(&it.nodes)),
+            users: users(it.users.as_deref(), &mut unknown),
+            accounts: among(it.accounts.clone()),
+        });
+        let (usual, own) = config.features();
         let auto = |value: u64| (scheduler.users != Users::Own).then_some(value);
         let policy = Policy {
             queues,
-            accounts: [Account::default()].into_iter().chain(accounts).collect(),
+            accounts,
+            qos,
+            licenses: order
+                .licenses
+                .iter()
+                .map(|it| License { name: it.name.clone(), count: it.count })
+                .collect(),
+            reserved: reserved.collect(),
+            features: Features::new(
+                usual.to_vec(),
+                own.map(|(node, it)| (node.to_string(), it.into())).collect(),
+            ),
+            gpu_cores: order.priority.gpu_cores,
             user: Limits {
                 jobs: order.limits.jobs.or(auto(scheduler.jobs_max.div_ceil(2))),
                 subtasks: order.limits.subtasks.or(auto(scheduler.subtasks_max.div_ceil(2))),
                 bytes: order.limits.bytes.or(auto(USER_BYTES)),
                 cores: order.limits.cores,
+                gpus: order.limits.gpus,
+                runs: None,
             },
             age_weight: order.priority.age,
             size_weight: order.priority.size,
@@ -92,18 +130,39 @@ impl Rules {
         let maintenance = order.maintenance.iter().map(|it| {
             let (nodes, users) = (nodes(it.nodes.as_deref()), users(it.users.as_deref(), &mut unknown));
             let notice_ns = it.notice * MS_NS;
-            (it.from..it.until, Maintenance { name: it.name.clone(), nodes, during: 0..0, notice_ns, users })
+            (
+                it.from..it.until,
+                Maintenance {
+                    name: it.name.clone(),
+                    nodes,
+                    during: 0..0,
+                    notice_ns,
+                    users,
+                    reservation: None,
+                },
+            )
+        });
+        let reserved = order.reservations.iter().enumerate().map(|(at, it)| {
+            let closed = Maintenance {
+                name: it.name.clone(),
+                nodes: nodes(Some(&it.nodes)),
+                during: 0..0,
+                notice_ns: it.notice * MS_NS,
+                users: Among::Only(BTreeSet::new()),
+                reservation: Some(at),
+            };
+            (it.from..it.until, closed)
         });
         Self {
             policy,
             connections: order.limits.connections.or(auto(scheduler.connections_max / 2)),
             hours: order.queues.iter().map(|it| it.hours.clone()).collect(),
-            maintenance: maintenance.collect(),
+            maintenance: maintenance.chain(reserved).collect(),
             unknown_users: unknown,
         }
     }
 
-    /// All nodes that a queue or a maintenance lists.
+    /// All nodes that a queue, a reservation or a maintenance lists.
     #[must_use]
     pub fn node_names(&self) -> BTreeSet<&str> {
         let lists = self
@@ -112,8 +171,7 @@ impl Rules {
             .iter()
             .map(|it| &it.nodes)
             .chain(self.maintenance.iter().map(|it| &it.1.nodes));
-        let named = lists.filter_map(|it| if let Among::Only(names) = it { Some(names) } else { None });
-        named.flatten().map(String::as_str).collect()
+        lists.flat_map(Among::listed).map(String::as_str).collect()
     }
 
     /// The event that puts the rules in force. `local` and `now` are the same instant.

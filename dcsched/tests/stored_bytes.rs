@@ -144,7 +144,7 @@ fn decisions() -> Vec<ClusterRecord> {
         ClusterRecord::Interrupted { job: 1, subtask: SubtaskId(5), attempt: Attempt(6), node: 1 },
         ClusterRecord::Rerun { job: 1, subtask: SubtaskId(7) },
         ClusterRecord::JobOver { job: 3, at: 4, reason: "why".into(), state: Some(EndState::Timeout) },
-        ClusterRecord::Charged { account: "sea".into(), uid: 4, consumed },
+        ClusterRecord::Charged { account: "sea".into(), uid: 4, consumed, gpu_ms: 0 },
         ClusterRecord::Timed { kernel: 1, cells: 2, ns: 3 },
         ClusterRecord::Timed { kernel: 1, cells: 4, ns: 5 },
         ClusterRecord::Allocation { allocation: 20, key: [3; 16], uid: 4, wants: holds() },

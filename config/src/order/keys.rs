@@ -1,6 +1,6 @@
-//! The keys of priorities, limits, queues, accounts and maintenance. A reload applies all of them.
+//! The keys of priorities, limits, queues, accounts, QOS, licenses, reservations and maintenance. A reload applies all of them.
 
-use super::kinds::{Hosts, HoursOf, List, LocalTime, Or, UserName};
+use super::kinds::{Hosts, HoursOf, List, LocalTime, Or, UserName, Word};
 use crate::key::{AnyKey, Key};
 use crate::keys::{D, S, live};
 use crate::kinds::{Count, Kind, NameOf, Size, Time};
@@ -8,6 +8,8 @@ use jiff::civil::DateTime;
 
 const WEIGHT: Count = Count { min: 0, max: 1_000_000 };
 const AMOUNT: Count = Count { min: 1, max: 1_000_000_000 };
+/// A limit on GPUs may be 0.
+const GPUS: Or<Count> = Or("none", Count { min: 0, ..AMOUNT });
 const SPAN: Time = Time { min_ms: S, max_ms: 3650 * D };
 
 const fn required<K: Kind>(table: &'static str, name: &'static str, kind: K, initial: K::Value) -> Key<K> {
@@ -17,6 +19,7 @@ const fn required<K: Kind>(table: &'static str, name: &'static str, kind: K, ini
 pub static PRIORITY_AGE: Key<Count> = live("priority", "age", WEIGHT, 20_000);
 pub static PRIORITY_SIZE: Key<Count> = live("priority", "size", WEIGHT, 15_000);
 pub static PRIORITY_FAIR_SHARE: Key<Count> = live("priority", "fair_share", WEIGHT, 10_000);
+pub static PRIORITY_GPU_CORES: Key<Count> = live("priority", "gpu_cores", Count { min: 0, max: 10_000 }, 8);
 pub static PRIORITY_AGE_MAX: Key<Time> = live("priority", "age_max", SPAN, 7 * D);
 pub static PRIORITY_HALF_LIFE: Key<Time> = live("priority", "half_life", SPAN, 7 * D);
 pub static PRIORITY_OVERDUE: Key<Time> = live("priority", "overdue", SPAN, 4 * D);
@@ -27,6 +30,7 @@ pub static LIMIT_SUBTASKS: Key<Or<Count>> = live("limits", "subtasks", Or("auto"
 pub static LIMIT_BYTES: Key<Or<Size>> =
     live("limits", "bytes", Or("auto", Size { min_bytes: 1 << 10, max_bytes: 1 << 40 }), None);
 pub static LIMIT_CORES: Key<Or<Count>> = live("limits", "cores", Or("none", AMOUNT), None);
+pub static LIMIT_GPUS: Key<Or<Count>> = live("limits", "gpus", GPUS, None);
 pub static LIMIT_CONNECTIONS: Key<Or<Count>> = live("limits", "connections", Or("auto", AMOUNT), None);
 
 pub static QUEUE_NAME: Key<NameOf> = required("queues", "name", NameOf::ANY, String::new());
@@ -44,6 +48,8 @@ pub static QUEUE_JOBS_PER_ACCOUNT: Key<Or<Count>> =
     live("queues", "jobs_per_account", Or("none", AMOUNT), None);
 pub static QUEUE_CORES_PER_ACCOUNT: Key<Or<Count>> =
     live("queues", "cores_per_account", Or("none", AMOUNT), None);
+pub static QUEUE_GPUS_PER_USER: Key<Or<Count>> = live("queues", "gpus_per_user", GPUS, None);
+pub static QUEUE_GPUS_PER_ACCOUNT: Key<Or<Count>> = live("queues", "gpus_per_account", GPUS, None);
 
 pub static ACCOUNT_NAME: Key<NameOf> = required("accounts", "name", NameOf::ANY, String::new());
 pub static ACCOUNT_PARENT: Key<Or<NameOf>> = live("accounts", "parent", Or("none", NameOf::ANY), None);
@@ -54,6 +60,35 @@ pub static ACCOUNT_BUDGET: Key<Or<Count>> =
     live("accounts", "budget", Or("none", Count { min: 0, max: 1_000_000_000_000 }), None);
 pub static ACCOUNT_JOBS: Key<Or<Count>> = live("accounts", "jobs", Or("none", AMOUNT), None);
 pub static ACCOUNT_CORES: Key<Or<Count>> = live("accounts", "cores", Or("none", AMOUNT), None);
+pub static ACCOUNT_GPUS: Key<Or<Count>> = live("accounts", "gpus", GPUS, None);
+
+pub static QOS_NAME: Key<NameOf> = required("qos", "name", NameOf::ANY, String::new());
+pub static QOS_USERS: Key<Or<List<UserName>>> = live("qos", "users", Or("all", List(UserName)), None);
+pub static QOS_ACCOUNTS: Key<Or<List<NameOf>>> = live("qos", "accounts", Or("all", List(NameOf::ANY)), None);
+pub static QOS_QUEUES: Key<Or<List<NameOf>>> = live("qos", "queues", Or("all", List(NameOf::ANY)), None);
+pub static QOS_PRIORITY: Key<Count> = live("qos", "priority", WEIGHT, 0);
+pub static QOS_TIME_MAX: Key<Or<Time>> = live("qos", "time_max", Or("none", SPAN), None);
+pub static QOS_JOBS_PER_USER: Key<Or<Count>> = live("qos", "jobs_per_user", Or("none", AMOUNT), None);
+pub static QOS_RUNNING_PER_USER: Key<Or<Count>> = live("qos", "running_per_user", Or("none", AMOUNT), None);
+pub static QOS_CORES_PER_USER: Key<Or<Count>> = live("qos", "cores_per_user", Or("none", AMOUNT), None);
+pub static QOS_GPUS_PER_USER: Key<Or<Count>> = live("qos", "gpus_per_user", GPUS, None);
+pub static QOS_CORES: Key<Or<Count>> = live("qos", "cores", Or("none", AMOUNT), None);
+pub static QOS_GPUS: Key<Or<Count>> = live("qos", "gpus", GPUS, None);
+
+pub static LICENSE_NAME: Key<Word> = required("licenses", "name", Word::LICENSE, String::new());
+pub static LICENSE_COUNT: Key<Count> = required("licenses", "count", Count { min: 0, ..AMOUNT }, 0);
+
+pub static RESERVATION_NAME: Key<NameOf> = required("reservations", "name", NameOf::ANY, String::new());
+pub static RESERVATION_NODES: Key<Hosts> = required("reservations", "nodes", Hosts, String::new());
+pub static RESERVATION_FROM: Key<LocalTime> = required("reservations", "from", LocalTime, DateTime::ZERO);
+pub static RESERVATION_UNTIL: Key<LocalTime> = required("reservations", "until", LocalTime, DateTime::ZERO);
+pub static RESERVATION_NOTICE: Key<Time> = live("reservations", "notice", SPAN, D);
+pub static RESERVATION_USERS: Key<Or<List<UserName>>> =
+    live("reservations", "users", Or("all", List(UserName)), None);
+pub static RESERVATION_ACCOUNTS: Key<Or<List<NameOf>>> =
+    live("reservations", "accounts", Or("all", List(NameOf::ANY)), None);
+
+pub static NODE_FEATURES: Key<List<Word>> = live("node", "features", List(Word::FEATURE), Vec::new());
 
 pub static MAINTENANCE_NAME: Key<NameOf> = required("maintenance", "name", NameOf::ANY, String::new());
 pub static MAINTENANCE_NODES: Key<Or<Hosts>> = live("maintenance", "nodes", Or("all", Hosts), None);
@@ -77,6 +112,8 @@ pub static LISTED: &[&dyn AnyKey] = &[
     &QUEUE_CORES_PER_USER,
     &QUEUE_JOBS_PER_ACCOUNT,
     &QUEUE_CORES_PER_ACCOUNT,
+    &QUEUE_GPUS_PER_USER,
+    &QUEUE_GPUS_PER_ACCOUNT,
     &ACCOUNT_NAME,
     &ACCOUNT_PARENT,
     &ACCOUNT_USERS,
@@ -84,6 +121,28 @@ pub static LISTED: &[&dyn AnyKey] = &[
     &ACCOUNT_BUDGET,
     &ACCOUNT_JOBS,
     &ACCOUNT_CORES,
+    &ACCOUNT_GPUS,
+    &QOS_NAME,
+    &QOS_USERS,
+    &QOS_ACCOUNTS,
+    &QOS_QUEUES,
+    &QOS_PRIORITY,
+    &QOS_TIME_MAX,
+    &QOS_JOBS_PER_USER,
+    &QOS_RUNNING_PER_USER,
+    &QOS_CORES_PER_USER,
+    &QOS_GPUS_PER_USER,
+    &QOS_CORES,
+    &QOS_GPUS,
+    &LICENSE_NAME,
+    &LICENSE_COUNT,
+    &RESERVATION_NAME,
+    &RESERVATION_NODES,
+    &RESERVATION_FROM,
+    &RESERVATION_UNTIL,
+    &RESERVATION_NOTICE,
+    &RESERVATION_USERS,
+    &RESERVATION_ACCOUNTS,
     &MAINTENANCE_NAME,
     &MAINTENANCE_NODES,
     &MAINTENANCE_FROM,

@@ -2,6 +2,7 @@
 
 use crate::error::quoted;
 use crate::kinds::{Kind, not, other_type, text, written};
+use dc_model::cluster::{Constraint, Licenses};
 use dc_model::hostlist;
 use jiff::civil::DateTime;
 use std::path::Path;
@@ -74,6 +75,35 @@ impl Kind for UserName {
 
     fn show(&self, name: &String) -> String {
         written(name)
+    }
+}
+
+/// A text of a certain form.
+#[derive(Clone, Copy, Debug)]
+pub struct Word {
+    says: &'static str,
+    is_valid: fn(&str) -> bool,
+}
+
+impl Word {
+    pub const FEATURE: Self = Self { says: Constraint::FEATURE_FORM, is_valid: Constraint::is_feature };
+    pub const LICENSE: Self = Self { says: Licenses::NAME_FORM, is_valid: Licenses::is_name };
+}
+
+impl Kind for Word {
+    type Value = String;
+
+    fn says(&self) -> String {
+        self.says.to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let found = text(self, value)?;
+        if (self.is_valid)(found) { Ok(found.to_owned()) } else { Err(not(self, found)) }
+    }
+
+    fn show(&self, word: &String) -> String {
+        written(word)
     }
 }
 

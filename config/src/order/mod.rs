@@ -2,8 +2,10 @@
 
 pub(crate) mod keys;
 mod kinds;
+mod site;
 
 pub use kinds::Hours;
+pub use site::{License, Qos, Reservation};
 
 use crate::kinds::{Kind, NameOf};
 use crate::reader::{Reader, Section};
@@ -11,9 +13,10 @@ use crate::{AnyKey, Entry, Key};
 use jiff::civil::DateTime;
 use std::collections::BTreeSet;
 
-/// The most queues, and the most times of maintenance.
+/// The most queues; also of QOS, reservations and times of maintenance.
 const QUEUES_MAX: usize = 100;
 const ACCOUNTS_MAX: usize = 2000;
+const LICENSES_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Order {
@@ -22,6 +25,9 @@ pub struct Order {
     pub queues: Vec<Queue>,
     /// Parents come before their children.
     pub accounts: Vec<Account>,
+    pub qos: Vec<Qos>,
+    pub licenses: Vec<License>,
+    pub reservations: Vec<Reservation>,
     pub maintenance: Vec<Maintenance>,
     /// The effective keys of each repeated table.
     pub(crate) tables: Tables,
@@ -34,6 +40,7 @@ pub struct Priority {
     pub age: u64,
     pub size: u64,
     pub fair_share: u64,
+    pub gpu_cores: u64,
     pub age_max: u64,
     pub half_life: u64,
     pub overdue: u64,
@@ -46,6 +53,7 @@ pub struct Limits {
     pub subtasks: Option<u64>,
     pub bytes: Option<u64>,
     pub cores: Option<u64>,
+    pub gpus: Option<u64>,
     pub connections: Option<u64>,
 }
 
@@ -64,6 +72,8 @@ pub struct Queue {
     pub cores_per_user: Option<u64>,
     pub jobs_per_account: Option<u64>,
     pub cores_per_account: Option<u64>,
+    pub gpus_per_user: Option<u64>,
+    pub gpus_per_account: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,6 +86,7 @@ pub struct Account {
     pub budget: Option<u64>,
     pub jobs: Option<u64>,
     pub cores: Option<u64>,
+    pub gpus: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +106,7 @@ impl Order {
             age: section.value(&keys::PRIORITY_AGE),
             size: section.value(&keys::PRIORITY_SIZE),
             fair_share: section.value(&keys::PRIORITY_FAIR_SHARE),
+            gpu_cores: section.value(&keys::PRIORITY_GPU_CORES),
             age_max: section.value(&keys::PRIORITY_AGE_MAX),
             half_life: section.value(&keys::PRIORITY_HALF_LIFE),
             overdue: section.value(&keys::PRIORITY_OVERDUE),
@@ -107,6 +119,7 @@ impl Order {
             subtasks: section.value(&keys::LIMIT_SUBTASKS),
             bytes: section.value(&keys::LIMIT_BYTES),
             cores: section.value(&keys::LIMIT_CORES),
+            gpus: section.value(&keys::LIMIT_GPUS),
             connections: section.value(&keys::LIMIT_CONNECTIONS),
         };
         section.finish();
@@ -115,26 +128,41 @@ impl Order {
         let queues = each(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
             queue(it, name, &accounts)
         });
+        let qos = each(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
+            site::qos(it, name, &accounts, &queues)
+        });
+        let licenses = each(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
+            site::license(it, name)
+        });
+        let reservations =
+            each(reader, &mut tables, (&keys::RESERVATION_NAME, QUEUES_MAX), |it, name, before| {
+                site::reservation(it, name, &accounts, before)
+            });
         let maintenance = each(reader, &mut tables, (&keys::MAINTENANCE_NAME, QUEUES_MAX), |it, name, _| {
             maintenance(it, name)
         });
-        Self { priority, limits, queues, accounts, maintenance, tables }
+        Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
     }
 
     /// The repeated tables that differ.
     pub fn changed_tables(&self, new: &Self) -> impl Iterator<Item = String> {
-        let same =
-            [self.queues == new.queues, self.accounts == new.accounts, self.maintenance == new.maintenance];
-        let tables = ["queues", "accounts", "maintenance"].into_iter().zip(same);
-        tables.filter(|(_, is_same)| !is_same).map(|(table, _)| table.to_owned())
+        let tables = [
+            ("queues", self.queues == new.queues),
+            ("accounts", self.accounts == new.accounts),
+            ("qos", self.qos == new.qos),
+            ("licenses", self.licenses == new.licenses),
+            ("reservations", self.reservations == new.reservations),
+            ("maintenance", self.maintenance == new.maintenance),
+        ];
+        tables.into_iter().filter(|(_, is_same)| !is_same).map(|(table, _)| table.to_owned())
     }
 }
 
 /// Reads all tables of one kind. `read` gets a table, its name, and those before it.
-fn each<T>(
+fn each<T, K: Kind<Value = String> + Sync>(
     reader: &mut Reader<'_>,
     tables: &mut Tables,
-    (key, max): (&'static Key<NameOf>, usize),
+    (key, max): (&'static Key<K>, usize),
     read: impl Fn(&mut Section<'_, '_>, String, &[T]) -> T,
 ) -> Vec<T> {
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
@@ -166,6 +194,18 @@ where
     section.value(key)
 }
 
+fn known_accounts(
+    section: &mut Section<'_, '_>,
+    key: &'static Key<kinds::Or<kinds::List<NameOf>>>,
+    known: &[Account],
+) -> Option<Vec<String>> {
+    let accounts = section.value(key);
+    if let Some(odd) = accounts.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
+        section.mistake(section.last(), format!("{}.accounts: no account is called {odd}", key.table));
+    }
+    accounts
+}
+
 fn account(section: &mut Section<'_, '_>, name: String, before: &[Account]) -> Account {
     let named = section.value(&keys::ACCOUNT_PARENT);
     let parent = before.iter().position(|it| Some(&it.name) == named.as_ref());
@@ -181,14 +221,12 @@ fn account(section: &mut Section<'_, '_>, name: String, before: &[Account]) -> A
         budget: section.value(&keys::ACCOUNT_BUDGET),
         jobs: section.value(&keys::ACCOUNT_JOBS),
         cores: section.value(&keys::ACCOUNT_CORES),
+        gpus: section.value(&keys::ACCOUNT_GPUS),
     }
 }
 
 fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queue {
-    let accounts = section.value(&keys::QUEUE_ACCOUNTS);
-    if let Some(odd) = accounts.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
-        section.mistake(section.last(), format!("queues.accounts: no account is called {odd}"));
-    }
+    let accounts = known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
     let hours = section.value(&keys::QUEUE_HOURS);
     if hours.as_ref().is_some_and(Vec::is_empty) {
         section
@@ -212,6 +250,8 @@ fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queu
         cores_per_user: section.value(&keys::QUEUE_CORES_PER_USER),
         jobs_per_account: section.value(&keys::QUEUE_JOBS_PER_ACCOUNT),
         cores_per_account: section.value(&keys::QUEUE_CORES_PER_ACCOUNT),
+        gpus_per_user: section.value(&keys::QUEUE_GPUS_PER_USER),
+        gpus_per_account: section.value(&keys::QUEUE_GPUS_PER_ACCOUNT),
     }
 }
 

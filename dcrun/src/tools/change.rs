@@ -3,7 +3,7 @@
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, begin, filter};
 use dc_client::Connection;
-use dc_model::cluster::{Change, FromClient, Hold, Ticket, Waits};
+use dc_model::cluster::{Change, FromClient, Hold, PolicyTexts, Ticket, Waits};
 use dc_model::job::Array;
 use dc_model::timespec;
 use dc_spool::files::shown;
@@ -75,6 +75,7 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
 
 /// Refuses a change that an older scheduler would misread.
 pub(super) fn check_version(connection: &mut Connection, change: &Change) -> Result<(), Failed> {
+    connection.check_policy(change.policy.is_some())?;
     let new = [
         ("priority", change.priority.is_some()),
         ("a single task", change.tasks.is_some()),
@@ -88,7 +89,7 @@ pub(super) fn check_version(connection: &mut Connection, change: &Change) -> Res
 
 /// Adds one KEY=VALUE; an error is one line.
 pub(super) fn read(mut change: Change, setting: &String) -> Result<Change, String> {
-    const KEYS: &str = "the keys are time, begin, dependency, name, priority, queue and account";
+    const KEYS: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint and licenses";
     let (key, value) =
         setting.split_once('=').ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS}", shown(setting)))?;
     let wrong = |why: String| format!("{}: {why}", shown(setting));
@@ -109,7 +110,27 @@ pub(super) fn read(mut change: Change, setting: &String) -> Result<Change, Strin
         "name" | "jobname" if value.is_empty() => return Err(wrong("the name is empty".to_owned())),
         "name" | "jobname" => change.name = Some(value.to_owned()),
         "queue" | "partition" => {
-            change.ticket.get_or_insert_default().queue = Ticket::named(Some(value), None)?.queue
+            let (ticket, policy) = PolicyTexts { queue: Some(value), ..PolicyTexts::default() }.read()?;
+            change.ticket.get_or_insert_default().queue = ticket.queue;
+            if let Some(policy) = policy {
+                change.policy.get_or_insert_default().queues = Some(policy.queues.clone());
+            }
+        }
+        key @ ("qos" | "reservation" | "reservationname" | "constraint" | "features" | "licenses") => {
+            let [qos, reservation, constraint, licenses] = [
+                &["qos"][..],
+                &["reservation", "reservationname"],
+                &["constraint", "features"],
+                &["licenses"],
+            ]
+            .map(|keys| keys.contains(&key).then_some(value));
+            let texts = PolicyTexts { qos, reservation, constraint, licenses, ..PolicyTexts::default() };
+            let (read, policy) = (texts.read()?.1.unwrap_or_default(), change.policy.get_or_insert_default());
+            qos.inspect(|_| policy.qos = Some(read.qos.clone()));
+            reservation.inspect(|_| policy.reservation = Some(read.reservation.clone()));
+            constraint.inspect(|_| policy.constraint = Some(read.constraint.clone()));
+            licenses.inspect(|_| policy.licenses = Some(read.licenses.clone()));
+            change.ticket.get_or_insert_default();
         }
         "account" => {
             change.ticket.get_or_insert_default().account = Ticket::named(None, Some(value))?.account

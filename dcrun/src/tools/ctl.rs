@@ -1,7 +1,7 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
 use super::forget::{self, Forget};
-use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, standing, visit};
+use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, site, standing, visit};
 use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
 use dc_model::cluster::client::REASON_BYTES_MAX;
@@ -74,7 +74,7 @@ enum Command {
         #[arg(long)]
         hold: bool,
     },
-    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME queue=NAME account=NAME
+    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME queue=NAME account=NAME qos=NAME
     Update {
         /// Job numbers, with commas between
         #[arg(value_name = "JOBS")]
@@ -90,6 +90,24 @@ enum Command {
     },
     /// List accounts and users with their core-hours and fair share
     Shares {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the qualities of service
+    Qos {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the licenses, and how many are in use
+    Licenses {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the reservations of nodes
+    Reservations {
         /// One JSON document
         #[arg(long)]
         json: bool,
@@ -117,6 +135,9 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Update { jobs, settings } => change::update(&cli.sched, said, &[jobs], &settings),
         Command::Queues { json } => standing::queues(&cli.sched, said, json),
         Command::Shares { json } => standing::shares(&cli.sched, said, json),
+        Command::Qos { json } => site::qos(&cli.sched, said, json),
+        Command::Licenses { json } => site::licenses(&cli.sched, said, json),
+        Command::Reservations { json } => site::reservations(&cli.sched, said, json),
         Command::Reload => {
             let answer = cli.sched.dial()?.order(|request| FromClient::Reload { request });
             tell(said, answer)

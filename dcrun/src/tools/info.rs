@@ -51,7 +51,21 @@ pub struct Cli {
     help: Option<bool>,
 }
 
-const COLUMNS: &[Column<NodeRow>] = &[
+/// A node, and its features in the scheduler's dc.toml.
+struct Listed {
+    row: NodeRow,
+    features: Vec<String>,
+}
+
+impl std::ops::Deref for Listed {
+    type Target = NodeRow;
+
+    fn deref(&self) -> &NodeRow {
+        &self.row
+    }
+}
+
+const COLUMNS: &[Column<Listed>] = &[
     Column::word("name", |n| n.name.clone()),
     Column::word("state", |n| n.state.word().to_owned()),
     Column::word("address", |n| n.address.clone()),
@@ -74,6 +88,7 @@ const COLUMNS: &[Column<NodeRow>] = &[
             .collect::<Vec<_>>()
             .join(",")
     }),
+    Column::word("features", |n| n.features.join(",")),
     Column::word("reason", |n| n.reason.clone()),
     Column::word("fingerprint", |n| n.fingerprint.clone()),
 ];
@@ -107,10 +122,11 @@ struct Node<'a> {
     enforced: Option<&'static str>,
     resources: BTreeMap<&'a str, u32>,
     resources_used: BTreeMap<&'a str, u32>,
+    features: &'a [String],
 }
 
 impl<'a> Node<'a> {
-    fn of(row: &'a NodeRow) -> Self {
+    fn of(Listed { row, features }: &'a Listed) -> Self {
         Self {
             name: &row.name,
             number: row.number,
@@ -130,6 +146,7 @@ impl<'a> Node<'a> {
             enforced: row.enforced.map(Enforced::word),
             resources: row.resources.iter().collect(),
             resources_used: row.resources_used.iter().collect(),
+            features,
         }
     }
 }
@@ -145,7 +162,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let known = STATES.map(NodeState::word);
     let states = cli.states.as_deref().map(|given| filter::words(given, "node", &known)).transpose()?;
     watch::show(&cli.list, said, |said| {
-        let mut nodes = cli.sched.dial()?.all_nodes(&())?;
+        let mut connection = cli.sched.dial()?;
+        let (mut nodes, site) = (connection.all_nodes(&())?, connection.site()?);
         let absent = absent(&wanted, &nodes);
         absent.iter().try_for_each(|name| said.complain(&format!("no node is called {}", shown(name))))?;
         let is_wanted = |node: &NodeRow| {
@@ -154,6 +172,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         };
         nodes.retain(is_wanted);
         nodes.sort_by_cached_key(|node| filter::natural(&node.name));
+        let listed = |row: NodeRow| Listed { features: site.features_of(&row.name).to_vec(), row };
+        let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
         let status = if absent.is_empty() { 0 } else { NOT_ALL };
         if cli.list.json {
             return Ok((json(&nodes)?, status));
@@ -171,12 +191,12 @@ fn absent<'a>(wanted: &'a [String], nodes: &[NodeRow]) -> Vec<&'a String> {
     wanted.iter().filter(|name| !known.contains(name.as_str())).collect()
 }
 
-fn json(nodes: &[NodeRow]) -> Result<String, Failed> {
+fn json(nodes: &[Listed]) -> Result<String, Failed> {
     super::document(&Document { v: 1, nodes: nodes.iter().map(Node::of).collect() })
 }
 
 /// The totals of all nodes, in a line.
-fn sum(nodes: &[NodeRow]) -> String {
+fn sum(nodes: &[Listed]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
     let states = STATES.map(|state| (count(state), state.word()));
     let (cores, used): (u64, u64) =
@@ -206,7 +226,7 @@ fn sum(nodes: &[NodeRow]) -> String {
 mod tests {
     use super::*;
 
-    fn nodes() -> Vec<NodeRow> {
+    fn nodes() -> Vec<Listed> {
         let node = |name: &str, state, cores_used| NodeRow {
             name: name.to_owned(),
             state,
@@ -218,7 +238,9 @@ mod tests {
             speed_permille: 1050,
             ..NodeRow::default()
         };
-        vec![node("n1", NodeState::Up, 8), node("n2", NodeState::Up, 1), node("n3", NodeState::Lost, 0)]
+        let rows =
+            [node("n1", NodeState::Up, 8), node("n2", NodeState::Up, 1), node("n3", NodeState::Lost, 0)];
+        rows.map(|row| Listed { row, features: Vec::new() }).into()
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod forget;
 pub mod info;
 pub mod queue;
 
+mod site;
 pub mod slurm;
 mod standing;
 mod table;

@@ -6,33 +6,58 @@ use super::{Failed, Said, SchedArgs, document, filter, table};
 use dc_model::cluster::{QueueRow, ShareRow};
 use serde_json::{Value, json};
 
-const QUEUES: &[Column<QueueRow>] = &[
-    Column::word("queue", |it| it.name.clone()),
-    Column::word("state", |it| match it.opens_ms {
+/// A row, and its use of GPUs.
+struct With<R> {
+    row: R,
+    gpus: u64,
+}
+
+impl<R> With<R> {
+    /// An older scheduler tells no GPUs.
+    fn all(rows: Vec<R>, gpus: Vec<u64>) -> Vec<Self> {
+        let gpus = gpus.into_iter().chain(std::iter::repeat(0));
+        rows.into_iter().zip(gpus).map(|(row, gpus)| Self { row, gpus }).collect()
+    }
+}
+
+const QUEUES: &[Column<With<QueueRow>>] = &[
+    Column::word("queue", |it| it.row.name.clone()),
+    Column::word("state", |it| match it.row.opens_ms {
         0 => "open".to_owned(),
         ms => format!("opens in {}", span(Some(ms))),
     }),
-    Column::number("priority", |it| it.priority.to_string()),
-    Column::number("time", |it| span(it.time_default_ms)),
-    Column::number("time_max", |it| span(it.time_max_ms)),
-    Column::number("jobs", |it| it.jobs.to_string()),
-    Column::number("cores", |it| it.cores.to_string()),
-    Column::word("nodes", |it| match &it.nodes[..] {
-        all @ [first, .., last] if all.len() > 8 => format!("{first},...,{last} ({})", all.len()),
-        all => all.join(","),
-    }),
+    Column::number("priority", |it| it.row.priority.to_string()),
+    Column::number("time", |it| span(it.row.time_default_ms)),
+    Column::number("time_max", |it| span(it.row.time_max_ms)),
+    Column::number("jobs", |it| it.row.jobs.to_string()),
+    Column::number("cores", |it| it.row.cores.to_string()),
+    Column::word("nodes", |it| node_list(&it.row.nodes)),
+    Column::number("gpus", |it| it.gpus.to_string()),
 ];
 
-const SHARES: &[Column<ShareRow>] = &[
-    Column::word("account", |it| it.account.clone()),
-    Column::word("parent", |it| it.parent.clone()),
-    Column::word("user", |it| user(it).unwrap_or_default()),
-    Column::number("shares", |it| it.shares.to_string()),
-    Column::number("recent", |it| format!("{:.1}", hours(it.recent_ms))),
-    Column::number("total", |it| format!("{:.1}", hours(it.total_ms))),
-    Column::number("budget", |it| it.budget.map(|hours| hours.to_string()).unwrap_or_default()),
-    Column::number("factor", |it| factor(it).map(|factor| format!("{factor:.3}")).unwrap_or_default()),
+const SHARES: &[Column<With<ShareRow>>] = &[
+    Column::word("account", |it| it.row.account.clone()),
+    Column::word("parent", |it| it.row.parent.clone()),
+    Column::word("user", |it| user(&it.row).unwrap_or_default()),
+    Column::number("shares", |it| it.row.shares.to_string()),
+    Column::number("recent", |it| format!("{:.1}", hours(it.row.recent_ms))),
+    Column::number("total", |it| format!("{:.1}", hours(it.row.total_ms))),
+    Column::number("budget", |it| it.row.budget.map(|hours| hours.to_string()).unwrap_or_default()),
+    Column::number("factor", |it| factor(&it.row).map(|factor| format!("{factor:.3}")).unwrap_or_default()),
+    Column::number("gpu_hours", |it| format!("{:.1}", hours(it.gpus))),
 ];
+
+pub(super) fn node_list(nodes: &[String]) -> String {
+    match nodes {
+        all @ [first, .., last] if all.len() > 8 => format!("{first},...,{last} ({})", all.len()),
+        all => all.join(","),
+    }
+}
+
+/// The last column is that of GPUs: it is left out while none is used.
+fn shown<'a, R>(columns: &'a [Column<With<R>>], rows: &[With<R>]) -> &'a [Column<With<R>>] {
+    &columns[..columns.len() - usize::from(rows.iter().all(|it| it.gpus == 0))]
+}
 
 fn hours(ms: u64) -> f64 {
     ms as f64 / 3.6e6
@@ -47,28 +72,33 @@ fn factor(row: &ShareRow) -> Option<f64> {
 }
 
 pub(super) fn queues(sched: &SchedArgs, said: &mut Said<'_>, json: bool) -> Result<u8, Failed> {
-    let mut rows = sched.dial()?.standing()?.0;
+    let mut connection = sched.dial()?;
+    let mut rows = connection.standing()?.0;
     rows.iter_mut().for_each(|row| row.nodes.sort_by_cached_key(|name| filter::natural(name)));
-    let object = |it: &QueueRow| {
+    let rows = With::all(rows, connection.site()?.queue_gpus);
+    let object = |With { row: it, gpus }: &With<QueueRow>| {
         json!({
             "name": it.name, "opens_ms": it.opens_ms, "priority": it.priority, "time_ms": it.time_default_ms,
-            "time_max_ms": it.time_max_ms, "jobs": it.jobs, "cores": it.cores, "nodes": it.nodes,
+            "time_max_ms": it.time_max_ms, "jobs": it.jobs, "cores": it.cores, "nodes": it.nodes, "gpus": gpus,
         })
     };
-    print(said, QUEUES, &rows, json.then_some(("queues", object)))
+    print(said, shown(QUEUES, &rows), &rows, json.then_some(("queues", object)))
 }
 
 pub(super) fn shares(sched: &SchedArgs, said: &mut Said<'_>, json: bool) -> Result<u8, Failed> {
-    let object = |it: &ShareRow| {
+    let mut connection = sched.dial()?;
+    let rows = With::all(connection.standing()?.1, connection.site()?.share_gpu_ms);
+    let object = |With { row: it, gpus }: &With<ShareRow>| {
         json!({
             "account": it.account, "parent": it.parent, "user": user(it), "shares": it.shares,
             "recent": hours(it.recent_ms), "total": hours(it.total_ms), "budget": it.budget, "factor": factor(it),
+            "gpu_hours": hours(*gpus),
         })
     };
-    print(said, SHARES, &sched.dial()?.standing()?.1, json.then_some(("shares", object)))
+    print(said, shown(SHARES, &rows), &rows, json.then_some(("shares", object)))
 }
 
-fn print<R>(
+pub(super) fn print<R>(
     said: &mut Said<'_>,
     columns: &[Column<R>],
     rows: &[R],

@@ -103,12 +103,15 @@ impl Daemon {
             record =
                 dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_lists() });
         }
+        let is_recent = self.version_of(link) >= dc_model::VERSION_6;
         let Some(view) = self.core.job(id) else { return false };
         // Followers do not need these, and those of an older version cannot read them.
         let wants = Box::new(Wants {
             holds: None,
             waits: Waits::default(),
-            ticket: Default::default(),
+            // A resume takes these over.
+            ticket: if is_recent { view.wants().ticket.clone() } else { Default::default() },
+            policy: view.wants().policy.clone().filter(|_| is_recent),
             ..view.wants().clone()
         });
         if record.len() + state.len() + wants.inputs.len() > BYTES_MAX {

@@ -4,7 +4,7 @@ use super::authority::{self, Party, Verb};
 use super::links::{LinkId, Side};
 use super::{Answer, Daemon, Failed, clock};
 use dc_model::cluster::client::WhichJob;
-use dc_model::cluster::{FromClient, ToClient};
+use dc_model::cluster::{FromClient, Inquiry, ToClient};
 use dc_model::{JobUuid, exit};
 use dc_spool::files::shown;
 use dcsched_core::cluster::{Event, JobId};
@@ -27,7 +27,7 @@ impl Daemon {
                 .core
                 .holds(*allocation)
                 .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
-            FromClient::Inquire { inquiry: dc_model::cluster::Inquiry::Nodes(_), .. } => {
+            FromClient::Inquire { inquiry: Inquiry::Nodes(_) | Inquiry::NodesFor(..), .. } => {
                 self.nodes_due().is_some()
             }
             _ => false,

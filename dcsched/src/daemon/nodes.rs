@@ -376,7 +376,7 @@ impl Daemon {
         self.tell_keys(node, keys);
     }
 
-    fn version_of(&mut self, link: LinkId) -> u16 {
+    pub(super) fn version_of(&mut self, link: LinkId) -> u16 {
         self.links.get_mut(link).and_then(|it| it.conn.session().theirs()).map_or(0, |theirs| theirs.newest)
     }
 

@@ -7,7 +7,7 @@ use super::submission::{self, Sent};
 use super::{Daemon, Failed, clock};
 use dc_model::Tick;
 use dc_model::cluster::client::WARNING;
-use dc_model::cluster::{Inquiry, ToClient, Wants};
+use dc_model::cluster::{Inquiry, PolicyWants, ReservationRow, Site, Ticket, ToClient, Wants};
 use dc_model::codec::Writer;
 use dc_model::job::JobRecord;
 use dcsched_core::cluster::{Event, JobId};
@@ -74,16 +74,16 @@ impl Daemon {
     /// One line for each reason for which the rules hold jobs that they once admitted.
     pub(super) fn unadmitted_jobs(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
-        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.lost_admission(id)?))) {
+        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.hold_by_rules(id)?))) {
             reasons.entry(why).or_insert((id, 0)).1 += 1;
         }
-        let line = |(why, (first, count))| {
+        let line = |((why, keys), (first, count))| {
             let jobs = if count == 1 {
                 format!("job {first} is")
             } else {
                 format!("{count} jobs from {first} on are")
             };
-            format!("{jobs} held: {why}; dcctl update JOB queue=NAME or account=NAME moves a job")
+            format!("{jobs} held: {why}; dcctl update JOB {keys} moves a job")
         };
         reasons.into_iter().map(line).collect()
     }
@@ -94,7 +94,7 @@ impl Daemon {
         names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
     }
 
-    /// A line about nodes of queues and maintenances that have never joined: their names may be misspelt.
+    /// A line about nodes of queues, reservations and maintenances that have never joined: their names may be misspelt.
     pub(super) fn unknown_nodes(&self) -> Option<String> {
         let mut names = self.settings.rules.node_names();
         self.core.nodes().for_each(|node| _ = names.remove(node.name()));
@@ -146,25 +146,14 @@ impl Daemon {
                 queues: self.core.queue_rows(),
                 shares: self.core.share_rows(),
             }),
-            Inquiry::Site => Ok(ToClient::Site { request, site: Box::default() }),
-            Inquiry::Nodes(ticket) | Inquiry::NodesFor(ticket, _) => {
-                self.core.queue_for(uid, &ticket).map(|queue| {
-                    let nodes = self
-                        .node_rows()
-                        .into_iter()
-                        .chain(self.future_node_rows())
-                        .filter(|row| queue.nodes.has(&row.name))
-                        .collect();
-                    ToClient::Nodes { request, nodes }
-                })
+            Inquiry::Site => {
+                let site = Site { reservations: self.reservation_rows(), ..self.core.site() };
+                Ok(ToClient::Site { request, site: Box::new(site) })
             }
-            Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
-            Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),
+            Inquiry::Nodes(ticket) => self.nodes_for(request, uid, &ticket, &PolicyWants::default()),
+            Inquiry::NodesFor(ticket, policy) => self.nodes_for(request, uid, &ticket, &policy),
             Inquiry::Labels(ids) => {
-                let tickets =
-                    ids.iter().take(Inquiry::JOBS_MAX).map(|id| Some(&self.core.job(*id)?.wants().ticket));
-                let jobs =
-                    tickets.map(|it| it.map(|it| [it.queue.clone(), it.account.clone()]).unwrap_or_default());
+                let jobs = ids.iter().take(Inquiry::JOBS_MAX).map(|id| self.labels(*id).unwrap_or_default());
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
             }
             Inquiry::Variables { job, task } => {
@@ -180,6 +169,40 @@ impl Daemon {
             Err(why) => self.refuse(link, request, &why),
         }
         Ok(())
+    }
+
+    fn nodes_for(
+        &self,
+        request: u64,
+        uid: u32,
+        ticket: &Ticket,
+        policy: &PolicyWants,
+    ) -> Result<ToClient, String> {
+        let is_allowed = self.core.nodes_for(uid, ticket, policy)?;
+        let all = self.node_rows().into_iter().chain(self.future_node_rows());
+        Ok(ToClient::Nodes { request, nodes: all.filter(|row| is_allowed(&row.name)).collect() })
+    }
+
+    /// A job's queues and its account. A list of queues that is too long for a label is cut to its first.
+    fn labels(&self, id: JobId) -> Option<[String; 2]> {
+        let ticket = &self.core.job(id)?.wants().ticket;
+        let queues = Some(self.core.queue_label(id)).filter(|list| Ticket::named(Some(list), None).is_ok());
+        Some([queues.unwrap_or_else(|| ticket.queue.clone()), ticket.account.clone()])
+    }
+
+    fn reservation_rows(&self) -> Vec<ReservationRow> {
+        let zone = jiff::tz::TimeZone::system();
+        let unix_ms = |time| zone.to_timestamp(time).map_or(u64::MAX, |at| at.as_millisecond().max(0) as u64);
+        let row = |(at, it): (usize, &dc_config::order::Reservation)| ReservationRow {
+            name: it.name.clone(),
+            nodes: dc_model::hostlist::parse(&it.nodes, dc_config::NODES_MAX).unwrap_or_default(),
+            from_ms: unix_ms(it.from),
+            until_ms: unix_ms(it.until),
+            users: it.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
+            accounts: it.accounts.clone().unwrap_or_default(),
+            jobs: self.core.jobs_of_reservation(at),
+        };
+        self.config.order.reservations.iter().enumerate().map(row).collect()
     }
 
     fn try_out(&mut self, sent: Sent) -> Result<Option<String>, String> {

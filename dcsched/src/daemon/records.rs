@@ -49,7 +49,7 @@ layouts! { Journal;
         45 => Interrupted { job, subtask, attempt, node },
         46 => Rerun { job, subtask },
         47 => Restored { last_job, attempts },
-        48 => Charged { account: Text<64>, uid, consumed: Stored },
+        48 => Charged { account: Text<64>, uid, consumed: Stored; gpu_ms },
         49 => Timed { kernel, cells, ns },
         50 => AllocationDrops { allocation, node },
     }
@@ -204,7 +204,7 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             named("allocation-drops", vec![("allocation", json!(allocation)), ("node", json!(node))])
         }
         Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
-        Ok(ClusterRecord::Charged { account, uid, consumed }) => named(
+        Ok(ClusterRecord::Charged { account, uid, consumed, .. }) => named(
             "charged",
             vec![("account", json!(account)), ("uid", json!(uid)), ("core_ms", json!(consumed.total_ms))],
         ),

@@ -47,6 +47,9 @@ impl Daemon {
         let in_force: Vec<Entry> = self.config.entries.iter().filter(is_ours).cloned().collect();
         let mut diff = Diff::of(&in_force, &ours);
         diff.live.extend(self.config.order.changed_tables(&config.order));
+        if new.rules.policy.features != self.settings.rules.policy.features {
+            diff.live.push("features".to_owned());
+        }
         self.config.order = config.order.clone();
         if !diff.live.is_empty() {
             lines.push(format!("changed: {}", diff.live.join(" ")));

@@ -94,7 +94,7 @@ impl Daemon {
     }
 
     pub(super) fn limits(&self, uid: u32, wants: &Wants) -> submission::Limits {
-        let default_ns = self.core.queue_for(uid, &wants.ticket).ok().and_then(|queue| queue.time_default_ns);
+        let default_ns = self.core.default_time_ns(uid, wants);
         submission::Limits {
             bytes_max: self.settings.submit_bytes_max,
             task_time_s: default_ns.map(|ns| (ns / 1_000_000_000) as u32),

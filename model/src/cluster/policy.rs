@@ -22,7 +22,7 @@ pub struct PolicyWants {
     pub queues: Vec<String>,
     /// Set by the scheduler: its time limit is the default of the queue in which it starts.
     pub has_default_time: bool,
-    /// Set by the scheduler for an array: the tasks that its allocation is for, or 1 without an allocation.
+    /// Set by the scheduler for an array with an allocation for several tasks at a time: their number.
     pub array_lanes: u32,
 }
 

@@ -65,7 +65,7 @@ pub enum ClusterRecord {
         offset_ns: u64,
     },
     /// A user's usage in an account; it replaces the earlier value.
-    Charged { account: String, uid: u32, consumed: super::Consumed },
+    Charged { account: String, uid: u32, consumed: super::Consumed, gpu_ms: u64 },
     /// A kernel ([`super::Ticket::kernel`]) took `ns` for this many cells per core.
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.

@@ -29,7 +29,7 @@ pub enum Inquiry {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Consumed {
     pub at: u64,
-    /// With decay by the half-life.
+    /// With decay by the half-life, and with GPUs counted as cores.
     pub recent_ms: u64,
     pub total_ms: u64,
 }

@@ -173,8 +173,8 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         let mut connection = cli.sched.dial()?;
         let (rows, absent) = wanted.ask(&mut connection)?;
         let labels = connection.labels(&rows)?;
-        let has = |list: &Option<String>, name: &str| {
-            list.as_ref().is_none_or(|list| list.split(',').any(|it| it == name))
+        let has = |list: &Option<String>, names: &str| {
+            list.as_ref().is_none_or(|list| list.split(',').any(|it| names.split(',').any(|name| it == name)))
         };
         absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
         let now = Now::here();

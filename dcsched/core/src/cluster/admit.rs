@@ -1,11 +1,13 @@
-//! Admission of a job to a queue and an account: defaults are filled in, permissions and limits checked.
+//! Admission of a job to a queue, an account and a QOS: defaults are filled in, permissions and limits checked.
 
+use super::durable::Kept;
 use super::limits::Load;
-use super::policy::{Among, Policy, Queue, SECOND_NS};
+use super::policy::{Policy, Queue, SECOND_NS};
 use super::predict::{span, time_limit_ns};
+use super::several::edit;
 use super::standing::shown;
 use super::{Cluster, JobId, NodeId, Submission};
-use dc_model::cluster::{Ticket, Wants};
+use dc_model::cluster::{PolicyWants, Ticket, Wants};
 use dc_model::job::JobOptions;
 
 impl Policy {
@@ -15,34 +17,47 @@ impl Policy {
         match own().find(|at| name.is_empty() || self.accounts[*at].name == name) {
             Some(at) => Ok(at),
             None if self.accounts.len() == 1 => Ok(0),
-            None => Err(refusal("-A", name, "account", own().map(|at| &*self.accounts[at].name).collect())),
+            None => Err(refusal(
+                "-A",
+                name,
+                ("account", "accounts"),
+                own().map(|at| &*self.accounts[at].name).collect(),
+            )),
         }
     }
 
     /// The same for queues.
     fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
-        let admits = |at: &usize| {
-            let Queue { users, accounts, .. } = &self.queues[*at];
-            let has_account = self.lineage(account).any(|it| accounts.has(&self.accounts[it].name));
-            users.has(&uid) && (has_account || *accounts == Among::All)
-        };
+        let admits =
+            |at: &usize| self.admits(&self.queues[*at].users, &self.queues[*at].accounts, uid, account);
         let own = || (0..self.queues.len()).filter(admits);
         let chosen = own().find(|at| name.is_empty() || ["", name].contains(&&*self.queues[*at].name));
-        chosen.ok_or_else(|| refusal("-p", name, "queue", own().map(|at| &*self.queues[at].name).collect()))
+        chosen.ok_or_else(|| {
+            refusal("-p", name, ("queue", "queues"), own().map(|at| &*self.queues[at].name).collect())
+        })
+    }
+
+    /// Why the site cannot give a job its reservation, licenses or features, and the key of `dcctl update` for that.
+    fn unmet(&self, uid: u32, account: usize, wants: &PolicyWants) -> Option<(String, &'static str)> {
+        let feature =
+            || self.features.unknown(&wants.constraint).map(|name| format!("no node has the feature {name}"));
+        (self.reservation_refusal(uid, account, wants).map(|why| (why, "reservation=NAME")))
+            .or_else(|| self.license_refusal(wants).map(|why| (why, "licenses=LIST")))
+            .or_else(|| feature().map(|why| (why, "constraint=FEATURES")))
     }
 }
 
-fn refusal(option: &str, name: &str, what: &str, own: Vec<&str>) -> String {
+pub(super) fn refusal(option: &str, name: &str, (what, table): (&str, &str), own: Vec<&str>) -> String {
     const NAMES_MAX: usize = 10;
     if own.is_empty() {
-        return format!("you have access to no {what} ([[{what}s]] in dc.toml): ask an operator");
+        return format!("you have access to no {what} ([[{table}]] in dc.toml): ask an operator");
     }
     let names = own[..own.len().min(NAMES_MAX)].join(", ");
     format!("{option} {name}: you have access to no {what} of this name; use one of: {names}")
 }
 
 impl Queue {
-    fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
+    pub(super) fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
         let Some(max) = self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) else {
             return Ok(());
         };
@@ -56,33 +71,86 @@ impl Queue {
 
 impl Cluster {
     /// The queue that a user's job with these names would get. An error is one line.
-    pub fn queue_for(&self, uid: u32, named: &Ticket) -> Result<&Queue, String> {
+    pub(super) fn queue_for(&self, uid: u32, named: &Ticket) -> Result<&Queue, String> {
         let policy = &self.order.policy;
         let queue = policy.choose_queue(uid, policy.choose_account(uid, &named.account)?, &named.queue)?;
         Ok(&policy.queues[queue])
     }
 
-    /// Why a job's account or queue does not admit it any more. It is held for as long as that lasts.
+    /// Those of a job's queues that admit it; at least one.
+    fn queues_for(&self, uid: u32, named: &Ticket, wants: &PolicyWants) -> Result<Vec<usize>, String> {
+        let policy = &self.order.policy;
+        let account = policy.choose_account(uid, &named.account)?;
+        let open = wants.queues.iter().filter_map(|name| policy.choose_queue(uid, account, name).ok());
+        let open: Vec<usize> = open.collect();
+        Ok(if open.is_empty() { vec![policy.choose_queue(uid, account, &named.queue)?] } else { open })
+    }
+
+    /// Tells by its name whether a node is among those that a user's job could get.
+    pub fn nodes_for<'a>(
+        &'a self,
+        uid: u32,
+        named: &Ticket,
+        wants: &'a PolicyWants,
+    ) -> Result<impl Fn(&String) -> bool + use<'a>, String> {
+        let (policy, queues) = (&self.order.policy, self.queues_for(uid, named, wants)?);
+        Ok(move |node: &String| {
+            queues.iter().any(|queue| policy.queues[*queue].nodes.has(node))
+                && (0..wants.constraint.choices()).any(|choice| policy.allows(wants, choice, node))
+        })
+    }
+
+    /// The time limit that a user's job would get without `-t`, in the first of its queues.
+    #[must_use]
+    pub fn default_time_ns(&self, uid: u32, wants: &Wants) -> Option<u64> {
+        let (policy, queue) =
+            (&self.order.policy, self.queues_for(uid, &wants.ticket, wants.policy()).ok()?[0]);
+        let account = policy.choose_account(uid, &wants.ticket.account).ok()?;
+        policy.default_time_ns(queue, policy.choose_qos((uid, account, queue), wants.policy()).ok().flatten())
+    }
+
+    /// Why the site's rules do not admit a job any more. It is held for as long as that lasts.
     #[must_use]
     pub fn lost_admission(&self, id: JobId) -> Option<String> {
+        self.hold_by_rules(id).map(|(why, _)| why)
+    }
+
+    /// [`Cluster::lost_admission`], and the keys of `dcctl update` that help.
+    #[must_use]
+    pub fn hold_by_rules(&self, id: JobId) -> Option<(String, &'static str)> {
         let kept = self
             .durable
             .jobs
             .get(&id)
             .filter(|kept| kept.over.is_none() && kept.wants.allocation.is_none())?;
-        let (policy, Ticket { account, queue, .. }) = (&self.order.policy, &kept.wants.ticket);
-        // A job from a time without queues is in the first.
-        let queue = if queue.is_empty() { &policy.queues[0].name } else { queue };
-        let (what, name, exists) = match policy.choose_account(kept.uid, account) {
-            Ok(account) if policy.choose_queue(kept.uid, account, queue).is_ok() => return None,
-            Ok(_) => ("queue", queue, policy.queue(queue).is_some()),
-            Err(_) if account.is_empty() => return Some("its user has access to no account".to_owned()),
-            Err(_) => ("account", account, policy.account(account).is_some()),
+        self.refusal_in(kept, &kept.wants.ticket.queue).filter(|_| self.open_queues(id).is_empty())
+    }
+
+    /// Why a stored job would not be admitted to a queue.
+    pub(super) fn refusal_in(&self, kept: &Kept, queue: &str) -> Option<(String, &'static str)> {
+        const MOVE: &str = "queue=NAME or account=NAME";
+        let (policy, uid, asked, name) =
+            (&self.order.policy, kept.uid, kept.wants.policy(), &kept.wants.ticket.account);
+        let closed = |what, name: &str, exists| {
+            format!(
+                "{what} {name} {}",
+                if exists { "is not open to the job's user" } else { "is not in dc.toml" }
+            )
         };
-        Some(format!(
-            "{what} {name} {}",
-            if exists { "is not open to the job's user" } else { "is not in dc.toml" }
-        ))
+        let account = match policy.choose_account(uid, name) {
+            Ok(account) => account,
+            Err(_) if name.is_empty() => return Some(("its user has access to no account".to_owned(), MOVE)),
+            Err(_) => return Some((closed("account", name, policy.account(name).is_some()), MOVE)),
+        };
+        // A job from a time without queues is in the first.
+        let name = if queue.is_empty() { &policy.queues[0].name } else { queue };
+        let Ok(queue) = policy.choose_queue(uid, account, name) else {
+            return Some((closed("queue", name, policy.queue(name).is_some()), MOVE));
+        };
+        if !asked.qos.is_empty() && policy.choose_qos((uid, account, queue), asked).is_err() {
+            return Some((closed("QOS", &asked.qos, policy.qos_of(asked).is_some()), "qos=NAME"));
+        }
+        kept.wants.policy.as_ref().and_then(|asked| policy.unmet(uid, account, asked))
     }
 
     pub(super) fn nodes_of(&self, queue: usize) -> impl Iterator<Item = NodeId> + '_ {
@@ -100,21 +168,61 @@ impl Cluster {
     pub(super) fn admit(&mut self, job: &mut Submission) -> Result<(), String> {
         // Only a change sets these, after its own checks.
         (job.wants.priority, job.wants.task_time_s) = (0, None);
+        let options = &job.told.spec().options;
+        let has_lanes = options.array.is_some() && options.ranks > 1 && job.wants.holds.is_some();
+        let lanes = if has_lanes { options.ranks } else { 0 };
+        edit(&mut job.wants, |it| (it.has_default_time, it.array_lanes) = (false, lanes));
+        if job.wants.allocation.is_none() || job.wants.holds.is_some() {
+            self.narrow_queues(job, |cluster, job| {
+                cluster.admit_once(job).and_then(|()| cluster.check_fits(job))
+            })?;
+        }
+        self.admit_once(job)
+    }
+
+    /// A step has the queue, account, QOS, reservation and licenses of its allocation, and a constraint of its own.
+    fn enter_allocation_rules(&self, outer: JobId, wants: &mut Wants) -> Result<(), String> {
+        let none = Wants::default();
+        let outer = self.durable.jobs.get(&outer).map_or(&none, |kept| &kept.wants);
+        (wants.ticket.queue, wants.ticket.account) =
+            (outer.ticket.queue.clone(), outer.ticket.account.clone());
+        let Some(asked) = wants.policy.take() else { return Ok(()) };
+        if let Some((name, _)) =
+            asked.licenses.iter().find(|(name, count)| outer.policy().licenses.count(name) < *count)
+        {
+            return Err(format!(
+                "--licenses: its allocation holds too few of {name}: ask for them with the script"
+            ));
+        }
+        if let Some(name) = self.order.policy.features.unknown(&asked.constraint) {
+            return Err(format!("no node has the feature {name}: dcinfo -o name,features lists them"));
+        }
+        edit(wants, |it| it.constraint = asked.constraint.clone());
+        Ok(())
+    }
+
+    /// What a job needs at its start, for its limits.
+    pub(super) fn load_at_start(&self, job: &Submission, queue: usize) -> Load {
+        Load {
+            cores: job.wants.ticket.cores_min.into(),
+            gpus: self.gpus_at_start(job, queue),
+            runs: job.wants.policy().array_lanes.max(1).into(),
+            ..Load::of(&job.wants, job.record.len())
+        }
+    }
+
+    /// Admits a job to the queue that its ticket names.
+    fn admit_once(&mut self, job: &mut Submission) -> Result<(), String> {
         let outer = job.wants.allocation.filter(|_| job.wants.holds.is_none());
         match outer {
-            Some(outer) => {
-                let outer =
-                    self.durable.jobs.get(&outer).map(|kept| kept.wants.ticket.clone()).unwrap_or_default();
-                (job.wants.ticket.queue, job.wants.ticket.account) = (outer.queue, outer.account);
-            }
+            Some(outer) => self.enter_allocation_rules(outer, &mut job.wants)?,
             None => _ = self.enter_queue(job.uid, &mut job.wants, &job.told.spec().options)?,
         }
         let line = self.order.line(job.uid, &job.wants);
         let line = &self.order.lines[line];
         job.wants.ticket.submitted = self.order.now;
         self.stamp(job, line.queue);
-        let load =
-            Load { cores: job.wants.ticket.cores_min.into(), ..Load::of(&job.wants, job.record.len()) };
+        let load = self.load_at_start(job, line.queue);
         if outer.is_some() {
             return self.order.check_limits(&[line.step_tally], Load::default(), load);
         }
@@ -142,6 +250,13 @@ impl Cluster {
                 label.clone_from(name);
             }
         }
+        let qos = policy.choose_qos((uid, account, at), wants.policy())?;
+        if let Some(name) =
+            qos.map(|qos| &policy.qos[qos].name).filter(|name| *name != wants.policy().qos_name())
+        {
+            edit(wants, |it| it.qos.clone_from(name));
+        }
+        self.check_policy(uid, account, wants.policy())?;
         let (nodes, limit) = match wants.holds.as_mut().map(std::sync::Arc::make_mut) {
             Some(holds) => (&holds.nodes, &mut holds.time_limit_ns),
             None => (&wants.nodes, &mut wants.time_limit_ns),
@@ -156,10 +271,27 @@ impl Cluster {
         if let Some(task_s) =
             wants.task_time_s.or(options.failure.subtask_time_s).filter(|s| *s > 0 && options.array.is_some())
         {
-            return queue.check_time(Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
+            return policy.check_time(at, qos, Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
         }
-        *limit = limit.or(queue.time_default_ns);
-        queue.check_time(*limit).map(|()| at)
+        *limit = limit.or(policy.default_time_ns(at, qos));
+        policy.check_time(at, qos, *limit).map(|()| at)
+    }
+
+    fn check_policy(&self, uid: u32, account: usize, wants: &PolicyWants) -> Result<(), String> {
+        let policy = &self.order.policy;
+        if let Some((why, key)) = policy.unmet(uid, account, wants) {
+            let list = match key.split('=').next() {
+                Some("reservation") => "dcctl reservations",
+                Some("licenses") => "dcctl licenses",
+                _ => "dcinfo -o name,features",
+            };
+            return Err(format!("{why}: see {list}"));
+        }
+        match policy.reservation_of(wants).filter(|at| self.order.calendar.window(*at).end <= self.order.now)
+        {
+            Some(_) => Err(format!("reservation {} is over: see dcctl reservations", wants.reservation)),
+            None => Ok(()),
+        }
     }
 
     /// Writes the job's size into its ticket.
@@ -190,10 +322,12 @@ impl Cluster {
         ticket.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
     }
 
-    /// Checks a new time limit of a waiting job against its queue; 0: none.
+    /// Checks a new time limit of a waiting job against its QOS and any of its queues; 0: none.
     pub(super) fn check_time_limit(&self, id: JobId, ns: u64) -> Result<(), String> {
-        let Some(line) = self.order.line_of(id) else { return Ok(()) };
-        self.order.policy.queues[line.queue].check_time(Some(ns).filter(|ns| *ns > 0))
+        let check = |line: &super::order::Line| {
+            self.order.policy.check_time(line.queue, line.class.qos, Some(ns).filter(|ns| *ns > 0))
+        };
+        self.order.lines_of(id).map(check).reduce(|first, next| next.or(first)).unwrap_or(Ok(()))
     }
 
     /// A warning for a job that is predicted to outlast its time limit even on all cores of its queue.

@@ -2,6 +2,7 @@
 //! the next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
 
 use super::amount::Amount;
+use super::holding::gpus_among;
 use super::keep::Whole;
 use super::parts::Part;
 use super::room::Offer;
@@ -38,6 +39,8 @@ impl Cluster {
             && !self.cannot_run(node, id)
             && self.outlasts(node, id)
             && self.is_equipped(id, node)
+            && self.meets_constraint(id, node)
+            && self.is_within_gpu_limit(id, node)
     }
 
     pub(super) fn may_use(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {
@@ -66,6 +69,34 @@ impl Cluster {
     }
 
     pub(super) fn serve(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
+        if self.durable.jobs.get(&id).is_none_or(|kept| kept.wants.policy.is_none()) {
+            return self.place(now, id, looks, out);
+        }
+        let (gate, was_undecided) = (self.order.gate, self.is_undecided(id));
+        let mut choices = self.choices(id).into_iter();
+        let served = loop {
+            self.order.choice = choices.next().map(|choice| (id, choice));
+            let served = self.place(now, id, looks, out);
+            if served == Served::Some || choices.len() == 0 {
+                break served;
+            }
+        };
+        self.order.choice = None;
+        let Some(gate) = gate else { return served };
+        if was_undecided && !self.is_undecided(id) {
+            self.decide_queue(now, &gate, out);
+        }
+        if served == Served::Some {
+            // Nodes and licenses may have been kept for another of its queues or choices.
+            self.order.reservations.retain(|it| it.by != id);
+            self.drop_claims(id);
+        } else {
+            self.keep_licenses(&gate);
+        }
+        served
+    }
+
+    fn place(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
         if self.durable.allocations.contains_key(&id) {
             if !self.serve_allocation(now, id, looks, out) {
                 return Served::Waits;
@@ -122,11 +153,16 @@ impl Cluster {
             return Served::Nothing;
         }
         let mut left = appetite.cores.min(self.order.gate.map_or(u64::MAX, |gate| gate.cores_left));
+        let piece = u64::from(appetite.piece.max(1));
+        if let Some(gate) = self.order.gate.filter(|gate| gate.runs_left < u64::MAX && self.runs_by_task(id))
+        {
+            left = left.min(gate.runs_left.saturating_mul(piece));
+        }
         for (at, node) in nodes.iter().enumerate() {
-            if left == 0 || (wants.exclusive && !self.may_use(id, &wants, *node)) {
+            let is_spent = || !self.may_use(id, &wants, *node) || self.room(id, &wants, *node, appetite) == 0;
+            if left == 0 || (wants.exclusive && is_spent()) {
                 break;
             }
-            let piece = u64::from(appetite.piece.max(1));
             let share = match spreads {
                 true => left.div_ceil((nodes.len() - at) as u64).next_multiple_of(piece),
                 false => left,
@@ -227,7 +263,7 @@ impl Cluster {
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
         let ranks_per_node = self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.nodes.ranks_per_node);
         node.jobs.insert(id);
-        let number = live.parts.join(Part::new(node_id, cores, memory_bytes));
+        let number = live.parts.join(Part::new(node_id, cores, memory_bytes, gpus_among(&devices)));
         let spec = PartSpec {
             part: number,
             node: node_id,

@@ -1,7 +1,7 @@
 //! Cores, memory and counted resources of one node, as reservations count them.
 
 use super::cores::Cores;
-use dc_model::resources::{accepts, split};
+use dc_model::resources::{GPU, accepts, split};
 use dc_model::{Counts, Device};
 
 #[derive(Clone, Default, Debug)]
@@ -28,6 +28,10 @@ impl Amount {
     /// All that an allocation holds in a pool.
     pub fn carved(pool: &Cores) -> Self {
         Self::of(pool.all_carved(), pool.memory_bytes(), &pool.stock.all)
+    }
+
+    pub fn gpus(&self) -> u64 {
+        self.counts(GPU).map(u64::from).sum()
     }
 
     pub fn has_devices(&self) -> bool {

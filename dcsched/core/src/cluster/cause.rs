@@ -26,16 +26,8 @@ impl Cluster {
         if self.tasks_wait_for(id).is_some() {
             return "Dependency";
         }
-        if let Some(line) = self.order.line_of(id) {
-            if self.order.calendar.opens(line.queue, self.order.now) > self.order.now {
-                return "PartitionDown";
-            }
-            if self.order.budget_met(line).is_some() {
-                return "AssocGrpCPUMinutesLimit";
-            }
-            if self.order.core_limit_met(line, self.least_cores(id)).is_some() {
-                return "AssocGrpCpuLimit";
-            }
+        if let Some(barrier) = self.barrier(id) {
+            return barrier.code;
         }
         if self.job_before(id).is_some() {
             return "Priority";
@@ -45,6 +37,7 @@ impl Cluster {
             self.is_usable_for(id, **node)
                 && wants.allows(self.name_of(**node))
                 && self.is_in_queue(id, **node)
+                && self.meets_constraint(id, **node)
                 && self.maintenance_before(id, **node).is_none()
         });
         let needed = wants.nodes_min.max(1) as usize;

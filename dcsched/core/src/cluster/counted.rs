@@ -135,7 +135,12 @@ impl Cluster {
 
     /// Refuses a job for which the nodes have too few resources. A node that has not registered since the
     /// scheduler's start may have any.
-    pub(super) fn check_resources(&self, job: &Submission, spec: &JobSpec) -> Result<(), String> {
+    pub(super) fn check_resources(
+        &self,
+        job: &Submission,
+        spec: &JobSpec,
+        may_use: impl Fn(NodeId) -> bool,
+    ) -> Result<(), String> {
         let holds = job.wants.holds.as_ref();
         let (each, wants) = holds
             .map_or((&spec.options.resources, &job.wants.nodes), |holds| (&holds.resources, &holds.nodes));
@@ -145,11 +150,7 @@ impl Cluster {
         let allocation =
             job.wants.allocation.filter(|_| holds.is_none()).and_then(|id| self.durable.allocations.get(&id));
         let mut slots = Vec::new();
-        for (id, seen) in &self.durable.nodes {
-            if wants.except.contains(&seen.name) || !wants.only.is_empty() && !wants.only.contains(&seen.name)
-            {
-                continue;
-            }
+        for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
             slots.push(match (allocation, self.nodes.get(id).filter(|node| node.cores.all() > 0)) {
                 (Some(allocation), _) => {
                     allocation.devices.get(id).map_or(0, |devices| each.times_in(devices))

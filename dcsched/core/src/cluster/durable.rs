@@ -267,7 +267,11 @@ impl Durable {
                 }
             }
             ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
-            ClusterRecord::Charged { account, uid, consumed } => {
+            ClusterRecord::Charged { account, uid, consumed, gpu_ms } => {
+                match gpu_ms {
+                    0 => self.history.gpu_ms.remove(&(account.clone(), *uid)),
+                    _ => self.history.gpu_ms.insert((account.clone(), *uid), *gpu_ms),
+                };
                 self.history.consumed.insert((account.clone(), *uid), *consumed);
             }
             ClusterRecord::Timed { kernel, cells, ns } => self.history.on_timed(*kernel, (*cells, *ns)),
@@ -346,6 +350,11 @@ impl Durable {
         if let Some(last) = self.jobs.values().next_back().filter(|last| last.wants.holds == kept.wants.holds)
         {
             kept.wants.holds.clone_from(&last.wants.holds);
+        }
+        if let Some(last) =
+            self.jobs.values().next_back().filter(|last| last.wants.policy == kept.wants.policy)
+        {
+            kept.wants.policy.clone_from(&last.wants.policy);
         }
         self.last_job = self.last_job.max(id);
         self.by_uuid.insert(kept.uuid, id);

@@ -54,8 +54,11 @@ impl Cluster {
         let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing() > 0);
         let wants = held.map_or(&kept.wants.nodes, |allocation| &allocation.wants.nodes);
         let is_asked_for = |id: &&NodeId| wants.allows(self.name_of(**id));
-        let mut mine: Vec<_> =
-            usable.iter().filter(is_asked_for).filter(|node| self.is_in_queue(id, **node)).collect();
+        let mut mine: Vec<_> = usable
+            .iter()
+            .filter(is_asked_for)
+            .filter(|node| self.is_in_queue(id, **node) && self.meets_constraint(id, **node))
+            .collect();
         if mine.is_empty() {
             return "none of the nodes it wants is up".to_owned();
         }

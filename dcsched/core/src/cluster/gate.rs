@@ -3,6 +3,8 @@
 //! [`Cluster::ranks_spared`].
 
 use super::amount::Amount;
+use super::limits::Held;
+use super::order::Line;
 use super::policy::Among;
 use super::predict::Length;
 use super::priority::Rank;
@@ -16,9 +18,13 @@ pub(super) struct Gate {
     pub rank: Rank,
     pub uid: u32,
     pub queue: usize,
-    is_open: bool,
-    /// Cores that its limits leave.
+    /// The operator's reservation that it names.
+    pub reservation: Option<usize>,
+    pub is_open: bool,
+    /// What its limits and licenses leave.
     pub cores_left: u64,
+    pub gpus_left: u64,
+    pub runs_left: u64,
     /// How long it would hold the cores that it gets.
     pub length: Length,
 }
@@ -57,32 +63,86 @@ impl Cluster {
 
     /// Applies the rules that hold on all nodes. `awaited`: limits under which an earlier job of this pass
     /// waits; later jobs must not use up the cores that it needs.
-    pub(super) fn gate(&self, rank: Rank, awaited: &mut BTreeSet<usize>) -> Result<Gate, Barred> {
+    pub(super) fn gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<Gate, Barred> {
         let (order, line) = (&self.order, &self.order.lines[rank.line]);
         let is_open = order.calendar.opens(line.queue, order.now) == order.now;
+        let reservation = line.class.reservation;
         // An overdue job of a closed queue gets no cores, but a reservation for the next window.
-        if !(is_open || rank.is_overdue()) || order.budget_met(line).is_some() {
+        if !(is_open || rank.is_overdue())
+            || order.budget_met(line).is_some()
+            || reservation.is_some_and(|at| !order.calendar.window(at).contains(&order.now))
+        {
             return Err(Barred::Line);
         }
-        let mut cores_left = u64::MAX;
-        for at in &line.tallies {
-            let Some(max) = order.tallies[*at].limits.cores else { continue };
-            let least = self.least_cores(rank.id);
+        let length = self.length_in(rank.id, line).ok_or(Barred::Job)?;
+        let mut left = [u64::MAX; 3];
+        for (at, kind) in line.tallies.iter().flat_map(|at| Held::ALL.map(|kind| (*at, kind))) {
+            let Some((max, used)) = order.tallies[at].limit(kind) else { continue };
+            let (least, left) = (self.least(rank.id, kind), &mut left[kind as usize]);
             if least > max {
                 return Err(Barred::Job);
             }
-            cores_left = cores_left.min(order.tallies[*at].cores_left());
-            if least > cores_left || awaited.contains(at) {
-                awaited.insert(*at);
-                return Err(Barred::Line);
+            *left = max.saturating_sub(used).min(*left);
+            if least > *left || least > 0 && awaited.contains(&(at, kind)) {
+                awaited.insert((at, kind));
+                // Later jobs of the line may need no GPUs.
+                return Err(if kind == Held::Gpus { Barred::Job } else { Barred::Line });
             }
         }
-        let (uid, length) = (order.payers[line.payer].uid, self.holding_length(rank.id));
-        Ok(Gate { rank, uid, queue: line.queue, is_open, cores_left, length })
+        let ([cores_left, gpus_left, runs_left], uid) = (left, order.payers[line.payer].uid);
+        let gate = Gate {
+            rank,
+            uid,
+            queue: line.queue,
+            reservation,
+            is_open,
+            cores_left,
+            gpus_left,
+            runs_left,
+            length,
+        };
+        Ok(Gate { runs_left: runs_left.min(self.gate_licenses(&gate)?), ..gate })
+    }
+
+    /// [`Cluster::holding_length`] in the queue of a line. `None`: the job has started in another of its queues
+    /// during this pass, or its time limit is too long for this one.
+    fn length_in(&self, id: JobId, line: &Line) -> Option<Length> {
+        let (mut length, policy) = (self.holding_length(id), &self.order.policy);
+        let Some(wants) = self.durable.jobs.get(&id).map(|kept| &kept.wants) else { return Some(length) };
+        if wants.policy().queues.is_empty() {
+            return Some(length);
+        }
+        if !self.is_undecided(id) {
+            return line.hungry.contains(&id).then_some(length);
+        }
+        if wants.policy().has_default_time {
+            let default_ns = policy.default_time_ns(line.queue, line.class.qos);
+            length.limit = default_ns.into_iter().chain(self.reservation_left_ns(id)).min();
+        } else {
+            let of_task = self.subtask_length(id).limit.filter(|_| self.is_array(id));
+            let limit_ns = of_task.or(super::predict::time_limit_ns(wants));
+            // The limit of an undecoded array was checked at its submission.
+            if limit_ns.is_some() || self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
+                policy.check_time(line.queue, line.class.qos, limit_ns).ok()?;
+            }
+        }
+        Some(length)
+    }
+
+    /// The time until the end of the reservation that a job names.
+    fn reservation_left_ns(&self, id: JobId) -> Option<u64> {
+        self.order.policy.reserved.first()?;
+        let window = self.order.calendar.window(self.order.line_of(id)?.class.reservation?);
+        Some(window.end.saturating_sub(self.order.now))
     }
 
     /// How long a job would hold cores that it gets now.
     pub(super) fn holding_length(&self, id: JobId) -> Length {
+        let length = self.own_length(id);
+        Length { limit: length.limit.into_iter().chain(self.reservation_left_ns(id)).min(), ..length }
+    }
+
+    fn own_length(&self, id: JobId) -> Length {
         if self.is_yielding(id) {
             return self.subtask_length(id);
         }
@@ -116,23 +176,37 @@ impl Cluster {
 
     /// Whether the rules would let a job use a node that a provider adds.
     pub(super) fn may_use_new_node(&self, id: JobId) -> bool {
-        let has_all = self
-            .order
-            .line_of(id)
-            .is_none_or(|line| self.order.policy.queues[line.queue].nodes == Among::All);
-        has_all && self.rule_met(id).is_none()
+        let policy = &self.order.policy;
+        let has_all = |line: &Line| policy.queues[line.queue].nodes == Among::All;
+        (self.order.line_of(id).is_none() || self.order.lines_of(id).any(has_all))
+            && self.durable.jobs.get(&id).is_none_or(|kept| policy.allows_new_nodes(kept.wants.policy()))
+            && self.rule_met(id).is_none()
     }
 
-    /// Whether a job's queue allows a node. An allocation keeps its nodes when they leave the queue.
+    /// Whether a node is in the queue and the reservation of a line.
+    fn line_has(&self, line: &Line, node: NodeId) -> bool {
+        self.queue_has(line.queue, node)
+            && line
+                .class
+                .reservation
+                .is_none_or(|at| self.is_among(&self.order.policy.reserved[at].nodes, node))
+    }
+
+    /// Whether a job's queue and reservation allow a node. An allocation keeps its nodes when they leave the queue.
     pub(super) fn is_in_queue(&self, id: JobId, node: NodeId) -> bool {
-        self.order.line_of(id).is_none_or(|line| self.queue_has(line.queue, node)) || self.is_inside(id)
+        let is_allowed = match self.order.gate.filter(|gate| gate.rank.id == id) {
+            Some(gate) => self.line_has(&self.order.lines[gate.rank.line], node),
+            None => self.order.lines_of(id).map(|line| self.line_has(line, node)).max().unwrap_or(true),
+        };
+        is_allowed || self.is_inside(id)
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.
     pub(super) fn barred_until(&self, gate: &Gate, node: NodeId, start: Tick) -> Option<Tick> {
         let all = self.order.calendar.maintenance.iter();
-        let barring =
-            all.filter(|it| it.bars(gate.uid, start, gate.bound_ns()) && self.is_among(&it.nodes, node));
+        let barring = all.filter(|it| {
+            it.bars((gate.uid, gate.reservation), start, gate.bound_ns()) && self.is_among(&it.nodes, node)
+        });
         barring.map(|it| it.during.end).max()
     }
 
@@ -153,7 +227,7 @@ impl Cluster {
         let delayed = order
             .reservations
             .iter()
-            .filter(|it| order.gate.as_ref().is_some_and(|gate| it.is_delayed_by(order.now, gate.length)));
+            .filter(|it| order.gate.as_ref().is_some_and(|gate| it.binds(order.now, gate)));
         delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
     }
 
@@ -164,20 +238,21 @@ impl Cluster {
         need
     }
 
-    /// How many times the reservations of a node leave room for [`Cluster::need`].
+    /// How many times the reservations of a node and the limits on GPUs leave room for [`Cluster::need`].
     pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         self.spares(node)
             .map(|spare| self.need(id, mem_bytes, ranks).times_surely_in(spare))
-            .min()
-            .unwrap_or(u32::MAX)
+            .fold(self.times_within_gpu_limit(id, ranks), u32::min)
     }
 
     /// Counts resources that the job being served has taken.
     pub(super) fn note_taken(&mut self, node: NodeId, taken: &Amount) {
         let Some(gate) = &mut self.order.gate else { return };
         gate.cores_left = gate.cores_left.saturating_sub(taken.cores.into());
-        let delayed =
-            self.order.reservations.iter_mut().filter(|it| it.is_delayed_by(self.order.now, gate.length));
+        if gate.gpus_left < u64::MAX {
+            gate.gpus_left = gate.gpus_left.saturating_sub(taken.gpus());
+        }
+        let delayed = self.order.reservations.iter_mut().filter(|it| it.binds(self.order.now, gate));
         for seat in delayed.filter_map(|it| it.nodes.get_mut(&node)) {
             seat.spare.subtract(taken);
         }
@@ -191,22 +266,22 @@ impl Cluster {
     /// Whether the site's rules would refuse a job the cores that it has on a node.
     pub(super) fn is_ruled_out(&self, id: JobId, node: NodeId) -> bool {
         let (order, Some(line)) = (&self.order, self.order.line_of(id)) else { return false };
-        let is_over = |at: &usize| {
-            order.tallies[*at].limits.cores.is_some_and(|max| order.tallies[*at].load.cores > max)
-        };
         order.calendar.opens(line.queue, order.now) > order.now
             || order.budget_met(line).is_some()
-            || line.tallies.iter().any(is_over)
-            || !self.queue_has(line.queue, node)
+            || line.tallies.iter().any(|at| order.tallies[*at].is_exceeded())
+            || line.class.licenses.iter().any(|license| self.is_overdrawn(*license))
+            || !self.line_has(line, node)
+            || !self.meets_constraint(id, node)
             || self.maintenance_before(id, node).is_some()
     }
 
-    /// The maintenance that keeps a job from starting on a node now.
+    /// The maintenance or reservation that keeps a job from starting on a node now.
     pub(super) fn maintenance_before(&self, id: JobId, node: NodeId) -> Option<&super::Maintenance> {
         let mut there =
             self.order.calendar.maintenance.iter().filter(|it| self.is_among(&it.nodes, node)).peekable();
         there.peek()?;
         let (uid, length) = (self.durable.jobs.get(&id)?.uid, self.holding_length(id));
-        there.find(|it| it.bars(uid, self.order.now, length.limit.or(length.predicted)))
+        let named = self.order.line_of(id).and_then(|line| line.class.reservation);
+        there.find(|it| it.bars((uid, named), self.order.now, length.limit.or(length.predicted)))
     }
 }

@@ -15,6 +15,8 @@ type Run = (u64, u64);
 pub(super) struct History {
     /// By account and user.
     pub consumed: BTreeMap<(String, u32), Consumed>,
+    /// GPU-milliseconds of those who have used any. A snapshot has them at its end.
+    pub gpu_ms: BTreeMap<(String, u32), u64>,
     /// By kernel: its key in `by_age`, and its last two runs.
     runs: BTreeMap<u64, (u64, [Run; 2])>,
     by_age: BTreeMap<u64, u64>,
@@ -44,7 +46,8 @@ impl History {
 
     pub fn projection(&self) -> String {
         let runs: Vec<_> = self.by_age.values().map(|kernel| (kernel, self.runs[kernel].1)).collect();
-        format!("consumed {:?}\nruns {runs:?}\n", self.consumed)
+        let gpus = if self.gpu_ms.is_empty() { String::new() } else { format!("gpus {:?}\n", self.gpu_ms) };
+        format!("consumed {:?}\n{gpus}runs {runs:?}\n", self.consumed)
     }
 }
 

@@ -21,9 +21,9 @@ const REUSE_NS: u64 = 20_000_000;
 #[derive(Clone, Debug)]
 pub(super) struct Reservation {
     pub by: JobId,
-    /// The queue, and whether the job needs devices. A backlog for GPUs must not use up the reservations of
-    /// other jobs.
-    class: (usize, bool),
+    /// The queue, whether the job needs devices, and the operator's reservation that it names. A backlog for GPUs
+    /// must not use up the reservations of other jobs.
+    class: (usize, bool, Option<usize>),
     /// `Tick::MAX`: unknown, as is the end of a job that it waits for.
     pub start: Tick,
     end: Tick,
@@ -40,9 +40,16 @@ pub(super) struct Seat {
 }
 
 impl Reservation {
+    /// Whether the job being served must leave room for it. An operator's reservation goes before all other jobs.
+    pub fn binds(&self, now: Tick, gate: &Gate) -> bool {
+        self.by != gate.rank.id
+            && (gate.reservation.is_none() || gate.reservation == self.class.2)
+            && self.is_delayed_by(now, gate.length)
+    }
+
     /// Whether work that starts now may still run at the reservation's start. For an overdue job only time
     /// limits count: wrong predictions could delay it again and again.
-    pub fn is_delayed_by(&self, now: Tick, length: Length) -> bool {
+    fn is_delayed_by(&self, now: Tick, length: Length) -> bool {
         let length_ns = if self.is_overdue { length.limit } else { length.expected() };
         self.start == Tick::MAX || length_ns.is_none_or(|ns| now.saturating_add(ns) > self.start)
     }
@@ -119,7 +126,10 @@ impl Cluster {
     /// Reserves nodes for the job being served, unless its queue has enough reservations.
     pub(super) fn keep_nodes(&mut self, id: JobId, wants: &NodeWants, whole: Whole) {
         let (order, Some(gate)) = (&self.order, self.order.gate) else { return };
-        let class = (gate.queue, self.request(id).is_some());
+        if order.reservations.iter().any(|it| it.by == id) {
+            return;
+        }
+        let class = (gate.queue, self.request(id).is_some(), gate.reservation);
         let mut of_queue = order.reservations.iter().filter(|it| it.class == class);
         // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
         if of_queue.clone().count() >= order.policy.reservations || of_queue.any(|it| it.start == Tick::MAX) {
@@ -193,7 +203,8 @@ impl Cluster {
             start = Tick::MAX;
         }
         if start == Tick::MAX {
-            candidates.sort_by_key(|it| (!it.was_kept, Reverse(it.free), it.node));
+            let is_barred = |node| self.barred_until(gate, node, now).is_some();
+            candidates.sort_by_cached_key(|it| (is_barred(it.node), !it.was_kept, Reverse(it.free), it.node));
         }
         // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
         let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
@@ -207,7 +218,7 @@ impl Cluster {
             candidates.iter().map(|it| 1 + it.busy.len()).sum::<usize>().max(self.order.holders.len());
         Some(Reservation {
             by: gate.rank.id,
-            class: (gate.queue, claim.each.has_devices()),
+            class: (gate.queue, claim.each.has_devices(), gate.reservation),
             start,
             end: gate.length.expected().map_or(Tick::MAX, |ns| start.saturating_add(ns)),
             is_overdue,

@@ -1,7 +1,8 @@
-//! Counts of jobs, subtasks, bytes and cores against the limits of users, queues and accounts.
+//! Counts of jobs, subtasks, bytes, cores, GPUs and runs against the limits of users, queues, accounts and QOS.
 
-use super::order::{Line, Order};
+use super::order::Order;
 use super::policy::Limits;
+use super::standing::Barrier;
 use dc_model::cluster::Wants;
 
 /// Jobs in allocations that a user may have, however low the limit on jobs is.
@@ -13,13 +14,33 @@ pub(super) struct Load {
     pub subtasks: u64,
     pub bytes: u64,
     pub cores: u64,
+    pub gpus: u64,
+    /// 1 for a job that has cores; for an array its running tasks.
+    pub runs: u64,
+}
+
+/// What a job holds only while it runs. At a limit on these it waits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Held {
+    Cores,
+    Gpus,
+    Runs,
+}
+
+impl Held {
+    pub const ALL: [Self; 3] = [Self::Cores, Self::Gpus, Self::Runs];
+
+    /// Its name in messages, and in keys of dc.toml.
+    fn words(self) -> (&'static str, &'static str) {
+        [("cores", "cores"), ("GPUs", "gpus"), ("running jobs", "running")][self as usize]
+    }
 }
 
 impl Load {
     /// Of a job without cores.
     pub fn of(wants: &Wants, record_bytes: usize) -> Self {
         let bytes = (record_bytes + wants.inputs.len() + wants.state.len()) as u64;
-        Self { jobs: 1, subtasks: wants.ticket.subtasks.into(), bytes, cores: 0 }
+        Self { jobs: 1, subtasks: wants.ticket.subtasks.into(), bytes, ..Self::default() }
     }
 
     /// Replaces one summand of this sum.
@@ -28,10 +49,12 @@ impl Load {
         self.subtasks = self.subtasks - old.subtasks + new.subtasks;
         self.bytes = self.bytes - old.bytes + new.bytes;
         self.cores = self.cores - old.cores + new.cores;
+        self.gpus = self.gpus - old.gpus + new.gpus;
+        self.runs = self.runs - old.runs + new.runs;
     }
 }
 
-/// The jobs that a limit applies to. Queues and accounts are indices in the policy.
+/// The jobs that a limit applies to. Queues, accounts, QOS and reservations are indices in the policy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Scope {
     User(u32),
@@ -40,6 +63,10 @@ pub(super) enum Scope {
     UserIn(usize, u32),
     AccountIn(usize, usize),
     Account(usize),
+    UserInQos(usize, u32),
+    Qos(usize),
+    /// It has no limits.
+    Reservation(usize),
 }
 
 #[derive(Debug)]
@@ -50,8 +77,30 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub fn cores_left(&self) -> u64 {
-        self.limits.cores.map_or(u64::MAX, |max| max.saturating_sub(self.load.cores))
+    /// Its limit, if it has one, and the amount in use.
+    pub fn limit(&self, kind: Held) -> Option<(u64, u64)> {
+        match kind {
+            Held::Cores => self.limits.cores.map(|max| (max, self.load.cores)),
+            Held::Gpus => self.limits.gpus.map(|max| (max, self.load.gpus)),
+            Held::Runs => self.limits.runs.map(|max| (max, self.load.runs)),
+        }
+    }
+
+    pub fn is_exceeded(&self) -> bool {
+        Held::ALL.into_iter().filter_map(|kind| self.limit(kind)).any(|(max, used)| used > max)
+    }
+
+    /// The closest of Slurm's reasons for a job that waits at this limit.
+    fn code(&self, kind: Held) -> &'static str {
+        let codes = match self.scope {
+            Scope::UserIn(..) | Scope::UserInQos(..) => {
+                ["QOSMaxCpuPerUserLimit", "QOSMaxGRESPerUser", "QOSMaxJobsPerUserLimit"]
+            }
+            Scope::AccountIn(..) => ["MaxCpuPerAccount", "MaxGRESPerAccount", "MaxJobsPerAccount"],
+            Scope::Qos(_) => ["QOSGrpCpuLimit", "QOSGrpGRES", "QOSGrpJobsLimit"],
+            _ => ["AssocGrpCpuLimit", "AssocGrpGRES", "AssocGrpJobsLimit"],
+        };
+        codes[kind as usize]
     }
 }
 
@@ -66,15 +115,22 @@ impl Order {
                     jobs: half(policy.user.jobs).map(|max| max.max(STEPS_MIN)),
                     subtasks: half(policy.user.subtasks),
                     bytes: half(policy.user.bytes),
-                    cores: None,
+                    ..Limits::default()
                 },
                 Scope::UserIn(queue, _) => policy.queues[queue].per_user,
                 Scope::AccountIn(queue, _) => policy.queues[queue].per_account,
                 Scope::Account(account) => policy.accounts[account].limits,
+                Scope::UserInQos(qos, _) => policy.qos[qos].per_user,
+                Scope::Qos(qos) => policy.qos[qos].limits,
+                Scope::Reservation(_) => Limits::default(),
             };
             self.tallies.push(Tally { scope, limits, load: Load::default() });
             self.tallies.len() - 1
         })
+    }
+
+    pub(super) fn load_of(&self, scope: Scope) -> Load {
+        self.tally_index.get(&scope).map_or_else(Load::default, |at| self.tallies[*at].load)
     }
 
     pub(super) fn load_of_queue(&self, queue: usize) -> Load {
@@ -86,7 +142,7 @@ impl Order {
     }
 
     /// A limit in words, with its key.
-    fn limit_text(&self, scope: Scope, what: &str, max: u64) -> String {
+    fn limit_text(&self, scope: Scope, (unit, what): (&str, &str), max: u64) -> String {
         let queue = |at: usize| &self.policy.queues[at].name;
         let (whose, key) = match scope {
             Scope::User(_) => ("a user".to_owned(), format!("limits.{what}")),
@@ -100,24 +156,31 @@ impl Order {
             Scope::Account(at) => {
                 (format!("account {}", self.policy.accounts[at].name), format!("accounts.{what}"))
             }
+            Scope::UserInQos(at, _) => {
+                (format!("a user in QOS {}", self.policy.qos[at].name), format!("qos.{what}_per_user"))
+            }
+            Scope::Qos(at) => (format!("QOS {}", self.policy.qos[at].name), format!("qos.{what}")),
+            Scope::Reservation(_) => ("a reservation".to_owned(), what.to_owned()),
         };
-        format!("{whose} may have {max} {what} ({key} in dc.toml)")
+        format!("{whose} may have {max} {unit} ({key} in dc.toml)")
     }
 
-    /// Refuses a job that would exceed a limit. Its cores only need to fit while nothing else runs.
+    /// Refuses a job that would exceed a limit. Its cores, GPUs and runs only need to fit while nothing else runs.
     /// `uncounted`: other jobs that arrive with it.
     pub(super) fn check_limits(&self, tallies: &[usize], uncounted: Load, job: Load) -> Result<(), String> {
         for Tally { scope, limits, load } in tallies.iter().map(|at| &self.tallies[*at]) {
             for (what, max, has, more) in [
-                ("jobs", limits.jobs, load.jobs + uncounted.jobs, job.jobs),
-                ("subtasks", limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
-                ("bytes", limits.bytes, load.bytes + uncounted.bytes, job.bytes),
-                ("cores", limits.cores, 0, job.cores),
+                (("jobs", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
+                (("subtasks", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
+                (("bytes", "bytes"), limits.bytes, load.bytes + uncounted.bytes, job.bytes),
+                (Held::Cores.words(), limits.cores, 0, job.cores),
+                (Held::Gpus.words(), limits.gpus, 0, job.gpus),
+                (Held::Runs.words(), limits.runs, 0, job.runs),
             ] {
                 let Some(max) = max.filter(|max| has + more > *max) else { continue };
                 let limit = self.limit_text(*scope, what, max);
                 return Err(if more > max {
-                    format!("the job needs {more} {what}, and {limit}: submit a smaller one")
+                    format!("the job needs {more} {}, and {limit}: submit a smaller one", what.0)
                 } else {
                     format!("{limit}, and {has} are in use: submit the job when others have ended")
                 });
@@ -126,10 +189,14 @@ impl Order {
         Ok(())
     }
 
-    /// The limit that keeps a line from getting this many more cores, in words.
-    pub(super) fn core_limit_met(&self, line: &Line, cores: u64) -> Option<String> {
-        let tally = line.tallies.iter().map(|at| &self.tallies[*at]).find(|it| it.cores_left() < cores)?;
-        let limit = self.limit_text(tally.scope, "cores", tally.limits.cores?);
-        Some(format!("{limit}, and {} are in use", tally.load.cores))
+    /// The limit among these that keeps a job from getting the least that it needs.
+    pub(super) fn limit_met(&self, tallies: &[usize], least: impl Fn(Held) -> u64) -> Option<Barrier> {
+        let mut all = tallies.iter().flat_map(|at| Held::ALL.map(|kind| (&self.tallies[*at], kind)));
+        all.find_map(|(tally, kind)| {
+            let (max, used) =
+                tally.limit(kind).filter(|(max, used)| max.saturating_sub(*used) < least(kind))?;
+            let limit = self.limit_text(tally.scope, kind.words(), max);
+            Some(Barrier { code: tally.code(kind), text: format!("{limit}, and {used} are in use") })
+        })
     }
 }

@@ -21,15 +21,19 @@ mod ended;
 mod event;
 mod explain;
 mod extent;
+mod features;
+mod fits;
 mod gang;
 mod gang_plan;
 mod gate;
 mod gather;
 mod history;
+mod holding;
 mod incidents;
 mod job;
 mod keep;
 mod lease;
+mod licenses;
 mod limits;
 mod node;
 mod on_demand;
@@ -41,12 +45,15 @@ mod pass;
 mod policy;
 mod predict;
 mod priority;
+mod qos;
 mod reconcile;
 mod records;
 mod report;
+mod reserved;
 mod resume;
 mod room;
 mod script;
+mod several;
 mod share;
 mod standing;
 mod start_failure;
@@ -67,9 +74,14 @@ pub use change::Rename;
 pub use durable::ReplayError;
 pub use ended::ShortOf;
 pub use event::{Action, AllocationRequest, Event, Registration, Request, Submission, Told, is_large};
+pub use features::Features;
 pub use gang_plan::plan_gang;
 pub use incidents::Interruption;
+pub use licenses::License;
 pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
+pub use qos::Qos;
+pub use reserved::Reserved;
+pub use standing::Barrier;
 pub use twin::Twin;
 pub use view::{JobView, NodeView};
 pub use waiting::NEVER_MET;
@@ -343,6 +355,7 @@ impl Cluster {
         }
         if self.has_begun {
             self.on_due(now, out);
+            self.end_reservations(now, out);
             // How a job ended is not forgotten before those that wait for it are told.
             self.want_paired(now, out);
             self.want_waiting(now, out);
@@ -364,6 +377,7 @@ impl Cluster {
         [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), self.order.due(), ended, begin]
             .into_iter()
             .flatten()
+            .chain(self.next_reservation_end().map(|(end, _)| end))
             .min()
     }
 

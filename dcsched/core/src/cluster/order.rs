@@ -1,5 +1,5 @@
-//! The index by which jobs are ordered. The jobs of one user in one account and queue form a *line*, in the
-//! order of their numbers. Only the heads of lines are kept sorted, so the length of a line costs others
+//! The index by which jobs are ordered. The jobs of one user in one account, queue and [`Class`] form a *line*,
+//! in the order of their numbers. Only the heads of lines are kept sorted, so the length of a line costs others
 //! nothing.
 //!
 //! The index is derived state: other code marks a job as touched, and [`Cluster::settle`] reads it again.
@@ -7,6 +7,7 @@
 use super::extent::Extent;
 use super::gate::Gate;
 use super::keep::Reservation;
+use super::licenses::Licensing;
 use super::limits::{Load, Scope, Tally};
 use super::policy::{Calendar, Policy, SECOND_NS};
 use super::priority::{FRONT_JOBS, Rank};
@@ -58,6 +59,14 @@ impl Hungry {
     }
 }
 
+/// The QOS, reservation and licenses of a line's jobs, as indices in the policy.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Class {
+    pub qos: Option<usize>,
+    pub reservation: Option<usize>,
+    pub licenses: Vec<usize>,
+}
+
 #[derive(Debug)]
 pub(super) struct Line {
     /// Index in [`Order::payers`].
@@ -65,6 +74,7 @@ pub(super) struct Line {
     pub queue: usize,
     /// An operator's addition to the priority. Such jobs have their own line, so that they pass their user's others.
     pub boost: u32,
+    pub class: Class,
     /// Indices in [`Order::tallies`] of the limits that its jobs count against.
     pub tallies: Vec<usize>,
     /// The same for jobs in another job's allocation.
@@ -96,6 +106,8 @@ pub(super) struct Member {
     /// When it last got cores or ceased to be held back; 0: never.
     pub since: Tick,
     is_step: bool,
+    /// It stands in the lines of several queues.
+    is_undecided: bool,
     place: Place,
 }
 
@@ -108,8 +120,10 @@ pub(super) struct Order {
     pub extents: OnceCell<Vec<Extent>>,
     pub members: BTreeMap<JobId, Member>,
     pub lines: Vec<Line>,
-    /// By payer, queue and boost.
-    line_index: BTreeMap<(usize, usize, u32), usize>,
+    /// The further lines of jobs that have not started in one of their several queues.
+    other_lines: BTreeMap<JobId, Vec<usize>>,
+    /// By payer, queue, boost and class.
+    line_index: BTreeMap<(usize, usize, u32, Class), usize>,
     pub payers: Vec<Payer>,
     /// By account and user.
     pub payer_index: BTreeMap<(usize, u32), usize>,
@@ -126,6 +140,11 @@ pub(super) struct Order {
     pub refreshed: Option<Tick>,
     /// The job that is being served.
     pub gate: Option<Gate>,
+    /// The term of its `[a|b]` that is being tried.
+    pub choice: Option<(JobId, usize)>,
+    pub licensing: Licensing,
+    /// Operators' reservations, and the jobs that run in them.
+    pub in_reservations: BTreeSet<(usize, JobId)>,
     pub reservations: Vec<Reservation>,
     /// During a pass: those of the pass before.
     pub reserved_before: Vec<Reservation>,
@@ -146,21 +165,39 @@ impl Order {
         self.members.get(&id).map(|member| &self.lines[member.line])
     }
 
+    pub fn other_lines(&self, id: JobId) -> &[usize] {
+        self.other_lines.get(&id).map_or(&[], |lines| lines)
+    }
+
+    /// A job's line in each of its queues.
+    pub fn lines_of(&self, id: JobId) -> impl Iterator<Item = &Line> {
+        self.line_of(id).into_iter().chain(self.other_lines(id).iter().map(|line| &self.lines[*line]))
+    }
+
     /// Finds or creates a line. An unknown queue stands for the first, an unknown account for the root.
     pub fn line(&mut self, uid: u32, wants: &Wants) -> usize {
-        let (account, queue, boost) = (&wants.ticket.account, &wants.ticket.queue, wants.priority);
-        let (account, queue) =
-            (self.policy.account(account).unwrap_or(0), self.policy.queue(queue).unwrap_or(0));
-        let payer = self.payer(account, uid);
-        if let Some(line) = self.line_index.get(&(payer, queue, boost)) {
+        self.line_in(self.policy.queue(&wants.ticket.queue).unwrap_or(0), uid, wants)
+    }
+
+    fn line_in(&mut self, queue: usize, uid: u32, wants: &Wants) -> usize {
+        let (account, boost) = (self.policy.account(&wants.ticket.account).unwrap_or(0), wants.priority);
+        let (payer, asked) = (self.payer(account, uid), wants.policy());
+        let mut licenses: Vec<_> = self.policy.licenses_of(asked).map(|(license, _)| license).collect();
+        licenses.sort_unstable();
+        let (qos, reservation) = (self.policy.qos_of(asked), self.policy.reservation_of(asked));
+        let key = (payer, queue, boost, Class { qos, reservation, licenses });
+        if let Some(line) = self.line_index.get(&key) {
             return *line;
         }
         let mut scopes = vec![Scope::User(uid), Scope::UserIn(queue, uid), Scope::AccountIn(queue, account)];
         scopes.extend(self.policy.lineage(account).map(Scope::Account));
+        scopes.extend(qos.into_iter().flat_map(|qos| [Scope::UserInQos(qos, uid), Scope::Qos(qos)]));
+        scopes.extend(reservation.map(Scope::Reservation));
         let line = Line {
             payer,
             queue,
             boost,
+            class: key.3.clone(),
             tallies: scopes.into_iter().map(|scope| self.tally(scope)).collect(),
             step_tally: self.tally(Scope::Steps(uid)),
             hungry: BTreeSet::new(),
@@ -169,12 +206,23 @@ impl Order {
             served: VecDeque::new(),
         };
         self.lines.push(line);
-        self.line_index.insert((payer, queue, boost), self.lines.len() - 1);
+        self.line_index.insert(key, self.lines.len() - 1);
         self.lines.len() - 1
     }
 
     fn recount(&mut self, id: JobId, old: &Member, load: Load) {
+        for other in self.other_lines.get(&id).into_iter().flatten() {
+            let own = &self.lines[old.line].tallies;
+            for tally in self.lines[*other].tallies.iter().filter(|tally| !own.contains(tally)) {
+                self.tallies[*tally].load.replace(old.load, load);
+            }
+        }
         let line = &mut self.lines[old.line];
+        match line.class.reservation.filter(|_| load.runs != old.load.runs) {
+            Some(at) if load.runs == 0 => _ = self.in_reservations.remove(&(at, id)),
+            Some(at) if old.load.runs == 0 => _ = self.in_reservations.insert((at, id)),
+            _ => {}
+        }
         for tally in if old.is_step { std::slice::from_ref(&line.step_tally) } else { &line.tallies } {
             self.tallies[*tally].load.replace(old.load, load);
         }
@@ -189,6 +237,10 @@ impl Order {
     }
 
     fn shift(&mut self, id: JobId, old: &Member, place: Place) {
+        for other in self.other_lines.get(&id).into_iter().flatten() {
+            let hungry = &mut self.lines[*other].hungry;
+            _ = if place == Place::Line { hungry.insert(id) } else { hungry.remove(&id) };
+        }
         let hungry = &mut self.lines[old.line].hungry;
         match old.place {
             Place::Nowhere | Place::HeldBack => false,
@@ -261,7 +313,7 @@ impl Cluster {
     }
 
     fn rank_head(&mut self, line: usize) {
-        let head = self.order.lines[line].hungry.first().and_then(|id| self.rank(*id));
+        let head = self.order.lines[line].hungry.first().and_then(|id| self.rank_in(*id, line));
         if let Some(old) = std::mem::replace(&mut self.order.lines[line].head, head) {
             self.order.heads.remove(&old);
         }
@@ -276,7 +328,12 @@ impl Cluster {
     }
 
     fn settle_job(&mut self, id: JobId, out: &mut Vec<Action>) {
-        let Some(old) = self.order.members.get(&id).copied().or_else(|| self.new_member(id)) else { return };
+        let mut known = self.order.members.get(&id).copied();
+        if let Some(old) = known.filter(|old| old.is_undecided != self.is_undecided(id)) {
+            self.update_member(id, old, Load::default(), Place::Nowhere, out);
+            known = self.new_member(id).map(|new| Member { since: old.since, ..new });
+        }
+        let Some(old) = known.or_else(|| self.new_member(id)) else { return };
         let load = self.load_of(id);
         let place = match self.hungry.all.contains(&id) && load.jobs > 0 {
             false if load.jobs > 0 && self.jobs.get(&id).is_some_and(|live| live.is_held_back) => {
@@ -303,6 +360,9 @@ impl Cluster {
     fn update_member(&mut self, id: JobId, old: Member, load: Load, place: Place, out: &mut Vec<Action>) {
         self.order.recount(id, &old, load);
         self.order.shift(id, &old, place);
+        if load.runs != old.load.runs && !self.order.lines[old.line].class.licenses.is_empty() {
+            self.count_licenses(id, load.runs);
+        }
         if load.jobs > 0 {
             let waits_anew = load.cores > old.load.cores || old.place == Place::HeldBack;
             let since = if waits_anew { self.order.now } else { old.since };
@@ -311,27 +371,37 @@ impl Cluster {
             self.order.members.remove(&id);
             self.save_usage(self.order.lines[old.line].payer, out);
         }
-        let line = &mut self.order.lines[old.line];
-        // No pass reaches the end of a long line.
-        let is_far = line.hungry.len() > 2 * PASSED_OVER_MAX && line.hungry.last() == Some(&id);
-        // A job that leaves the line without cores may have held others back.
-        self.is_dirty |= place != old.place && !is_far && (place != Place::Nowhere || load.cores == 0);
-        let (first, head) = (line.hungry.first().copied(), line.head.map(|head| head.id));
-        if first != head || (first == Some(id) && load.cores != old.load.cores) {
-            line.head_since = self.order.now;
-            self.rank_head(old.line);
+        for at in [old.line].into_iter().chain(self.order.other_lines(id).to_vec()) {
+            let line = &mut self.order.lines[at];
+            // No pass reaches the end of a long line.
+            let is_far = line.hungry.len() > 2 * PASSED_OVER_MAX && line.hungry.last() == Some(&id);
+            // A job that leaves the line without cores may have held others back.
+            self.is_dirty |= place != old.place && !is_far && (place != Place::Nowhere || load.cores == 0);
+            let (first, head) = (line.hungry.first().copied(), line.head.map(|head| head.id));
+            if first != head || (first == Some(id) && load.cores != old.load.cores) {
+                line.head_since = self.order.now;
+                self.rank_head(at);
+            }
+        }
+        if load.jobs == 0 {
+            self.order.other_lines.remove(&id);
         }
     }
 
     fn new_member(&mut self, id: JobId) -> Option<Member> {
         let (line, is_step) = match self.durable.jobs.get(&id) {
             Some(kept) => {
+                let queues = self.open_queues(id).into_iter();
+                let mut lines = queues.map(|queue| self.order.line_in(queue, kept.uid, &kept.wants));
+                let (first, others) = (lines.next(), lines.collect::<Vec<_>>());
+                self.order.other_lines.extend((!others.is_empty()).then_some((id, others)));
                 let is_step = self.allocation_of(id).is_some_and(|it| it != id);
-                (self.order.line(kept.uid, &kept.wants), is_step)
+                (first.unwrap_or_else(|| self.order.line(kept.uid, &kept.wants)), is_step)
             }
             None => (self.order.line(self.durable.allocations.get(&id)?.uid, &Wants::default()), false),
         };
-        Some(Member { line, load: Load::default(), since: 0, is_step, place: Place::Nowhere })
+        let is_undecided = self.is_undecided(id);
+        Some(Member { line, load: Load::default(), since: 0, is_step, is_undecided, place: Place::Nowhere })
     }
 
     /// Cores within an allocation count for the allocation alone.
@@ -344,6 +414,8 @@ impl Cluster {
             Some(live) => live.parts.cores(),
         };
         let stored = kept.map_or_else(Load::default, |kept| Load::of(&kept.wants, kept.record.len()));
-        Load { jobs: 1, cores: cores.into(), ..stored }
+        let holds = cores > 0 || self.allocations.contains_key(&id);
+        let (gpus, runs) = if holds { (self.gpus_held(id), self.runs_held(id)) } else { (0, 0) };
+        Load { jobs: 1, cores: cores.into(), gpus, runs, ..stored }
     }
 }

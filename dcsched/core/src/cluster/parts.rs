@@ -15,12 +15,13 @@ pub(super) struct Part {
     /// The time of its last launch.
     pub launched: Option<Tick>,
     pub memory_bytes: u64,
+    gpus: u64,
 }
 
 impl Part {
-    pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64) -> Self {
+    pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64, gpus: u64) -> Self {
         let (left, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
-        Self { node, cores, left, launched: None, memory_bytes }
+        Self { node, cores, left, launched: None, memory_bytes, gpus }
     }
 
     pub fn has(&self) -> Vec<u32> {
@@ -48,6 +49,7 @@ pub(super) struct Parts {
     /// Number of its cores on each node.
     by_node: BTreeMap<NodeId, u32>,
     cores: u32,
+    gpus: u64,
 }
 
 impl Parts {
@@ -72,6 +74,10 @@ impl Parts {
         self.cores
     }
 
+    pub fn gpus(&self) -> u64 {
+        self.gpus
+    }
+
     pub fn cores_on(&self, node: NodeId) -> u32 {
         self.by_node.get(&node).copied().unwrap_or(0)
     }
@@ -86,6 +92,7 @@ impl Parts {
         let number = self.next;
         self.next += 1;
         self.cores += part.left;
+        self.gpus += part.gpus;
         *self.by_node.entry(part.node).or_insert(0) += part.left;
         self.all.insert(number, part);
         number
@@ -99,6 +106,7 @@ impl Parts {
         part.left -= cores.len() as u32;
         let (node, memory_bytes) = (part.node, if part.left == 0 { part.memory_bytes } else { 0 });
         if part.left == 0 {
+            self.gpus -= part.gpus;
             self.all.remove(&number);
         }
         self.uncount(node, cores.len() as u32);
@@ -115,11 +123,12 @@ impl Parts {
         let lost = there.into_iter().filter_map(|number| Some((number, self.all.remove(&number)?)));
         let lost: Vec<(u32, Part)> = lost.collect();
         lost.iter().for_each(|(_, part)| self.uncount(node, part.left));
+        self.gpus -= lost.iter().map(|(_, part)| part.gpus).sum::<u64>();
         lost
     }
 
     pub fn take_all(&mut self) -> Vec<Part> {
-        (self.cores, self.by_node) = (0, BTreeMap::new());
+        (self.cores, self.gpus, self.by_node) = (0, 0, BTreeMap::new());
         std::mem::take(&mut self.all).into_values().collect()
     }
 

@@ -1,6 +1,7 @@
 //! A site's rules for the order of jobs, as dc-queues(7) describes them. The shell resolves user names and
 //! times of day; the core sees numbers and points on its own axis.
 
+use super::{Features, License, Qos, Reserved};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,6 +15,13 @@ pub struct Policy {
     pub queues: Vec<Queue>,
     /// The first is the root, without a name. Parents come before their children.
     pub accounts: Vec<Account>,
+    pub qos: Vec<Qos>,
+    pub licenses: Vec<License>,
+    /// The reservations of operators. The calendar has their times.
+    pub reserved: Vec<Reserved>,
+    pub features: Features,
+    /// The cores that a GPU counts as in fair share.
+    pub gpu_cores: u64,
     /// Limits for each user.
     pub user: Limits,
     pub age_weight: u64,
@@ -35,6 +43,11 @@ impl Default for Policy {
         Self {
             queues: vec![Queue::default()],
             accounts: vec![Account::default()],
+            qos: Vec::new(),
+            licenses: Vec::new(),
+            reserved: Vec::new(),
+            features: Features::default(),
+            gpu_cores: 8,
             user: Limits::default(),
             age_weight: 20_000,
             size_weight: 15_000,
@@ -63,6 +76,19 @@ impl Policy {
         self.accounts.iter().position(|account| is_same(&account.name, name))
     }
 
+    /// Whether lists of users and accounts both admit a user in an account.
+    pub(super) fn admits(
+        &self,
+        users: &Among<u32>,
+        accounts: &Among<String>,
+        uid: u32,
+        account: usize,
+    ) -> bool {
+        users.has(&uid)
+            && (*accounts == Among::All
+                || self.lineage(account).any(|it| accounts.has(&self.accounts[it].name)))
+    }
+
     /// An account and its ancestors, without the root.
     pub(super) fn lineage(&self, account: usize) -> impl Iterator<Item = usize> + '_ {
         std::iter::successors(Some(account), |at| Some(self.accounts[*at].parent)).take_while(|at| *at > 0)
@@ -78,6 +104,9 @@ pub struct Limits {
     pub bytes: Option<u64>,
     /// In use at once.
     pub cores: Option<u64>,
+    pub gpus: Option<u64>,
+    /// Jobs that have cores; each running task of an array counts.
+    pub runs: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -93,6 +122,11 @@ impl<T: Ord> Among<T> {
             Self::All => true,
             Self::Only(items) => items.contains(item),
         }
+    }
+
+    /// The items that are named; none for [`Among::All`].
+    pub fn listed(&self) -> impl Iterator<Item = &T> {
+        if let Self::Only(items) = self { Some(items) } else { None }.into_iter().flatten()
     }
 }
 
@@ -139,13 +173,25 @@ pub struct Maintenance {
     pub notice_ns: u64,
     /// Users who are exempt.
     pub users: Among<u32>,
+    /// Index in [`Policy::reserved`], if this is the time of a reservation. Its jobs are exempt.
+    pub reservation: Option<usize>,
 }
 
 impl Maintenance {
-    /// Whether it keeps a user from starting work of this length on its nodes.
-    pub(super) fn bars(&self, uid: u32, start: Tick, length_ns: Option<u64>) -> bool {
+    pub(super) fn title(&self) -> String {
+        format!("{} {}", if self.reservation.is_some() { "reservation" } else { "maintenance" }, self.name)
+    }
+
+    /// Whether it keeps a user, who names this reservation, from starting work of this length on its nodes.
+    pub(super) fn bars(
+        &self,
+        (uid, named): (u32, Option<usize>),
+        start: Tick,
+        length_ns: Option<u64>,
+    ) -> bool {
         let end = start.saturating_add(length_ns.unwrap_or(self.notice_ns).max(1));
-        start < self.during.end && end > self.during.start && !self.users.has(&uid)
+        let is_exempt = self.users.has(&uid) || named.is_some() && named == self.reservation;
+        start < self.during.end && end > self.during.start && !is_exempt
     }
 }
 
@@ -156,9 +202,14 @@ impl Calendar {
         windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
     }
 
-    /// The next time at which a queue opens or a maintenance ends.
+    /// The next time at which a queue opens, a reservation begins, or a reservation or maintenance ends.
     pub(super) fn next_opening(&self, now: Tick) -> Option<Tick> {
         let queues = self.open.iter().flatten().flatten().map(|window| window.start);
-        queues.chain(self.maintenance.iter().map(|it| it.during.end)).filter(|at| *at > now).min()
+        let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));
+        queues
+            .chain(begins)
+            .chain(self.maintenance.iter().map(|it| it.during.end))
+            .filter(|at| *at > now)
+            .min()
     }
 }

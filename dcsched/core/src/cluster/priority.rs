@@ -24,6 +24,8 @@ pub(super) struct Rank {
     overdue_since: Tick,
     priority: Reverse<u64>,
     pub id: JobId,
+    /// The position of the line's queue among those that the job names.
+    preference: usize,
     pub line: usize,
 }
 
@@ -39,12 +41,13 @@ pub(super) struct Terms {
     pub size: u64,
     pub share: u64,
     pub queue: u64,
+    pub qos: u64,
     pub boost: u64,
 }
 
 impl Terms {
     pub fn sum(self) -> u64 {
-        self.age + self.size + self.share + self.queue + self.boost
+        self.age + self.size + self.share + self.queue + self.qos + self.boost
     }
 }
 
@@ -72,7 +75,7 @@ impl Walk {
     /// Lets the line of a visited job go on.
     pub fn follow(&mut self, cluster: &Cluster, visited: Rank) {
         let next = cluster.order.lines[visited.line].hungry.range(visited.id + 1..).next();
-        self.followers.extend(next.and_then(|id| cluster.rank(*id)));
+        self.followers.extend(next.and_then(|id| cluster.rank_in(*id, visited.line)));
     }
 }
 
@@ -116,13 +119,18 @@ impl Cluster {
             size: self.size_term(id, line),
             share: scaled(policy.share_weight, self.order.payers[line.payer].fair, 1000),
             queue: policy.queues[line.queue].priority,
+            qos: line.class.qos.map_or(0, |qos| policy.qos[qos].priority),
             boost: line.boost.into(),
         })
     }
 
     pub(super) fn rank(&self, id: JobId) -> Option<Rank> {
-        let member = self.order.members.get(&id)?;
-        let line = &self.order.lines[member.line];
+        self.rank_in(id, self.order.members.get(&id)?.line)
+    }
+
+    /// A job's rank in one of its lines. Among them only the term of the queue differs.
+    pub(super) fn rank_in(&self, id: JobId, at: usize) -> Option<Rank> {
+        let (member, line) = (self.order.members.get(&id)?, &self.order.lines[at]);
         // A head that can never run must not keep the rest of its line from becoming overdue.
         let since = match line.hungry.first() == Some(&id) {
             true => line.head_since,
@@ -133,13 +141,16 @@ impl Cluster {
         let has_run = member.load.cores > 0 && !self.lacks_nodes(id);
         let is_overdue = !has_run && self.order.now.saturating_sub(since) >= self.order.policy.overdue_ns;
         let overdue_since = if is_overdue { since } else { Tick::MAX };
-        Some(Rank { overdue_since, priority: Reverse(self.terms(id)?.sum()), id, line: member.line })
+        let terms = Terms { queue: self.order.policy.queues[line.queue].priority, ..self.terms(id)? };
+        let preference =
+            self.order.other_lines(id).iter().position(|other| *other == at).map_or(0, |nth| nth + 1);
+        Some(Rank { overdue_since, priority: Reverse(terms.sum()), id, preference, line: at })
     }
 
     /// A job that wants cores and goes before this one.
     pub(super) fn job_before(&self, id: JobId) -> Option<JobId> {
         let line = self.order.members.get(&id)?.line;
-        let other = self.order.heads.iter().find(|head| head.line != line);
+        let other = self.order.heads.iter().find(|head| head.line != line && head.id != id);
         let other = other.filter(|head| self.rank(id).is_some_and(|own| **head < own)).map(|head| head.id);
         other.or_else(|| self.order.lines[line].hungry.first().copied().filter(|first| *first < id))
     }

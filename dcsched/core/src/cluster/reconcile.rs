@@ -328,6 +328,8 @@ impl Cluster {
         }
         if self.expected.is_empty() && !self.nodes.values().any(owes) {
             self.uncertain.remove(&id);
+            // Licenses that it may have held can be given out again.
+            self.is_dirty = true;
             self.step_job(now, id, JobEvent::GiveUpUnknown { node: None }, out);
         } else if node.is_some_and(|node| !self.nodes.get(&node).is_some_and(owes)) {
             self.step_job(now, id, JobEvent::GiveUpUnknown { node }, out);

@@ -1,4 +1,4 @@
-//! Usage of cores by users and accounts, and the fair share and budgets that follow from it.
+//! Usage of cores and GPUs by users and accounts, and the fair share and budgets that follow from it.
 
 use super::limits::Load;
 use super::order::{Line, Order};
@@ -20,7 +20,12 @@ pub(super) struct Payer {
     saved: Consumed,
     /// Core-ns beyond `saved`, up to `since`.
     unsaved_ns: u128,
+    /// The same for GPUs: ms in all as the journal has them, and ns beyond that.
+    saved_gpu_ms: u64,
+    unsaved_gpu_ns: u128,
     since: Tick,
+    /// [`super::Policy::gpu_cores`].
+    gpu_cores: u64,
     /// The fair-share factor, in thousandths.
     pub fair: u64,
 }
@@ -30,7 +35,17 @@ impl Payer {
         self.unsaved_ns + u128::from(self.load.cores) * u128::from(now.saturating_sub(self.since))
     }
 
+    fn unsaved_gpu_ns(&self, now: Tick) -> u128 {
+        self.unsaved_gpu_ns + u128::from(self.load.gpus) * u128::from(now.saturating_sub(self.since))
+    }
+
+    /// GPU-milliseconds in all.
+    pub fn gpu_ms(&self, now: Tick) -> u64 {
+        self.saved_gpu_ms.saturating_add((self.unsaved_gpu_ns(now) / MS_NS) as u64)
+    }
+
     pub fn recount(&mut self, now: Tick, old: Load, new: Load) {
+        self.unsaved_gpu_ns = self.unsaved_gpu_ns(now);
         (self.unsaved_ns, self.since) = (self.unsaved_ns(now), now);
         self.load.replace(old, new);
     }
@@ -39,7 +54,12 @@ impl Payer {
         let more_ms = (self.unsaved_ns(now) / MS_NS) as u64;
         let recent_ms = decayed(self.saved.recent_ms, now.saturating_sub(self.saved.at), half_life_ns);
         let total_ms = self.saved.total_ms.saturating_add(more_ms);
-        Consumed { at: now, recent_ms: recent_ms.saturating_add(more_ms), total_ms }
+        let of_gpus_ms = (self.gpu_ms(now) - self.saved_gpu_ms).saturating_mul(self.gpu_cores);
+        Consumed {
+            at: now,
+            recent_ms: recent_ms.saturating_add(more_ms).saturating_add(of_gpus_ms),
+            total_ms,
+        }
     }
 }
 
@@ -59,7 +79,7 @@ impl Order {
     pub(super) fn payer(&mut self, account: usize, uid: u32) -> usize {
         *self.payer_index.entry((account, uid)).or_insert_with(|| {
             self.refreshed = None;
-            self.payers.push(Payer { uid, account, ..Payer::default() });
+            self.payers.push(Payer { uid, account, gpu_cores: self.policy.gpu_cores, ..Payer::default() });
             self.payers.len() - 1
         })
     }
@@ -112,40 +132,43 @@ impl Order {
 
 impl Cluster {
     pub(super) fn load_usage(&mut self) {
-        for ((account, uid), consumed) in &self.durable.history.consumed {
+        for (key @ (account, uid), consumed) in &self.durable.history.consumed {
             let Some(account) = self.order.policy.account(account) else { continue };
             let payer = self.order.payer(account, *uid);
             self.order.payers[payer].saved = *consumed;
+            self.order.payers[payer].saved_gpu_ms =
+                self.durable.history.gpu_ms.get(key).copied().unwrap_or(0);
         }
     }
 
     /// Journals a payer's usage, once it has grown by a core-second.
     pub(super) fn save_usage(&mut self, payer: usize, out: &mut Vec<Action>) {
         if self.order.payers[payer].unsaved_ns(self.order.now) >= u128::from(SECOND_NS) && self.has_space {
-            self.charge(payer, 0, out);
+            self.charge(payer, [0, 0], out);
         }
     }
 
     /// Takes back the charge for a job's cores during this time.
     pub(super) fn refund(&mut self, id: super::JobId, ns: u64, out: &mut Vec<Action>) {
         if let Some(member) = self.order.members.get(&id).filter(|member| ns > 0 && member.load.cores > 0) {
-            self.charge(
-                self.order.lines[member.line].payer,
-                member.load.cores.saturating_mul(ns / MS_NS as u64),
-                out,
-            );
+            let refund_ms =
+                [member.load.cores, member.load.gpus].map(|it| it.saturating_mul(ns / MS_NS as u64));
+            self.charge(self.order.lines[member.line].payer, refund_ms, out);
         }
     }
 
-    fn charge(&mut self, payer: usize, refund_ms: u64, out: &mut Vec<Action>) {
+    fn charge(&mut self, payer: usize, [refund_ms, refund_gpu_ms]: [u64; 2], out: &mut Vec<Action>) {
         let Order { now, policy, payers, .. } = &mut self.order;
         let payer = &mut payers[payer];
         let mut consumed = payer.consumed(*now, policy.half_life_ns);
-        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms);
+        let gpu_ms = payer.gpu_ms(*now).saturating_sub(refund_gpu_ms);
+        let of_gpus_ms = refund_gpu_ms.saturating_mul(payer.gpu_cores);
+        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms).saturating_sub(of_gpus_ms);
+        (payer.saved_gpu_ms, payer.unsaved_gpu_ns) = (gpu_ms, 0);
         consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
         (payer.saved, payer.unsaved_ns, payer.since) = (consumed, 0, *now);
         let (account, uid) = (policy.accounts[payer.account].name.clone(), payer.uid);
-        self.commit(ClusterRecord::Charged { account, uid, consumed }, out);
+        self.commit(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
     }
 
     pub(super) fn save_all_usage(&mut self, out: &mut Vec<Action>) {

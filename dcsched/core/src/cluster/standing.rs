@@ -1,11 +1,13 @@
 //! The order as people see it: a job's priority and the rule that holds it back, and the lists of queues and
 //! shares.
 
+use super::limits::Scope;
+use super::order::Line;
 use super::policy::SECOND_NS;
 use super::priority::Terms;
 use super::share::HOUR_MS;
 use super::{Cluster, JobId, NodeId};
-use dc_model::cluster::{QueueRow, ShareRow};
+use dc_model::cluster::{QosRow, QueueRow, ShareRow, Site};
 use dc_model::{Tick, TimeSpec};
 
 /// The most nodes of a reservation that are named.
@@ -16,32 +18,66 @@ pub(super) fn shown(ns: u64) -> TimeSpec {
     TimeSpec { ms: ns.div_ceil(SECOND_NS) * 1000 }
 }
 
+/// A rule of dc.toml that keeps a job from getting cores.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Barrier {
+    /// The closest of Slurm's reasons.
+    pub code: &'static str,
+    pub text: String,
+}
+
 impl Cluster {
     fn until(&self, at: Tick) -> TimeSpec {
         shown(at.saturating_sub(self.order.now))
     }
 
-    /// The rule of dc.toml that keeps a job from getting cores.
+    /// The rule of dc.toml that keeps a job from getting cores; of its first queue, if all its queues have one.
+    #[must_use]
+    pub fn barrier(&self, id: JobId) -> Option<Barrier> {
+        let mut of_lines = self.order.lines_of(id).map(|line| self.barrier_in(id, line));
+        self.order.line_of(id).filter(|line| line.hungry.contains(&id))?;
+        let first = of_lines.next()?.filter(|_| of_lines.all(|it| it.is_some()));
+        first.or_else(|| Some(Barrier { code: "Licenses", text: self.license_met(id)? }))
+    }
+
+    /// [`Cluster::barrier`] in words, or a maintenance or reservation that keeps a job from free nodes.
     pub(super) fn rule_met(&self, id: JobId) -> Option<String> {
-        let (order, line) = (&self.order, self.order.line_of(id).filter(|line| line.hungry.contains(&id))?);
-        let opens = order.calendar.opens(line.queue, order.now);
-        if opens > order.now {
-            return Some(format!(
-                "queue {} opens in {}",
-                order.policy.queues[line.queue].name,
-                self.until(opens)
-            ));
-        }
-        order.budget_met(line).or_else(|| order.core_limit_met(line, self.least_cores(id))).or_else(|| {
-            order.calendar.maintenance.first()?;
+        self.order.line_of(id).filter(|line| line.hungry.contains(&id))?;
+        self.barrier(id).map(|barrier| barrier.text).or_else(|| {
+            self.order.calendar.maintenance.first()?;
             let wants = &self.durable.jobs.get(&id)?.wants;
             let wants = wants.holds.as_ref().map_or(&wants.nodes, |holds| &holds.nodes);
             let mut free =
                 self.rooms.iter().map(|room| room.2).filter(|node| self.is_asked_for(id, wants, *node));
             let it = free.find_map(|node| self.maintenance_before(id, node))?;
-            let why = if it.during.start > order.now { "might not end before" } else { "waits for" };
-            Some(format!("{why} maintenance {}, which is over in {}", it.name, self.until(it.during.end)))
+            let why = if it.during.start > self.order.now { "might not end before" } else { "waits for" };
+            Some(format!("{why} {}, which is over in {}", it.title(), self.until(it.during.end)))
         })
+    }
+
+    fn barrier_in(&self, id: JobId, line: &Line) -> Option<Barrier> {
+        let order = &self.order;
+        let window =
+            line.class.reservation.map(|at| (&order.policy.reserved[at].name, order.calendar.window(at)));
+        let opens = order.calendar.opens(line.queue, order.now);
+        let (code, text) = match window {
+            Some((name, window)) if order.now < window.start => {
+                ("Reservation", format!("reservation {name} begins in {}", self.until(window.start)))
+            }
+            Some((name, window)) if order.now >= window.end => (
+                "ReservationDeleted",
+                format!("reservation {name} is over; dcctl update {id} reservation= frees it"),
+            ),
+            _ if opens > order.now => (
+                "PartitionDown",
+                format!("queue {} opens in {}", order.policy.queues[line.queue].name, self.until(opens)),
+            ),
+            _ => match order.budget_met(line) {
+                Some(text) => ("AssocGrpCPUMinutesLimit", text),
+                None => return order.limit_met(&line.tallies, |kind| self.least(id, kind)),
+            },
+        };
+        Some(Barrier { code, text })
     }
 
     /// A job's reservation, as an addition to its reason.
@@ -59,8 +95,8 @@ impl Cluster {
     /// Lines about a job's queue, priority and predicted time.
     pub(super) fn explain_order(&self, id: JobId) -> Option<String> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
-        let terms @ Terms { age, size, share, queue, boost } = self.terms(id)?;
-        let (policy, ticket) = (&self.order.policy, &kept.wants.ticket);
+        let terms @ Terms { age, size, share, queue, qos, boost } = self.terms(id)?;
+        let (policy, ticket, asked) = (&self.order.policy, &kept.wants.ticket, kept.wants.policy());
         let line = self.order.line_of(id)?;
         let payer = &self.order.payers[line.payer];
         let tenths = payer.consumed(self.order.now, policy.half_life_ns).recent_ms * 10 / HOUR_MS;
@@ -83,10 +119,22 @@ impl Cluster {
                 format!("{} core{} for {time}", ticket.cores, if ticket.cores == 1 { "" } else { "s" }),
             ),
             ("fair share", share, format!("{}.{} recent core-hours{account}", tenths / 10, tenths % 10)),
-            ("queue", queue, ticket.queue.clone()),
-        ] {
+            ("queue", queue, self.queue_label(id)),
+        ]
+        .into_iter()
+        .chain(
+            (line.class.qos.is_some() || !asked.qos.is_empty())
+                .then(|| ("QOS", qos, asked.qos_name().to_owned())),
+        ) {
             text += format!("  {name:<10} {value:>5}  {why}").trim_end();
             text.push('\n');
+        }
+        for (name, value) in [
+            ("constraint", asked.constraint.to_string()),
+            ("reservation", asked.reservation.clone()),
+            ("licenses", asked.licenses.to_string()),
+        ] {
+            text.extend((!value.is_empty()).then(|| format!("{name} {value}\n")));
         }
         if self.rank(id)?.is_overdue() && line.hungry.contains(&id) {
             text += "it is overdue, and goes before all priorities\n";
@@ -95,15 +143,15 @@ impl Cluster {
         Some(text)
     }
 
-    /// A node's maintenances in words, the earliest first.
+    /// A node's maintenances and operators' reservations in words, the earliest first.
     pub fn maintenance_of(&self, node: NodeId) -> impl Iterator<Item = String> {
         let (name, all) = (self.name_of(node).to_owned(), &self.order.calendar.maintenance);
         let mut planned: Vec<_> =
             all.iter().filter(|it| it.during.end > self.order.now && it.nodes.has(&name)).collect();
         planned.sort_by_key(|it| it.during.start);
         planned.into_iter().map(|it| match it.during.start > self.order.now {
-            true => format!("maintenance {} begins in {}", it.name, self.until(it.during.start)),
-            false => format!("maintenance {} is over in {}", it.name, self.until(it.during.end)),
+            true => format!("{} begins in {}", it.title(), self.until(it.during.start)),
+            false => format!("{} is over in {}", it.title(), self.until(it.during.end)),
         })
     }
 
@@ -155,5 +203,56 @@ impl Cluster {
             }
         }
         rows
+    }
+
+    /// Jobs that name a reservation and have not ended, by its index in the policy.
+    #[must_use]
+    pub fn jobs_of_reservation(&self, reservation: usize) -> u64 {
+        self.order.load_of(Scope::Reservation(reservation)).jobs
+    }
+
+    /// All but the reservations: the core knows no dates and no names of users.
+    #[must_use]
+    pub fn site(&self) -> Site {
+        let (order, policy) = (&self.order, &self.order.policy);
+        let features =
+            self.durable.by_name.keys().map(|name| (name.clone(), policy.features.of(name).to_vec()));
+        let mut share_gpu_ms = Vec::new();
+        for at in 0..policy.accounts.len() {
+            let below = order.payers.iter().filter(|it| policy.lineage(it.account).any(|above| above == at));
+            share_gpu_ms
+                .extend((at > 0).then(|| below.map(|it| it.gpu_ms(order.now)).fold(0, u64::saturating_add)));
+            let own = order.payer_index.range((at, 0)..=(at, u32::MAX));
+            share_gpu_ms.extend(own.map(|(_, it)| order.payers[*it].gpu_ms(order.now)));
+        }
+        Site {
+            features: features.filter(|(_, features)| !features.is_empty()).collect(),
+            qos: (0..policy.qos.len()).map(|at| self.qos_row(at)).collect(),
+            licenses: self.license_rows(),
+            reservations: Vec::new(),
+            queue_gpus: (0..policy.queues.len()).map(|at| order.load_of_queue(at).gpus).collect(),
+            share_gpu_ms,
+        }
+    }
+
+    fn qos_row(&self, at: usize) -> QosRow {
+        let (qos, load) = (&self.order.policy.qos[at], self.order.load_of(Scope::Qos(at)));
+        let limits = [
+            ("jobs_per_user", qos.per_user.jobs),
+            ("running_per_user", qos.per_user.runs),
+            ("cores_per_user", qos.per_user.cores),
+            ("gpus_per_user", qos.per_user.gpus),
+            ("cores", qos.limits.cores),
+            ("gpus", qos.limits.gpus),
+        ];
+        QosRow {
+            name: qos.name.clone(),
+            priority: qos.priority,
+            time_max_ms: qos.time_max_ns.map(|ns| shown(ns).ms),
+            limits: limits.into_iter().filter_map(|(key, max)| Some((key.to_owned(), max?))).collect(),
+            jobs: load.jobs,
+            cores: load.cores,
+            gpus: load.gpus,
+        }
     }
 }

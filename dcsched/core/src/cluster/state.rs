@@ -53,6 +53,9 @@ impl Cluster {
             }
         }
         Stored::put(&self.durable.allocations, state.writer());
+        if !self.durable.history.gpu_ms.is_empty() {
+            Stored::put(&self.durable.history.gpu_ms, state.writer());
+        }
         state
     }
 
@@ -124,6 +127,7 @@ impl Cluster {
         if version > VERSION_1 {
             durable.allocations = Stored::get(r)?;
         }
+        durable.history.gpu_ms = r.appended(Stored::get)?.unwrap_or_default();
         r.end()?;
         (durable.last_job, durable.last_node) = last;
         Ok(Self::with(config, durable))

@@ -5,7 +5,7 @@ use super::durable::Kept;
 use super::gather::Gather;
 use super::outage::DEFERRAL_NS;
 use super::{Action, Cluster, JobId, NodeId, Request, Submission, Told};
-use crate::job::{Event as JobEvent, Job, JobPhase, Most};
+use crate::job::{Event as JobEvent, Job, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{StopReason, Tick, exit};
 
@@ -231,72 +231,5 @@ impl Cluster {
         self.commit(ClusterRecord::NodeDrain { node, drain, reason }, out);
         self.tell_withdrawn(now, node, out);
         self.is_dirty = true;
-    }
-
-    /// Cores and memory in bytes of each known node of a queue.
-    fn sizes(&self, queue: usize) -> Vec<(u32, u64)> {
-        [&self.extent(queue).sizes, self.sizes_on_demand(queue)].concat()
-    }
-
-    /// Refuses a job that can never run: nodes are known, and none of them is large enough.
-    pub(super) fn check_fits(&self, job: &Submission) -> Result<(), String> {
-        let wants = &job.wants.nodes;
-        let is_unknown = |name: &&String| !self.durable.by_name.contains_key(*name);
-        let held = job.wants.holds.iter().flat_map(|holds| &holds.nodes.only);
-        if let Some(name) =
-            wants.only.iter().chain(held).find(is_unknown).filter(|_| !self.durable.nodes.is_empty())
-        {
-            return Err(format!("no node is called {name}: dcinfo lists them"));
-        }
-        if let Some(holds) = &job.wants.holds {
-            self.check_allocation_fits(holds)?;
-        }
-        let allocation = job.wants.allocation.filter(|_| job.wants.holds.is_none());
-        let queue = self.order.policy.queue(&job.wants.ticket.queue).unwrap_or(0);
-        let known = allocation.map_or_else(|| self.sizes(queue), |id| self.sizes_in(id));
-        if known.is_empty() {
-            return Ok(());
-        }
-        let of_queue =
-            if self.order.policy.queues[queue].nodes == super::Among::All { "" } else { " of its queue" };
-        let of = if allocation.is_some() { " of its allocation" } else { of_queue };
-        let (spec, most) = match &job.told {
-            Told::Small(spec) => (&**spec, Most::of(&spec.needs)),
-            Told::Large(job) => (job.spec(), job.most()),
-        };
-        self.check_resources(job, spec)?;
-        let is_on_one = spec.is_gang() && !spec.may_spread() && !spec.options.oversubscribe;
-        let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
-        let largest = known.iter().map(|(cores, _)| *cores).max().unwrap_or(0);
-        if cores > largest {
-            let what = if spec.is_gang() {
-                "an MPI kernel's ranks run on one node"
-            } else {
-                "a subtask runs on one node"
-            };
-            return Err(format!(
-                "it needs {cores} cores on a node, and the largest{of} has {largest}: {what}"
-            ));
-        }
-        let (memory, there) = (most.mem_bytes, known.iter().map(|(_, memory)| *memory).max().unwrap_or(0));
-        if memory > there {
-            return Err(format!(
-                "a subtask asks for {memory} bytes of memory, and the largest node{of} has {there}"
-            ));
-        }
-        let nodes_min = job.wants.holds.as_ref().map_or(wants.nodes_min, |holds| holds.nodes.nodes_min);
-        let held = allocation
-            .and_then(|id| self.durable.allocations.get(&id))
-            .map(|held| held.holds.len() + held.missing());
-        let nodes = held.unwrap_or_else(|| self.extent(queue).nodes + self.sizes_on_demand(queue).len());
-        if nodes_min as usize > nodes {
-            return Err(format!("it wants {nodes_min} nodes (-N), and there are {nodes}{of}"));
-        }
-        if spec.is_gang() {
-            let sizes =
-                if allocation.is_some() { known } else { self.sizes_for(queue, wants, (largest, there)) };
-            super::gang::check_layout(spec, wants, sizes, of)?;
-        }
-        self.check_providers(job, spec, queue)
     }
 }

@@ -1,9 +1,10 @@
-//! Moves a waiting job to another queue or account, with the checks of a submission there.
+//! Moves a waiting job to another queue, account, QOS or reservation, with the checks of a submission there.
 
 use super::limits::Load;
 use super::predict::time_limit_ns;
+use super::several::edit;
 use super::{Action, Cluster, JobId, Submission, Told};
-use dc_model::cluster::{Change, Ticket};
+use dc_model::cluster::{Change, PolicyChange, Ticket};
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -26,8 +27,19 @@ impl Cluster {
         change: &mut Change,
         out: &mut Vec<Action>,
     ) -> Result<(), String> {
-        let Some(named) = &change.ticket else { return Ok(()) };
+        let Some(old) = self.durable.jobs.get(&id).map(|kept| &kept.wants) else { return Ok(()) };
+        let had_policy = old.policy.is_some();
+        let Some(named) = &change.ticket else {
+            if change.time_limit_ns.is_some() && old.policy().has_default_time {
+                change.ticket = Some(old.ticket.clone());
+                change.policy =
+                    Some(Box::new(PolicyChange { has_default_time: Some(false), ..Default::default() }));
+            }
+            return Ok(());
+        };
         let wants = self.resubmission(id, change, named)?.wants;
+        change.policy =
+            (had_policy || wants.policy.is_some()).then(|| Box::new(PolicyChange::to(wants.policy())));
         change.time_limit_ns = Some(time_limit_ns(&wants).unwrap_or(0));
         change.ticket = Some(wants.ticket);
         self.leave_line(id, out);
@@ -35,7 +47,7 @@ impl Cluster {
     }
 
     /// The changed job, as its new queue admits it.
-    fn resubmission(&self, id: JobId, change: &Change, named: &Ticket) -> Result<Submission, String> {
+    fn resubmission(&mut self, id: JobId, change: &Change, named: &Ticket) -> Result<Submission, String> {
         let kept = self.durable.jobs.get(&id).ok_or("there is no such job")?;
         if let Some(outer) = self.allocation_of(id).filter(|outer| *outer != id) {
             return Err(format!("it has the queue and account of its allocation {outer}"));
@@ -49,19 +61,35 @@ impl Cluster {
         let [queue, account] = [(&named.queue, &old.queue), (&named.account, &old.account)]
             .map(|(new, old)| if new.is_empty() { old } else { new }.clone());
         wants.ticket = Ticket { queue, account, ..old.clone() };
-        let limit_ns = time_limit_ns(&wants);
-        let queue = self.enter_queue(kept.uid, &mut wants, &spec.options)?;
-        if spec.options.array.is_some() && time_limit_ns(&wants) != limit_ns {
-            return Err(format!(
-                "its tasks have no time limit, and queue {} needs one: add time=TIME",
-                wants.ticket.queue
-            ));
+        let before = kept.wants.policy();
+        edit(&mut wants, |it| {
+            // Only the scheduler sets these.
+            (it.has_default_time, it.array_lanes) = (false, before.array_lanes);
+            let has_list = change.policy.as_ref().is_some_and(|policy| policy.queues.is_some());
+            if !named.queue.is_empty() && !has_list {
+                it.queues.clear();
+            }
+        });
+        if before.has_default_time && change.time_limit_ns.is_none() {
+            Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut wants);
         }
         let (record, told) = (kept.record.bytes().into(), Told::Small(Box::new(spec)));
         let mut job = Submission { uuid: kept.uuid, key: kept.key, uid: kept.uid, wants, record, told };
-        self.stamp(&mut job, queue);
-        self.check_fits(&job)?;
-        Ok(job)
+        self.narrow_queues(&mut job, |cluster, job| cluster.readmit(job))?;
+        self.readmit(&mut job).map(|()| job)
+    }
+
+    fn readmit(&self, job: &mut Submission) -> Result<(), String> {
+        let (options, limit_ns) = (&job.told.spec().options, time_limit_ns(&job.wants));
+        let queue = self.enter_queue(job.uid, &mut job.wants, options)?;
+        if options.array.is_some() && time_limit_ns(&job.wants) != limit_ns {
+            return Err(format!(
+                "its tasks have no time limit, and queue {} needs one: add time=TIME",
+                job.wants.ticket.queue
+            ));
+        }
+        self.stamp(job, queue);
+        self.check_fits(job)
     }
 
     /// Checks the limits that are new to a job. `arrived`: by tally, the jobs before it in the same request.
@@ -71,12 +99,14 @@ impl Cluster {
         job: &Submission,
         arrived: &mut BTreeMap<usize, Load>,
     ) -> Result<(), String> {
-        let (ticket, load) = (&job.wants.ticket, Load::of(&job.wants, job.record.len()));
+        let load = Load::of(&job.wants, job.record.len());
         let line = self.order.line(job.uid, &job.wants);
-        let (line, old) = (&self.order.lines[line], self.order.line_of(id));
-        for at in line.tallies.iter().filter(|at| old.is_none_or(|old| !old.tallies.contains(at))) {
+        let line = &self.order.lines[line];
+        for at in
+            line.tallies.iter().filter(|at| self.order.lines_of(id).all(|old| !old.tallies.contains(at)))
+        {
             let before = arrived.entry(*at).or_default();
-            self.order.check_limits(&[*at], *before, Load { cores: ticket.cores_min.into(), ..load })?;
+            self.order.check_limits(&[*at], *before, self.load_at_start(job, line.queue))?;
             before.replace(Load::default(), load);
         }
         self.order.budget_met(line).map_or(Ok(()), Err)

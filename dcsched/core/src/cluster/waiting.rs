@@ -311,8 +311,8 @@ impl Cluster {
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
             Hold::ByOperator => return Some("held by an operator".to_owned()),
         }
-        if let Some(why) = self.lost_admission(id) {
-            return Some(format!("held: {why}; dcctl update {id} queue=NAME or account=NAME moves it"));
+        if let Some((why, keys)) = self.hold_by_rules(id) {
+            return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
         }
         if let Some(why) = waits.stays.then(|| self.never_met(id)).flatten() {
             return Some(why);

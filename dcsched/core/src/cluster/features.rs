@@ -1,0 +1,98 @@
+//! Features of nodes, and the nodes that a job's constraint and reservation leave it.
+
+use super::policy::Policy;
+use super::{Cluster, JobId, NodeId};
+use dc_model::cluster::{Constraint, PolicyWants};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Features {
+    by_node: BTreeMap<String, Arc<[String]>>,
+    /// Of all other nodes.
+    usual: Vec<String>,
+    all: BTreeSet<String>,
+}
+
+impl Features {
+    #[must_use]
+    pub fn new(usual: Vec<String>, by_node: BTreeMap<String, Arc<[String]>>) -> Self {
+        let all: BTreeSet<&String> = by_node.values().flat_map(|it| it.iter()).chain(&usual).collect();
+        Self { all: all.into_iter().cloned().collect(), by_node, usual }
+    }
+
+    #[must_use]
+    pub fn of(&self, node: &str) -> &[String] {
+        self.by_node.get(node).map_or(&self.usual, |features| features)
+    }
+
+    /// A feature in a constraint that no node has.
+    pub(super) fn unknown<'a>(&self, constraint: &'a Constraint) -> Option<&'a str> {
+        constraint.features().find(|name| !self.all.contains(*name))
+    }
+}
+
+impl Policy {
+    /// Whether a job's reservation, and its constraint in this way, allow a node.
+    pub(super) fn allows(&self, wants: &PolicyWants, choice: usize, node: &str) -> bool {
+        self.reservation_of(wants).is_none_or(|at| self.reserved[at].nodes.has(&node.to_owned()))
+            && wants.constraint.is_met(choice, self.features.of(node))
+    }
+
+    /// Whether they allow the nodes that providers add.
+    pub(super) fn allows_new_nodes(&self, wants: &PolicyWants) -> bool {
+        wants.reservation.is_empty() && wants.constraint.is_met_somehow(&self.features.usual)
+    }
+}
+
+impl Cluster {
+    /// Whether a node that has not joined would suit a job, so that the job can wait for it.
+    pub(super) fn may_join(&self, wants: &PolicyWants, choice: usize, queue: usize) -> bool {
+        let policy = &self.order.policy;
+        let suits = |name: &String| {
+            !self.durable.by_name.contains_key(name)
+                && policy.queues[queue].nodes.has(name)
+                && policy.allows(wants, choice, name)
+        };
+        let reserved = policy.reservation_of(wants).map(|at| &policy.reserved[at].nodes);
+        policy.features.by_node.keys().chain(reserved.into_iter().flat_map(|it| it.listed())).any(suits)
+            || self.extent(queue).nodes == 0 && wants.constraint.is_met(choice, &policy.features.usual)
+    }
+
+    fn constraint(&self, id: JobId) -> Option<&Constraint> {
+        // A job that names a feature is held at a site without any.
+        self.order.policy.features.all.first()?;
+        let constraint = &self.durable.jobs.get(&id)?.wants.policy.as_ref()?.constraint;
+        // A script stays on the nodes that it holds.
+        let is_placed = self.allocations.contains_key(&id) && !self.lacks_nodes(id);
+        (!constraint.is_empty() && !is_placed).then_some(constraint)
+    }
+
+    fn features_of(&self, node: NodeId) -> &[String] {
+        self.order.policy.features.of(self.name_of(node))
+    }
+
+    /// The terms of a job's `[a|b]` that agree with the nodes that it has. Empty: its nodes need not agree.
+    pub(super) fn choices(&self, id: JobId) -> Vec<usize> {
+        let Some(constraint) = self.constraint(id).filter(|it| it.choices() > 1 && !self.runs_by_task(id))
+        else {
+            return Vec::new();
+        };
+        let nodes: BTreeSet<NodeId> = match self.holds(id) {
+            Some(holds) => holds.keys().copied().collect(),
+            None => {
+                self.jobs.get(&id).iter().flat_map(|live| live.parts.iter()).map(|it| it.1.node).collect()
+            }
+        };
+        let agrees =
+            |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
+        (0..constraint.choices()).filter(agrees).collect()
+    }
+
+    pub(super) fn meets_constraint(&self, id: JobId, node: NodeId) -> bool {
+        self.constraint(id).is_none_or(|constraint| match self.order.choice {
+            Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
+            _ => constraint.is_met_somehow(self.features_of(node)),
+        })
+    }
+}

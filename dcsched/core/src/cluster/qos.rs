@@ -1,0 +1,86 @@
+//! Qualities of service: a priority and limits that a job chooses apart from its queue.
+
+use super::admit::refusal;
+use super::policy::{Among, Limits, Policy};
+use super::standing::shown;
+use dc_model::cluster::PolicyWants;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Qos {
+    pub name: String,
+    pub users: Among<u32>,
+    /// Descendants of these accounts are admitted too.
+    pub accounts: Among<String>,
+    pub queues: Among<String>,
+    pub priority: u64,
+    pub time_max_ns: Option<u64>,
+    pub per_user: Limits,
+    /// For all its jobs together.
+    pub limits: Limits,
+}
+
+impl Qos {
+    pub(super) fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
+        match self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) {
+            None => Ok(()),
+            Some(max) => Err(format!(
+                "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
+                self.name,
+                shown(max)
+            )),
+        }
+    }
+}
+
+impl Policy {
+    /// The QOS of an admitted job.
+    pub(super) fn qos_of(&self, wants: &PolicyWants) -> Option<usize> {
+        self.qos.iter().position(|qos| qos.name == wants.qos_name())
+    }
+
+    /// The QOS that a job names; without a name the default, or the first that is open to it if the default is
+    /// not. `None`: no rules apply. That holds for an undefined default, and for any name at a site without QOS.
+    pub(super) fn choose_qos(
+        &self,
+        (uid, account, queue): (u32, usize, usize),
+        wants: &PolicyWants,
+    ) -> Result<Option<usize>, String> {
+        let named = self.qos_of(wants);
+        if self.qos.is_empty() || named.is_none() && wants.qos_name() == PolicyWants::DEFAULT_QOS {
+            return Ok(None);
+        }
+        let is_open = |at: &usize| self.admits(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
+        let (queue, own) = (&self.queues[queue].name, (0..self.qos.len()).filter(is_open));
+        let is_valid = |at: &usize| self.qos[*at].queues.has(queue);
+        let fallback = || own.clone().find(is_valid).filter(|_| wants.qos.is_empty());
+        if let Some(chosen) = named.filter(is_open).filter(is_valid).or_else(fallback) {
+            return Ok(Some(chosen));
+        }
+        let name = wants.qos_name();
+        Err(match named.filter(is_open) {
+            Some(_) => format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"),
+            None => {
+                let mut names: Vec<_> = own.map(|at| &*self.qos[at].name).collect();
+                names.extend(
+                    self.qos_of(&PolicyWants::default()).is_none().then_some(PolicyWants::DEFAULT_QOS),
+                );
+                refusal("--qos", name, ("QOS", "qos"), names)
+            }
+        })
+    }
+
+    /// The time limit of a job without `-t`.
+    pub(super) fn default_time_ns(&self, queue: usize, qos: Option<usize>) -> Option<u64> {
+        self.queues[queue]
+            .time_default_ns
+            .into_iter()
+            .chain(qos.and_then(|at| self.qos[at].time_max_ns))
+            .min()
+    }
+
+    /// Checks a time limit against a queue and a QOS.
+    pub(super) fn check_time(&self, queue: usize, qos: Option<usize>, ns: Option<u64>) -> Result<(), String> {
+        self.queues[queue].check_time(ns)?;
+        qos.map_or(Ok(()), |at| self.qos[at].check_time(ns))
+    }
+}

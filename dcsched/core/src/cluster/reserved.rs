@@ -1,0 +1,71 @@
+//! Reservations that an operator has made: nodes that only jobs which name them may use for some time. To all other
+//! jobs a reservation is a [`super::Maintenance`]. `keep.rs` has the reservations that a pass makes for backfill.
+
+use super::policy::{Among, Calendar, Policy};
+use super::{Action, Cluster, JobId};
+use dc_model::cluster::PolicyWants;
+use dc_model::{StopReason, Tick};
+use std::ops::Range;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Reserved {
+    pub name: String,
+    pub nodes: Among<String>,
+    pub users: Among<u32>,
+    /// Descendants of these accounts are admitted too.
+    pub accounts: Among<String>,
+}
+
+impl Policy {
+    pub(super) fn reservation_of(&self, wants: &PolicyWants) -> Option<usize> {
+        self.reserved.iter().position(|it| it.name == wants.reservation)
+    }
+
+    /// Why a job may not use the reservation that it names.
+    pub(super) fn reservation_refusal(
+        &self,
+        uid: u32,
+        account: usize,
+        wants: &PolicyWants,
+    ) -> Option<String> {
+        let name = Some(&wants.reservation).filter(|name| !name.is_empty())?;
+        let Some(it) = self.reservation_of(wants).map(|at| &self.reserved[at]) else {
+            return Some(format!("reservation {name} is not in dc.toml"));
+        };
+        (!self.admits(&it.users, &it.accounts, uid, account))
+            .then(|| format!("reservation {name} is not open to the job's user or account"))
+    }
+}
+
+impl Calendar {
+    /// The time of a reservation; `0..0` if it is long over.
+    pub(super) fn window(&self, reservation: usize) -> Range<Tick> {
+        let found = self.maintenance.iter().find(|it| it.reservation == Some(reservation));
+        found.map_or(0..0, |it| it.during.clone())
+    }
+}
+
+impl Cluster {
+    /// The reservation that ends first among those in which jobs run, and when.
+    pub(super) fn next_reservation_end(&self) -> Option<(Tick, usize)> {
+        let running = &self.order.in_reservations;
+        let first_from = |at: usize| running.range((at, 0)..).next().map(|it| it.0);
+        std::iter::successors(first_from(0), |at| first_from(at + 1))
+            .map(|at| (self.order.calendar.window(at).end, at))
+            .min()
+    }
+
+    /// Stops the jobs of reservations that are over, as at a time limit.
+    pub(super) fn end_reservations(&mut self, now: Tick, out: &mut Vec<Action>) {
+        while let Some((_, at)) = self.next_reservation_end().filter(|(end, _)| *end <= now) {
+            let why = format!("stopped at the end of reservation {}", self.order.policy.reserved[at].name);
+            let jobs: Vec<JobId> =
+                self.order.in_reservations.range((at, 0)..(at + 1, 0)).map(|(_, id)| *id).collect();
+            for id in jobs {
+                self.order.in_reservations.remove(&(at, id));
+                self.stop_job(now, id, StopReason::TimeLimit, why.clone(), out);
+                self.on_free(now, id, StopReason::TimeLimit, out);
+            }
+        }
+    }
+}
