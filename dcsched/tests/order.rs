@@ -5,7 +5,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::{Change, ClusterRecord, Hold, Ticket, Wants};
+use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
 use dc_model::{Counts, TimeSpec, timespec};
 use dcsched::rules::Rules;
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
@@ -22,6 +22,12 @@ fn rules(text: &str) -> Event {
     Rules::of(&config).event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
 }
 
+fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
+    let [queue, account, constraint, qos, reservation, licenses] =
+        ["p", "A", "C", "qos", "reservation", "L"].map(value);
+    PolicyTexts { queue, account, constraint, qos, reservation, licenses }
+}
+
 /// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. The other
 /// keys are named after the options of dcrun and dcbatch.
 fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
@@ -32,6 +38,7 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         cells: number("cells", 1).into(),
         mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
+        is_array: keys.contains_key("array"),
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
@@ -48,7 +55,7 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         };
         wants.nodes.exclusive = keys.contains_key("exclusive");
     }
-    wants.ticket = Ticket::named(keys.get("p").copied(), keys.get("A").copied()).unwrap();
+    (wants.ticket, wants.policy) = texts(|key| keys.get(key).copied()).read().unwrap();
     wants.ticket.kernel = number("kernel", 0).into();
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
@@ -65,8 +72,21 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
 
 fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
     let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
+    let (ticket, policy) =
+        texts(|key| words.iter().find_map(|it| it.strip_prefix(key)?.strip_prefix('='))).read()?;
+    let policy = policy.unwrap_or_default();
+    let policy = PolicyChange {
+        qos: value("qos=").map(str::to_owned),
+        reservation: value("reservation=").map(str::to_owned),
+        licenses: value("L=").map(|_| policy.licenses.clone()),
+        queues: Some(policy.queues.clone()).filter(|queues| !queues.is_empty()),
+        ..PolicyChange::default()
+    };
+    let policy = Some(Box::new(policy)).filter(|it| **it != PolicyChange::default());
     let change = Change {
-        ticket: Some(Ticket::named(value("p="), value("A="))?).filter(|it| *it != Ticket::default()),
+        ticket: Some(ticket).filter(|it| *it != Ticket::default() || policy.is_some()),
+        policy,
+        requeue: words.contains(&"requeue"),
         time_limit_ns: value("t=").map(ns),
         held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
         ..Change::default()
@@ -112,6 +132,17 @@ fn play(transcript: &str) -> String {
             ["cancel", job] => site.step(Event::Cancel { jobs: vec![job.parse().unwrap()] }),
             ["why", job] => answer = site.core.reason(job.parse().unwrap()),
             ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
+            ["queue", job] => answer = site.core.queue_label(job.parse().unwrap()),
+            ["licenses"] => {
+                let rows = site.core.license_rows().into_iter();
+                answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
+            }
+            ["gpu-hours"] => {
+                answer = format!(
+                    "{:?}",
+                    site.core.site().share_gpu_ms.iter().map(|ms| ms / 3_600_000).collect::<Vec<_>>()
+                );
+            }
             ["shares"] => answer = shares(&site),
             ["restart"] => site.restart(rules(&config)).unwrap(),
             ["reload", "with", new, "for", old] => {
@@ -203,6 +234,114 @@ fn a_month_of_200_users_starves_none_and_beats_easy() {
     println!("{} jobs: {easy:?} {dc:?}", trace.jobs.len());
     assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.5 * easy.slowdown);
     assert!(2 * dc.longest_wait < 3 * easy.longest_wait);
+}
+
+/// Random jobs with features, QOS, a reservation, licenses, GPUs and several queues; some are cancelled or requeued.
+/// What runs is counted apart from the core's tallies.
+#[test]
+fn site_rules_hold_for_random_jobs() {
+    const RULES: &str = "priority.overdue = '20m'\nlimits.gpus = 4\n\
+        nodes = [{ name = 'n[1-2]', features = ['a'] }, { name = 'n[3-4]', features = ['b'] }]\n\
+        queues = [{ name = 'x', nodes = 'n[1-3]' }, { name = 'y', nodes = 'n[2-4]', priority = 9 }]\n\
+        qos = [{ name = 'few', running_per_user = 2 }]\n\
+        licenses = [{ name = 'l', count = 3 }, { name = 'm', count = 2 }]\n\
+        reservations = [{ name = 'r', nodes = 'n2', from = '2027-03-01 00:30', until = '2027-03-01 00:50', users = [0] }]";
+    let kinds = [
+        "dcrun n=6",
+        "dcrun n=5 array",
+        "dcrun n=3 array c=2 gpus=1",
+        "dcrun n=3 mpi gpus=1 t=9m",
+        "dcrun n=4 gpus=2",
+        "dcbatch t=4m",
+        "dcbatch N=2 c=3 t=5m",
+        "dcbatch c=0",
+        "dcbatch N=2 gpus=1",
+    ];
+    for seed in 0..8 {
+        let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+        let mut pick = |count: usize| random.below(count as u64) as usize;
+        site.step(rules(RULES));
+        site.add_nodes(4, 4, &gpus(2));
+        for n in 1..=80 {
+            let mut line = format!("{} user={} takes={}s", kinds[pick(kinds.len())], pick(3), 1 + pick(200));
+            for options in [
+                &["", "p=y", "p=x,y", "p=y,x"][..],
+                &["", "", "C=a", "C=[a|b]"],
+                &["", "qos=few"],
+                &["", "L=l", "L=l:3", "L=m,l:2"],
+                &["", "", "", "reservation=r"],
+            ] {
+                line = format!("{line} {}", options[pick(options.len())]);
+            }
+            let words: Vec<_> = line.split_whitespace().collect();
+            submit(&mut site, words[0], &words[1..]);
+            match pick(10) {
+                0 => site.step(Event::Cancel { jobs: vec![1 + pick(n) as u64] }),
+                1 => _ = update(&mut site, &(1 + pick(n)).to_string(), &["requeue"]),
+                _ => {}
+            }
+            for _ in 0..4 {
+                site.run_until(site.now + 10 * SECOND);
+                check_site_rules(&site, seed);
+            }
+        }
+        site.run_until(ns("2d"));
+        for job in site.core.jobs().filter_map(|id| site.core.job(id)).filter(|job| job.status().is_none()) {
+            assert!(
+                site.core.reason(job.id).contains("r is over"),
+                "seed {seed}: {}",
+                site.core.explain_job(job.id)
+            );
+        }
+        assert!(site.core.license_rows().iter().all(|it| it.used == 0));
+    }
+}
+
+fn check_site_rules(site: &Site, seed: u64) {
+    let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
+    for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
+        let Some(spec) = job.job().map(|it| it.spec()) else { continue };
+        let (wants, user, nodes) = (job.wants(), job.uid() as usize, site.core.nodes_in_use(job.id));
+        let ranks = u64::from(job.cores_and_nodes().0 / spec.needs[0].cores);
+        let runs = if spec.options.array.is_some() { ranks } else { (!nodes.is_empty()).into() };
+        licenses = [0, 1].map(|at| licenses[at] + runs * wants.policy().licenses.count(["l", "m"][at]));
+        few[user] += if wants.policy().qos == "few" { runs } else { 0 };
+        gpus[user] += match &wants.holds {
+            Some(it) => {
+                nodes.len() as u64
+                    * u64::from(if it.cores == 0 { 2 } else { it.resources.get("gpu").unwrap_or(0) })
+            }
+            None => ranks * u64::from(spec.options.resources.get("gpu").unwrap_or(0)),
+        };
+        let is_within = |first, last| nodes.iter().all(|(node, _)| (first..=last).contains(node));
+        let is_reserved = (ns("30m")..ns("50m")).contains(&site.now);
+        let is_placed_well = (if wants.ticket.queue == "x" { is_within(1, 3) } else { is_within(2, 4) })
+            && match &*wants.policy().constraint.to_string() {
+                "a" => is_within(1, 2),
+                "[a|b]" => is_within(1, 2) || is_within(3, 4) || spec.options.array.is_some(),
+                _ => true,
+            }
+            && match wants.policy().reservation.is_empty() {
+                true => {
+                    !is_reserved
+                        || nodes.iter().all(|(node, _)| *node != 2)
+                        || job.time_limit_ns().is_none() && wants.holds.is_none()
+                }
+                false => nodes.is_empty() || is_reserved && is_within(2, 2) && user == 0,
+            };
+        assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND);
+    }
+    assert_eq!(
+        site.core.license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
+        licenses,
+        "seed {seed}"
+    );
+    assert_eq!(site.core.site().queue_gpus.iter().sum::<u64>(), gpus.iter().sum::<u64>(), "seed {seed}");
+    let is_within = licenses[0] <= 3
+        && licenses[1] <= 2
+        && few.iter().all(|it| *it <= 2)
+        && gpus.iter().all(|it| *it <= 4);
+    assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
 }
 
 /// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.

@@ -91,11 +91,15 @@ impl Daemon {
         let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);
         let resources = wants.holds.as_ref().map(|it| &it.resources).or(options.map(|it| &it.resources));
         let ranks = self.known.outline(id).ranks;
+        let mut shown = Wants { inputs: Vec::new(), state: Vec::new(), ..wants.clone() };
+        if !wants.policy().queues.is_empty() {
+            [shown.ticket.queue, _] = self.labels(id).unwrap_or_default();
+        }
         Detail {
             id,
             uid: view.uid(),
             name: rows::cut(self.known.name(view.uuid())),
-            wants: Box::new(Wants { inputs: Vec::new(), state: Vec::new(), ..wants.clone() }),
+            wants: Box::new(shown),
             is_array: array.is_some(),
             ranks,
             resources: resources.cloned().unwrap_or_default(),

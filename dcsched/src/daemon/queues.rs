@@ -152,6 +152,8 @@ impl Daemon {
             }
             Inquiry::Nodes(ticket) => self.nodes_for(request, uid, &ticket, &PolicyWants::default()),
             Inquiry::NodesFor(ticket, policy) => self.nodes_for(request, uid, &ticket, &policy),
+            Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
+            Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),
             Inquiry::Labels(ids) => {
                 let jobs = ids.iter().take(Inquiry::JOBS_MAX).map(|id| self.labels(*id).unwrap_or_default());
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
@@ -184,7 +186,7 @@ impl Daemon {
     }
 
     /// A job's queues and its account. A list of queues that is too long for a label is cut to its first.
-    fn labels(&self, id: JobId) -> Option<[String; 2]> {
+    pub(super) fn labels(&self, id: JobId) -> Option<[String; 2]> {
         let ticket = &self.core.job(id)?.wants().ticket;
         let queues = Some(self.core.queue_label(id)).filter(|list| Ticket::named(Some(list), None).is_ok());
         Some([queues.unwrap_or_else(|| ticket.queue.clone()), ticket.account.clone()])

@@ -9,6 +9,7 @@ pub mod swf;
 use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{AllocationWants, ClusterRecord, NodeWants, Wants};
 use dc_model::codec::{Reader, Writer};
+use dc_model::job::Array;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, Counts, Device, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
@@ -26,6 +27,7 @@ pub struct Work {
     pub mem_bytes: u64,
     pub gpus: u32,
     pub is_mpi: bool,
+    pub is_array: bool,
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
     pub fails: bool,
@@ -35,7 +37,17 @@ impl Work {
     /// One subtask on one core.
     #[must_use]
     pub fn of(takes_ns: u64) -> Self {
-        Self { subtasks: 1, cores: 1, cells: 1, mem_bytes: 0, gpus: 0, is_mpi: false, takes_ns, fails: false }
+        Self {
+            subtasks: 1,
+            cores: 1,
+            cells: 1,
+            mem_bytes: 0,
+            gpus: 0,
+            is_mpi: false,
+            is_array: false,
+            takes_ns,
+            fails: false,
+        }
     }
 
     /// Stands in for a job record.
@@ -45,7 +57,7 @@ impl Work {
         [self.cells, self.takes_ns].into_iter().for_each(|value| w.u64(value));
         w.u64(self.mem_bytes);
         w.u32(self.gpus);
-        [self.is_mpi, self.fails].into_iter().for_each(|value| w.u8(value.into()));
+        [self.is_mpi, self.is_array, self.fails].into_iter().for_each(|value| w.u8(value.into()));
         w.bytes
     }
 
@@ -60,6 +72,7 @@ impl Work {
             mem_bytes: r.u64().ok()?,
             gpus: r.u32().ok()?,
             is_mpi: r.bool().ok()?,
+            is_array: r.bool().ok()?,
             fails: r.bool().ok()?,
         })
     }
@@ -70,6 +83,9 @@ impl Work {
         let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
         JobSpec { topology, releases: true, ..plain }
             .with(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
+            .with(|it| {
+                it.array = self.is_array.then(|| Array::parse(&format!("1-{}", self.subtasks)).ok()).flatten()
+            })
             .with(|it| it.resources = Counts::of(&gpus(self.gpus)))
     }
 }

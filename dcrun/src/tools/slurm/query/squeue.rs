@@ -230,7 +230,7 @@ impl Cli {
                 && (nodes.is_empty() || run_of(step).nodes.iter().any(|node| nodes.contains(node)))
                 && accepts(self.name.as_deref(), &step.detail.name)
                 && accepts(self.account.as_deref(), &ticket.account)
-                && accepts(self.partition.as_deref(), partition(&ticket.queue))
+                && partition(&ticket.queue).split(',').any(|queue| accepts(self.partition.as_deref(), queue))
         });
         let steps = sort.apply(steps, |letter, step| (letter == 'M').then(|| run_of(step).elapsed_ms));
         self.draw(&format, &steps, &setup.name, said)
