@@ -43,7 +43,7 @@ fn all() -> Vec<ClusterRecord> {
             account: "sea".into(),
             uid: 9,
             consumed: Consumed { at: 1, recent_ms: 2, total_ms: 3 },
-            gpu_ms: 4,
+            gpu_ms: 0,
         },
         ClusterRecord::Timed { kernel: 4, cells: 5, ns: 6 },
         ClusterRecord::NodeSeen { node: 2, name: "n1".into() },
