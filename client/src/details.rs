@@ -1,6 +1,7 @@
 //! Jobs in detail, and the facts of the site.
 
 use crate::{ClusterError, Connection};
+use dc_model::cluster::cores::NodeCores;
 use dc_model::cluster::detail::{Detail, Selection, Setup};
 use dc_model::cluster::{FromClient, Inquiry, ToClient};
 
@@ -26,6 +27,13 @@ impl Connection {
                 return Ok(all);
             }
             selection.from = next;
+        }
+    }
+
+    pub fn cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
+        match self.inquire(Inquiry::Cores { node })? {
+            ToClient::Cores { cores, .. } => Ok(cores),
+            _ => self.unexpected(),
         }
     }
 

@@ -142,6 +142,7 @@ fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Standing { request, .. }
         | ToClient::Site { request, .. }
         | ToClient::Details { request, .. }
+        | ToClient::Cores { request, .. }
         | ToClient::Setup { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }

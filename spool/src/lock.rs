@@ -71,10 +71,22 @@ impl Lock {
     /// dcrun out. A holder on another host or in another process namespace is not seen.
     #[must_use]
     pub fn is_held(dir: &Dir) -> bool {
-        let inode = dir.open_file(layout::LOCK).ok().map(|file| file.inode());
-        let locks = std::fs::read_to_string(Path::new("/proc/locks")).unwrap_or_default();
-        inode.is_some_and(|inode| locks.lines().any(|line| locks_inode(line, inode)))
+        !holders(dir).is_empty()
     }
+
+    /// The process of this host that holds the lock: the lock file and the system's list of locks both name it.
+    #[must_use]
+    pub fn holder(dir: &Dir) -> Option<u32> {
+        let pid = read_pid(dir.open_file(layout::LOCK).ok()?.into_fd().into())?;
+        (pid > 0 && holders(dir).contains(&pid.to_string())).then_some(pid)
+    }
+}
+
+fn holders(dir: &Dir) -> Vec<String> {
+    let Ok(inode) = dir.open_file(layout::LOCK).map(|file| file.inode()) else { return Vec::new() };
+    let locks = std::fs::read_to_string(Path::new("/proc/locks")).unwrap_or_default();
+    let lines = locks.lines().filter(|line| locks_inode(line, inode));
+    lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect()
 }
 
 /// Whether this line of the list is a flock on that inode: `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`.
@@ -109,6 +121,7 @@ mod tests {
         let lock = Lock::take(&dir).unwrap();
         assert!(Lock::is_held(&dir));
         let pid = std::process::id();
+        assert_eq!(Lock::holder(&dir), Some(pid));
         let error = Lock::take(&dir).unwrap_err();
         assert_eq!(error, LockError::Held { dir: tmp.path().to_owned(), pid: Some(pid) });
         assert!(error.to_string().ends_with(&format!(

@@ -28,12 +28,13 @@ pub struct Attached {
     pub state: Vec<u8>,
     seq: u64,
     record: Vec<u8>,
+    is_passive: bool,
 }
 
 impl Attached {
     pub(crate) fn of(answer: ToClient) -> Option<Self> {
         let ToClient::Attached { id, wants, record, seq, state, .. } = answer else { return None };
-        Some(Self { id, wants: *wants, state, seq, record })
+        Some(Self { id, wants: *wants, state, seq, record, is_passive: false })
     }
 
     pub fn record(&self) -> Result<JobRecord, DecodeError> {
@@ -46,6 +47,16 @@ impl Connection {
     pub fn attach(&mut self, job: WhichJob, signals: &impl Interrupt) -> Result<Attached, ClusterError> {
         let answer = self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
         Attached::of(answer).map_or_else(|| self.unexpected(), Ok)
+    }
+
+    /// As [`Connection::attach`], without any effect on the job. Times in its decisions stay on the scheduler's axis.
+    pub fn watch(&mut self, job: WhichJob) -> Result<Attached, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            let text = "the scheduler is of a release that cannot show a job live: it must be upgraded first";
+            return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text: text.to_owned() });
+        }
+        let answer = self.ask(|request| FromClient::Watch { request, job, after: 0 }, &())?;
+        Attached::of(answer).map_or_else(|| self.unexpected(), |it| Ok(Attached { is_passive: true, ..it }))
     }
 }
 
@@ -104,6 +115,7 @@ enum Pending {
 /// Never blocks, except in [`Follower::wait`].
 pub struct Follower {
     job: JobUuid,
+    is_passive: bool,
     link: Link,
     /// The number of the last request to follow the job again.
     attach_request: Option<u64>,
@@ -126,6 +138,7 @@ impl Follower {
     ) -> Result<Self, ClusterError> {
         let mut follower = Self {
             job,
+            is_passive: attached.is_passive,
             link: Link::new(connection, target)?,
             attach_request: None,
             pending: VecDeque::new(),
@@ -147,8 +160,11 @@ impl Follower {
             self.pending.clear();
             self.received_seq = self.given_seq;
             let (job, after) = (WhichJob::Uuid(self.job), self.given_seq);
-            self.attach_request =
-                Some(self.link.send_first(|request| FromClient::Attach { request, job, after }));
+            let is_passive = self.is_passive;
+            self.attach_request = Some(self.link.send_first(|request| match is_passive {
+                true => FromClient::Watch { request, job, after },
+                false => FromClient::Attach { request, job, after },
+            }));
         }
         let mut messages = Vec::new();
         let failure = self.link.receive(&mut messages);
@@ -281,6 +297,7 @@ impl Follower {
         self.given_seq = seq;
         let mut status = None;
         match &mut record {
+            Record::Launched { .. } | Record::Measured { .. } if self.is_passive => {}
             Record::Launched { subtask, rank, .. } => self.clock.on_launched(*subtask, *rank),
             Record::Measured { subtask, ended_ns, ran_ns, .. } => {
                 let now_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);

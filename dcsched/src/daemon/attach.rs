@@ -26,15 +26,15 @@ impl Daemon {
         link: LinkId,
         party: Party,
         request: u64,
-        which: WhichJob,
-        after: u64,
+        (which, after): (WhichJob, u64),
+        is_passive: bool,
     ) -> Result<(), Failed> {
         let Some(id) = self.which(link, request, which) else { return Ok(()) };
         if !self.may(link, party, request, Verb::Attach, Some(id)) {
             return Ok(());
         }
         let Some(view) = self.core.job(id) else { return Ok(()) };
-        let may_merge = authority::may(self.own_uid, party, Verb::Merge, Some(view.uid()));
+        let may_merge = !is_passive && authority::may(self.own_uid, party, Verb::Merge, Some(view.uid()));
         let (uuid, seq, status) = (view.uuid(), view.seq(), view.status());
         if after > seq {
             let text =
@@ -44,6 +44,7 @@ impl Daemon {
         }
         let before = self.followers.count(id);
         let mut follower = Follower::new(uuid, may_merge, after);
+        follower.is_passive = is_passive;
         follower.ready_at = self.journal.mark();
         let how = self.followers.attach(link, id, follower, seq, after);
         let sent = self.send_attached(link, id, request, after, how == CatchUp::State);

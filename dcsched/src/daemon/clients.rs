@@ -68,7 +68,12 @@ impl Daemon {
             FromClient::Submit { request, key, wants, record } => {
                 self.on_submit(link, party, request, key, wants, record)?;
             }
-            FromClient::Attach { request, job, after } => self.on_attach(link, party, request, job, after)?,
+            FromClient::Attach { request, job, after } => {
+                self.on_attach(link, party, request, (job, after), false)?;
+            }
+            FromClient::Watch { request, job, after } => {
+                self.on_attach(link, party, request, (job, after), true)?;
+            }
             FromClient::Stop { request, job, reason, signal } => {
                 self.on_stop(link, party, request, job, (reason, signal))?;
             }

@@ -20,6 +20,8 @@ pub struct Follower {
     pub uuid: JobUuid,
     /// It may be asked to merge.
     pub may_merge: bool,
+    /// It only watches, and does not count as a command of the job.
+    pub is_passive: bool,
     /// Nothing is sent before this record of the journal is on disk: the state it starts from waits for it too.
     pub ready_at: u64,
     /// The last decision that it was sent.
@@ -54,6 +56,7 @@ impl Follower {
         Self {
             uuid,
             may_merge,
+            is_passive: false,
             ready_at: 0,
             sent: have,
             taken: have,

@@ -158,9 +158,11 @@ impl Followers {
         })
     }
 
+    /// The commands that are attached to a job, without watchers.
     #[must_use]
     pub fn count(&self, job: JobId) -> u32 {
-        self.jobs.get(&job).map_or(0, |followed| followed.followers.len() as u32)
+        let followers = self.jobs.get(&job).into_iter().flat_map(|followed| followed.followers.values());
+        followers.filter(|follower| !follower.is_passive).count() as u32
     }
 
     pub fn of(&self, job: JobId) -> impl Iterator<Item = (LinkId, JobUuid)> + '_ {
@@ -178,10 +180,15 @@ impl Followers {
         self.by_link.get(&link).map_or_else(Vec::new, |jobs| jobs.iter().copied().collect())
     }
 
-    /// Removes a connection. Gives the jobs that it followed, and whether it was to merge each.
+    /// Removes a connection. Gives the jobs that it was attached to, and whether it was to merge each.
     pub fn drop_link(&mut self, link: LinkId) -> Vec<(JobId, bool)> {
         let jobs = self.by_link.remove(&link).unwrap_or_default();
-        jobs.into_iter().map(|job| (job, self.detach(link, job))).collect()
+        let detach = |job| {
+            let is_passive = self.get_mut(link, job).is_some_and(|follower| follower.is_passive);
+            let was_merging = self.detach(link, job);
+            (!is_passive).then_some((job, was_merging))
+        };
+        jobs.into_iter().filter_map(detach).collect()
     }
 
     fn detach(&mut self, link: LinkId, job: JobId) -> bool {

@@ -5,8 +5,9 @@ use super::authority::{Party, Verb};
 use super::links::LinkId;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::cores::{NodeCores, Occupant};
 use dc_model::cluster::{NodeRow, ToClient};
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{JobId, NodeId};
 
 const ROWS_MAX: usize = 4096;
 const SUBTASKS_MAX: u32 = 32_768;
@@ -18,6 +19,19 @@ impl Daemon {
         if self.may(link, party, request, Verb::Look, None) {
             let nodes = [self.node_rows(), self.future_node_rows()].concat();
             self.send_client(link, &ToClient::Nodes { request, nodes });
+        }
+    }
+
+    pub(super) fn cores_of(&self, node: NodeId) -> NodeCores {
+        let occupant = |&(job, subtask): &(JobId, SubtaskId)| {
+            let running = self.core.job(job)?.job()?.running(subtask)?;
+            let is_here = running.placement.node == node && running.behind.is_none();
+            let subtask = self.shown_subtask(job, subtask);
+            is_here.then(|| Occupant { job, subtask, cpus: running.placement.cpus.clone() })
+        };
+        NodeCores {
+            topology: self.core.node(node).and_then(|view| view.topology().cloned()),
+            running: self.started.keys().filter_map(occupant).collect(),
         }
     }
 

@@ -153,6 +153,7 @@ impl Daemon {
             Inquiry::Nodes(ticket) => self.nodes_for(request, uid, &ticket, &PolicyWants::default()),
             Inquiry::NodesFor(ticket, policy) => self.nodes_for(request, uid, &ticket, &policy),
             Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
+            Inquiry::Cores { node } => Ok(ToClient::Cores { request, cores: self.cores_of(node) }),
             Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),
             Inquiry::Labels(ids) => {
                 let jobs = ids.iter().take(Inquiry::JOBS_MAX).map(|id| self.labels(*id).unwrap_or_default());

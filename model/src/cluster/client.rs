@@ -35,6 +35,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4f, "list held nodes", 16),
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
+    (0x55, "watch", 64),
     (0x57, "inquire", 8 << 20),
     (0x58, "books", 1 << 20),
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
@@ -68,6 +69,7 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
     (0x73, "site", 15 << 20),
+    (0x76, "cores", 15 << 20),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
@@ -113,6 +115,13 @@ pub enum FromClient {
         request: u64,
         job: WhichJob,
         /// The last decision that the follower has; 0: none.
+        after: u64,
+    },
+    /// As [`FromClient::Attach`], but without any effect on the job: a watcher does not count as the job's
+    /// command, and is never asked to merge. Since version 6.
+    Watch {
+        request: u64,
+        job: WhichJob,
         after: u64,
     },
     Stop {
@@ -332,6 +341,8 @@ pub enum ToClient {
     Details { request: u64, jobs: Vec<super::detail::Detail>, next: u64 },
     /// The answer to [`Inquiry::Setup`].
     Setup { request: u64, setup: super::detail::Setup },
+    /// The answer to [`Inquiry::Cores`].
+    Cores { request: u64, cores: super::cores::NodeCores },
     /// Progress reported by ranks, only for ranks with news.
     Progress { job: JobUuid, said: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.

@@ -116,6 +116,7 @@ layouts! { Wire;
     enum FromClient: u8, "message" {
         0x40 => Submit { request, key, wants: Delimited<Wire>, record },
         0x41 => Attach { request, job, after },
+        0x55 => Watch { request, job, after },
         0x42 => Stop { request, job, reason, signal },
         0x43 => Signal { request, job, signal, subtask, leaders_only, wants_checkpoint },
         0x44 => Merged { job, status },
@@ -171,6 +172,7 @@ layouts! { Wire;
     }
     struct Enrol { request, user: Text<64>, knows, public, signature, job }
     enum Inquiry: u8, "inquiry" {
+        40 => Cores { node },
         20 => Details(selection), 21 => Setup { uid },
         1 => Standing, 2 => Nodes(ticket), 3 => Trial { wants: Delimited<Wire>, record }, 4 => Labels(jobs),
         8 => NodesFor(ticket, policy), 9 => Site,
@@ -214,6 +216,7 @@ layouts! { Wire;
         0x78 => Entries { request, entries: List<Columns> },
         0x79 => Sums { request, sums: List<Columns> },
         0x7a => NextRuns { request, runs: List<Columns> },
+        0x76 => Cores { request, cores },
         0x7d => Details { request, jobs, next },
         0x7e => Setup { request, setup },
     }

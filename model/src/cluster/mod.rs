@@ -11,6 +11,7 @@ mod cancelled;
 mod change;
 pub mod client;
 mod constraint;
+pub mod cores;
 pub mod cron;
 pub mod data;
 pub mod detail;

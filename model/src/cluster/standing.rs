@@ -5,6 +5,8 @@ use super::{PolicyWants, Ticket, Wants};
 /// A command's question about queues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Inquiry {
+    /// The cores of the node with this number, and what runs on them. Since version 6.
+    Cores { node: u32 },
     /// All queues and shares.
     Standing,
     /// One page of jobs in detail. Since version 6.

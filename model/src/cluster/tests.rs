@@ -321,11 +321,15 @@ fn every_message_is_what_it_was() {
     check(&from_node(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
     let added = vec![ToNode::Terms(Default::default()), ToNode::Position(Default::default())];
     check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
-    let added = vec![FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] }];
+    let added = vec![
+        FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
+        FromClient::Watch { request: 1, job: WhichJob::Id(2), after: 3 },
+    ];
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
+        ToClient::Cores { request: 1, cores: Default::default() },
         ToClient::Setup { request: 1, setup: Default::default() },
     ];
     check(&[to_client(), added].concat(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);

@@ -6,6 +6,7 @@ mod error;
 pub mod frame;
 mod reader;
 mod segment;
+mod tailer;
 mod writer;
 
 pub use codec::TYPES;
@@ -15,6 +16,7 @@ pub use error::JournalError;
 pub use frame::{FRAME_BYTES, PAYLOAD_BYTES_MAX};
 pub use reader::{Found, Replay, SegmentFound, Tail, read_all, read_found};
 pub use segment::{Before, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
+pub use tailer::Tailer;
 pub use writer::{FIRST_CHUNK_BYTES, RESERVE_BYTES, Writer};
 
 /// A decision's type number and payload as in the journal, for storing it elsewhere.

@@ -67,6 +67,10 @@ impl Cores {
         self.memory_free_bytes
     }
 
+    pub fn topology(&self) -> Option<&Topology> {
+        self.topology.as_ref()
+    }
+
     /// The topology reduced to these cores.
     pub fn part(&self, cores: &[u32]) -> Option<Topology> {
         let topology = self.topology.as_ref()?;

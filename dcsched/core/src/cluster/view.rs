@@ -191,6 +191,11 @@ impl<'a> NodeView<'a> {
         self.live.map_or((0, 0), |node| (node.cores.all(), node.cores.all() - node.cores.free()))
     }
 
+    #[must_use]
+    pub fn topology(&self) -> Option<&'a dc_model::Topology> {
+        self.live?.cores.topology()
+    }
+
     /// Its memory, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {

@@ -1,21 +1,30 @@
-//! The jobs that a user has run on this machine, oldest first, added up from the lines of a log. `log.rs`
-//! reads the log and the jobs' directories.
+//! The jobs that a user has run on this machine, oldest first, added up from the lines of a log. dcrun
+//! writes the log.
 
-mod log;
-
-pub use log::{Log, host, latest, listed};
-
-use dc_client::report::{Standing, State};
+use crate::report::{Standing, State};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+/// The log's name in the state directory.
+pub const NAME: &str = "jobs";
+
+/// The directory for dc's lasting files, if there is one.
+#[must_use]
+pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    // As the XDG specification says, relative paths are ignored.
+    let absolute = |name: &str| var(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state =
+        absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
+    Some(state.join("dc"))
+}
+
 /// A path in the log: as text if it is valid text, else as bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-enum PathText {
+pub enum PathText {
     Text(String),
     Bytes(Vec<u8>),
 }
@@ -41,7 +50,7 @@ impl From<PathText> for PathBuf {
 /// A line of the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-enum Line {
+pub enum Line {
     /// A run of a job begins.
     Began {
         uuid: String,
@@ -91,7 +100,8 @@ pub struct Past {
     pub has_files: bool,
     /// Its number, if a scheduler has its state and its directory has no journal.
     pub id: Option<u64>,
-    pid: Option<u32>,
+    /// The dcrun that follows a scheduler's job.
+    pub pid: Option<u32>,
     /// Whether that scheduler keeps work to go on from.
     is_kept: bool,
 }
@@ -107,7 +117,8 @@ impl Past {
 
 /// The jobs in these lines, by the beginning of their last run. Unknown lines are skipped: they come from an
 /// older or newer dc, or from a torn write.
-fn add_up(lines: &str) -> Vec<Past> {
+#[must_use]
+pub fn add_up(lines: &str) -> Vec<Past> {
     let mut jobs: HashMap<String, (usize, Past)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
