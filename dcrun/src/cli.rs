@@ -402,6 +402,10 @@ pub struct Cli {
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, help_heading = "Messages")]
     pub json: Option<Option<PathBuf>>,
 
+    /// Show the job on a web page, and print its link
+    #[arg(long, conflicts_with_all = ["detach", "plan", "list", "report", "overlap"], help_heading = "Messages")]
+    pub web: bool,
+
     /// Print more messages
     #[arg(short = 'v', long, conflicts_with = "quiet", help_heading = "Messages")]
     pub verbose: bool,

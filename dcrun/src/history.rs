@@ -1,8 +1,9 @@
 //! The log of a user's jobs: a file of JSON lines beside the jobs' directories. No decision depends on it; if
 //! it cannot be written, jobs run all the same.
 
-use super::{Line, Past, add_up};
 use crate::setup::{SetupError, Surroundings, read_account, state_directory};
+use dc_client::history::{Line, NAME, add_up};
+pub use dc_client::history::{Past, to_report, to_resume};
 use dc_client::report::{Standing, State};
 use dc_model::job::JobRecord;
 use dc_model::shell::quoted;
@@ -16,8 +17,6 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The log's name in the state directory.
-const NAME: &str = "jobs";
 /// A longer log loses its older half.
 const BYTES_MAX: u64 = 256 << 10;
 /// The longest command that is stored, in characters.

@@ -26,16 +26,17 @@ mod request;
 mod run;
 mod setup;
 mod show;
-mod signal;
 mod signals;
 mod slurm;
 mod tools;
 mod trace;
+mod web;
 mod words;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use cli::Cli;
 use console::{EventFile, Events};
+use dc_client::signal;
 use dc_model::exit;
 use error::Error;
 use request::{Request, RequestError, Sched, Task, Verbosity, View};

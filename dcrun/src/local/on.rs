@@ -164,7 +164,8 @@ impl Local {
         let end = link.bury();
         self.starter_dies_ns = None;
         self.on_input_ended(None);
-        if let Err(error) = dc_host::sweep::kill_descendants(self.front.leash.pid().as_slice()) {
+        let keep: Vec<_> = self.front.leash.pid().into_iter().chain(crate::web::pid()).collect();
+        if let Err(error) = dc_host::sweep::kill_descendants(&keep) {
             self.front.say(format!("not all processes of the job could be ended: {error}"));
         }
         // It may have died before it reported its group.

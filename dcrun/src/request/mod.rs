@@ -58,6 +58,7 @@ pub struct View {
     pub verbosity: Verbosity,
     /// JSON events: none, to the default stream, or to a file.
     pub json: Option<Option<PathBuf>>,
+    pub web: bool,
     /// Queue and account in a cluster.
     pub ticket: Ticket,
     pub policy: Option<std::sync::Arc<PolicyWants>>,
@@ -360,6 +361,7 @@ pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),
+        web: cli.web,
         ticket,
         policy,
         lifts_time_limit: time_limit == Some(None),

@@ -102,6 +102,7 @@ pub fn run<B: Backend>(
     let spool = directory.clone().unwrap_or_default();
     let begin_log = || Log::begin(&record, &spool, id.filter(|_| directory.is_none()), at);
     let log = view.step.is_none().then(begin_log).flatten();
+    let _page = view.web.then(|| crate::web::show(directory.as_deref(), at_scheduler.as_ref()));
     let notify = Notify::of(&view, &record, id);
     let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
     let (stdin, predicted_ns) = ((inputs.stdin, stdin_kept_bytes), outlook.predicted_ns);

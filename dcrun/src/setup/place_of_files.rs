@@ -2,6 +2,7 @@
 
 use super::SetupError;
 use dc_model::JobUuid;
+pub use dc_client::history::state_directory;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -13,16 +14,6 @@ pub fn default_directory(
 ) -> Result<PathBuf, SetupError> {
     let state = state_directory(var).ok_or(SetupError::NoHome)?;
     Ok(state.join(format!("{name}-{:08x}", uuid.number())))
-}
-
-/// The directory for dc's lasting files, if there is one.
-#[must_use]
-pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    // As the XDG specification says, relative paths are ignored.
-    let absolute = |name: &str| var(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let state =
-        absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
-    Some(state.join("dc"))
 }
 
 /// The directory for dc's cache, if there is one.

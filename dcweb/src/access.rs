@@ -1,0 +1,128 @@
+//! Who is served: the token, and the names under which the server may be reached.
+
+use crate::server::Address;
+use axum::http::Uri;
+use axum::http::uri::Authority;
+use dc_command::Failed;
+use dc_model::shell::quoted;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::str::FromStr;
+use subtle::ConstantTimeEq;
+
+const TOKEN_BYTES: usize = 32;
+
+/// 256 random bits, in hexadecimal.
+pub struct Token(String);
+
+impl Token {
+    /// The token in this file, or a new one.
+    pub fn from(file: Option<&Path>) -> Result<Self, Failed> {
+        let mut bytes = [0; TOKEN_BYTES];
+        getrandom::fill(&mut bytes).map_err(|error| Failed::own(format!("cannot make a token: {error}")))?;
+        let new: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let Some(path) = file else { return Ok(Self(new)) };
+        let stored = match File::options().write(true).create_new(true).mode(0o600).open(path) {
+            Ok(mut file) => writeln!(file, "{new}").map(|()| new),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => read_private(path),
+            Err(error) => Err(error),
+        };
+        stored.map(Self).map_err(|error| Failed::own(format!("--token-file {}: {error}", quoted(path))))
+    }
+
+    pub fn is(&self, given: &[u8]) -> bool {
+        self.0.as_bytes().ct_eq(given).into()
+    }
+}
+
+fn read_private(path: &Path) -> io::Result<String> {
+    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
+    let metadata = file.metadata()?;
+    if metadata.mode() & 0o077 != 0 || metadata.uid() != nix::unistd::geteuid().as_raw() {
+        return Err(io::Error::other("it must be your own, with mode 0600; remove it to get a new token"));
+    }
+    let mut text = String::new();
+    file.take(1024).read_to_string(&mut text)?;
+    let token = text.trim();
+    if token.len() < 2 * TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(io::Error::other("a token has at least 64 hexadecimal digits; remove the file to get a new one"));
+    }
+    Ok(token.to_owned())
+}
+
+/// The server's address in the browser, behind a proxy.
+#[derive(Clone, Debug)]
+pub struct Url {
+    /// Scheme, host and port, as browsers send them.
+    origin: String,
+    host: String,
+    /// Without a slash at its end; may be empty.
+    base: String,
+}
+
+impl FromStr for Url {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const WANTED: &str = "wanted http://HOST/PATH or https://HOST/PATH";
+        let uri: Uri = text.parse().map_err(|_| WANTED)?;
+        let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.host()) else { return Err(WANTED) };
+        if text.contains(['?', '#', '@']) {
+            return Err(WANTED);
+        }
+        let (host, usual) = (host.to_ascii_lowercase(), if scheme == "http" { 80 } else { 443 });
+        let port = uri.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}")).unwrap_or_default();
+        Ok(Self { origin: format!("{scheme}://{host}{port}"), host, base: uri.path().trim_end_matches('/').to_owned() })
+    }
+}
+
+pub struct Access {
+    /// `None` in site mode.
+    pub token: Option<Token>,
+    pub url: Option<Url>,
+    pub address: Address,
+}
+
+impl Access {
+    pub fn base(&self) -> &str {
+        self.url.as_ref().map_or("", |url| &url.base)
+    }
+
+    /// Any port is allowed: a tunnel may begin at another.
+    pub fn allows_host(&self, header: &str) -> bool {
+        self.is_direct(header) || host_in(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
+    }
+
+    pub fn allows_origin(&self, origin: &str, host_header: &str) -> bool {
+        self.url.iter().any(|url| url.origin == origin)
+            || self.is_direct(host_header) && origin.strip_prefix("http://") == Some(host_header)
+    }
+
+    /// Whether a Host header names this server by a name that no name server can take over.
+    fn is_direct(&self, header: &str) -> bool {
+        let is_own = |ip: IpAddr| ip.is_loopback() || matches!(self.address, Address::Tcp(own) if own.ip() == ip);
+        host_in(header).is_some_and(|host| host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own))
+    }
+
+    /// The link, and how it is reached from another computer.
+    pub fn directions(&self, user: &str, host: &str) -> (String, Option<String>) {
+        /// The port of a tunnel to a Unix socket.
+        const PORT: u16 = 8642;
+        let token = self.token.as_ref().map(|token| format!("#token={}", token.0)).unwrap_or_default();
+        let (authority, forward) = match (&self.url, &self.address) {
+            (Some(url), _) => return (format!("{}{}/{token}", url.origin, url.base), None),
+            (None, Address::Tcp(address)) => (address.to_string(), format!("{}:{address}", address.port())),
+            (None, Address::Unix(path)) => (format!("127.0.0.1:{PORT}"), format!("{PORT}:{}", path.display())),
+        };
+        let tunnel = format!("from another computer, first: ssh -N -L {} {user}@{host}", quoted(&forward));
+        (format!("http://{authority}/{token}"), Some(tunnel))
+    }
+}
+
+fn host_in(header: &str) -> Option<String> {
+    let authority = header.parse::<Authority>().ok().filter(|_| !header.contains('@'))?;
+    Some(authority.host().to_ascii_lowercase())
+}

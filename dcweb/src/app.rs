@@ -1,0 +1,203 @@
+//! What this server shows and permits, and where a job's key leads.
+
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::job::View;
+use crate::local::Locals;
+use crate::queue::{self, Queue};
+use crate::routes::events::Changes;
+use crate::rows::{Job, JobDetail, Stage};
+use crate::watch::Watches;
+use crate::{lock, now_unix_ms};
+use axum::http::StatusCode;
+use dc_model::cluster::FromClient;
+use nix::unistd::geteuid;
+use serde::Serialize;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use utoipa::ToSchema;
+
+/// Time for which a single job's row is reused.
+const AGE_MAX: Duration = Duration::from_millis(200);
+const RECENT_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    User,
+    Job,
+    Site,
+    Export,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Info {
+    version: &'static str,
+    mode: Mode,
+    user: String,
+    uid: u32,
+    host: String,
+    /// The key of the only job that is shown.
+    job: Option<String>,
+    cluster: Option<ClusterInfo>,
+    can: Rights,
+    now_unix_ms: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ClusterInfo {
+    name: String,
+    connected: bool,
+    error: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Rights {
+    control: bool,
+    submit: bool,
+    /// Drain and resume nodes, and make join tokens.
+    operate: bool,
+}
+
+pub struct App {
+    pub mode: Mode,
+    /// The key of the only job that is shown.
+    pub only: Option<String>,
+    pub user: String,
+    pub host: String,
+    pub allows_submit: bool,
+    pub locals: Locals,
+    pub queue: Queue,
+    pub changes: Changes,
+    cluster: Option<Cluster>,
+    watches: Watches,
+    /// Single jobs of the cluster, as last seen. They are also shown while the scheduler is away.
+    recent: Mutex<HashMap<u64, (Option<Instant>, JobDetail)>>,
+}
+
+impl App {
+    pub fn new(mode: Mode, only: Option<String>, locals: Locals, cluster: Option<Cluster>, allows_submit: bool) -> Self {
+        Self {
+            mode,
+            only,
+            user: dc_client::user_name(geteuid()),
+            host: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
+            allows_submit,
+            locals,
+            queue: Queue::default(),
+            changes: Changes::default(),
+            cluster,
+            watches: Watches::default(),
+            recent: Mutex::default(),
+        }
+    }
+
+    /// The cluster as a whole; a server for one job does not show it.
+    pub fn cluster(&self) -> Result<&Cluster> {
+        match &self.cluster {
+            _ if self.only.is_some() => Err(Error::unavailable("this dcweb shows one job: start one without arguments")),
+            Some(cluster) => Ok(cluster),
+            None => Err(Error::unavailable("no scheduler is configured: name one with --sched, DC_SCHED or dc.toml")),
+        }
+    }
+
+    /// The cluster and the number of a key; `None` for a local job.
+    pub fn find(&self, key: &str) -> Result<Option<(&Cluster, u64)>> {
+        if self.only.as_ref().is_some_and(|only| only != key) {
+            return Err(Error::no_job(key));
+        }
+        Ok(self.cluster.as_ref().zip(key.parse().ok()))
+    }
+
+    pub fn info(&self) -> Info {
+        let cluster = self.cluster().ok().map(|cluster| {
+            let name = cluster.ask(|connection| match connection.version() >= dc_model::VERSION_6 {
+                true => connection.setup(geteuid().as_raw()).map(|setup| setup.name),
+                false => connection.all_nodes(&()).map(|_| String::new()),
+            });
+            let error = name.as_ref().err().map(Error::to_string);
+            ClusterInfo { name: name.unwrap_or_default(), connected: error.is_none(), error }
+        });
+        let control = matches!(self.mode, Mode::User | Mode::Job);
+        let operate = control && self.cluster().is_ok_and(Cluster::is_operator);
+        Info {
+            version: env!("CARGO_PKG_VERSION"),
+            mode: self.mode,
+            user: self.user.clone(),
+            uid: geteuid().as_raw(),
+            host: self.host.clone(),
+            job: self.only.clone(),
+            cluster,
+            can: Rights { control, submit: self.allows_submit, operate },
+            now_unix_ms: now_unix_ms(),
+        }
+    }
+
+    /// A job without what this mode does not offer.
+    pub fn restricted(&self, job: Job) -> Job {
+        match self.mode {
+            Mode::Site => Job { actions: Vec::new(), viewable: false, ..job },
+            Mode::Export => Job { actions: Vec::new(), ..job },
+            Mode::User | Mode::Job => job,
+        }
+    }
+
+    pub fn detail(&self, key: &str) -> Result<JobDetail> {
+        let detail = match self.find(key)? {
+            Some((cluster, id)) => self.detail_in_cluster(cluster, id)?,
+            None => self.locals.detail(key)?,
+        };
+        Ok(JobDetail { job: self.restricted(detail.job), ..detail })
+    }
+
+    fn detail_in_cluster(&self, cluster: &Cluster, id: u64) -> Result<JobDetail> {
+        let mut recent = lock(&self.recent);
+        if let Some((_, detail)) = recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < AGE_MAX)) {
+            return Ok(detail.clone());
+        }
+        let job = queue::current(cluster, &[id])?.remove(&id).ok_or_else(|| Error::no_job(&id.to_string()))?;
+        let explain = || cluster.ask(|it| it.order(|request| FromClient::Explain { request, what: id.to_string() }));
+        let explanation = if job.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
+        let command = self.watches.get(id).map(|view| lock(&view).command());
+        let detail = JobDetail { job, explanation, command, ..JobDetail::default() };
+        if recent.len() >= RECENT_MAX {
+            recent.clear();
+        }
+        recent.insert(id, (Some(Instant::now()), detail.clone()));
+        Ok(detail)
+    }
+
+    /// As [`App::detail`]; while the scheduler is away, the job as it was last seen, and the error.
+    pub fn last_detail(&self, key: &str) -> Result<(JobDetail, Option<Error>)> {
+        match self.detail(key) {
+            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
+                let last = key.parse().ok().and_then(|id| lock(&self.recent).get(&id).cloned());
+                let (_, detail) = last.ok_or_else(|| error.clone())?;
+                Ok((JobDetail { job: self.restricted(detail.job), ..detail }, Some(error)))
+            }
+            other => Ok((other?, None)),
+        }
+    }
+
+    pub fn view(&self, key: &str) -> Result<Arc<Mutex<View>>> {
+        if self.mode == Mode::Site {
+            return Err(Error::forbidden("a site's page shows no maps or output: start your own dcweb"));
+        }
+        let Some((cluster, id)) = self.find(key)? else { return self.locals.view(key) };
+        let (JobDetail { job, .. }, error) = self.last_detail(key)?;
+        if !job.viewable {
+            return Err(Error::forbidden(format!("job {id} is {}'s: only its owner and operators may watch it", job.user)));
+        }
+        match error {
+            Some(error) => self.watches.get(id).ok_or(error),
+            None => self.watches.view(cluster, id, Stage::of(job.state) != Stage::Ended),
+        }
+    }
+
+    /// This server has changed a job: the next request asks the scheduler.
+    pub fn on_change(&self) {
+        self.queue.forget();
+        lock(&self.recent).values_mut().for_each(|(at, _)| *at = None);
+    }
+}

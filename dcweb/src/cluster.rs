@@ -1,0 +1,86 @@
+//! The connection to the scheduler, made again when it is lost.
+
+use crate::error::{Error, Result};
+use crate::lock;
+use dc_client::{ClusterError, Connection, Target};
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::{Uid, User, geteuid};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Time after a failure in which requests get the same error without a new try.
+const PAUSE: Duration = Duration::from_millis(300);
+
+type Answer<T> = std::result::Result<T, ClusterError>;
+
+#[derive(Default)]
+struct Line {
+    connection: Option<Connection>,
+    failure: Option<(Instant, Error)>,
+}
+
+pub struct Cluster {
+    pub target: Arc<Target>,
+    is_site: bool,
+    is_operator: AtomicBool,
+    line: Mutex<Line>,
+    users: Mutex<HashMap<u32, String>>,
+}
+
+impl Cluster {
+    pub fn new(target: Target, is_site: bool) -> Self {
+        let is_daemon = User::from_name("dc").ok().flatten().is_some_and(|user| user.uid == geteuid());
+        let is_operator = AtomicBool::new(geteuid().is_root() || is_daemon);
+        Self { target: Arc::new(target), is_site, is_operator, line: Mutex::default(), users: Mutex::default() }
+    }
+
+    /// Whether this user runs the cluster, as far as is known here. The scheduler decides each request itself.
+    pub fn is_operator(&self) -> bool {
+        self.is_operator.load(Ordering::Relaxed)
+    }
+
+    pub fn check_unprivileged(&self) -> Result<()> {
+        // The connection tells the scheduler's user. Without a scheduler each later connection checks it.
+        let _ = self.dial();
+        self.refuse_privileged_site()
+    }
+
+    fn refuse_privileged_site(&self) -> Result<()> {
+        let message = "--site does not run as root or as the scheduler's user: give it an account of its own";
+        if self.is_site && self.is_operator() { Err(Error::unavailable(message)) } else { Ok(()) }
+    }
+
+    /// A connection of its own, for a request that must not be repeated or that takes long.
+    pub fn dial(&self) -> Result<Connection> {
+        self.refuse_privileged_site()?;
+        let mut connection = Connection::dial(&self.target)?;
+        connection.check_release()?;
+        let is_own = || getsockopt(&connection, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
+        self.is_operator.fetch_or(connection.is_local() && is_own(), Ordering::Relaxed);
+        self.refuse_privileged_site().map(|()| connection)
+    }
+
+    /// Asks a question that changes nothing, on the shared connection.
+    pub fn ask<T>(&self, question: impl Fn(&mut Connection) -> Answer<T>) -> Result<T> {
+        let mut line = lock(&self.line);
+        if let Some((_, error)) = line.failure.as_ref().filter(|(at, _)| at.elapsed() < PAUSE) {
+            return Err(error.clone());
+        }
+        let is_broken = |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
+        // The scheduler may have closed an old connection, or was restarted.
+        if let Some(answer) = line.connection.as_mut().map(&question).filter(|answer| !is_broken(answer)) {
+            return Ok(answer?);
+        }
+        line.connection = None;
+        let mut connection = self.dial().inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
+        let answer = question(&mut connection);
+        line.connection = (!is_broken(&answer)).then_some(connection);
+        Ok(answer?)
+    }
+
+    pub fn user_name(&self, uid: u32) -> String {
+        lock(&self.users).entry(uid).or_insert_with(|| dc_client::user_name(Uid::from_raw(uid))).clone()
+    }
+}

@@ -1,0 +1,125 @@
+//! The files that a job's output goes to. Their paths come from the job's record, never from a request.
+
+use super::View;
+use crate::error::{Error, Result};
+use dc_model::SubtaskId;
+use dc_model::job::OutputTo;
+use dc_model::pattern::{Names, Pattern};
+use serde::Serialize;
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use utoipa::ToSchema;
+
+const STREAMS: [&str; 2] = ["stdout", "stderr"];
+
+#[derive(Serialize, ToSchema)]
+pub struct OutputFile {
+    index: u64,
+    path: String,
+    stream: &'static str,
+    /// The subtask, if each has a file of its own.
+    subtask: Option<u32>,
+    bytes: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct OutputText {
+    path: String,
+    /// The file's size.
+    bytes: u64,
+    offset: u64,
+    /// The offset after this text.
+    next: u64,
+    /// Bytes that are not UTF-8 are replaced.
+    text: String,
+}
+
+/// A file that the job may have written. Its index is twice the first subtask that writes it, plus 1 for standard error.
+pub struct Candidate {
+    index: u64,
+    path: PathBuf,
+    is_subtasks: bool,
+}
+
+impl Candidate {
+    pub fn found(self) -> Option<OutputFile> {
+        let bytes = std::fs::metadata(&self.path).ok().filter(std::fs::Metadata::is_file)?.len();
+        let (index, subtask) = (self.index, self.is_subtasks.then_some((self.index / 2) as u32));
+        Some(OutputFile { index, path: self.path.display().to_string(), stream: STREAMS[index as usize % 2], subtask, bytes })
+    }
+}
+
+impl View {
+    fn patterns(&self) -> [Option<Pattern>; 2] {
+        let streams = &self.record.options.streams;
+        [&streams.stdout, &streams.stderr].map(|to| match to {
+            Some(OutputTo::File(pattern)) => Pattern::parse(pattern).ok(),
+            _ => None,
+        })
+    }
+
+    fn path_of(&self, pattern: &Pattern, subtask: SubtaskId, user: &str) -> Option<PathBuf> {
+        let durable = self.replica.durable();
+        let entry = durable.entries.get(subtask.index())?;
+        let task = self.record.options.array.as_ref().and_then(|array| array.index(subtask));
+        let names = Names {
+            job: self.id.unwrap_or_else(|| self.record.uuid.number()),
+            task,
+            step: self.step,
+            name: self.record.name.clone().into(),
+            user: user.into(),
+            host: self.node_name(entry.node).split('.').next().unwrap_or_default().into(),
+            node: durable.index_of(entry.node).unwrap_or(0),
+        };
+        let name = pattern.fill(&names, entry.rank, task.map_or(subtask, SubtaskId)).ok()?;
+        Some(self.record.cwd.join(OsStr::from_bytes(&name)))
+    }
+
+    /// The files of the subtasks that have begun.
+    pub fn output_files(&self, user: &str) -> Vec<Candidate> {
+        let (patterns, mut files) = (self.patterns(), Vec::new());
+        let (mut places, mut paths) = (HashSet::new(), HashSet::new());
+        let entries = (0..).map(SubtaskId).zip(&self.replica.durable().entries);
+        for (subtask, entry) in entries.filter(|(_, entry)| entry.attempt.0 > 0 && patterns.iter().any(Option::is_some)) {
+            let is_new_place = places.insert((entry.node, entry.rank));
+            for (stream, pattern) in (0..).zip(&patterns) {
+                let Some(pattern) = pattern else { continue };
+                let is_subtasks = pattern.has_subtask() || pattern.has_task() && self.record.options.array.is_some();
+                let path = (is_subtasks || is_new_place).then(|| self.path_of(pattern, subtask, user)).flatten();
+                if let Some(path) = path.filter(|path| paths.insert(path.clone())) {
+                    files.push(Candidate { index: 2 * u64::from(subtask.0) + stream, path, is_subtasks });
+                }
+            }
+        }
+        files
+    }
+
+    pub fn output_path(&self, index: u64, user: &str) -> Option<PathBuf> {
+        let pattern = self.patterns().into_iter().nth(index as usize % 2)??;
+        self.path_of(&pattern, SubtaskId(u32::try_from(index / 2).ok()?), user)
+    }
+}
+
+/// Reads at most `limit` bytes from `offset` on, or else the last ones.
+pub fn read(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
+    let failed = |error: std::io::Error| Error::not_found(format!("cannot read {}: {error}", path.display()));
+    if !std::fs::metadata(path).map_err(failed)?.is_file() {
+        return Err(Error::not_found(format!("{} is not a regular file", path.display())));
+    }
+    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(failed)?;
+    let bytes = file.metadata().map_err(failed)?.len();
+    let offset = offset.unwrap_or(bytes.saturating_sub(limit)).min(bytes);
+    let mut piece = vec![0; limit.min(bytes - offset) as usize];
+    let mut length = file.read_at(&mut piece, offset).map_err(failed)?;
+    // A character that the limit cuts belongs to the next piece.
+    let cut = piece[..length].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+    if cut < length && offset + (length as u64) < bytes {
+        length -= cut;
+    }
+    let text = String::from_utf8_lossy(&piece[..length]).into_owned();
+    Ok(OutputText { path: path.display().to_string(), bytes, offset, next: offset + length as u64, text })
+}

@@ -1,0 +1,314 @@
+//! The attempts of a job as bars, in a row for each core.
+//!
+//! Records have a time only when an attempt ends. The job's clock is estimated from those, and a running attempt begins
+//! when it was first seen. All times are in ms.
+
+use dc_model::{Attempt, CpuSet, Rank, SubtaskId};
+use serde::Serialize;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use utoipa::ToSchema;
+
+pub const WIDTH_MAX: u32 = 20_000;
+/// An attempt that is bound to more CPUs for each of its cores has no core of its own.
+const THREADS_MAX: usize = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Running,
+    Done,
+    Failed,
+    GivenUp,
+}
+
+const KINDS: [&str; 4] = ["running", "done", "failed", "given-up"];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Seat {
+    Cpu(u32),
+    Rank(u32),
+}
+
+/// A node's number, and a place on it.
+type Place = (u32, Seat);
+
+#[derive(Clone, Copy, Debug)]
+struct Bar {
+    row: u32,
+    subtask: SubtaskId,
+    attempt: Attempt,
+    kind: Kind,
+    start: f64,
+    end: f64,
+    lost: f64,
+}
+
+#[derive(Debug)]
+struct Running {
+    attempt: Attempt,
+    rows: Vec<u32>,
+    /// The last end before its launch, on the job's axis.
+    after: f64,
+    /// When it was not seen yet, by the watcher's clock.
+    seen: Option<f64>,
+    /// Its end on the job's axis, its run time, and the part that a checkpoint keeps.
+    measured: Option<[f64; 3]>,
+}
+
+#[derive(Debug, Default)]
+pub struct Bars {
+    rows: BTreeMap<Place, u32>,
+    ended: Vec<Bar>,
+    running: BTreeMap<SubtaskId, Running>,
+    /// The bars of each subtask's committed attempt.
+    done: HashMap<SubtaskId, Range<usize>>,
+    /// The subtasks of a gang's rank end together, each with its share of the time: the start of the last one placed.
+    stacked: Option<HashMap<(u32, Attempt), f64>>,
+    runs: Vec<f64>,
+    /// The job's axis is the time in records plus `base`, and the watcher's clock plus `skew`.
+    base: f64,
+    skew: f64,
+    is_calibrated: bool,
+    /// The records' clock may have begun anew.
+    is_rebased: bool,
+    last_end: f64,
+    first_start: Option<f64>,
+    /// The watcher's clock at the end of the previous batch of records.
+    last_batch: Option<f64>,
+    pub is_partial: bool,
+}
+
+/// The part of a timeline that is asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    pub from_ms: Option<f64>,
+    pub to_ms: Option<f64>,
+    pub width: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct Timeline {
+    from_ms: f64,
+    to_ms: f64,
+    end_ms: f64,
+    /// Attempts from before the watching began are missing.
+    partial: bool,
+    /// When each resume began.
+    runs_ms: Vec<f64>,
+    rows: Vec<Row>,
+    bars: Columns,
+    kinds: Vec<&'static str>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Row {
+    node: String,
+    cpu: Option<u32>,
+    rank: Option<u32>,
+    label: String,
+}
+
+/// One entry for each bar. Neighbours of one kind that are narrower than a pixel are merged.
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = TimelineBars)]
+struct Columns {
+    row: Vec<u32>,
+    start_ms: Vec<f64>,
+    end_ms: Vec<f64>,
+    /// An index into `kinds`.
+    kind: Vec<u8>,
+    /// -1 in a merged bar.
+    subtask: Vec<i64>,
+    attempt: Vec<u32>,
+    count: Vec<u32>,
+    /// The time at the bar's end whose work is lost.
+    lost_ms: Vec<f64>,
+}
+
+pub fn rounded(ms: f64) -> f64 {
+    (ms * 1000.0).round() / 1000.0
+}
+
+impl Bars {
+    pub fn new(is_gang: bool) -> Self {
+        Self { stacked: is_gang.then(HashMap::new), ..Self::default() }
+    }
+
+    pub fn on_epoch(&mut self) {
+        self.running.clear();
+        self.runs.extend(self.first_start.map(|_| self.last_end));
+        (self.base, self.is_calibrated) = (self.last_end, false);
+    }
+
+    /// The current run is `age` old at the watcher's time `now`.
+    pub fn on_age_of_run(&mut self, age: f64, now: f64) {
+        (self.skew, self.is_calibrated) = ((self.base + age).max(self.last_end) - now, true);
+    }
+
+    pub fn on_reconnected(&mut self) {
+        self.is_rebased = self.is_calibrated;
+    }
+
+    pub fn on_batch_end(&mut self, now: f64) {
+        self.last_batch = Some(now);
+    }
+
+    /// Whether the records from before the watching have been read.
+    pub fn is_live(&self) -> bool {
+        self.last_batch.is_some()
+    }
+
+    /// The run is over, at an unknown time: attempts that were not measured end with the last one that was.
+    pub fn on_clock_stopped(&mut self) {
+        self.last_batch = None;
+    }
+
+    /// `seen`: the watcher's time, if records arrive as they are made.
+    pub fn on_launched(&mut self, lane: (SubtaskId, Attempt, Rank, u32), cpus: &CpuSet, cores: u32, seen: Option<f64>) {
+        let ((subtask, attempt, rank, node), cores) = (lane, cores.max(1) as usize);
+        let seats: Vec<_> = match (1..=cores * THREADS_MAX).contains(&cpus.len()) {
+            true => cpus.iter().take(cores).map(Seat::Cpu).collect(),
+            false => vec![Seat::Rank(rank.0)],
+        };
+        let row = |seat| {
+            let next = self.rows.len() as u32;
+            *self.rows.entry((node, seat)).or_insert(next)
+        };
+        let rows = seats.into_iter().map(row).collect();
+        let seen = seen.or(self.last_batch);
+        self.running.insert(subtask, Running { attempt, rows, after: self.last_end, seen, measured: None });
+    }
+
+    pub fn on_measured(&mut self, subtask: SubtaskId, [ended, ran, kept]: [f64; 3], now: f64) {
+        if std::mem::take(&mut self.is_rebased) {
+            self.base = now + self.skew - ended;
+        }
+        let end = self.base + ended;
+        // A record arrives after its time, so the job's clock is at least there.
+        if !std::mem::replace(&mut self.is_calibrated, true) || end > now + self.skew {
+            self.skew = end - now;
+        }
+        self.last_end = self.last_end.max(end);
+        if let Some(running) = self.running.get_mut(&subtask) {
+            running.measured = Some([end, ran, kept]);
+        }
+    }
+
+    /// Gives the attempt's run time, if that was measured.
+    pub fn on_ended(&mut self, subtask: SubtaskId, kind: Kind) -> Option<f64> {
+        let running = self.running.remove(&subtask)?;
+        let attempt = running.attempt;
+        let unmeasured = || {
+            let start = self.start_of(&running);
+            let end = self.last_batch.map_or(self.last_end, |at| at + self.skew).max(start);
+            [end, end - start, 0.0]
+        };
+        let [mut end, ran, kept] = running.measured.unwrap_or_else(unmeasured);
+        if let Some((stacked, row)) = self.stacked.as_mut().zip(running.rows.first()).filter(|_| running.measured.is_some()) {
+            let top = stacked.entry((*row, attempt)).or_insert(end);
+            (end, *top) = (*top, *top - ran);
+        }
+        let (start, lost) = (end - ran, if kind == Kind::Done { 0.0 } else { (ran - kept).max(0.0) });
+        let first = self.ended.len();
+        self.ended.extend(running.rows.iter().map(|&row| Bar { row, subtask, attempt, kind, start, end, lost }));
+        if kind == Kind::Done {
+            self.done.insert(subtask, first..self.ended.len());
+        }
+        self.first_start = Some(self.first_start.map_or(start, |first| first.min(start)));
+        self.last_end = self.last_end.max(end);
+        running.measured.map(|_| ran)
+    }
+
+    pub fn on_result_lost(&mut self, subtask: SubtaskId) {
+        for bar in &mut self.ended[self.done.remove(&subtask).unwrap_or_default()] {
+            (bar.kind, bar.lost) = (Kind::GivenUp, bar.end - bar.start);
+        }
+    }
+
+    pub fn running(&self) -> Vec<(SubtaskId, Attempt)> {
+        self.running.iter().map(|(subtask, running)| (*subtask, running.attempt)).collect()
+    }
+
+    pub fn forget(&mut self, subtask: SubtaskId) {
+        self.running.remove(&subtask);
+    }
+
+    fn start_of(&self, running: &Running) -> f64 {
+        running.seen.map_or(running.after, |seen| running.after.max(seen + self.skew))
+    }
+
+    pub fn ran_so_far(&self, subtask: SubtaskId, now: f64) -> Option<f64> {
+        Some((now + self.skew - self.start_of(self.running.get(&subtask)?)).max(0.0))
+    }
+
+    /// The first start, and the time from there to the last end or, while attempts run, to `now`.
+    pub fn extent(&self, now: f64) -> (f64, f64) {
+        let starts = self.running.values().map(|running| self.start_of(running));
+        let origin = self.first_start.or_else(|| starts.reduce(f64::min)).unwrap_or(self.last_end);
+        let end = if self.running.is_empty() { self.last_end } else { self.last_end.max(now + self.skew) };
+        (origin, (end - origin).max(0.0))
+    }
+
+    pub fn draw(&self, window: Window, now: f64, node_name: impl Fn(u32) -> String) -> Timeline {
+        let (origin, all) = self.extent(now);
+        let (from, to) = (window.from_ms.unwrap_or(0.0), window.to_ms.unwrap_or(all));
+        let pixel = (to - from) / f64::from(window.width.max(1));
+        let mut order = vec![0; self.rows.len()];
+        (0..).zip(self.rows.values()).for_each(|(position, row)| order[*row as usize] = position);
+        let running = self.running.iter().flat_map(|(&subtask, running)| {
+            let (attempt, start) = (running.attempt, self.start_of(running).max(origin));
+            let end = (origin + all).max(start);
+            running.rows.iter().map(move |&row| Bar { row, subtask, attempt, kind: Kind::Running, start, end, lost: 0.0 })
+        });
+        let mut out = Columns::default();
+        // For each row, its last bar if that may take up another.
+        let mut open: Vec<Option<usize>> = vec![None; order.len()];
+        for bar in self.ended.iter().copied().chain(running) {
+            let (start, end) = (rounded(bar.start - origin), rounded(bar.end - origin));
+            if end < from || start > to {
+                continue;
+            }
+            let is_narrow = end - start < pixel && bar.kind != Kind::Running;
+            let is_next = |at: &usize| {
+                let is_alike = (out.kind[*at], out.attempt[*at]) == (bar.kind as u8, bar.attempt.0);
+                is_narrow && is_alike && start - out.end_ms[*at] < pixel && out.start_ms[*at] - end < pixel
+            };
+            if let Some(at) = open[bar.row as usize].filter(is_next) {
+                (out.start_ms[at], out.end_ms[at]) = (out.start_ms[at].min(start), out.end_ms[at].max(end));
+                (out.subtask[at], out.count[at]) = (-1, out.count[at] + 1);
+                out.lost_ms[at] = rounded(out.lost_ms[at] + bar.lost);
+                continue;
+            }
+            open[bar.row as usize] = is_narrow.then_some(out.row.len());
+            out.row.push(order[bar.row as usize]);
+            out.start_ms.push(start);
+            out.end_ms.push(end);
+            out.kind.push(bar.kind as u8);
+            out.subtask.push(bar.subtask.0.into());
+            out.attempt.push(bar.attempt.0);
+            out.count.push(1);
+            out.lost_ms.push(rounded(bar.lost));
+        }
+        let row = |&(node, seat): &Place| {
+            let node = node_name(node);
+            match seat {
+                Seat::Cpu(cpu) => Row { label: format!("{node} cpu {cpu}"), node, cpu: Some(cpu), rank: None },
+                Seat::Rank(rank) => Row { label: format!("{node} rank {rank}"), node, cpu: None, rank: Some(rank) },
+            }
+        };
+        Timeline {
+            from_ms: from,
+            to_ms: rounded(to),
+            end_ms: rounded(all),
+            partial: self.is_partial,
+            runs_ms: self.runs.iter().map(|at| rounded(at - origin)).collect(),
+            rows: self.rows.keys().map(row).collect(),
+            bars: out,
+            kinds: KINDS.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "timeline_tests.rs"]
+mod tests;

@@ -1,0 +1,239 @@
+//! The jobs of this machine: from the user's log of jobs, and from their journals while they run.
+
+use crate::error::{Error, Result};
+use crate::job::View;
+use crate::rows::{Job, JobDetail, Stage};
+use crate::{lock, now_unix_ms};
+use dc_client::history::{self, Past};
+use dc_client::report::State;
+use dc_model::shell::quoted;
+use dc_spool::files::Dir;
+use dc_spool::journal::Tailer;
+use dc_spool::layout;
+use dc_spool::lock::Lock;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, geteuid};
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// Journals and the log are read at most this often.
+const AGE_MIN: Duration = Duration::from_millis(200);
+/// The most ended jobs that stay open.
+const ENDED_MAX: usize = 16;
+
+/// A job whose journal is open.
+struct Open {
+    dir: Dir,
+    tailer: Tailer,
+    view: Arc<Mutex<View>>,
+    read: Instant,
+    began_unix_ms: u64,
+    detail: JobDetail,
+}
+
+impl Open {
+    fn new(path: &Path) -> std::result::Result<Self, Box<dyn std::error::Error>> {
+        let dir = Dir::open(path)?;
+        let record = dc_spool::job::load(&dir)?;
+        let is_running = Lock::is_held(&dir);
+        let (tailer, records) = Tailer::open(&dir, record.uuid)?;
+        let current: Vec<_> = record.current(&records).collect();
+        let mut view = View::of_directory(record);
+        if !current.iter().all(|record| view.on_record(record)) {
+            return Err("its journal contradicts itself".into());
+        }
+        // A run writes the lock file when it begins.
+        let began = std::fs::metadata(dir.path_of(layout::LOCK)).and_then(|it| it.modified()).ok();
+        let age = began.and_then(|began| began.elapsed().ok()).unwrap_or_default();
+        view.on_age_of_run(age);
+        let began_unix_ms = now_unix_ms().saturating_sub(age.as_millis() as u64);
+        let (view, detail) = (Arc::new(Mutex::new(view)), JobDetail::default());
+        let mut open = Self { dir, tailer, view, read: Instant::now(), began_unix_ms, detail };
+        open.update(is_running);
+        Ok(open)
+    }
+
+    fn refresh(&mut self) {
+        if self.read.elapsed() < AGE_MIN {
+            return;
+        }
+        if self.tailer.is_outdated()
+            && let Ok(again) = Self::new(self.dir.path())
+            && again.detail.job.uuid == self.detail.job.uuid
+        {
+            *self = again;
+        } else if Stage::of(self.detail.job.state) != Stage::Ended {
+            self.update(Lock::is_held(&self.dir));
+        }
+    }
+
+    /// `is_running` is from before the reading, so that an ended job has all its records.
+    fn update(&mut self, is_running: bool) {
+        let mut view = lock(&self.view);
+        for record in self.tailer.read() {
+            view.on_record(&record);
+        }
+        view.on_batch_end();
+        view.is_followed = is_running;
+        if !is_running {
+            view.on_run_over(self.dir.kind(layout::JOB).is_ok_and(|kind| kind.is_none()));
+        }
+        let detail = view.summary();
+        let job = Job {
+            submitted_unix_ms: Some(self.began_unix_ms),
+            actions: if is_running { vec!["cancel", "signal"] } else { Vec::new() },
+            viewable: true,
+            ..own(detail.job.uuid.clone(), detail.job)
+        };
+        self.detail = JobDetail { job, directory: Some(self.dir.path().display().to_string()), ..detail };
+        self.read = Instant::now();
+    }
+}
+
+/// Completes the row of a local job.
+fn own(uuid: String, job: Job) -> Job {
+    static USER: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| dc_client::user_name(geteuid()));
+    Job { key: uuid.clone(), uuid, source: "local", uid: geteuid().as_raw(), user: USER.clone(), ..job }
+}
+
+/// The row of a job whose journal is not open, from the log and, while it exists, its record.
+fn logged(past: &Past) -> JobDetail {
+    let record = Dir::open(&past.spool).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
+    let record = record.filter(|record| record.uuid.to_string() == past.uuid);
+    let program = || dc_client::job_name(Path::new(past.command.split(' ').next().unwrap_or_default()));
+    let ms = |seconds: i64| u64::try_from(seconds).ok().map(|seconds| seconds.saturating_mul(1000));
+    let state = match past.standing.map(|standing| standing.state) {
+        Some(State::Done) => "completed",
+        Some(State::Failed) => "failed",
+        _ => "interrupted",
+    };
+    let job = Job {
+        name: record.as_ref().map_or_else(program, |record| record.name.clone()),
+        state,
+        status: (state == "completed").then_some(0),
+        subtasks: past.standing.map_or(0, |standing| standing.total as u32),
+        subtasks_done: past.standing.map_or(0, |standing| standing.done as u32),
+        submitted_unix_ms: ms(past.began_unix_s),
+        ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.began_unix_s))),
+        viewable: record.is_some(),
+        ..Job::default()
+    };
+    JobDetail { job: own(past.uuid.clone(), job), command: Some(past.command.clone()), ..JobDetail::default() }
+}
+
+#[derive(Default)]
+struct Known {
+    read: Option<Instant>,
+    /// By uuid.
+    logged: HashMap<String, (Past, JobDetail)>,
+    open: HashMap<String, Open>,
+}
+
+impl Known {
+    fn read_log(&mut self, log: &Path) {
+        if self.read.is_some_and(|read| read.elapsed() < AGE_MIN) {
+            return;
+        }
+        let host = nix::unistd::gethostname().unwrap_or_default();
+        let text = std::fs::read(log).unwrap_or_default();
+        let mut before = std::mem::take(&mut self.logged);
+        for past in history::add_up(&String::from_utf8_lossy(&text)) {
+            if past.id.is_some() || host != *past.host {
+                continue;
+            }
+            let known = before.remove(&past.uuid).filter(|(known, _)| *known == past);
+            if known.is_none() && past.ended_unix_s.is_none() {
+                let _ = self.open(&past);
+            }
+            let detail = known.map_or_else(|| logged(&past), |(_, detail)| detail);
+            self.logged.insert(past.uuid.clone(), (past, detail));
+        }
+        self.read = Some(Instant::now());
+    }
+
+    fn open(&mut self, past: &Past) -> Result<()> {
+        let gone = |why: &dyn std::fmt::Display| Error::not_found(format!("job {} has no files to show: {why}", past.uuid));
+        let open = Open::new(&past.spool).map_err(|error| gone(&error))?;
+        if open.detail.job.uuid != past.uuid {
+            return Err(gone(&"another job has its directory"));
+        }
+        let ended = self.open.iter().filter(|(_, open)| !lock(&open.view).is_followed);
+        let mut ended: Vec<_> = ended.map(|(uuid, open)| (lock(&open.view).asked, uuid.clone())).collect();
+        ended.sort();
+        ended.iter().rev().skip(ENDED_MAX).for_each(|(_, uuid)| drop(self.open.remove(uuid)));
+        self.open.insert(past.uuid.clone(), open);
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub struct Locals {
+    log: Option<PathBuf>,
+    known: Mutex<Known>,
+}
+
+impl Locals {
+    pub fn of_user() -> Self {
+        let log = history::state_directory(|name| std::env::var_os(name)).map(|state| state.join(history::NAME));
+        Self { log, ..Self::default() }
+    }
+
+    /// The job in a directory, and its key.
+    pub fn only(path: &Path) -> Result<(Self, String)> {
+        let open = std::path::absolute(path).map_err(Into::into).and_then(|path| Open::new(&path)).map_err(|error| {
+            let hint = "a job's directory stays after a success only with dcrun --keep";
+            Error::not_found(format!("cannot show the job in {}: {error}; {hint}", quoted(path)))
+        })?;
+        let (locals, key) = (Self::default(), open.detail.job.key.clone());
+        lock(&locals.known).open.insert(key.clone(), open);
+        Ok((locals, key))
+    }
+
+    fn known(&self) -> std::sync::MutexGuard<'_, Known> {
+        let mut known = lock(&self.known);
+        self.log.iter().for_each(|log| known.read_log(log));
+        known
+    }
+
+    pub fn list(&self) -> Vec<Job> {
+        let mut known = self.known();
+        known.open.values_mut().for_each(Open::refresh);
+        let closed = known.logged.iter().filter(|(uuid, _)| !known.open.contains_key(*uuid));
+        let details = closed.map(|(_, (_, detail))| detail).chain(known.open.values().map(|open| &open.detail));
+        details.map(|detail| detail.job.clone()).collect()
+    }
+
+    fn with<T>(&self, key: &str, take: impl FnOnce(&Open) -> T) -> Result<T> {
+        let mut known = self.known();
+        if !known.open.contains_key(key) {
+            let (past, _) = known.logged.get(key).cloned().ok_or_else(|| Error::no_job(key))?;
+            known.open(&past)?;
+        }
+        let open = known.open.get_mut(key).ok_or_else(|| Error::no_job(key))?;
+        open.refresh();
+        lock(&open.view).asked = Instant::now();
+        Ok(take(open))
+    }
+
+    pub fn detail(&self, key: &str) -> Result<JobDetail> {
+        self.with(key, |open| open.detail.clone()).or_else(|error| {
+            let (_, detail) = self.known().logged.get(key).cloned().ok_or(error)?;
+            Ok(JobDetail { job: Job { viewable: false, ..detail.job }, ..detail })
+        })
+    }
+
+    pub fn view(&self, key: &str) -> Result<Arc<Mutex<View>>> {
+        self.with(key, |open| Arc::clone(&open.view))
+    }
+
+    /// Sends a signal to the job's dcrun.
+    pub fn signal(&self, key: &str, signal: Signal) -> Result<()> {
+        self.detail(key)?;
+        let pid = self.with(key, |open| Lock::holder(&open.dir)).ok().flatten();
+        let pid = pid.ok_or_else(|| Error::refused(format!("job {key} does not run on this host")))?;
+        kill(Pid::from_raw(pid.cast_signed()), signal)
+            .map_err(|errno| Error::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc())))
+    }
+}

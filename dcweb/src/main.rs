@@ -1,0 +1,155 @@
+//! dcweb: a web page and a REST interface for jobs. It is an ordinary client with the rights of its user.
+//!
+//! A request passes `server` (connections), `guard` (token, Host, Origin, sizes) and `cache`, and is answered by `routes`
+//! in a thread. Those ask `local` for this machine's jobs and `cluster` for a scheduler's; `job` has what is shown of one.
+
+mod access;
+mod app;
+mod assets;
+mod cache;
+mod cluster;
+mod error;
+mod export;
+mod guard;
+mod job;
+mod local;
+mod programs;
+mod queue;
+mod routes;
+mod rows;
+mod server;
+mod watch;
+
+use access::{Access, Token, Url};
+use app::{App, Mode};
+use clap::Parser;
+use cluster::Cluster;
+use dc_client::{Named, Target};
+use dc_command::Failed;
+use dc_model::exit;
+use local::Locals;
+use server::{Address, Listener};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const NAME: &str = "dcweb";
+
+#[derive(Debug, Parser)]
+#[command(name = NAME, version, about = "Shows jobs on a web page, and serves a REST interface", after_help = "Page: dcweb(1).")]
+struct Cli {
+    /// Show only the job in this directory, without a scheduler
+    #[arg(conflicts_with_all = ["job", "sched", "site", "allow_submit"])]
+    dir: Option<PathBuf>,
+    /// Show only the cluster's job with this number
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["site", "allow_submit"])]
+    job: Option<u64>,
+    /// IP:PORT, or the path of a Unix socket; port 0 is any free port
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
+    listen: Address,
+    /// The address in the browser behind a proxy: the allowed host, and the base path
+    #[arg(long, value_name = "URL")]
+    url: Option<Url>,
+    /// Take the token from this file, which is made if it is missing
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Accept batch scripts
+    #[arg(long)]
+    allow_submit: bool,
+    /// Serve the cluster's lists read-only and without a token, to a proxy that authenticates
+    #[arg(long, requires = "url", conflicts_with_all = ["token_file", "allow_submit"])]
+    site: bool,
+    /// Write map, timeline and report of the job in DIR as one HTML file
+    #[arg(long, value_name = "FILE", requires = "dir", conflicts_with_all = ["listen", "url", "token_file"])]
+    export: Option<PathBuf>,
+    /// The scheduler's address, instead of that in DC_SCHED or dc.toml
+    #[arg(long, value_name = "ADDRESS")]
+    sched: Option<String>,
+    /// Print for dcrun, and end soon after standard input does
+    #[arg(long, hide = true)]
+    for_dcrun: bool,
+}
+
+fn main() -> ExitCode {
+    // dcrun starts this program with signals blocked.
+    let _ = nix::sys::signal::SigSet::all().thread_unblock();
+    match dc_command::parse(NAME, std::env::args_os()) {
+        Ok(cli) => dc_command::end(NAME, &mut std::io::stdout(), run(cli).map(|()| exit::OK)),
+        Err(status) => status,
+    }
+}
+
+fn run(cli: Cli) -> Result<(), Failed> {
+    check_address(&cli)?;
+    let app = open(&cli)?;
+    if let Some(file) = &cli.export {
+        return export::write(&app, file);
+    }
+    let token = (!cli.site).then(|| Token::from(cli.token_file.as_deref())).transpose()?;
+    let listener = Listener::bind(&cli.listen, cli.site)?;
+    let access = Access { token, url: cli.url.clone(), address: listener.address.clone() };
+    let (link, tunnel) = access.directions(&app.user, &app.host);
+    let announce = || {
+        if cli.for_dcrun {
+            return writeln!(std::io::stderr(), "watch at {link}\n{}\n", tunnel.unwrap_or_default());
+        }
+        tunnel.iter().for_each(|line| dc_command::say(NAME, line));
+        writeln!(std::io::stdout(), "{link}")
+    };
+    Ok(server::serve(listener, routes::router(app, access), cli.for_dcrun, announce)?)
+}
+
+fn check_address(cli: &Cli) -> Result<(), Failed> {
+    match &cli.listen {
+        Address::Tcp(_) if cli.site => {
+            Err(Failed::own("--site has no token, so it needs a Unix socket that only the proxy can open: --listen PATH"))
+        }
+        Address::Tcp(address) if !address.ip().is_loopback() => {
+            if cli.url.is_none() {
+                return Err(Failed::own(format!(
+                    "--listen {address} is open to other hosts: name the proxy with --url, or keep the default and use ssh -L"
+                )));
+            }
+            let warning = format!(
+                "the way from the proxy to {address} is not encrypted, and other applications under the proxy's host name \
+                 can read this page's token"
+            );
+            dc_command::say(NAME, &warning);
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+fn open(cli: &Cli) -> Result<App, Failed> {
+    if let Some(dir) = &cli.dir {
+        let (locals, key) = Locals::only(dir)?;
+        let mode = if cli.export.is_some() { Mode::Export } else { Mode::Job };
+        return Ok(App::new(mode, Some(key), locals, None, false));
+    }
+    let named = cli.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
+    let (surroundings, cwd) = (dc_config::Surroundings::of_environment(), std::env::current_dir().unwrap_or_default());
+    let target = Target::find(named, &surroundings, |name| std::env::var_os(name), &cwd)?;
+    let cluster = target.map(|target| Cluster::new(target, cli.site));
+    if cluster.is_none() && (cli.site || cli.allow_submit || cli.job.is_some()) {
+        return Err(Failed::own("--site, --job and --allow-submit need a scheduler: name one with --sched, DC_SCHED or dc.toml"));
+    }
+    if cli.site {
+        cluster.iter().try_for_each(Cluster::check_unprivileged)?;
+        return Ok(App::new(Mode::Site, None, Locals::default(), cluster, false));
+    }
+    let Some(id) = cli.job else { return Ok(App::new(Mode::User, None, Locals::of_user(), cluster, cli.allow_submit)) };
+    let app = App::new(Mode::Job, Some(id.to_string()), Locals::default(), cluster, false);
+    // The timeline begins with the watching.
+    app.view(&id.to_string())?;
+    Ok(app)
+}
+
+/// Locks a mutex, also after a panic in another request.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+fn now_unix_ms() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,132 @@
+//! Submits and controls jobs.
+
+use super::job::Key;
+use super::{Shared, json, respond};
+use crate::app::App;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::programs::{self, Submission};
+use axum::Json;
+use axum::extract::Path;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use dc_client::Connection;
+use dc_model::cluster::{Cancelled, Change, FromClient, Hold};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The signals that dcrun passes on to the ranks of a local job.
+const PASSED_ON: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
+
+#[derive(Serialize, ToSchema)]
+pub struct Done {
+    pub message: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Submitted {
+    id: u64,
+    key: String,
+}
+
+/// Submits a batch script. Needs `--allow-submit`.
+#[utoipa::path(
+    post, path = "/jobs", request_body = Submission,
+    params(("Idempotency-Key" = Option<String>, Header, nullable = false, description = "Requests with the same key are one job")),
+    responses((status = CREATED, body = Submitted))
+)]
+pub async fn submit(app: Shared, headers: HeaderMap, Json(submission): Json<Submission>) -> Response {
+    respond(app, move |app| {
+        if !app.allows_submit {
+            return Err(Error::forbidden("submission is switched off: start dcweb with --allow-submit"));
+        }
+        let once = headers.get("idempotency-key").map(|key| key.to_str().ok().filter(|key| !key.is_empty()));
+        let once = once.map(|key| key.ok_or_else(|| Error::bad("Idempotency-Key must be ASCII text"))).transpose()?;
+        let id = programs::submit(app.cluster()?, submission, once)?;
+        app.on_change();
+        Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string() })).into_response())
+    })
+    .await
+}
+
+/// Acts on a cluster's job, on a connection of its own: the request is never repeated.
+fn act(app: &App, (cluster, id): (&Cluster, u64), order: impl FnOnce(&mut Connection) -> Result<String>) -> Result<Done> {
+    let job = app.detail(&id.to_string())?.job;
+    if !job.viewable {
+        return Err(Error::forbidden(format!("job {id} is {}'s: only its owner and operators may control it", job.user)));
+    }
+    let message = order(&mut cluster.dial()?);
+    app.on_change();
+    let message = message?.trim().to_owned();
+    Ok(Done { message: if message.is_empty() { format!("job {id}: done") } else { message } })
+}
+
+fn change(app: &App, key: &str, change: Change) -> Result<Done> {
+    let Some(job @ (_, id)) = app.find(key)? else {
+        app.detail(key)?;
+        return Err(Error::refused("a local job has no queue: it can be cancelled or signalled"));
+    };
+    act(app, job, |it| Ok(it.order(|request| FromClient::Change { request, jobs: vec![id], change: Box::new(change) })?))
+}
+
+/// Stops a job, or takes it from the queue.
+#[utoipa::path(post, path = "/jobs/{job}/cancel", params(Key), responses((status = OK, body = Done)))]
+pub async fn cancel(app: Shared, Path(Key { job: key }): Path<Key>) -> Response {
+    json(app, move |app| {
+        let message = format!("job {key} is being stopped");
+        let Some(job @ (_, id)) = app.find(&key)? else {
+            return app.locals.signal(&key, Signal::SIGTERM).map(|()| Done { message });
+        };
+        act(app, job, |connection| match connection.cancel(vec![id], Vec::new())?.1.first() {
+            Some((_, Cancelled::Stopping)) => Ok(message),
+            Some((_, Cancelled::Ended(status))) => Err(Error::refused(format!("job {id} has ended, with status {status}"))),
+            Some((_, Cancelled::NotYours)) => Err(Error::forbidden(format!("job {id} is another user's"))),
+            _ => Err(Error::no_job(&key)),
+        })
+    })
+    .await
+}
+
+/// Keeps a waiting job from starting.
+#[utoipa::path(post, path = "/jobs/{job}/hold", params(Key), responses((status = OK, body = Done)))]
+pub async fn hold(app: Shared, Path(key): Path<Key>) -> Response {
+    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })).await
+}
+
+/// Lets a held job start.
+#[utoipa::path(post, path = "/jobs/{job}/release", params(Key), responses((status = OK, body = Done)))]
+pub async fn release(app: Shared, Path(key): Path<Key>) -> Response {
+    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::No), ..Change::default() })).await
+}
+
+/// Stops a batch script, which then waits again.
+#[utoipa::path(post, path = "/jobs/{job}/requeue", params(Key), responses((status = OK, body = Done)))]
+pub async fn requeue(app: Shared, Path(key): Path<Key>) -> Response {
+    json(app, move |app| change(app, &key.job, Change { requeue: true, ..Change::default() })).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Signalling {
+    /// A name with or without SIG, or a number.
+    #[schema(example = "USR1")]
+    signal: String,
+}
+
+/// Sends a signal to a job's ranks.
+#[utoipa::path(post, path = "/jobs/{job}/signal", params(Key), request_body = Signalling, responses((status = OK, body = Done)))]
+pub async fn signal(app: Shared, Path(Key { job: key }): Path<Key>, Json(body): Json<Signalling>) -> Response {
+    json(app, move |app| {
+        let unknown = || Error::bad(format!("{} is no signal: use a name such as USR1", body.signal.escape_debug()));
+        let number = dc_client::signal::parse(&body.signal).ok_or_else(unknown)?;
+        if let Some(job @ (_, id)) = app.find(&key)? {
+            return act(app, job, |connection| Ok(connection.signal(id, None, number, false)?));
+        }
+        app.detail(&key)?;
+        let signal = PASSED_ON.into_iter().find(|signal| *signal as i32 == i32::from(number));
+        let signal = signal.ok_or_else(|| Error::refused("a local job's ranks get only USR1, USR2, ALRM and CONT"))?;
+        app.locals.signal(&key, signal).map(|()| Done { message: format!("job {key} was sent {signal}") })
+    })
+    .await
+}

@@ -1,0 +1,111 @@
+//! The routes below `api/v1`, and the OpenAPI description that is generated from them.
+
+#[macro_use]
+mod paging;
+mod control;
+pub mod events;
+mod job;
+mod jobs;
+mod nodes;
+mod site;
+
+use crate::access::Access;
+use crate::app::{App, Info};
+use crate::cache::{Cache, cached};
+use crate::error::{Error, Failure, Result};
+use axum::extract::State;
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json, Router};
+use serde::Serialize;
+use std::sync::Arc;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{self, Content, Ref, ResponseBuilder, Server};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+type Shared = State<Arc<App>>;
+
+#[derive(OpenApi)]
+#[openapi(
+    info(title = "dcweb", description = "dc's REST interface: see dcweb(1). Within v1, fields are only added."),
+    components(schemas(Failure)),
+    security(("token" = []))
+)]
+struct Description;
+
+pub fn router(app: App, access: Access) -> Router {
+    let (api, description) = OpenApiRouter::with_openapi(Description::openapi())
+        .routes(routes!(info))
+        .routes(routes!(describe))
+        .routes(routes!(events::events))
+        .routes(routes!(jobs::jobs, control::submit))
+        .routes(routes!(jobs::job))
+        .routes(routes!(job::layout))
+        .routes(routes!(job::mask))
+        .routes(routes!(job::job_events))
+        .routes(routes!(job::subtasks))
+        .routes(routes!(job::timeline))
+        .routes(routes!(job::output_files))
+        .routes(routes!(job::output))
+        .routes(routes!(control::cancel))
+        .routes(routes!(control::hold))
+        .routes(routes!(control::release))
+        .routes(routes!(control::requeue))
+        .routes(routes!(control::signal))
+        .routes(routes!(nodes::nodes))
+        .routes(routes!(nodes::node))
+        .routes(routes!(nodes::drain))
+        .routes(routes!(nodes::resume))
+        .routes(routes!(nodes::join_token))
+        .routes(routes!(site::queues))
+        .routes(routes!(site::shares))
+        .routes(routes!(site::usage))
+        .routes(routes!(site::recurring))
+        .split_for_parts();
+    let api = api.with_state(Arc::new(app)).layer(Extension(Arc::new(completed(description, access.base()))));
+    // The guard removes the base path, so it must come before the routing.
+    Router::new()
+        .fallback_service(Router::new().nest("/api/v1", api))
+        .layer(from_fn_with_state(Arc::new(Cache::default()), cached))
+        .layer(from_fn_with_state(Arc::new(access), crate::guard::guard))
+}
+
+/// Adds what all routes share: base path, token and errors.
+fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi {
+    description.servers = Some(vec![Server::new(format!("{base}/api/v1"))]);
+    let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    description.components.get_or_insert_default().add_security_scheme("token", token);
+    let content = Content::new(Some(Ref::from_schema_name("Failure")));
+    let failure = ResponseBuilder::new().description("An error, with its cause").content("application/json", content).build();
+    for path in description.paths.paths.values_mut() {
+        for operation in path.get.iter_mut().chain(&mut path.post) {
+            let errors = ["4XX", "5XX"].map(|statuses| (statuses.to_owned(), failure.clone().into()));
+            operation.responses.responses.extend(errors);
+        }
+    }
+    description
+}
+
+/// Makes an answer in a thread, since files and the scheduler block.
+async fn respond(app: Shared, make: impl FnOnce(&App) -> Result<Response> + Send + 'static) -> Response {
+    let made = tokio::task::spawn_blocking(move || make(&app)).await;
+    made.unwrap_or_else(|error| Err(Error::internal(error))).into_response()
+}
+
+async fn json<T: Serialize>(app: Shared, make: impl FnOnce(&App) -> Result<T> + Send + 'static) -> Response {
+    respond(app, |app| Ok(Json(make(app)?).into_response())).await
+}
+
+/// This server's mode and rights, and whether the scheduler answers.
+#[utoipa::path(get, path = "/info", responses((status = OK, body = Info)))]
+async fn info(app: Shared) -> Response {
+    json(app, |app| Ok(app.info())).await
+}
+
+/// This description.
+#[utoipa::path(get, path = "/openapi.json", responses((status = OK, body = Object)))]
+async fn describe(Extension(description): Extension<Arc<openapi::OpenApi>>) -> Response {
+    Json(&*description).into_response()
+}

@@ -1,0 +1,214 @@
+//! The cluster's nodes. Fields that `dcinfo --json` has too have its names.
+
+use super::control::Done;
+use super::paging::{given, words};
+use super::{Shared, json, respond};
+use crate::app::App;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::{programs, queue};
+use axum::Json;
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use dc_model::Counts;
+use dc_model::cluster::cores::{NodeCores, Occupant};
+use dc_model::cluster::{FromClient, NodeRow, NodeState};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use utoipa::{IntoParams, ToSchema};
+
+#[derive(Serialize, ToSchema)]
+struct Node {
+    name: String,
+    number: u32,
+    state: &'static str,
+    reason: String,
+    address: String,
+    cores: u32,
+    cores_used: u32,
+    memory_bytes: u64,
+    ranks: u32,
+    subtasks_done: u64,
+    heartbeats: u64,
+    /// Time since its last message.
+    silent_ms: u64,
+    load: f64,
+    speed: f64,
+    resources: BTreeMap<String, u32>,
+    resources_used: BTreeMap<String, u32>,
+}
+
+impl Node {
+    fn of(row: NodeRow) -> Self {
+        let by_name = |counts: &Counts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
+        Self {
+            resources: by_name(&row.resources),
+            resources_used: by_name(&row.resources_used),
+            name: row.name,
+            number: row.number,
+            state: row.state.word(),
+            reason: row.reason,
+            address: row.address,
+            cores: row.cores,
+            cores_used: row.cores_used,
+            memory_bytes: row.memory_bytes,
+            ranks: row.ranks,
+            subtasks_done: row.done,
+            heartbeats: row.heartbeats,
+            silent_ms: row.silent_ms,
+            load: f64::from(row.load_centi) / 100.0,
+            speed: f64::from(row.speed_permille) / 1000.0,
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeDetail {
+    #[serde(flatten)]
+    node: Node,
+    domains: Vec<NumaDomain>,
+    /// Attempts that are not bound to cores.
+    unpinned: Vec<Work>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct NumaDomain {
+    numa: u32,
+    package: u32,
+    memory_bytes: u64,
+    cores: Vec<Core>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Core {
+    core: u32,
+    cpus: Vec<u32>,
+    pinned: Vec<Work>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Work {
+    job: String,
+    name: String,
+    user: String,
+    subtask: u32,
+}
+
+parameters!(Filter {
+    /// States with commas between.
+    state: Option<String>,
+    /// Text in the name.
+    search: Option<String>,
+});
+page!(Nodes { nodes: Node });
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct Name {
+    #[param(example = "n1")]
+    node: String,
+}
+
+/// Lists nodes.
+#[utoipa::path(get, path = "/nodes", params(Filter), responses((status = OK, body = Nodes)))]
+pub async fn nodes(app: Shared, Query(filter): Query<Filter>) -> Response {
+    json(app, move |app| {
+        let (page, states) = (filter.page()?, words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::word))?);
+        let search = given(filter.search.as_ref()).unwrap_or_default();
+        let mut rows = app.cluster()?.ask(|connection| connection.all_nodes(&()))?;
+        rows.retain(|row| (states.is_empty() || states.contains(&row.state.word())) && row.name.contains(search));
+        // n2 comes before n10.
+        rows.sort_by_cached_key(|row| {
+            (row.name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(), row.name.len(), row.name.clone())
+        });
+        Ok(Nodes::of(page, rows, |row| Some(Node::of(row))))
+    })
+    .await
+}
+
+fn find(cluster: &Cluster, name: &str) -> Result<NodeRow> {
+    let row = cluster.ask(|connection| connection.all_nodes(&()))?.into_iter().find(|row| row.name == name);
+    row.ok_or_else(|| Error::not_found(format!("there is no node {}", name.escape_debug())))
+}
+
+fn detail(cluster: &Cluster, name: &str) -> Result<NodeDetail> {
+    let row = find(cluster, name)?;
+    let is_known = |connection: &mut dc_client::Connection| connection.version() >= dc_model::VERSION_6 && !row.state.is_future();
+    let NodeCores { topology, running } =
+        cluster.ask(|connection| if is_known(connection) { connection.cores(row.number) } else { Ok(NodeCores::default()) })?;
+    let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
+    let jobs = queue::current(cluster, &Vec::from_iter(ids))?;
+    let work = |occupant: &Occupant| {
+        let job = jobs.get(&occupant.job)?;
+        Some(Work { job: job.key.clone(), name: job.name.clone(), user: job.user.clone(), subtask: occupant.subtask.0 })
+    };
+    let mut domains = BTreeMap::new();
+    for (topology, core) in topology.iter().flat_map(|topology| topology.cores.iter().map(move |core| (topology, core))) {
+        let memory_bytes = topology.numa.iter().find(|it| it.os_index == core.numa).map_or(0, |it| it.memory_bytes);
+        let new = NumaDomain { numa: core.numa, package: core.package, memory_bytes, cores: Vec::new() };
+        let pinned = running.iter().filter(|occupant| occupant.cpus.intersects(&core.cpus)).filter_map(work).collect();
+        let shown = Core { core: core.logical, cpus: core.cpus.iter().collect(), pinned };
+        domains.entry((core.package, core.numa)).or_insert(new).cores.push(shown);
+    }
+    let unpinned = running.iter().filter(|occupant| occupant.cpus.is_empty()).filter_map(work).collect();
+    Ok(NodeDetail { node: Node::of(row), domains: domains.into_values().collect(), unpinned })
+}
+
+/// One node, with its cores by NUMA domain and what runs on each.
+#[utoipa::path(get, path = "/nodes/{node}", params(Name), responses((status = OK, body = NodeDetail)))]
+pub async fn node(app: Shared, Path(name): Path<Name>) -> Response {
+    json(app, move |app| detail(app.cluster()?, &name.node)).await
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Draining {
+    #[serde(default)]
+    #[schema(max_length = 250)]
+    reason: String,
+}
+
+/// Drains a node for this reason, or resumes it.
+fn set_drain(app: &App, name: &str, reason: Option<String>) -> Result<Done> {
+    let cluster = app.cluster()?;
+    let names = vec![find(cluster, name)?.name];
+    if !cluster.is_operator() {
+        return Err(Error::forbidden("only the cluster's operator drains and resumes nodes"));
+    }
+    let (is_drained, reason) = (reason.is_some(), reason.unwrap_or_default());
+    if reason.chars().count() > 250 {
+        return Err(Error::bad("the reason is longer than 250 characters"));
+    }
+    let message = cluster.dial()?.order(|request| FromClient::Drain { request, nodes: names, drain: is_drained, reason })?;
+    app.on_change();
+    Ok(Done { message: message.trim().to_owned() })
+}
+
+/// Starts nothing new on a node.
+#[utoipa::path(post, path = "/nodes/{node}/drain", params(Name), request_body = Draining, responses((status = OK, body = Done)))]
+pub async fn drain(app: Shared, Path(name): Path<Name>, Json(body): Json<Draining>) -> Response {
+    json(app, move |app| set_drain(app, &name.node, Some(body.reason))).await
+}
+
+/// Uses a drained node again.
+#[utoipa::path(post, path = "/nodes/{node}/resume", params(Name), responses((status = OK, body = Done)))]
+pub async fn resume(app: Shared, Path(name): Path<Name>) -> Response {
+    json(app, move |app| set_drain(app, &name.node, None)).await
+}
+
+#[derive(Serialize, ToSchema)]
+struct JoinToken {
+    /// The command for the new node.
+    command: String,
+}
+
+/// Makes a token with which a node joins. For the operator, on the scheduler's host.
+#[utoipa::path(post, path = "/join-tokens", responses((status = CREATED, body = JoinToken)))]
+pub async fn join_token(app: Shared) -> Response {
+    respond(app, |app| {
+        let command = programs::join_command(app.cluster()?)?;
+        Ok((StatusCode::CREATED, Json(JoinToken { command })).into_response())
+    })
+    .await
+}

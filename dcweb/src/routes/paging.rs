@@ -1,0 +1,81 @@
+//! Pages of lists, and the parameters that all lists share.
+
+use crate::error::{Error, Result};
+
+const LIMIT: u32 = 100;
+const LIMIT_MAX: u32 = 1000;
+
+/// Declares the parameters of a list: its own, `offset` and `limit`.
+macro_rules! parameters {
+    ($name:ident { $($fields:tt)* }) => {
+        #[derive(serde::Deserialize, utoipa::IntoParams)]
+        #[serde(deny_unknown_fields)]
+        #[into_params(parameter_in = Query)]
+        pub struct $name {
+            /// Rows to skip.
+            offset: Option<u32>,
+            /// The most rows; default 100.
+            #[param(maximum = 1000)]
+            limit: Option<u32>,
+            $($fields)*
+        }
+
+        impl $name {
+            fn page(&self) -> $crate::error::Result<super::paging::Page> {
+                super::paging::Page::new(self.offset, self.limit)
+            }
+        }
+    };
+}
+
+/// Declares one page of a list.
+macro_rules! page {
+    ($name:ident { $field:ident: $row:ident }) => {
+        #[derive(serde::Serialize, utoipa::ToSchema)]
+        struct $name {
+            /// Rows of all pages.
+            total: usize,
+            offset: usize,
+            $field: Vec<$row>,
+        }
+
+        impl $name {
+            fn of<T>(page: super::paging::Page, all: Vec<T>, row: impl FnMut(T) -> Option<$row>) -> Self {
+                Self { total: all.len(), offset: page.offset, $field: page.of(all).filter_map(row).collect() }
+            }
+        }
+    };
+}
+
+#[derive(Clone, Copy)]
+pub struct Page {
+    pub offset: usize,
+    limit: usize,
+}
+
+impl Page {
+    pub fn new(offset: Option<u32>, limit: Option<u32>) -> Result<Self> {
+        match limit.unwrap_or(LIMIT) {
+            limit @ ..=LIMIT_MAX => Ok(Self { offset: offset.unwrap_or(0) as usize, limit: limit as usize }),
+            _ => Err(Error::bad(format!("limit is at most {LIMIT_MAX}: get further rows with offset"))),
+        }
+    }
+
+    pub fn of<T>(self, all: Vec<T>) -> impl Iterator<Item = T> {
+        all.into_iter().skip(self.offset).take(self.limit)
+    }
+}
+
+/// The words of a parameter with commas between, each of which must be known.
+pub fn words<'a>(name: &str, given: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
+    let words: Vec<_> = given.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
+    match words.iter().find(|word| !known.contains(word)) {
+        Some(word) => Err(Error::bad(format!("{name} {} is unknown: use {}", word.escape_debug(), known.join(", ")))),
+        None => Ok(words),
+    }
+}
+
+/// A filter's value; an empty one accepts everything.
+pub fn given(value: Option<&String>) -> Option<&str> {
+    value.map(String::as_str).filter(|value| !value.is_empty())
+}

@@ -1,0 +1,165 @@
+//! Queues, shares, usage and recurring jobs.
+
+use super::{Shared, json};
+use crate::now_unix_ms;
+use axum::extract::Query;
+use axum::response::Response;
+use dc_model::cluster::books::{self, Sum};
+use dc_model::cluster::cron::NextRun;
+use dc_model::cluster::{QueueRow, ShareRow};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+parameters!(Paging {});
+
+/// The fields are those of `dcctl queues --json`.
+#[derive(Serialize, ToSchema)]
+struct Queue {
+    name: String,
+    nodes: Vec<String>,
+    priority: u64,
+    opens_ms: u64,
+    jobs: u64,
+    cores: u64,
+    time_ms: Option<u64>,
+    time_max_ms: Option<u64>,
+}
+page!(Queues { queues: Queue });
+
+/// Lists queues.
+#[utoipa::path(get, path = "/queues", params(Paging), responses((status = OK, body = Queues)))]
+pub async fn queues(app: Shared, Query(query): Query<Paging>) -> Response {
+    let row = |QueueRow { name, nodes, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms, .. }| {
+        Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
+    };
+    json(app, move |app| Ok(Queues::of(query.page()?, app.cluster()?.ask(|it| it.standing())?.0, row))).await
+}
+
+/// The fields are those of `dcctl shares --json`; usage and budget are in core-hours.
+#[derive(Serialize, ToSchema)]
+struct Share {
+    account: String,
+    parent: String,
+    user: Option<String>,
+    shares: u64,
+    factor: Option<f64>,
+    recent: f64,
+    total: f64,
+    budget: Option<u64>,
+}
+page!(Shares { shares: Share });
+
+/// Lists accounts and their users.
+#[utoipa::path(get, path = "/shares", params(Paging), responses((status = OK, body = Shares)))]
+pub async fn shares(app: Shared, Query(query): Query<Paging>) -> Response {
+    json(app, move |app| {
+        let (page, cluster) = (query.page()?, app.cluster()?);
+        let row = |it: ShareRow| {
+            Some(Share {
+                account: it.account,
+                parent: it.parent,
+                user: it.user.map(|(uid, _)| cluster.user_name(uid)),
+                shares: it.shares,
+                factor: it.user.map(|(_, permille)| f64::from(permille) / 1000.0),
+                recent: it.recent_ms as f64 / 3.6e6,
+                total: it.total_ms as f64 / 3.6e6,
+                budget: it.budget,
+            })
+        };
+        Ok(Shares::of(page, cluster.ask(|it| it.standing())?.1, row))
+    })
+    .await
+}
+
+#[derive(Clone, Copy, Default, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Group {
+    #[default]
+    User,
+    Account,
+    Queue,
+    Kernel,
+    Month,
+}
+
+parameters!(UsageFilter {
+    #[param(inline)]
+    by: Option<Group>,
+    /// Only jobs that ended within so many days; default 30.
+    days: Option<u32>,
+});
+
+#[derive(Serialize, ToSchema)]
+struct Used {
+    /// The user, account, queue, kernel or month.
+    name: String,
+    jobs: u64,
+    failed: u64,
+    cells: u64,
+    restarts: u64,
+    cpu_ms: u64,
+    core_ms: u64,
+    lost_ms: u64,
+    saved_ms: u64,
+    peak_bytes: u64,
+}
+page!(Usage { usage: Used });
+
+/// Sums of the books, as `dcacct --by` gives them.
+#[utoipa::path(get, path = "/usage", params(UsageFilter), responses((status = OK, body = Usage)))]
+pub async fn usage(app: Shared, Query(filter): Query<UsageFilter>) -> Response {
+    json(app, move |app| {
+        let (page, by) = (filter.page()?, filter.by.unwrap_or_default() as usize);
+        let query = books::Query {
+            from: [now_unix_ms().saturating_sub(u64::from(filter.days.unwrap_or(30)) * 86_400_000), 0, 0],
+            until_ms: books::NOT_ENDED,
+            by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
+            ..books::Query::default()
+        };
+        let row = |it: Sum| {
+            let Sum { jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes, .. } = it;
+            let name = [it.user, it.account, it.queue, it.kernel, it.month].into_iter().nth(by)?;
+            Some(Used { name, jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes })
+        };
+        Ok(Usage::of(page, app.cluster()?.dial()?.sums(query)?, row))
+    })
+    .await
+}
+
+#[derive(Serialize, ToSchema)]
+struct Recurrence {
+    user: String,
+    /// Its line in the user's table.
+    line: u64,
+    name: String,
+    schedule: String,
+    zone: String,
+    next_unix_ms: Option<u64>,
+    /// The job of its last run.
+    last: Option<u64>,
+    /// Why the last run was not submitted.
+    note: String,
+}
+page!(Recurring { recurring: Recurrence });
+
+/// Lists recurring jobs, the next one first.
+#[utoipa::path(get, path = "/recurring", params(Paging), responses((status = OK, body = Recurring)))]
+pub async fn recurring(app: Shared, Query(query): Query<Paging>) -> Response {
+    json(app, move |app| {
+        let (page, cluster) = (query.page()?, app.cluster()?);
+        let row = |it: NextRun| {
+            Some(Recurrence {
+                user: cluster.user_name(u32::try_from(it.uid).ok()?),
+                line: it.line,
+                name: it.name,
+                schedule: it.schedule,
+                zone: it.zone,
+                next_unix_ms: Some(it.next_s.saturating_mul(1000)).filter(|ms| *ms > 0),
+                last: Some(it.last_job).filter(|job| *job > 0),
+                note: it.note,
+            })
+        };
+        Ok(Recurring::of(page, cluster.ask(|it| it.next_runs(Vec::new(), u32::MAX))?, row))
+    })
+    .await
+}

@@ -1,0 +1,120 @@
+//! Jobs as the interface lists them. Fields that `dcqueue --json` has too have its names.
+
+use dc_client::report::Report as Figures;
+use dc_model::job::Subtasks;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct Job {
+    /// Its name in routes: the number of a cluster's job, the uuid of a local one.
+    pub key: String,
+    /// `cluster` or `local`.
+    pub source: &'static str,
+    pub id: Option<u64>,
+    pub uuid: String,
+    pub name: String,
+    pub uid: u32,
+    pub user: String,
+    pub queue: String,
+    pub account: String,
+    pub state: &'static str,
+    /// Why it waits, or has failed.
+    pub reason: String,
+    pub held: bool,
+    pub status: Option<u8>,
+    pub ranks: u32,
+    pub cores: u32,
+    pub nodes: u32,
+    pub subtasks: u32,
+    pub subtasks_done: u32,
+    pub cells: u64,
+    pub cells_done: u64,
+    pub ran_ms: Option<u64>,
+    pub left_ms: Option<u64>,
+    pub submitted_unix_ms: Option<u64>,
+    pub limit_ms: Option<u64>,
+    /// The controls that fit its state and this user's rights.
+    pub actions: Vec<&'static str>,
+    /// Whether its layout, events, subtasks and timeline can be asked for.
+    pub viewable: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct JobDetail {
+    #[serde(flatten)]
+    pub job: Job,
+    /// The scheduler's account of why it waits.
+    pub explanation: String,
+    pub command: Option<String>,
+    pub directory: Option<String>,
+    /// Of a job with a directory, once an attempt has ended.
+    pub report: Option<Report>,
+}
+
+/// The fields are those of `dcrun --report --json`.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Report {
+    runs: u64,
+    wall_ns: u64,
+    predicted_ns: Option<u64>,
+    balance: f64,
+    balance_time: Option<f64>,
+    efficiency: f64,
+    cores: u32,
+    usable: u32,
+    core_ns: u64,
+    lost_ns: u64,
+    attempts_lost: u64,
+    restarts: u64,
+    slowest: Option<Slowest>,
+}
+
+#[derive(Clone, Debug, Serialize, ToSchema)]
+struct Slowest {
+    subtask: u32,
+    name: String,
+    ran_ns: u64,
+}
+
+impl Report {
+    pub fn of(it: &Figures, subtasks: &Subtasks) -> Self {
+        let slowest = it.slowest.as_ref().and_then(|slowest| {
+            let name = subtasks.get(slowest.subtask)?.shown(slowest.subtask);
+            Some(Slowest { subtask: slowest.subtask.0, name, ran_ns: slowest.ran_ns })
+        });
+        Self {
+            runs: it.runs,
+            wall_ns: it.wall_ns,
+            predicted_ns: it.predicted_ns,
+            balance: it.balance,
+            balance_time: it.balance_time,
+            efficiency: it.efficiency,
+            cores: it.cores,
+            usable: it.usable,
+            core_ns: it.core_ns,
+            lost_ns: it.lost_ns,
+            attempts_lost: it.attempts_lost,
+            restarts: it.restarts,
+            slowest,
+        }
+    }
+}
+
+/// The groups of states, in the order in which they are listed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Stage {
+    Running,
+    Waiting,
+    Ended,
+}
+
+impl Stage {
+    pub fn of(state: &str) -> Self {
+        match state {
+            "running" | "stopping" | "merging" => Self::Running,
+            "waiting" => Self::Waiting,
+            _ => Self::Ended,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Sockets and connections, with their limits.
+
+use axum::Router;
+use dc_command::Failed;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use nix::sys::stat::{Mode, umask};
+use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::timeout;
+
+/// Further connections wait in the system's queue.
+const CONNECTIONS_MAX: usize = 512;
+const THREADS_MAX: usize = 32;
+const HEADER_BYTES_MAX: usize = 32 << 10;
+const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
+/// A connection takes requests for this long, and has as long again to read the last answer.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(120);
+/// Time after dcrun's end in which an open page fetches the job's last state.
+const LINGER: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug)]
+pub enum Address {
+    Tcp(SocketAddr),
+    Unix(PathBuf),
+}
+
+impl std::str::FromStr for Address {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.contains('/') {
+            return std::path::absolute(text).map(Self::Unix).map_err(|_| "the working directory is unknown");
+        }
+        let address = text.replace("localhost:", "127.0.0.1:").parse();
+        address.map(Self::Tcp).map_err(|_| "wanted IP:PORT, or the path of a socket with a / in it")
+    }
+}
+
+enum Socket {
+    Tcp(std::net::TcpListener),
+    Unix(UnixListener),
+}
+
+pub struct Listener {
+    socket: Socket,
+    /// With the port that the system chose.
+    pub address: Address,
+}
+
+impl Listener {
+    /// A Unix socket is for its owner alone, unless `is_for_group`.
+    pub fn bind(address: &Address, is_for_group: bool) -> Result<Self, Failed> {
+        let bound = match address {
+            Address::Tcp(at) => std::net::TcpListener::bind(at).and_then(|socket| {
+                socket.set_nonblocking(true)?;
+                Ok(Self { address: Address::Tcp(socket.local_addr()?), socket: Socket::Tcp(socket) })
+            }),
+            Address::Unix(path) => {
+                bind_unix(path, is_for_group).map(|socket| Self { socket: Socket::Unix(socket), address: address.clone() })
+            }
+        };
+        let shown = match address {
+            Address::Tcp(at) => at.to_string(),
+            Address::Unix(path) => path.display().to_string(),
+        };
+        bound.map_err(|error| Failed::own(format!("cannot listen at {shown}: {error}; give another --listen")))
+    }
+}
+
+fn bind_unix(path: &Path, is_for_group: bool) -> io::Result<UnixListener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        fs::remove_file(path)?;
+    }
+    let before = umask(Mode::from_bits_truncate(if is_for_group { 0o117 } else { 0o177 }));
+    let socket = UnixListener::bind(path);
+    umask(before);
+    socket.and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
+}
+
+/// Serves until a signal comes, or with `ends_with_input` until standard input ends.
+pub fn serve(
+    listener: Listener,
+    router: Router,
+    ends_with_input: bool,
+    announce: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(THREADS_MAX).build()?;
+    let end = Arc::new(Notify::new());
+    let served = runtime.block_on(async {
+        for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+            let (mut signal, end) = (signal(kind)?, Arc::clone(&end));
+            tokio::spawn(async move { signal.recv().await.map(|()| end.notify_one()) });
+        }
+        if ends_with_input {
+            let end = Arc::clone(&end);
+            std::thread::Builder::new().spawn(move || {
+                let _ = io::copy(&mut io::stdin(), &mut io::sink());
+                std::thread::sleep(LINGER);
+                end.notify_one();
+            })?;
+        }
+        match listener.socket {
+            Socket::Tcp(socket) => {
+                // Accepted connections inherit this.
+                nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::TcpNoDelay, &true)?;
+                tokio::spawn(accept(tokio::net::TcpListener::from_std(socket)?, router))
+            }
+            Socket::Unix(socket) => tokio::spawn(accept(tokio::net::UnixListener::from_std(socket)?, router)),
+        };
+        announce()?;
+        end.notified().await;
+        Ok(())
+    });
+    runtime.shutdown_background();
+    if let Address::Unix(path) = &listener.address {
+        let _ = fs::remove_file(path);
+    }
+    served
+}
+
+async fn accept(mut listener: impl axum::serve::Listener, router: Router) {
+    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME_MAX).max_buf_size(HEADER_BYTES_MAX);
+    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
+        let (stream, _) = listener.accept().await;
+        let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
+        tokio::spawn(async move {
+            let mut connection = std::pin::pin!(connection);
+            if timeout(CONNECTION_TIME_MAX, connection.as_mut()).await.is_err() {
+                connection.as_mut().graceful_shutdown();
+                let _ = timeout(CONNECTION_TIME_MAX, connection).await;
+            }
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,100 @@
+//! Watches jobs of the cluster: a thread and a connection for each, however many viewers it has.
+
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
+use crate::job::View;
+use crate::lock;
+use dc_client::follow::{Follower, Update};
+use dc_model::cluster::client::WhichJob;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+/// Beyond this number the job that was asked for longest ago is dropped.
+const JOBS_MAX: usize = 32;
+/// Time after the last request for which a job is watched.
+const IDLE_MAX: Duration = Duration::from_secs(3600);
+/// Decisions are read in batches.
+const PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub struct Watches(Mutex<HashMap<u64, Arc<Mutex<View>>>>);
+
+impl Watches {
+    pub fn get(&self, id: u64) -> Option<Arc<Mutex<View>>> {
+        lock(&self.0).get(&id).cloned()
+    }
+
+    /// `is_active`: the scheduler says that the job has not ended.
+    pub fn view(&self, cluster: &Cluster, id: u64, is_active: bool) -> Result<Arc<Mutex<View>>> {
+        let mut views = lock(&self.0);
+        if let Some(shared) = views.get(&id) {
+            let mut view = lock(shared);
+            // An ended job is active again after a requeue or a resume.
+            if view.is_followed || !is_active && view.status().is_some() {
+                view.asked = Instant::now();
+                return Ok(Arc::clone(shared));
+            }
+        }
+        let view = start(cluster, id)?;
+        let oldest = views.iter().min_by_key(|(_, view)| lock(view).asked).map(|(id, _)| *id);
+        if let Some(oldest) = oldest.filter(|_| views.len() >= JOBS_MAX) {
+            views.remove(&oldest);
+        }
+        views.insert(id, Arc::clone(&view));
+        Ok(view)
+    }
+}
+
+fn start(cluster: &Cluster, id: u64) -> Result<Arc<Mutex<View>>> {
+    let mut connection = cluster.dial()?;
+    let attached = connection.watch(WhichJob::Id(id))?;
+    let record = attached.record().map_err(|error| connection.invalid(error))?;
+    let uuid = record.uuid;
+    let mut view = View::of_cluster(record, id, &attached.wants).map_err(|error| connection.invalid(error))?;
+    // The decisions so far are sent before this answer, so the first view has them.
+    view.on_nodes(connection.all_nodes(&())?);
+    let mut follower = Follower::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
+    let is_followed = apply(&mut view, follower.turn());
+    view.on_batch_end();
+    let view = Arc::new(Mutex::new(view));
+    if is_followed {
+        let weak = Arc::downgrade(&view);
+        std::thread::Builder::new().spawn(move || follow(follower, &weak)).map_err(Error::internal)?;
+    }
+    Ok(view)
+}
+
+fn follow(mut follower: Follower, view: &Weak<Mutex<View>>) {
+    loop {
+        std::thread::sleep(PAUSE);
+        follower.wait();
+        let updates = follower.turn();
+        let Some(view) = view.upgrade() else { break };
+        let mut view = lock(&view);
+        let is_followed = apply(&mut view, updates);
+        view.on_batch_end();
+        if !is_followed {
+            break;
+        }
+    }
+    follower.close();
+}
+
+/// Gives whether the job is still followed.
+fn apply(view: &mut View, updates: Vec<Update>) -> bool {
+    view.is_followed = view.asked.elapsed() < IDLE_MAX;
+    for update in updates {
+        match update {
+            Update::Record(_, record) => view.is_followed &= view.on_record(&record),
+            Update::State(seq, state) => view.is_followed &= view.on_state(&state, seq),
+            Update::Progress(said) => view.on_progress(&said),
+            Update::Nodes(nodes) => view.on_nodes(nodes),
+            Update::Disconnected(why) => view.stale = Some(why),
+            Update::Reconnected { .. } => view.on_reconnected(),
+            Update::Ended(_) | Update::Failed(_) => view.is_followed = false,
+            _ => {}
+        }
+    }
+    view.is_followed
+}
