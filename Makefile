@@ -70,6 +70,7 @@ install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
 	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcmpiexec $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
+	install -m 755 $(RELEASE)/dcweb $(BINDIR)
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
@@ -85,7 +86,7 @@ install:
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 spool/capi/python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
-	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
+	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
 	for page in man/*.[1-9]; do \
 		install -D -m 644 $$page $(MANDIR)/man$${page##*.}/$${page##*/} || exit; \
 	done

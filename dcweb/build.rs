@@ -7,7 +7,8 @@ use std::{env, fs, io};
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=static");
     let directory = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("static");
-    let mut paths = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    let mut paths =
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();
     let mut table = String::new();
     for path in paths.iter().filter(|path| path.is_file() && path.extension().is_some()) {

@@ -24,3 +24,4 @@ pub mod split;
 pub mod start;
 pub mod submit;
 pub mod tiles;
+pub mod web;

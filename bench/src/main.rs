@@ -132,6 +132,8 @@ pub enum Figure {
     Next,
     /// Ten million items with a compiled worker, with the log and with awk, beside each worker alone; memory
     Items,
+    /// dcweb: the first view of 100,000 subtasks and jobs, the delay of a change, and the cost of 50 viewers
+    Web,
     /// A run with 20 random SIGKILLs beside an undisturbed one
     Kills,
     /// From a rank's SIGKILL to its restart, beside kill, wait and posix_spawn
@@ -227,6 +229,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),
             Figure::Next => ("next", figures::next::measure(&setting)?),
             Figure::Items => ("items", figures::items::measure(&setting)?),
+            Figure::Web => ("web", figures::web::measure(&setting)?),
             Figure::Kills => ("kills", figures::kills::measure(&setting)?),
             Figure::Restart => ("restart", figures::restart::measure(&setting)?),
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),

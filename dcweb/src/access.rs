@@ -48,7 +48,9 @@ fn read_private(path: &Path) -> io::Result<String> {
     file.take(1024).read_to_string(&mut text)?;
     let token = text.trim();
     if token.len() < 2 * TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(io::Error::other("a token has at least 64 hexadecimal digits; remove the file to get a new one"));
+        return Err(io::Error::other(
+            "a token has at least 64 hexadecimal digits; remove the file to get a new one",
+        ));
     }
     Ok(token.to_owned())
 }
@@ -69,13 +71,20 @@ impl FromStr for Url {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const WANTED: &str = "wanted http://HOST/PATH or https://HOST/PATH";
         let uri: Uri = text.parse().map_err(|_| WANTED)?;
-        let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.host()) else { return Err(WANTED) };
+        let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.host()) else {
+            return Err(WANTED);
+        };
         if text.contains(['?', '#', '@']) {
             return Err(WANTED);
         }
         let (host, usual) = (host.to_ascii_lowercase(), if scheme == "http" { 80 } else { 443 });
-        let port = uri.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}")).unwrap_or_default();
-        Ok(Self { origin: format!("{scheme}://{host}{port}"), host, base: uri.path().trim_end_matches('/').to_owned() })
+        let port =
+            uri.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}")).unwrap_or_default();
+        Ok(Self {
+            origin: format!("{scheme}://{host}{port}"),
+            host,
+            base: uri.path().trim_end_matches('/').to_owned(),
+        })
     }
 }
 
@@ -93,7 +102,8 @@ impl Access {
 
     /// Any port is allowed: a tunnel may begin at another.
     pub fn allows_host(&self, header: &str) -> bool {
-        self.is_direct(header) || host_in(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
+        self.is_direct(header)
+            || host_in(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
     }
 
     pub fn allows_origin(&self, origin: &str, host_header: &str) -> bool {
@@ -103,8 +113,11 @@ impl Access {
 
     /// Whether a Host header names this server by a name that no name server can take over.
     fn is_direct(&self, header: &str) -> bool {
-        let is_own = |ip: IpAddr| ip.is_loopback() || matches!(self.address, Address::Tcp(own) if own.ip() == ip);
-        host_in(header).is_some_and(|host| host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own))
+        let is_own =
+            |ip: IpAddr| ip.is_loopback() || matches!(self.address, Address::Tcp(own) if own.ip() == ip);
+        host_in(header).is_some_and(|host| {
+            host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own)
+        })
     }
 
     /// The link, and how it is reached from another computer.
@@ -115,7 +128,9 @@ impl Access {
         let (authority, forward) = match (&self.url, &self.address) {
             (Some(url), _) => return (format!("{}{}/{token}", url.origin, url.base), None),
             (None, Address::Tcp(address)) => (address.to_string(), format!("{}:{address}", address.port())),
-            (None, Address::Unix(path)) => (format!("127.0.0.1:{PORT}"), format!("{PORT}:{}", path.display())),
+            (None, Address::Unix(path)) => {
+                (format!("127.0.0.1:{PORT}"), format!("{PORT}:{}", path.display()))
+            }
         };
         let tunnel = format!("from another computer, first: ssh -N -L {} {user}@{host}", quoted(&forward));
         (format!("http://{authority}/{token}"), Some(tunnel))

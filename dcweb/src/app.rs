@@ -77,7 +77,13 @@ pub struct App {
 }
 
 impl App {
-    pub fn new(mode: Mode, only: Option<String>, locals: Locals, cluster: Option<Cluster>, allows_submit: bool) -> Self {
+    pub fn new(
+        mode: Mode,
+        only: Option<String>,
+        locals: Locals,
+        cluster: Option<Cluster>,
+        allows_submit: bool,
+    ) -> Self {
         Self {
             mode,
             only,
@@ -96,9 +102,13 @@ impl App {
     /// The cluster as a whole; a server for one job does not show it.
     pub fn cluster(&self) -> Result<&Cluster> {
         match &self.cluster {
-            _ if self.only.is_some() => Err(Error::unavailable("this dcweb shows one job: start one without arguments")),
+            _ if self.only.is_some() => {
+                Err(Error::unavailable("this dcweb shows one job: start one without arguments"))
+            }
             Some(cluster) => Ok(cluster),
-            None => Err(Error::unavailable("no scheduler is configured: name one with --sched, DC_SCHED or dc.toml")),
+            None => Err(Error::unavailable(
+                "no scheduler is configured: name one with --sched, DC_SCHED or dc.toml",
+            )),
         }
     }
 
@@ -153,11 +163,15 @@ impl App {
 
     fn detail_in_cluster(&self, cluster: &Cluster, id: u64) -> Result<JobDetail> {
         let mut recent = lock(&self.recent);
-        if let Some((_, detail)) = recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < AGE_MAX)) {
+        if let Some((_, detail)) =
+            recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < AGE_MAX))
+        {
             return Ok(detail.clone());
         }
-        let job = queue::current(cluster, &[id])?.remove(&id).ok_or_else(|| Error::no_job(&id.to_string()))?;
-        let explain = || cluster.ask(|it| it.order(|request| FromClient::Explain { request, what: id.to_string() }));
+        let job =
+            queue::current(cluster, &[id])?.remove(&id).ok_or_else(|| Error::no_job(&id.to_string()))?;
+        let explain =
+            || cluster.ask(|it| it.order(|request| FromClient::Explain { request, what: id.to_string() }));
         let explanation = if job.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
         let command = self.watches.get(id).map(|view| lock(&view).command());
         let detail = JobDetail { job, explanation, command, ..JobDetail::default() };
@@ -187,7 +201,10 @@ impl App {
         let Some((cluster, id)) = self.find(key)? else { return self.locals.view(key) };
         let (JobDetail { job, .. }, error) = self.last_detail(key)?;
         if !job.viewable {
-            return Err(Error::forbidden(format!("job {id} is {}'s: only its owner and operators may watch it", job.user)));
+            return Err(Error::forbidden(format!(
+                "job {id} is {}'s: only its owner and operators may watch it",
+                job.user
+            )));
         }
         match error {
             Some(error) => self.watches.get(id).ok_or(error),

@@ -3,18 +3,25 @@
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use std::borrow::Cow;
+use std::path::PathBuf;
 
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
-pub fn names() -> impl Iterator<Item = &'static str> {
-    FILES.iter().map(|(name, _)| *name)
+/// In a debug build, a directory that replaces the embedded files: the page can be edited without a rebuild.
+fn directory() -> Option<PathBuf> {
+    std::env::var_os("DCWEB_STATIC").filter(|_| cfg!(debug_assertions)).map(PathBuf::from)
+}
+
+pub fn names() -> Vec<String> {
+    match directory().and_then(|directory| directory.read_dir().ok()) {
+        Some(entries) => entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect(),
+        None => FILES.iter().map(|(name, _)| (*name).to_owned()).collect(),
+    }
 }
 
 pub fn content(name: &str) -> Option<Cow<'static, [u8]>> {
-    // For work on the page without a rebuild.
-    #[cfg(debug_assertions)]
-    if let Some(directory) = std::env::var_os("DCWEB_STATIC").filter(|_| !name.contains('/')) {
-        return std::fs::read(std::path::Path::new(&directory).join(name)).ok().map(Cow::Owned);
+    if let Some(directory) = directory().filter(|_| !name.contains('/')) {
+        return std::fs::read(directory.join(name)).ok().map(Cow::Owned);
     }
     FILES.iter().find(|(of, _)| *of == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
 }

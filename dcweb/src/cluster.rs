@@ -33,7 +33,13 @@ impl Cluster {
     pub fn new(target: Target, is_site: bool) -> Self {
         let is_daemon = User::from_name("dc").ok().flatten().is_some_and(|user| user.uid == geteuid());
         let is_operator = AtomicBool::new(geteuid().is_root() || is_daemon);
-        Self { target: Arc::new(target), is_site, is_operator, line: Mutex::default(), users: Mutex::default() }
+        Self {
+            target: Arc::new(target),
+            is_site,
+            is_operator,
+            line: Mutex::default(),
+            users: Mutex::default(),
+        }
     }
 
     /// Whether this user runs the cluster, as far as is known here. The scheduler decides each request itself.
@@ -57,7 +63,8 @@ impl Cluster {
         self.refuse_privileged_site()?;
         let mut connection = Connection::dial(&self.target)?;
         connection.check_release()?;
-        let is_own = || getsockopt(&connection, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
+        let is_own =
+            || getsockopt(&connection, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
         self.is_operator.fetch_or(connection.is_local() && is_own(), Ordering::Relaxed);
         self.refuse_privileged_site().map(|()| connection)
     }
@@ -68,13 +75,15 @@ impl Cluster {
         if let Some((_, error)) = line.failure.as_ref().filter(|(at, _)| at.elapsed() < PAUSE) {
             return Err(error.clone());
         }
-        let is_broken = |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
+        let is_broken =
+            |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
         // The scheduler may have closed an old connection, or was restarted.
         if let Some(answer) = line.connection.as_mut().map(&question).filter(|answer| !is_broken(answer)) {
             return Ok(answer?);
         }
         line.connection = None;
-        let mut connection = self.dial().inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
+        let mut connection =
+            self.dial().inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
         let answer = question(&mut connection);
         line.connection = (!is_broken(&answer)).then_some(connection);
         Ok(answer?)

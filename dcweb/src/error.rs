@@ -56,7 +56,10 @@ impl Error {
     }
 
     pub fn no_job(key: &str) -> Self {
-        Self::not_found(format!("there is no job {}: it never existed, or ended too long ago", key.escape_debug()))
+        Self::not_found(format!(
+            "there is no job {}: it never existed, or ended too long ago",
+            key.escape_debug()
+        ))
     }
 }
 

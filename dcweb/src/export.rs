@@ -25,7 +25,8 @@ pub fn write(app: &App, file: &Path) -> Result<(), Failed> {
         route("/timeline"): view.timeline(Window { from_ms: None, to_ms: None, width: WIDTH_MAX }),
         route("/mask.png"): view.mask().map(|png| data_url("image/png", png)),
     });
-    store(file, page(&data).as_bytes()).map_err(|error| Failed::own(format!("cannot write {}: {error}", quoted(file))))
+    store(file, page(&data).as_bytes())
+        .map_err(|error| Failed::own(format!("cannot write {}: {error}", quoted(file))))
 }
 
 /// The file appears whole, or not at all.
@@ -49,9 +50,10 @@ fn text(name: &str) -> String {
 
 fn page(data: &Value) -> String {
     let (mut html, mut imports) = (text("index.html"), serde_json::Map::new());
-    for name in assets::names() {
+    for name in &assets::names() {
         // A module in a data URL cannot import by a relative path.
-        let url = data_url(assets::media_type(name), text(name).replace("from \"./", "from \"dc/").as_bytes());
+        let url =
+            data_url(assets::media_type(name), text(name).replace("from \"./", "from \"dc/").as_bytes());
         html = html.replace(&format!("href=\"{name}\""), &format!("href=\"{url}\""));
         if name.ends_with(".js") {
             imports.insert(format!("dc/{name}"), url.into());
@@ -65,6 +67,10 @@ fn page(data: &Value) -> String {
         // No text of a job can end the element.
         data.to_string().replace('<', "\\u003c"),
     );
-    html.replacen("<head>", &format!("<head>\n<meta http-equiv=\"Content-Security-Policy\" content=\"{policy}\">"), 1)
-        .replacen(MAIN_SCRIPT, &scripts, 1)
+    html.replacen(
+        "<head>",
+        &format!("<head>\n<meta http-equiv=\"Content-Security-Policy\" content=\"{policy}\">"),
+        1,
+    )
+    .replacen(MAIN_SCRIPT, &scripts, 1)
 }

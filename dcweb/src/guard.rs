@@ -29,7 +29,8 @@ const HEADERS: [(&str, &str); 5] = [
 pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     let mut response = admit(&access, request, next).await.unwrap_or_else(IntoResponse::into_response);
     let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
-    for (name, value) in HEADERS.into_iter().chain(is_unauthorized.then_some(("www-authenticate", "Bearer"))) {
+    for (name, value) in HEADERS.into_iter().chain(is_unauthorized.then_some(("www-authenticate", "Bearer")))
+    {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
@@ -40,7 +41,9 @@ async fn admit(access: &Access, request: Request, next: Next) -> Result<Response
     let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text("host").unwrap_or_default();
     if !access.allows_host(host) {
-        return Err(Error::forbidden("this Host is not served: use the link that dcweb printed, or name the proxy with --url"));
+        return Err(Error::forbidden(
+            "this Host is not served: use the link that dcweb printed, or name the proxy with --url",
+        ));
     }
     if text("origin").is_some_and(|origin| !access.allows_origin(origin, host)) {
         return Err(Error::forbidden("requests from another Origin are not served"));
@@ -69,7 +72,9 @@ async fn admit(access: &Access, request: Request, next: Next) -> Result<Response
     let body = tokio::time::timeout(BODY_TIME_MAX, to_bytes(body, BODY_BYTES_MAX))
         .await
         .map_err(|_| Error::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 10 s"))?
-        .map_err(|_| Error::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is longer than 1 MiB, or incomplete"))?;
+        .map_err(|_| {
+            Error::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is longer than 1 MiB, or incomplete")
+        })?;
     Ok(with_json_error(next.run(Request::from_parts(head, Body::from(body))).await).await)
 }
 
@@ -84,7 +89,9 @@ async fn with_json_error(response: Response) -> Response {
     let error = match head.status {
         StatusCode::NOT_FOUND => Error::not_found("there is no such route: api/v1/openapi.json lists them"),
         StatusCode::METHOD_NOT_ALLOWED => Error::new(head.status, "this route does not have this method"),
-        _ => Error::bad(String::from_utf8_lossy(&text).chars().take(500).collect::<String>().replace('\n', " ")),
+        _ => Error::bad(
+            String::from_utf8_lossy(&text).chars().take(500).collect::<String>().replace('\n', " "),
+        ),
     };
     let mut response = error.into_response();
     response.headers_mut().extend(head.headers.remove(header::ALLOW).map(|methods| (header::ALLOW, methods)));

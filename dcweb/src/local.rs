@@ -14,12 +14,14 @@ use dc_spool::lock::Lock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Journals and the log are read at most this often.
 const AGE_MIN: Duration = Duration::from_millis(200);
+/// Time from the removal of a directory in which its dcrun logs the end.
+const LOG_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The most ended jobs that stay open.
 const ENDED_MAX: usize = 16;
 
@@ -30,6 +32,8 @@ struct Open {
     view: Arc<Mutex<View>>,
     read: Instant,
     began_unix_ms: u64,
+    /// When its directory was first found removed.
+    removed: Option<Instant>,
     detail: JobDetail,
 }
 
@@ -50,7 +54,7 @@ impl Open {
         view.on_age_of_run(age);
         let began_unix_ms = now_unix_ms().saturating_sub(age.as_millis() as u64);
         let (view, detail) = (Arc::new(Mutex::new(view)), JobDetail::default());
-        let mut open = Self { dir, tailer, view, read: Instant::now(), began_unix_ms, detail };
+        let mut open = Self { dir, tailer, view, read: Instant::now(), began_unix_ms, removed: None, detail };
         open.update(is_running);
         Ok(open)
     }
@@ -69,27 +73,50 @@ impl Open {
         }
     }
 
-    /// `is_running` is from before the reading, so that an ended job has all its records.
-    fn update(&mut self, is_running: bool) {
+    /// `is_locked` is from before the reading, so that an ended job has all its records.
+    fn update(&mut self, is_locked: bool) {
         let mut view = lock(&self.view);
         for record in self.tailer.read() {
             view.on_record(&record);
         }
         view.on_batch_end();
+        // A success removes its directory without writing its last records, and then logs its end.
+        let is_removed = view.status().is_none() && self.dir.open_file(layout::JOB).is_err();
+        let has_succeeded = is_removed && is_logged_as_done(&self.detail.job.uuid);
+        let is_open = is_removed && self.removed.get_or_insert_with(Instant::now).elapsed() < LOG_DELAY_MAX;
+        // The lock of a dcrun on another host is not seen here.
+        let is_elsewhere =
+            !is_removed && view.status().is_none() && view.host().is_some_and(|host| !is_here(host));
+        let is_running = !has_succeeded && (is_locked || is_open || is_elsewhere);
         view.is_followed = is_running;
         if !is_running {
-            view.on_run_over(self.dir.kind(layout::JOB).is_ok_and(|kind| kind.is_none()));
+            view.on_run_over(has_succeeded);
         }
         let detail = view.summary();
         let job = Job {
             submitted_unix_ms: Some(self.began_unix_ms),
-            actions: if is_running { vec!["cancel", "signal"] } else { Vec::new() },
+            actions: if is_locked { vec!["cancel", "signal"] } else { Vec::new() },
             viewable: true,
             ..own(detail.job.uuid.clone(), detail.job)
         };
         self.detail = JobDetail { job, directory: Some(self.dir.path().display().to_string()), ..detail };
         self.read = Instant::now();
     }
+}
+
+fn is_here(host: &str) -> bool {
+    let own = nix::unistd::gethostname().unwrap_or_default();
+    own.to_string_lossy().split('.').next() == host.split('.').next()
+}
+
+fn read_log() -> Vec<Past> {
+    let state = history::state_directory(|name| std::env::var_os(name));
+    let text = state.and_then(|state| std::fs::read(state.join(history::NAME)).ok()).unwrap_or_default();
+    history::add_up(&String::from_utf8_lossy(&text))
+}
+
+fn is_logged_as_done(uuid: &str) -> bool {
+    read_log().iter().any(|past| past.uuid == uuid && past.standing.is_some_and(|it| it.state == State::Done))
 }
 
 /// Completes the row of a local job.
@@ -120,7 +147,11 @@ fn logged(past: &Past) -> JobDetail {
         viewable: record.is_some(),
         ..Job::default()
     };
-    JobDetail { job: own(past.uuid.clone(), job), command: Some(past.command.clone()), ..JobDetail::default() }
+    JobDetail {
+        job: own(past.uuid.clone(), job),
+        command: Some(past.command.clone()),
+        ..JobDetail::default()
+    }
 }
 
 #[derive(Default)]
@@ -132,14 +163,13 @@ struct Known {
 }
 
 impl Known {
-    fn read_log(&mut self, log: &Path) {
+    fn follow_log(&mut self) {
         if self.read.is_some_and(|read| read.elapsed() < AGE_MIN) {
             return;
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
-        let text = std::fs::read(log).unwrap_or_default();
         let mut before = std::mem::take(&mut self.logged);
-        for past in history::add_up(&String::from_utf8_lossy(&text)) {
+        for past in read_log() {
             if past.id.is_some() || host != *past.host {
                 continue;
             }
@@ -154,7 +184,9 @@ impl Known {
     }
 
     fn open(&mut self, past: &Past) -> Result<()> {
-        let gone = |why: &dyn std::fmt::Display| Error::not_found(format!("job {} has no files to show: {why}", past.uuid));
+        let gone = |why: &dyn std::fmt::Display| {
+            Error::not_found(format!("job {} has no files to show: {why}", past.uuid))
+        };
         let open = Open::new(&past.spool).map_err(|error| gone(&error))?;
         if open.detail.job.uuid != past.uuid {
             return Err(gone(&"another job has its directory"));
@@ -170,22 +202,23 @@ impl Known {
 
 #[derive(Default)]
 pub struct Locals {
-    log: Option<PathBuf>,
+    has_log: bool,
     known: Mutex<Known>,
 }
 
 impl Locals {
     pub fn of_user() -> Self {
-        let log = history::state_directory(|name| std::env::var_os(name)).map(|state| state.join(history::NAME));
-        Self { log, ..Self::default() }
+        Self { has_log: true, ..Self::default() }
     }
 
     /// The job in a directory, and its key.
     pub fn only(path: &Path) -> Result<(Self, String)> {
-        let open = std::path::absolute(path).map_err(Into::into).and_then(|path| Open::new(&path)).map_err(|error| {
-            let hint = "a job's directory stays after a success only with dcrun --keep";
-            Error::not_found(format!("cannot show the job in {}: {error}; {hint}", quoted(path)))
-        })?;
+        let open = std::path::absolute(path).map_err(Into::into).and_then(|path| Open::new(&path)).map_err(
+            |error| {
+                let hint = "a job's directory stays after a success only with dcrun --keep";
+                Error::not_found(format!("cannot show the job in {}: {error}; {hint}", quoted(path)))
+            },
+        )?;
         let (locals, key) = (Self::default(), open.detail.job.key.clone());
         lock(&locals.known).open.insert(key.clone(), open);
         Ok((locals, key))
@@ -193,7 +226,9 @@ impl Locals {
 
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {
         let mut known = lock(&self.known);
-        self.log.iter().for_each(|log| known.read_log(log));
+        if self.has_log {
+            known.follow_log();
+        }
         known
     }
 
@@ -201,7 +236,8 @@ impl Locals {
         let mut known = self.known();
         known.open.values_mut().for_each(Open::refresh);
         let closed = known.logged.iter().filter(|(uuid, _)| !known.open.contains_key(*uuid));
-        let details = closed.map(|(_, (_, detail))| detail).chain(known.open.values().map(|open| &open.detail));
+        let details =
+            closed.map(|(_, (_, detail))| detail).chain(known.open.values().map(|open| &open.detail));
         details.map(|detail| detail.job.clone()).collect()
     }
 
@@ -233,7 +269,8 @@ impl Locals {
         self.detail(key)?;
         let pid = self.with(key, |open| Lock::holder(&open.dir)).ok().flatten();
         let pid = pid.ok_or_else(|| Error::refused(format!("job {key} does not run on this host")))?;
-        kill(Pid::from_raw(pid.cast_signed()), signal)
-            .map_err(|errno| Error::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc())))
+        kill(Pid::from_raw(pid.cast_signed()), signal).map_err(|errno| {
+            Error::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc()))
+        })
     }
 }

@@ -101,9 +101,9 @@ fn run(cli: Cli) -> Result<(), Failed> {
 
 fn check_address(cli: &Cli) -> Result<(), Failed> {
     match &cli.listen {
-        Address::Tcp(_) if cli.site => {
-            Err(Failed::own("--site has no token, so it needs a Unix socket that only the proxy can open: --listen PATH"))
-        }
+        Address::Tcp(_) if cli.site => Err(Failed::own(
+            "--site has no token, so it needs a Unix socket that only the proxy can open: --listen PATH",
+        )),
         Address::Tcp(address) if !address.ip().is_loopback() => {
             if cli.url.is_none() {
                 return Err(Failed::own(format!(
@@ -128,17 +128,22 @@ fn open(cli: &Cli) -> Result<App, Failed> {
         return Ok(App::new(mode, Some(key), locals, None, false));
     }
     let named = cli.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
-    let (surroundings, cwd) = (dc_config::Surroundings::of_environment(), std::env::current_dir().unwrap_or_default());
+    let (surroundings, cwd) =
+        (dc_config::Surroundings::of_environment(), std::env::current_dir().unwrap_or_default());
     let target = Target::find(named, &surroundings, |name| std::env::var_os(name), &cwd)?;
     let cluster = target.map(|target| Cluster::new(target, cli.site));
     if cluster.is_none() && (cli.site || cli.allow_submit || cli.job.is_some()) {
-        return Err(Failed::own("--site, --job and --allow-submit need a scheduler: name one with --sched, DC_SCHED or dc.toml"));
+        return Err(Failed::own(
+            "--site, --job and --allow-submit need a scheduler: name one with --sched, DC_SCHED or dc.toml",
+        ));
     }
     if cli.site {
         cluster.iter().try_for_each(Cluster::check_unprivileged)?;
         return Ok(App::new(Mode::Site, None, Locals::default(), cluster, false));
     }
-    let Some(id) = cli.job else { return Ok(App::new(Mode::User, None, Locals::of_user(), cluster, cli.allow_submit)) };
+    let Some(id) = cli.job else {
+        return Ok(App::new(Mode::User, None, Locals::of_user(), cluster, cli.allow_submit));
+    };
     let app = App::new(Mode::Job, Some(id.to_string()), Locals::default(), cluster, false);
     // The timeline begins with the watching.
     app.view(&id.to_string())?;

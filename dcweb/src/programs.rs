@@ -39,14 +39,20 @@ fn beside(name: &str) -> Result<Command> {
 pub fn submit(cluster: &Cluster, submission: Submission, once: Option<&str>) -> Result<u64> {
     let Submission { script, options, arguments, directory } = submission;
     // dcbatch would answer these with something other than a new job's number, or only at the job's end.
-    const UNFIT: [&str; 9] = ["--", "-W", "--wait", "--test-only", "-h", "--help", "-V", "--version", "--sched"];
-    if let Some(option) = options.iter().find(|word| UNFIT.contains(&word.split('=').next().unwrap_or_default())) {
+    const UNFIT: [&str; 9] =
+        ["--", "-W", "--wait", "--test-only", "-h", "--help", "-V", "--version", "--sched"];
+    if let Some(option) =
+        options.iter().find(|word| UNFIT.contains(&word.split('=').next().unwrap_or_default()))
+    {
         return Err(Error::bad(format!("the option {} cannot be used here", option.escape_debug())));
     }
     let mut command = beside("dcbatch")?;
     if let Some(directory) = directory {
         if !directory.starts_with('/') || !std::path::Path::new(&directory).is_dir() {
-            return Err(Error::bad(format!("{} is not the absolute path of a directory", directory.escape_debug())));
+            return Err(Error::bad(format!(
+                "{} is not the absolute path of a directory",
+                directory.escape_debug()
+            )));
         }
         command.current_dir(&directory).env("PWD", directory);
     }
@@ -67,12 +73,15 @@ pub fn submit(cluster: &Cluster, submission: Submission, once: Option<&str>) -> 
 pub fn join_command(cluster: &Cluster) -> Result<String> {
     let connection = cluster.dial()?;
     if !connection.is_local() || !cluster.is_operator() {
-        return Err(Error::forbidden("only the cluster's operator makes join tokens, on the scheduler's host"));
+        return Err(Error::forbidden(
+            "only the cluster's operator makes join tokens, on the scheduler's host",
+        ));
     }
     let mut command = beside("dcsched")?;
     command.arg("token");
     // A scheduler that dc.toml does not name has its socket in its state directory.
-    let mut configured = dc_config::load(&dc_config::Surroundings::of_environment()).ok().map(|it| it.scheduler);
+    let mut configured =
+        dc_config::load(&dc_config::Surroundings::of_environment()).ok().map(|it| it.scheduler);
     if let (true, Some(Place::Unix(socket))) = (cluster.target.is_named, cluster.target.places.first())
         && configured.as_ref().is_none_or(|it| it.socket != *socket)
     {
@@ -91,7 +100,9 @@ fn run(mut command: Command, input: String) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong => Error::bad(format!("invalid arguments: {error}")),
+        ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong => {
+            Error::bad(format!("invalid arguments: {error}"))
+        }
         _ => Error::internal(format!("cannot run {name}: {error}; install it beside dcweb")),
     })?;
     let (pid, stdin) = (Pid::from_raw(child.id().cast_signed()), child.stdin.take());
@@ -101,10 +112,14 @@ fn run(mut command: Command, input: String) -> Result<String> {
         scope.spawn(move || sender.send(child.wait_with_output()));
         receiver.recv_timeout(TIME_MAX).inspect_err(|_| _ = kill(pid, Signal::SIGKILL))
     });
-    let late = "no answer in time: a job may have been submitted; repeat the request with the same Idempotency-Key";
-    let output = ended.map_err(|_| Error::new(StatusCode::SERVICE_UNAVAILABLE, late))?.map_err(Error::internal)?;
+    let late =
+        "no answer in time: a job may have been submitted; repeat the request with the same Idempotency-Key";
+    let output =
+        ended.map_err(|_| Error::new(StatusCode::SERVICE_UNAVAILABLE, late))?.map_err(Error::internal)?;
     if !output.status.success() {
-        return Err(Error::refused(String::from_utf8_lossy(&output.stderr).lines().collect::<Vec<_>>().join("; ")));
+        return Err(Error::refused(
+            String::from_utf8_lossy(&output.stderr).lines().collect::<Vec<_>>().join("; "),
+        ));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -54,7 +54,8 @@ impl Queue {
                 Ok(rows) => rows.into_iter().map(|row| (JobState::of(&row).word(), row)),
                 Err(error) => return (Arc::clone(&kept.list), Some(error)),
             };
-            kept.list = Arc::new(List { rows: rows.map(|(state, row)| (row, state)).collect(), ..List::default() });
+            kept.list =
+                Arc::new(List { rows: rows.map(|(state, row)| (row, state)).collect(), ..List::default() });
             kept.due = Some(Instant::now() + (began.elapsed() * AGE_FACTOR).clamp(AGE_MIN, AGE_MAX));
         }
         (Arc::clone(&kept.list), None)

@@ -64,21 +64,23 @@ impl Listener {
                 socket.set_nonblocking(true)?;
                 Ok(Self { address: Address::Tcp(socket.local_addr()?), socket: Socket::Tcp(socket) })
             }),
-            Address::Unix(path) => {
-                bind_unix(path, is_for_group).map(|socket| Self { socket: Socket::Unix(socket), address: address.clone() })
-            }
+            Address::Unix(path) => bind_unix(path, is_for_group)
+                .map(|socket| Self { socket: Socket::Unix(socket), address: address.clone() }),
         };
         let shown = match address {
             Address::Tcp(at) => at.to_string(),
             Address::Unix(path) => path.display().to_string(),
         };
-        bound.map_err(|error| Failed::own(format!("cannot listen at {shown}: {error}; give another --listen")))
+        bound
+            .map_err(|error| Failed::own(format!("cannot listen at {shown}: {error}; give another --listen")))
     }
 }
 
 fn bind_unix(path: &Path, is_for_group: bool) -> io::Result<UnixListener> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket());
-    if is_socket && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+    if is_socket
+        && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
         fs::remove_file(path)?;
     }
     let before = umask(Mode::from_bits_truncate(if is_for_group { 0o117 } else { 0o177 }));
@@ -94,7 +96,10 @@ pub fn serve(
     ends_with_input: bool,
     announce: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(THREADS_MAX).build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(THREADS_MAX)
+        .build()?;
     let end = Arc::new(Notify::new());
     let served = runtime.block_on(async {
         for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
@@ -134,7 +139,8 @@ async fn accept(mut listener: impl axum::serve::Listener, router: Router) {
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME_MAX).max_buf_size(HEADER_BYTES_MAX);
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         let (stream, _) = listener.accept().await;
-        let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
+        let connection =
+            http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
         tokio::spawn(async move {
             let mut connection = std::pin::pin!(connection);
             if timeout(CONNECTION_TIME_MAX, connection.as_mut()).await.is_err() {

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::job::View;
 use crate::lock;
 use dc_client::follow::{Follower, Update};
+use dc_model::SubtaskId;
 use dc_model::cluster::client::WhichJob;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -51,12 +52,19 @@ fn start(cluster: &Cluster, id: u64) -> Result<Arc<Mutex<View>>> {
     let attached = connection.watch(WhichJob::Id(id))?;
     let record = attached.record().map_err(|error| connection.invalid(error))?;
     let uuid = record.uuid;
-    let mut view = View::of_cluster(record, id, &attached.wants).map_err(|error| connection.invalid(error))?;
+    let mut view =
+        View::of_cluster(record, id, &attached.wants).map_err(|error| connection.invalid(error))?;
     // The decisions so far are sent before this answer, so the first view has them.
     view.on_nodes(connection.all_nodes(&())?);
     let mut follower = Follower::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
     let is_followed = apply(&mut view, follower.turn());
     view.on_batch_end();
+    if view.is_any_running() {
+        let rows = cluster.ask(|connection| connection.subtasks(WhichJob::Id(id))).unwrap_or_default();
+        for (subtask, row) in (0..).map(SubtaskId).zip(rows) {
+            row.ran_ms.into_iter().for_each(|ran_ms| view.on_ran_for(subtask, ran_ms));
+        }
+    }
     let view = Arc::new(Mutex::new(view));
     if is_followed {
         let weak = Arc::downgrade(&view);

@@ -72,7 +72,11 @@ impl Local {
             self.stopped_by_ns = Some(self.front.now_ns().saturating_add(patience_ns));
             self.link.iter().for_each(Link::wake);
         }
-        if matches!(record, Record::Ended { status: exit::OK }) && !self.front.view.keep {
+        // With --web the page reads the last records from the open file.
+        if matches!(record, Record::Ended { status: exit::OK })
+            && !self.front.view.keep
+            && !self.front.view.web
+        {
             // The directory is removed next, and the journal with it: a sync would be for nothing.
             self.records.clear();
             self.discards = true;

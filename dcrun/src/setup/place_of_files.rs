@@ -1,8 +1,8 @@
 //! Where a job's files are when the user does not say: one directory a job, under the state directory.
 
 use super::SetupError;
-use dc_model::JobUuid;
 pub use dc_client::history::state_directory;
+use dc_model::JobUuid;
 use std::ffi::OsString;
 use std::path::PathBuf;
 

@@ -15,12 +15,14 @@ pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     let found = dc_spool::domain_file::read(&identity.file.path, meaning, selection).ok()?;
     let domain = found.file.same_content(&identity.file).then_some(found.domain)?;
     let (width, height) = (domain.nx().min(SIDE_MAX), domain.ny().min(SIDE_MAX));
-    let edge = |at: u32, pixels: u32, cells: u32| (u64::from(at) * u64::from(cells) / u64::from(pixels)) as u32;
+    let edge =
+        |at: u32, pixels: u32, cells: u32| (u64::from(at) * u64::from(cells) / u64::from(pixels)) as u32;
     let mut pixels = Vec::with_capacity(width as usize * height as usize);
     for y in 0..height {
         let [y0, y1] = [y, y + 1].map(|y| edge(y, height, domain.ny()));
         pixels.extend((0..width).map(|x| {
-            let block = Block { x0: edge(x, width, domain.nx()), y0, x1: edge(x + 1, width, domain.nx()), y1 };
+            let block =
+                Block { x0: edge(x, width, domain.nx()), y0, x1: edge(x + 1, width, domain.nx()), y1 };
             (domain.effective_in(block) * 255).div_ceil(block.area()) as u8
         }));
     }

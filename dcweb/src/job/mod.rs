@@ -51,7 +51,8 @@ pub struct View {
     version: u64,
     /// The version in which all subtasks last changed.
     all_changed: u64,
-    is_removed: bool,
+    /// The job has succeeded, and its last records are missing.
+    has_succeeded: bool,
     began: Instant,
     mask: OnceLock<Option<Vec<u8>>>,
     pub asked: Instant,
@@ -97,7 +98,7 @@ impl View {
             identity: getrandom::u64().unwrap_or_else(|_| crate::now_unix_ms()),
             version: 1,
             all_changed: 0,
-            is_removed: false,
+            has_succeeded: false,
             began: Instant::now(),
             mask: OnceLock::new(),
             asked: Instant::now(),
@@ -139,7 +140,9 @@ impl View {
             Record::Measured { subtask, ended_ns, ran_ns, kept_ns, .. } => {
                 self.bars.on_measured(subtask, [ended_ns, ran_ns, kept_ns].map(ms), self.now());
             }
-            Record::Done { subtask, .. } => self.seen[subtask.index()].ran_ms = self.bars.on_ended(subtask, Kind::Done),
+            Record::Done { subtask, .. } => {
+                self.seen[subtask.index()].ran_ms = self.bars.on_ended(subtask, Kind::Done)
+            }
             Record::AttemptFailed { subtask, .. } => self.lose(subtask, Kind::Failed),
             Record::GivenUp { subtask, .. } => self.lose(subtask, Kind::GivenUp),
             Record::ResultLost { subtask, .. } => {
@@ -190,7 +193,12 @@ impl View {
         for lane in self.replica.all_running() {
             if self.bars.ran_so_far(lane.subtask, 0.0).is_none() {
                 let now = Some(self.now());
-                self.bars.on_launched((lane.subtask, lane.attempt, lane.rank, lane.node), &CpuSet::new(), 1, now);
+                self.bars.on_launched(
+                    (lane.subtask, lane.attempt, lane.rank, lane.node),
+                    &CpuSet::new(),
+                    1,
+                    now,
+                );
             }
         }
         for (seen, entry) in self.seen.iter_mut().zip(&self.replica.durable().entries) {
@@ -220,22 +228,42 @@ impl View {
         self.bars.on_age_of_run(age.as_secs_f64() * 1000.0, self.now());
     }
 
-    /// No dcrun has the job's directory. `is_removed`: the directory is gone.
-    pub fn on_run_over(&mut self, is_removed: bool) {
+    /// The scheduler says that a running attempt has run for so long.
+    pub fn on_ran_for(&mut self, subtask: SubtaskId, ran_ms: u64) {
+        self.bars.on_ran_for(subtask, ran_ms as f64, self.now());
+    }
+
+    /// The host of a job that runs on one machine.
+    pub fn host(&self) -> Option<&str> {
+        (self.nodes == [0] && !self.host.is_empty()).then_some(&self.host)
+    }
+
+    pub fn is_any_running(&self) -> bool {
+        self.replica.is_any_running()
+    }
+
+    /// No dcrun has the job's directory any more.
+    pub fn on_run_over(&mut self, has_succeeded: bool) {
         self.bars.on_clock_stopped();
+        if has_succeeded {
+            self.bars.running().into_iter().for_each(|(subtask, _)| self.bars.forget(subtask));
+            self.bars.is_partial = true;
+        }
         self.give_up_running();
         self.version += 1;
-        (self.all_changed, self.is_removed) = (self.version, is_removed);
+        (self.all_changed, self.has_succeeded) = (self.version, has_succeeded);
     }
 
     pub fn status(&self) -> Option<u8> {
-        let durable = self.replica.durable();
-        match durable.phase {
+        match self.replica.durable().phase {
             JobPhase::Ended(status) => Some(status),
-            // A success removes its directory, and need not record its end.
-            _ if self.is_removed && durable.entries.iter().all(|entry| is_done(entry.phase)) => Some(0),
-            _ => None,
+            _ => self.has_succeeded.then_some(0),
         }
+    }
+
+    fn is_done(&self, at: usize) -> bool {
+        let phase = self.replica.durable().entries[at].phase;
+        self.has_succeeded || matches!(phase, Phase::Computed | Phase::Merging | Phase::Completed)
     }
 
     fn node_name(&self, node: u32) -> String {
@@ -271,8 +299,8 @@ impl View {
             (State::Failed, _) => "failed",
             _ => "interrupted",
         };
-        let done = needs.iter().zip(&durable.entries).filter(|(_, entry)| is_done(entry.phase));
-        let cells_done = done.fold(0, |sum: u64, (need, _)| sum.saturating_add(need.cells));
+        let done = || (0..needs.len()).filter(|at| self.is_done(*at));
+        let cells_done = done().fold(0, |sum: u64, at| sum.saturating_add(needs[at].cells));
         let cells = needs.iter().fold(0, |sum: u64, need| sum.saturating_add(need.cells));
         let (_, ran_ms) = self.bars.extent(self.now());
         let left_ms = ran_ms * (cells - cells_done) as f64 / cells_done as f64;
@@ -285,18 +313,18 @@ impl View {
             cores: self.bars.running().iter().map(|(subtask, _)| needs[subtask.index()].cores).sum(),
             nodes: self.nodes.len() as u32,
             subtasks: standing.total as u32,
-            subtasks_done: standing.done as u32,
+            subtasks_done: done().count() as u32,
             cells,
             cells_done,
             ran_ms: Some(ran_ms as u64),
             left_ms: (state == "running" && cells_done > 0).then_some(left_ms as u64),
             ..Job::default()
         };
-        let report = self.account.report().map(|report| Report::of(&report, &self.record.subtasks));
+        let report = self
+            .account
+            .report()
+            .filter(|_| !self.has_succeeded)
+            .map(|report| Report::of(&report, &self.record.subtasks));
         JobDetail { job, command: Some(self.command()), report, ..JobDetail::default() }
     }
-}
-
-fn is_done(phase: Phase) -> bool {
-    matches!(phase, Phase::Computed | Phase::Merging | Phase::Completed)
 }

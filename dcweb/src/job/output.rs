@@ -49,7 +49,13 @@ impl Candidate {
     pub fn found(self) -> Option<OutputFile> {
         let bytes = std::fs::metadata(&self.path).ok().filter(std::fs::Metadata::is_file)?.len();
         let (index, subtask) = (self.index, self.is_subtasks.then_some((self.index / 2) as u32));
-        Some(OutputFile { index, path: self.path.display().to_string(), stream: STREAMS[index as usize % 2], subtask, bytes })
+        Some(OutputFile {
+            index,
+            path: self.path.display().to_string(),
+            stream: STREAMS[index as usize % 2],
+            subtask,
+            bytes,
+        })
     }
 }
 
@@ -84,12 +90,16 @@ impl View {
         let (patterns, mut files) = (self.patterns(), Vec::new());
         let (mut places, mut paths) = (HashSet::new(), HashSet::new());
         let entries = (0..).map(SubtaskId).zip(&self.replica.durable().entries);
-        for (subtask, entry) in entries.filter(|(_, entry)| entry.attempt.0 > 0 && patterns.iter().any(Option::is_some)) {
+        for (subtask, entry) in
+            entries.filter(|(_, entry)| entry.attempt.0 > 0 && patterns.iter().any(Option::is_some))
+        {
             let is_new_place = places.insert((entry.node, entry.rank));
             for (stream, pattern) in (0..).zip(&patterns) {
                 let Some(pattern) = pattern else { continue };
-                let is_subtasks = pattern.has_subtask() || pattern.has_task() && self.record.options.array.is_some();
-                let path = (is_subtasks || is_new_place).then(|| self.path_of(pattern, subtask, user)).flatten();
+                let is_subtasks =
+                    pattern.has_subtask() || pattern.has_task() && self.record.options.array.is_some();
+                let path =
+                    (is_subtasks || is_new_place).then(|| self.path_of(pattern, subtask, user)).flatten();
                 if let Some(path) = path.filter(|path| paths.insert(path.clone())) {
                     files.push(Candidate { index: 2 * u64::from(subtask.0) + stream, path, is_subtasks });
                 }

@@ -1,7 +1,7 @@
 //! The subtasks of a job: as columns for the map, and as rows for a table.
 
+use super::View;
 use super::timeline::rounded;
-use super::{View, is_done};
 use crate::rows::JobDetail;
 use dc_client::SubtaskState;
 use dc_model::SubtaskId;
@@ -88,11 +88,14 @@ fn corners(block: dc_model::Block) -> [u32; 4] {
 impl View {
     fn state(&self, at: usize) -> SubtaskState {
         match self.replica.durable().entries[at].phase {
+            _ if self.has_succeeded => SubtaskState::Completed,
             Phase::Computing if self.id.is_some() || self.is_followed => SubtaskState::Computing,
             Phase::Waiting | Phase::Granted | Phase::Computing => SubtaskState::Split,
-            Phase::Computed if self.replica.spec().has_merge() && self.status() != Some(0) => SubtaskState::Computed,
-            Phase::Merging if !self.is_removed => SubtaskState::Merging,
-            Phase::Computed | Phase::Merging | Phase::Completed => SubtaskState::Completed,
+            Phase::Computed if self.replica.spec().has_merge() && self.status() != Some(0) => {
+                SubtaskState::Computed
+            }
+            Phase::Merging => SubtaskState::Merging,
+            Phase::Computed | Phase::Completed => SubtaskState::Completed,
             Phase::Failed => SubtaskState::Failed,
         }
     }
@@ -103,7 +106,7 @@ impl View {
 
     fn cells_done(&self, at: usize) -> u64 {
         let reported = || self.replica.cells_reported(&self.replica.running(SubtaskId(at as u32))?.0);
-        if is_done(self.replica.durable().entries[at].phase) { self.cells(at) } else { reported().unwrap_or(0) }
+        if self.is_done(at) { self.cells(at) } else { reported().unwrap_or(0) }
     }
 
     /// The node that it runs on, or ran on last.
@@ -124,7 +127,11 @@ impl View {
     pub fn layout(&self) -> Layout {
         let subtasks = &self.record.subtasks;
         // The blocks of a mesh lie in one row, which is no map.
-        let domain = self.record.domain.as_ref().filter(|it| it.ny > 1 && subtasks.iter().any(|it| it.block.is_some()));
+        let domain = self
+            .record
+            .domain
+            .as_ref()
+            .filter(|it| it.ny > 1 && subtasks.iter().any(|it| it.block.is_some()));
         let has_names = self.record.options.array.is_some() || subtasks.iter().any(|it| it.name.is_some());
         let names = || (0..).map(SubtaskId).zip(subtasks.iter()).map(|(id, it)| self.name(id, it)).collect();
         Layout {
@@ -176,11 +183,14 @@ impl View {
             (states.is_empty() || states.contains(&self.state(*at).word()))
                 && named.is_none_or(|node| node.is_some() && node == self.node(*at))
         };
-        let (mut selected, now): (Vec<_>, _) = ((0..self.seen.len()).filter(is_selected).collect(), self.now());
+        let (mut selected, now): (Vec<_>, _) =
+            ((0..self.seen.len()).filter(is_selected).collect(), self.now());
         match sort {
             Sort::Subtask => {}
             Sort::Cells => selected.sort_by_key(|at| self.cells(*at)),
-            Sort::RanMs => selected.sort_by_cached_key(|at| self.ran_ms(*at, now).map(|ms| (ms * 1000.0) as u64)),
+            Sort::RanMs => {
+                selected.sort_by_cached_key(|at| self.ran_ms(*at, now).map(|ms| (ms * 1000.0) as u64))
+            }
         }
         selected
     }

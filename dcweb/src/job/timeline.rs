@@ -164,7 +164,13 @@ impl Bars {
     }
 
     /// `seen`: the watcher's time, if records arrive as they are made.
-    pub fn on_launched(&mut self, lane: (SubtaskId, Attempt, Rank, u32), cpus: &CpuSet, cores: u32, seen: Option<f64>) {
+    pub fn on_launched(
+        &mut self,
+        lane: (SubtaskId, Attempt, Rank, u32),
+        cpus: &CpuSet,
+        cores: u32,
+        seen: Option<f64>,
+    ) {
         let ((subtask, attempt, rank, node), cores) = (lane, cores.max(1) as usize);
         let seats: Vec<_> = match (1..=cores * THREADS_MAX).contains(&cpus.len()) {
             true => cpus.iter().take(cores).map(Seat::Cpu).collect(),
@@ -177,6 +183,17 @@ impl Bars {
         let rows = seats.into_iter().map(row).collect();
         let seen = seen.or(self.last_batch);
         self.running.insert(subtask, Running { attempt, rows, after: self.last_end, seen, measured: None });
+    }
+
+    /// Corrects the start of an attempt that began before the watching.
+    pub fn on_ran_for(&mut self, subtask: SubtaskId, ran: f64, now: f64) {
+        let Some(running) = self.running.get_mut(&subtask) else { return };
+        running.seen = Some(now - ran);
+        if self.is_calibrated {
+            self.skew = self.skew.max(running.after + ran - now);
+        } else {
+            running.after = f64::NEG_INFINITY;
+        }
     }
 
     pub fn on_measured(&mut self, subtask: SubtaskId, [ended, ran, kept]: [f64; 3], now: f64) {
@@ -204,13 +221,23 @@ impl Bars {
             [end, end - start, 0.0]
         };
         let [mut end, ran, kept] = running.measured.unwrap_or_else(unmeasured);
-        if let Some((stacked, row)) = self.stacked.as_mut().zip(running.rows.first()).filter(|_| running.measured.is_some()) {
+        if let Some((stacked, row)) =
+            self.stacked.as_mut().zip(running.rows.first()).filter(|_| running.measured.is_some())
+        {
             let top = stacked.entry((*row, attempt)).or_insert(end);
             (end, *top) = (*top, *top - ran);
         }
         let (start, lost) = (end - ran, if kind == Kind::Done { 0.0 } else { (ran - kept).max(0.0) });
         let first = self.ended.len();
-        self.ended.extend(running.rows.iter().map(|&row| Bar { row, subtask, attempt, kind, start, end, lost }));
+        self.ended.extend(running.rows.iter().map(|&row| Bar {
+            row,
+            subtask,
+            attempt,
+            kind,
+            start,
+            end,
+            lost,
+        }));
         if kind == Kind::Done {
             self.done.insert(subtask, first..self.ended.len());
         }
@@ -244,7 +271,7 @@ impl Bars {
     /// The first start, and the time from there to the last end or, while attempts run, to `now`.
     pub fn extent(&self, now: f64) -> (f64, f64) {
         let starts = self.running.values().map(|running| self.start_of(running));
-        let origin = self.first_start.or_else(|| starts.reduce(f64::min)).unwrap_or(self.last_end);
+        let origin = starts.chain(self.first_start).reduce(f64::min).unwrap_or(self.last_end);
         let end = if self.running.is_empty() { self.last_end } else { self.last_end.max(now + self.skew) };
         (origin, (end - origin).max(0.0))
     }
@@ -258,7 +285,15 @@ impl Bars {
         let running = self.running.iter().flat_map(|(&subtask, running)| {
             let (attempt, start) = (running.attempt, self.start_of(running).max(origin));
             let end = (origin + all).max(start);
-            running.rows.iter().map(move |&row| Bar { row, subtask, attempt, kind: Kind::Running, start, end, lost: 0.0 })
+            running.rows.iter().map(move |&row| Bar {
+                row,
+                subtask,
+                attempt,
+                kind: Kind::Running,
+                start,
+                end,
+                lost: 0.0,
+            })
         });
         let mut out = Columns::default();
         // For each row, its last bar if that may take up another.
@@ -292,8 +327,12 @@ impl Bars {
         let row = |&(node, seat): &Place| {
             let node = node_name(node);
             match seat {
-                Seat::Cpu(cpu) => Row { label: format!("{node} cpu {cpu}"), node, cpu: Some(cpu), rank: None },
-                Seat::Rank(rank) => Row { label: format!("{node} rank {rank}"), node, cpu: None, rank: Some(rank) },
+                Seat::Cpu(cpu) => {
+                    Row { label: format!("{node} cpu {cpu}"), node, cpu: Some(cpu), rank: None }
+                }
+                Seat::Rank(rank) => {
+                    Row { label: format!("{node} rank {rank}"), node, cpu: None, rank: Some(rank) }
+                }
             }
         };
         Timeline {

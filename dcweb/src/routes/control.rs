@@ -42,7 +42,9 @@ pub async fn submit(app: Shared, headers: HeaderMap, Json(submission): Json<Subm
             return Err(Error::forbidden("submission is switched off: start dcweb with --allow-submit"));
         }
         let once = headers.get("idempotency-key").map(|key| key.to_str().ok().filter(|key| !key.is_empty()));
-        let once = once.map(|key| key.ok_or_else(|| Error::bad("Idempotency-Key must be ASCII text"))).transpose()?;
+        let once = once
+            .map(|key| key.ok_or_else(|| Error::bad("Idempotency-Key must be ASCII text")))
+            .transpose()?;
         let id = programs::submit(app.cluster()?, submission, once)?;
         app.on_change();
         Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string() })).into_response())
@@ -51,10 +53,17 @@ pub async fn submit(app: Shared, headers: HeaderMap, Json(submission): Json<Subm
 }
 
 /// Acts on a cluster's job, on a connection of its own: the request is never repeated.
-fn act(app: &App, (cluster, id): (&Cluster, u64), order: impl FnOnce(&mut Connection) -> Result<String>) -> Result<Done> {
+fn act(
+    app: &App,
+    (cluster, id): (&Cluster, u64),
+    order: impl FnOnce(&mut Connection) -> Result<String>,
+) -> Result<Done> {
     let job = app.detail(&id.to_string())?.job;
     if !job.viewable {
-        return Err(Error::forbidden(format!("job {id} is {}'s: only its owner and operators may control it", job.user)));
+        return Err(Error::forbidden(format!(
+            "job {id} is {}'s: only its owner and operators may control it",
+            job.user
+        )));
     }
     let message = order(&mut cluster.dial()?);
     app.on_change();
@@ -67,7 +76,9 @@ fn change(app: &App, key: &str, change: Change) -> Result<Done> {
         app.detail(key)?;
         return Err(Error::refused("a local job has no queue: it can be cancelled or signalled"));
     };
-    act(app, job, |it| Ok(it.order(|request| FromClient::Change { request, jobs: vec![id], change: Box::new(change) })?))
+    act(app, job, |it| {
+        Ok(it.order(|request| FromClient::Change { request, jobs: vec![id], change: Box::new(change) })?)
+    })
 }
 
 /// Stops a job, or takes it from the queue.
@@ -80,7 +91,9 @@ pub async fn cancel(app: Shared, Path(Key { job: key }): Path<Key>) -> Response 
         };
         act(app, job, |connection| match connection.cancel(vec![id], Vec::new())?.1.first() {
             Some((_, Cancelled::Stopping)) => Ok(message),
-            Some((_, Cancelled::Ended(status))) => Err(Error::refused(format!("job {id} has ended, with status {status}"))),
+            Some((_, Cancelled::Ended(status))) => {
+                Err(Error::refused(format!("job {id} has ended, with status {status}")))
+            }
             Some((_, Cancelled::NotYours)) => Err(Error::forbidden(format!("job {id} is another user's"))),
             _ => Err(Error::no_job(&key)),
         })
@@ -91,7 +104,8 @@ pub async fn cancel(app: Shared, Path(Key { job: key }): Path<Key>) -> Response 
 /// Keeps a waiting job from starting.
 #[utoipa::path(post, path = "/jobs/{job}/hold", params(Key), responses((status = OK, body = Done)))]
 pub async fn hold(app: Shared, Path(key): Path<Key>) -> Response {
-    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })).await
+    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() }))
+        .await
 }
 
 /// Lets a held job start.
@@ -116,16 +130,22 @@ pub struct Signalling {
 
 /// Sends a signal to a job's ranks.
 #[utoipa::path(post, path = "/jobs/{job}/signal", params(Key), request_body = Signalling, responses((status = OK, body = Done)))]
-pub async fn signal(app: Shared, Path(Key { job: key }): Path<Key>, Json(body): Json<Signalling>) -> Response {
+pub async fn signal(
+    app: Shared,
+    Path(Key { job: key }): Path<Key>,
+    Json(body): Json<Signalling>,
+) -> Response {
     json(app, move |app| {
-        let unknown = || Error::bad(format!("{} is no signal: use a name such as USR1", body.signal.escape_debug()));
+        let unknown =
+            || Error::bad(format!("{} is no signal: use a name such as USR1", body.signal.escape_debug()));
         let number = dc_client::signal::parse(&body.signal).ok_or_else(unknown)?;
         if let Some(job @ (_, id)) = app.find(&key)? {
             return act(app, job, |connection| Ok(connection.signal(id, None, number, false)?));
         }
         app.detail(&key)?;
         let signal = PASSED_ON.into_iter().find(|signal| *signal as i32 == i32::from(number));
-        let signal = signal.ok_or_else(|| Error::refused("a local job's ranks get only USR1, USR2, ALRM and CONT"))?;
+        let signal =
+            signal.ok_or_else(|| Error::refused("a local job's ranks get only USR1, USR2, ALRM and CONT"))?;
         app.locals.signal(&key, signal).map(|()| Done { message: format!("job {key} was sent {signal}") })
     })
     .await

@@ -72,7 +72,8 @@ impl Changes {
         let changed = local.iter().filter(|(key, state)| log.local.get(*key) != Some(*state));
         log.events.extend(changed.map(|(key, state)| Event { job: key.clone(), state, unix_ms }));
         if !Arc::ptr_eq(&log.cluster, &cluster) {
-            let before: HashMap<_, _> = log.cluster.rows.iter().map(|(row, state)| (row.id, *state)).collect();
+            let before: HashMap<_, _> =
+                log.cluster.rows.iter().map(|(row, state)| (row.id, *state)).collect();
             let changed = cluster.rows.iter().filter(|(row, state)| before.get(&row.id) != Some(state));
             log.events.extend(changed.map(|(row, state)| Event { job: row.id.to_string(), state, unix_ms }));
         }

@@ -40,7 +40,9 @@ pub async fn layout(app: Shared, Path(key): Path<Key>) -> Response {
 pub async fn mask(app: Shared, Path(key): Path<Key>) -> Response {
     respond(app, move |app| {
         let png = lock(&*app.view(&key.job)?).mask().map(<[u8]>::to_vec);
-        let png = png.ok_or_else(|| Error::not_found("the job has no domain, or its file is unreadable or has changed"))?;
+        let png = png.ok_or_else(|| {
+            Error::not_found("the job has no domain, or its file is unreadable or has changed")
+        })?;
         Ok(([(CONTENT_TYPE, "image/png")], png).into_response())
     })
     .await
@@ -102,7 +104,8 @@ pub struct Range {
 #[utoipa::path(get, path = "/jobs/{job}/timeline", params(Key, Range), responses((status = OK, body = Timeline)))]
 pub async fn timeline(app: Shared, Path(key): Path<Key>, Query(range): Query<Range>) -> Response {
     json(app, move |app| {
-        let window = Window { from_ms: range.from_ms, to_ms: range.to_ms, width: range.width.unwrap_or(1200) };
+        let window =
+            Window { from_ms: range.from_ms, to_ms: range.to_ms, width: range.width.unwrap_or(1200) };
         let are_times = range.from_ms.iter().chain(&range.to_ms).all(|ms| ms.abs() < 1e15);
         if !are_times || !(1..=WIDTH_MAX).contains(&window.width) {
             return Err(Error::bad(format!("width is from 1 to {WIDTH_MAX}, and times are below 1e15")));
@@ -148,12 +151,20 @@ pub struct Piece {
     get, path = "/jobs/{job}/output/{index}", params(Key, ("index" = u64, Path, example = 0), Piece),
     responses((status = OK, body = OutputText))
 )]
-pub async fn output(app: Shared, Path((key, index)): Path<(String, u64)>, Query(piece): Query<Piece>) -> Response {
+pub async fn output(
+    app: Shared,
+    Path((key, index)): Path<(String, u64)>,
+    Query(piece): Query<Piece>,
+) -> Response {
     json(app, move |app| {
         let limit = Some(piece.limit.unwrap_or(TEXT_BYTES)).filter(|limit| *limit <= TEXT_BYTES_MAX);
         let limit = limit.ok_or_else(|| Error::bad(format!("limit is at most {TEXT_BYTES_MAX}")))?;
         let path = lock(&*own_view(app, &key)?).output_path(index, &app.user);
-        read(&path.ok_or_else(|| Error::not_found(format!("the job has no output file {index}")))?, piece.offset, limit)
+        read(
+            &path.ok_or_else(|| Error::not_found(format!("the job has no output file {index}")))?,
+            piece.offset,
+            limit,
+        )
     })
     .await
 }

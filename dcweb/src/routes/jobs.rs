@@ -52,7 +52,11 @@ impl All {
     pub fn of(app: &App) -> Result<Self> {
         if let Some(key) = &app.only {
             let (detail, error) = app.last_detail(key)?;
-            return Ok(Self { complete: vec![detail.job], cluster: Arc::default(), stale: error.map(|it| it.message) });
+            return Ok(Self {
+                complete: vec![detail.job],
+                cluster: Arc::default(),
+                stale: error.map(|it| it.message),
+            });
         }
         let mut complete = app.locals.list();
         let (cluster, error) = app.cluster().map(|cluster| app.queue.list(cluster)).unwrap_or_default();
@@ -70,30 +74,41 @@ enum Listed<'a> {
 }
 
 fn list(app: &App, filter: &Filter) -> Result<Jobs> {
-    let known: Vec<_> = JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
+    let known: Vec<_> =
+        JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
     let (page, states) = (filter.page()?, words("state", filter.state.as_deref(), &known)?);
     let sources = words("source", filter.source.as_deref(), &["local", "cluster"])?;
     let is_from = |source| sources.is_empty() || sources.contains(&source);
     let (user, queue) = (given(filter.user.as_ref()), given(filter.queue.as_ref()));
     let search = given(filter.search.as_ref()).map(str::to_lowercase);
     let is_found = |name: &str, key: &dyn ToString| {
-        search.as_ref().is_none_or(|text| name.to_lowercase().contains(text) || key.to_string().starts_with(text))
+        search
+            .as_ref()
+            .is_none_or(|text| name.to_lowercase().contains(text) || key.to_string().starts_with(text))
     };
     let is_in = |queues: &str| queue.is_none_or(|queue| queues.split(',').any(|name| name == queue));
 
     let All { mut complete, cluster: rows, mut stale } = All::of(app)?;
     complete.sort_by(|a, b| (b.submitted_unix_ms, &b.key).cmp(&(a.submitted_unix_ms, &a.key)));
     let passes = |job: &&Job| {
-        is_from(job.source) && user.is_none_or(|user| user == job.user) && is_in(&job.queue) && is_found(&job.name, &job.key)
+        is_from(job.source)
+            && user.is_none_or(|user| user == job.user)
+            && is_in(&job.queue)
+            && is_found(&job.name, &job.key)
     };
-    let mut listed: Vec<_> = complete.iter().filter(passes).map(|job| (job.state, Listed::Complete(job))).collect();
+    let mut listed: Vec<_> =
+        complete.iter().filter(passes).map(|job| (job.state, Listed::Complete(job))).collect();
     let cluster = app.cluster().ok().filter(|_| is_from("cluster"));
     if let Some(cluster) = cluster {
         let queues = if queue.is_some() { rows.queues(cluster)? } else { &[] };
         let mut is_user = HashMap::new();
         for (at, (row, state)) in rows.rows.iter().enumerate() {
-            let is_owner = |user| *is_user.entry(row.uid).or_insert_with(|| cluster.user_name(row.uid) == user);
-            if user.is_none_or(is_owner) && queues.get(at).is_none_or(|it| is_in(it)) && is_found(&row.name, &row.id) {
+            let is_owner =
+                |user| *is_user.entry(row.uid).or_insert_with(|| cluster.user_name(row.uid) == user);
+            if user.is_none_or(is_owner)
+                && queues.get(at).is_none_or(|it| is_in(it))
+                && is_found(&row.name, &row.id)
+            {
                 listed.push((state, Listed::Row(row)));
             }
         }
@@ -109,7 +124,8 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
     });
 
     let (total, shown): (_, Vec<_>) = (listed.len(), page.of(listed).map(|(_, job)| job).collect());
-    let ids: Vec<_> = shown.iter().filter_map(|job| if let Listed::Row(row) = job { Some(row.id) } else { None }).collect();
+    let ids: Vec<_> =
+        shown.iter().filter_map(|job| if let Listed::Row(row) = job { Some(row.id) } else { None }).collect();
     let current = cluster.map(|cluster| queue::current(cluster, &ids)).transpose();
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |job| match job {

@@ -78,7 +78,10 @@ fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi 
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("token", token);
     let content = Content::new(Some(Ref::from_schema_name("Failure")));
-    let failure = ResponseBuilder::new().description("An error, with its cause").content("application/json", content).build();
+    let failure = ResponseBuilder::new()
+        .description("An error, with its cause")
+        .content("application/json", content)
+        .build();
     for path in description.paths.paths.values_mut() {
         for operation in path.get.iter_mut().chain(&mut path.post) {
             let errors = ["4XX", "5XX"].map(|statuses| (statuses.to_owned(), failure.clone().into()));

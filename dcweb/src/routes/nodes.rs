@@ -41,7 +41,8 @@ struct Node {
 
 impl Node {
     fn of(row: NodeRow) -> Self {
-        let by_name = |counts: &Counts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
+        let by_name =
+            |counts: &Counts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
         Self {
             resources: by_name(&row.resources),
             resources_used: by_name(&row.resources_used),
@@ -114,13 +115,20 @@ pub struct Name {
 #[utoipa::path(get, path = "/nodes", params(Filter), responses((status = OK, body = Nodes)))]
 pub async fn nodes(app: Shared, Query(filter): Query<Filter>) -> Response {
     json(app, move |app| {
-        let (page, states) = (filter.page()?, words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::word))?);
+        let (page, states) =
+            (filter.page()?, words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::word))?);
         let search = given(filter.search.as_ref()).unwrap_or_default();
         let mut rows = app.cluster()?.ask(|connection| connection.all_nodes(&()))?;
-        rows.retain(|row| (states.is_empty() || states.contains(&row.state.word())) && row.name.contains(search));
+        rows.retain(|row| {
+            (states.is_empty() || states.contains(&row.state.word())) && row.name.contains(search)
+        });
         // n2 comes before n10.
         rows.sort_by_cached_key(|row| {
-            (row.name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(), row.name.len(), row.name.clone())
+            (
+                row.name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(),
+                row.name.len(),
+                row.name.clone(),
+            )
         });
         Ok(Nodes::of(page, rows, |row| Some(Node::of(row))))
     })
@@ -134,20 +142,32 @@ fn find(cluster: &Cluster, name: &str) -> Result<NodeRow> {
 
 fn detail(cluster: &Cluster, name: &str) -> Result<NodeDetail> {
     let row = find(cluster, name)?;
-    let is_known = |connection: &mut dc_client::Connection| connection.version() >= dc_model::VERSION_6 && !row.state.is_future();
-    let NodeCores { topology, running } =
-        cluster.ask(|connection| if is_known(connection) { connection.cores(row.number) } else { Ok(NodeCores::default()) })?;
+    let is_known = |connection: &mut dc_client::Connection| {
+        connection.version() >= dc_model::VERSION_6 && !row.state.is_future()
+    };
+    let NodeCores { topology, running } = cluster.ask(|connection| {
+        if is_known(connection) { connection.cores(row.number) } else { Ok(NodeCores::default()) }
+    })?;
     let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
     let jobs = queue::current(cluster, &Vec::from_iter(ids))?;
     let work = |occupant: &Occupant| {
         let job = jobs.get(&occupant.job)?;
-        Some(Work { job: job.key.clone(), name: job.name.clone(), user: job.user.clone(), subtask: occupant.subtask.0 })
+        Some(Work {
+            job: job.key.clone(),
+            name: job.name.clone(),
+            user: job.user.clone(),
+            subtask: occupant.subtask.0,
+        })
     };
     let mut domains = BTreeMap::new();
-    for (topology, core) in topology.iter().flat_map(|topology| topology.cores.iter().map(move |core| (topology, core))) {
-        let memory_bytes = topology.numa.iter().find(|it| it.os_index == core.numa).map_or(0, |it| it.memory_bytes);
+    for (topology, core) in
+        topology.iter().flat_map(|topology| topology.cores.iter().map(move |core| (topology, core)))
+    {
+        let memory_bytes =
+            topology.numa.iter().find(|it| it.os_index == core.numa).map_or(0, |it| it.memory_bytes);
         let new = NumaDomain { numa: core.numa, package: core.package, memory_bytes, cores: Vec::new() };
-        let pinned = running.iter().filter(|occupant| occupant.cpus.intersects(&core.cpus)).filter_map(work).collect();
+        let pinned =
+            running.iter().filter(|occupant| occupant.cpus.intersects(&core.cpus)).filter_map(work).collect();
         let shown = Core { core: core.logical, cpus: core.cpus.iter().collect(), pinned };
         domains.entry((core.package, core.numa)).or_insert(new).cores.push(shown);
     }
@@ -180,7 +200,12 @@ fn set_drain(app: &App, name: &str, reason: Option<String>) -> Result<Done> {
     if reason.chars().count() > 250 {
         return Err(Error::bad("the reason is longer than 250 characters"));
     }
-    let message = cluster.dial()?.order(|request| FromClient::Drain { request, nodes: names, drain: is_drained, reason })?;
+    let message = cluster.dial()?.order(|request| FromClient::Drain {
+        request,
+        nodes: names,
+        drain: is_drained,
+        reason,
+    })?;
     app.on_change();
     Ok(Done { message: message.trim().to_owned() })
 }

@@ -70,7 +70,9 @@ impl Page {
 pub fn words<'a>(name: &str, given: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
     let words: Vec<_> = given.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
     match words.iter().find(|word| !known.contains(word)) {
-        Some(word) => Err(Error::bad(format!("{name} {} is unknown: use {}", word.escape_debug(), known.join(", ")))),
+        Some(word) => {
+            Err(Error::bad(format!("{name} {} is unknown: use {}", word.escape_debug(), known.join(", "))))
+        }
         None => Ok(words),
     }
 }

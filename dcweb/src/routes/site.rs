@@ -29,7 +29,17 @@ page!(Queues { queues: Queue });
 /// Lists queues.
 #[utoipa::path(get, path = "/queues", params(Paging), responses((status = OK, body = Queues)))]
 pub async fn queues(app: Shared, Query(query): Query<Paging>) -> Response {
-    let row = |QueueRow { name, nodes, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms, .. }| {
+    let row = |QueueRow {
+                   name,
+                   nodes,
+                   priority,
+                   opens_ms,
+                   jobs,
+                   cores,
+                   time_default_ms,
+                   time_max_ms,
+                   ..
+               }| {
         Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
     };
     json(app, move |app| Ok(Queues::of(query.page()?, app.cluster()?.ask(|it| it.standing())?.0, row))).await
@@ -117,7 +127,8 @@ pub async fn usage(app: Shared, Query(filter): Query<UsageFilter>) -> Response {
             ..books::Query::default()
         };
         let row = |it: Sum| {
-            let Sum { jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes, .. } = it;
+            let Sum { jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes, .. } =
+                it;
             let name = [it.user, it.account, it.queue, it.kernel, it.month].into_iter().nth(by)?;
             Some(Used { name, jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes })
         };

@@ -7,6 +7,7 @@ pub mod events;
 pub mod fake_scheduler;
 pub mod fixtures;
 pub mod hosts;
+pub mod http;
 pub mod installed;
 pub mod ledger;
 pub mod memory_group;

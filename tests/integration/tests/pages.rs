@@ -121,6 +121,11 @@ fn options_of_the_lists_of_dcbatch_and_dccancel() {
 }
 
 #[test]
+fn options_of_dcweb() {
+    options_of("dcweb");
+}
+
+#[test]
 fn options_of_dcctl() {
     options_of_commands("dcctl", "man/dcctl.8");
 }

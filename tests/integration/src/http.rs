@@ -1,0 +1,93 @@
+//! A client of dcweb that sends exactly what it is given, on a connection for each request.
+
+use serde_json::Value;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+pub struct Answer {
+    pub status: u16,
+    /// In lower case.
+    pub head: String,
+    pub body: Vec<u8>,
+}
+
+impl Answer {
+    #[must_use]
+    pub fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+}
+
+/// `line`: method and path. Each header ends with CR LF.
+pub fn exchange(mut stream: impl Read + Write, line: &str, headers: &str, body: &str) -> io::Result<Answer> {
+    let request = format!(
+        "{line} HTTP/1.1\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    // A server may refuse a request, and close, before it has all of it.
+    let mut bytes = Vec::new();
+    let (sent, read) = (stream.write_all(request.as_bytes()), stream.read_to_end(&mut bytes));
+    let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else {
+        return Err(sent.and(read).err().unwrap_or(io::ErrorKind::UnexpectedEof.into()));
+    };
+    let head = String::from_utf8_lossy(&bytes[..end]).to_lowercase();
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
+    Ok(Answer { status, head, body: bytes.split_off(end + 4) })
+}
+
+/// A dcweb on loopback; it is killed when dropped, if it was started here.
+pub struct Web {
+    pub address: String,
+    pub token: String,
+    child: Option<Child>,
+}
+
+impl Web {
+    /// From a line that has the link.
+    #[must_use]
+    pub fn at(line: &str) -> Option<Self> {
+        let (address, rest) = line.split_once("http://")?.1.split_once('/')?;
+        Some(Self {
+            address: address.to_owned(),
+            token: rest.split_once("#token=")?.1.trim().to_owned(),
+            child: None,
+        })
+    }
+
+    pub fn start(dcweb: &mut Command) -> io::Result<Self> {
+        let mut child = dcweb.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        let line =
+            child.stdout.take().and_then(|out| BufReader::new(out).lines().next()?.ok()).unwrap_or_default();
+        let mut web =
+            Self::at(&line).ok_or_else(|| io::Error::other(format!("dcweb printed no link: {line}")))?;
+        web.child = Some(child);
+        Ok(web)
+    }
+
+    /// Host, token and content type.
+    #[must_use]
+    pub fn headers(&self) -> String {
+        format!("Host: {}\r\nX-DC-Token: {}\r\nContent-Type: application/json\r\n", self.address, self.token)
+    }
+
+    pub fn send(&self, line: &str, headers: &str, body: &str) -> io::Result<Answer> {
+        let stream = TcpStream::connect(&self.address)?;
+        stream.set_read_timeout(Some(crate::DEADLINE))?;
+        exchange(stream, line, headers, body)
+    }
+
+    /// A route below `api/v1/`.
+    pub fn ask(&self, method: &str, route: &str, body: &str) -> io::Result<Answer> {
+        self.send(&format!("{method} /api/v1/{route}"), &self.headers(), body)
+    }
+}
+
+impl Drop for Web {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.child {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! dcweb's REST interface, as programs use it.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+mod cluster;
+mod guard;
+mod local;
+mod outside;
+
+use dc_integration::http::Web;
+use dc_integration::small::Small;
+use dc_integration::wait::within;
+use dc_integration::{DEADLINE, root};
+use serde_json::Value;
+
+const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
+const MASK: &str = "P1\n4 4\n1 1 0 0\n1 1 1 0\n0 1 1 1\n0 0 1 1\n";
+
+#[track_caller]
+fn get(web: &Web, route: &str) -> Value {
+    let answer = web.ask("GET", route, "").unwrap();
+    assert_eq!(answer.status, 200, "{route}: {}", answer.json());
+    answer.json()
+}
+
+/// Waits until a part of a route's answer has this value; gives the answer.
+#[track_caller]
+fn becomes(web: &Web, route: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
+    let (wanted, mut last) = (wanted.into(), Value::Null);
+    within(DEADLINE, || {
+        last = web.ask("GET", route, "").unwrap().json();
+        (last.pointer(pointer) == Some(&wanted)).then_some(())
+    });
+    assert_eq!(last.pointer(pointer), Some(&wanted), "{route}: {last}");
+    last
+}
+
+/// All routes of the OpenAPI description, as method and path.
+fn routes(web: &Web) -> Vec<(String, String)> {
+    let description = get(web, "openapi.json");
+    let paths = description["paths"].as_object().unwrap().iter();
+    paths
+        .flat_map(|(path, it)| {
+            it.as_object().unwrap().keys().map(|method| (method.to_uppercase(), path.clone()))
+        })
+        .collect()
+}
+
+/// Submits job 1: four blocks, two at a time, that wait for the file `go`.
+fn submit_blocks(small: &Small, options: &[&str]) {
+    std::fs::write(small.path("mask.pbm"), MASK).unwrap();
+    let job = ["--detach", "-n", "2", "--domain", "mask.pbm", "--split", "4"];
+    let (status, out, err) =
+        small.said("dcrun", &[&job, options, &["sh", "-c", &format!("echo block; {WAITS}")]].concat());
+    assert_eq!((status, out.as_str()), (0, "1\n"), "{err}");
+    small.two_compute("1");
+}
+
+#[test]
+fn only_dcweb_has_an_async_runtime() {
+    let lock = std::fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    let packages: Vec<_> =
+        lock.split("[[package]]\nname = \"").skip(1).filter_map(|it| it.split_once('"')).collect();
+    let mut users = vec!["tokio"];
+    loop {
+        let needs = |rest: &str, name| {
+            rest.contains(&format!("\n \"{name}\",")) || rest.contains(&format!("\n \"{name} "))
+        };
+        let is_new = |(name, rest): &&(&str, &str)| {
+            !users.contains(name) && users.iter().any(|user| needs(rest, user))
+        };
+        let Some((name, _)) = packages.iter().find(is_new) else { break };
+        users.push(name);
+    }
+    let own = packages.iter().filter(|(name, rest)| users.contains(name) && !rest.contains("\nsource = "));
+    assert_eq!(own.map(|(name, _)| *name).collect::<Vec<_>>(), ["dcweb"]);
+}
