@@ -104,7 +104,7 @@ fn a_watched_job_outlasts_a_restart_of_the_scheduler_and_is_merged_by_its_dcrun(
 fn a_watcher_does_not_keep_a_job_without_its_dcrun_alive() {
     let mut small = Small::without_nodes();
     small.kill_dcsched();
-    small.configure("lease = \"3s\"");
+    small.configure("client_lost = \"1s\"");
     small.start_dcsched();
     small.spawn("dcd", &["--name", "n1"]);
     let web = Web::start(&mut small.command("dcweb", &[])).unwrap();

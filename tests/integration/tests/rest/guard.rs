@@ -114,7 +114,7 @@ fn a_site_is_read_only_and_below_its_path() {
         .arg("--sched")
         .arg(small.path("socket"));
     command.env_clear().env("HOME", home.path()).current_dir(home.path()).stdout(Stdio::null());
-    let mut child = command.uid(65534).gid(65534).spawn().unwrap();
+    let mut child = command.uid(54321).gid(54321).spawn().unwrap();
     let checks = std::panic::catch_unwind(|| {
         until("the socket", || UnixStream::connect(&socket).ok());
         assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
