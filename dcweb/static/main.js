@@ -1,0 +1,108 @@
+// The frame of all pages: routes, theme, and the state of the connection.
+
+import { ApiError, Stored, get, isExport, takeToken } from "./api.js";
+import { byId, el, patch } from "./dom.js";
+import { jobPage } from "./job.js";
+import { jobsPage } from "./jobs.js";
+import { nodesPage } from "./nodes.js";
+import { poll, refreshNow } from "./poll.js";
+import { recurringPage, usagePage } from "./usage.js";
+import { empty, tooltip } from "./widgets.js";
+
+/** @typedef {import("./api.js").Info} Info */
+
+const CLUSTER_PAGES = { nodes: nodesPage, usage: usagePage, recurring: recurringPage };
+const theme = new Stored("localStorage", "dc-theme");
+const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
+
+/** @type {import("./widgets.js").Page | null} */
+let page = null;
+
+function applyTheme() {
+  const isDark = theme.value ? theme.value === "dark" : systemIsDark.matches;
+  document.documentElement.dataset.theme = isDark ? "dark" : "light";
+  byId("theme").textContent = isDark ? "Light" : "Dark";
+  byId("theme").setAttribute("aria-label", `Use the ${isDark ? "light" : "dark"} theme`);
+  byId("theme").onclick = () => {
+    theme.set(isDark ? "light" : "dark");
+    applyTheme();
+  };
+  dispatchEvent(new Event("resize"));
+}
+
+/** @param {Info} info */
+function openPage(info) {
+  const [path, search] = location.hash.split("?");
+  const [, section, key] = path.split("/");
+  const pages = info.job ? [] : ["jobs", ...(info.cluster ? Object.keys(CLUSTER_PAGES) : [])];
+  const current = pages.includes(section) ? section : "jobs";
+  const title = (name) => name[0].toUpperCase() + name.slice(1);
+  const link = (name) => el("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title(name));
+  patch(byId("nav"), pages.map(link));
+  document.title = `${title(current)} · dc`;
+  if (info.job) return jobPage(info.job);
+  if (current !== "jobs") return CLUSTER_PAGES[current]();
+  return section === "jobs" && /^[\w-]+$/.test(key ?? "") ? jobPage(key) : jobsPage(new URLSearchParams(search));
+}
+
+/** @param {string} label @param {string} tone @param {string} [problem] */
+function showConnection(label, tone, problem) {
+  patch(byId("connection"), el(`span.badge.${tone}`, {}, label));
+  patch(byId("banner"), problem && el("p", {}, problem));
+}
+
+/** @param {ApiError} error */
+function showFailure({ status, message }) {
+  const instead = (...content) => patch(byId("page"), el("div.card", { key: "failure" }, empty(...content)));
+  if (status === 401) {
+    showConnection("no access", "bad");
+    instead("This page needs its link", "Open the whole link that dcweb printed, including #token=. A restarted dcweb has a new link.");
+    page = null;
+  } else if (status === 403 || status === 404) {
+    showConnection("live", "good");
+    instead(status === 404 ? "Not found" : "Not allowed", message);
+    page = null;
+  } else {
+    const hasData = page?.root.isConnected;
+    showConnection(status === 0 ? "disconnected" : "out of date", "bad", `${message}. Trying again${hasData ? "; this is the last known state" : ""}.`);
+    if (!hasData) instead("No data", "This page fills in when there is an answer.");
+  }
+}
+
+async function refresh() {
+  let asked = page;
+  try {
+    /** @type {Info} */
+    const info = await get("info");
+    patch(byId("where"), info.mode === "site" ? "" : `${info.user}@${info.host}`, info.cluster && ` cluster ${info.cluster.name}`);
+    asked = page ??= openPage(info);
+    const stale = await asked.refresh(info);
+    if (asked !== page) return;
+    if (!asked.root.isConnected) {
+      byId("page").replaceChildren(asked.root);
+      byId("page").focus({ preventScroll: true });
+      scrollTo(0, 0);
+      // Canvases have a size only in the document.
+      dispatchEvent(new Event("resize"));
+    }
+    const problem = stale || (info.cluster?.connected === false && (info.cluster.error ?? "The scheduler does not answer"));
+    if (problem) showConnection("out of date", "bad", `${problem}. Trying again; this is the last known state.`);
+    else showConnection(isExport ? "saved copy" : "live", isExport ? "idle" : "good");
+  } catch (error) {
+    if (!(error instanceof ApiError)) reportError(error);
+    if (asked === page) showFailure(error);
+  }
+}
+
+addEventListener("hashchange", () => {
+  takeToken();
+  tooltip(null);
+  page = null;
+  refreshNow();
+});
+addEventListener("resize", () => page?.root.dispatchEvent(new Event("redraw")));
+addEventListener("scroll", () => tooltip(null));
+systemIsDark.addEventListener("change", applyTheme);
+takeToken();
+applyTheme();
+poll(refresh, !isExport);
