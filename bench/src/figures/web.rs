@@ -24,8 +24,8 @@ const VIEWERS: u32 = 50;
 const POLL: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(600);
 
-const SUBTASKS: Target = Target::at_most("first view of 100,000 ended subtasks, s", 1.0);
-const JOBS: Target = Target::at_most("first view of a queue of 100,000 jobs, s", 1.0);
+const SUBTASKS: Target = Target::at_most("first view of all subtasks, s", 1.0);
+const JOBS: Target = Target::at_most("first view of the queue, s", 1.0);
 const CHANGE: Target = Target::at_most("a change is visible, at worst, s", 2.0);
 const COST: Target = Target::at_most("50 viewers cost the launch rate, %", 5.0);
 

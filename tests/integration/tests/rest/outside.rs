@@ -31,7 +31,7 @@ fn answers_fit_the_openapi_description() {
     assert!(done.status.success(), "{said}{}", String::from_utf8_lossy(&done.stderr));
     println!(
         "trust: schemathesis: {}",
-        said.lines().find(|line| line.contains(" generated")).unwrap().trim()
+        said.lines().find(|line| line.contains(" generated, ")).unwrap().trim()
     );
 }
 
