@@ -287,6 +287,15 @@ impl View {
         self.bars.draw(window, self.now(), |node| self.node_name(node))
     }
 
+    /// Writes the job's end into an older row, if the records have it; gives whether they do.
+    pub fn complete(&self, job: &mut Job) -> bool {
+        let Some((status, end)) = self.replica.end_state() else { return false };
+        let Job { subtasks_done, cells_done, .. } = self.summary().job;
+        (job.state, job.status, job.left_ms, job.actions) = (end.word(), Some(status), None, Vec::new());
+        (job.subtasks_done, job.cells_done) = (subtasks_done, cells_done);
+        true
+    }
+
     /// What the records tell of the job as a whole.
     pub fn summary(&self) -> JobDetail {
         let (durable, needs) = (self.replica.durable(), &self.replica.spec().needs);

@@ -55,6 +55,8 @@ pub async fn job_events(app: Shared, Path(key): Path<Key>, Query(query): Query<A
         let (view, (mut job, error)) = (app.view(&key.job)?, app.last_detail(&key.job)?);
         let view = lock(&view);
         job.command.get_or_insert_with(|| view.command());
+        // A private scheduler ends with its job.
+        let error = error.filter(|_| !view.complete(&mut job.job));
         let mut events = view.changes(query.after.as_deref(), job);
         events.stale = error.map(|error| error.message).or(events.stale);
         Ok(events)
