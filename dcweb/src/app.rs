@@ -208,7 +208,13 @@ impl App {
         }
         match error {
             Some(error) => self.watches.get(id).ok_or(error),
-            None => self.watches.view(cluster, id, Stage::of(job.state) != Stage::Ended),
+            None => {
+                // The row may be older than the end that a watcher has seen.
+                let is_active = |job: &Job| Stage::of(job.state) != Stage::Ended;
+                let is_still =
+                    || queue::current(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active));
+                self.watches.view(cluster, id, || is_active(&job) && is_still())
+            }
         }
     }
 

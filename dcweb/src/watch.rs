@@ -26,14 +26,18 @@ impl Watches {
         lock(&self.0).get(&id).cloned()
     }
 
-    /// `is_active`: the scheduler says that the job has not ended.
-    pub fn view(&self, cluster: &Cluster, id: u64, is_active: bool) -> Result<Arc<Mutex<View>>> {
+    /// `is_active` asks the scheduler whether a job runs again after its end, by a requeue or a resume.
+    pub fn view(
+        &self,
+        cluster: &Cluster,
+        id: u64,
+        is_active: impl FnOnce() -> bool,
+    ) -> Result<Arc<Mutex<View>>> {
         let mut views = lock(&self.0);
         if let Some(shared) = views.get(&id) {
             let mut view = lock(shared);
-            // An ended job is active again after a requeue or a resume.
-            if view.is_followed || !is_active && view.status().is_some() {
-                view.asked = Instant::now();
+            view.asked = Instant::now();
+            if view.is_followed || view.status().is_some() && !is_active() {
                 return Ok(Arc::clone(shared));
             }
         }
@@ -78,10 +82,14 @@ fn follow(mut follower: Follower, view: &Weak<Mutex<View>>) {
         std::thread::sleep(PAUSE);
         follower.wait();
         let updates = follower.turn();
+        follower.flush();
         let Some(view) = view.upgrade() else { break };
         let mut view = lock(&view);
         let is_followed = apply(&mut view, updates);
         view.on_batch_end();
+        if is_followed && !follower.is_connected() {
+            view.stale.get_or_insert_with(|| "the connection to the scheduler is lost".to_owned());
+        }
         if !is_followed {
             break;
         }
