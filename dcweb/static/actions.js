@@ -7,7 +7,10 @@ import { button } from "./widgets.js";
 
 const TOAST_MS = 6000;
 const LABELS = { hold: "Hold", release: "Release", requeue: "Requeue", cancel: "Cancel" };
-const WARNINGS = { cancel: "The job ends, and its processes are stopped.", requeue: "The job goes back into the queue." };
+const WARNINGS = {
+  cancel: "The job ends, and its processes are stopped.",
+  requeue: "The job goes back into the queue.",
+};
 let toastTimer;
 
 /** Errors stay until they are dismissed. @param {string} message @param {boolean} isError */
@@ -28,7 +31,12 @@ export function dialog(title, body, confirm) {
     event.preventDefault();
     box.close("yes");
   };
-  const buttons = el("div.buttons", {}, button("Close", () => box.close()), confirm && el("button.primary", {}, confirm));
+  const buttons = el(
+    "div.buttons",
+    {},
+    button("Close", () => box.close()),
+    confirm && el("button.primary", {}, confirm),
+  );
   const box = el("dialog", { "aria-label": title }, el("form", { onsubmit }, el("h2", {}, title), body, buttons));
   document.body.append(box);
   box.showModal();
@@ -64,7 +72,8 @@ export function jobButtons(job, info) {
     const title = `${LABELS[action]} job ${jobNumber(job)}`;
     const run = async () => {
       const body = [el("p", {}, el("strong", {}, job.name), ` of ${job.user}`), el("p.muted", {}, WARNINGS[action])];
-      if (!WARNINGS[action] || (await dialog(`${title}?`, body, `${LABELS[action]} job`))) await act(`jobs/${job.key}/${action}`);
+      if (!WARNINGS[action] || (await dialog(`${title}?`, body, `${LABELS[action]} job`)))
+        await act(`jobs/${job.key}/${action}`);
     };
     return button(LABELS[action], run, { "aria-label": title });
   });

@@ -62,7 +62,13 @@ async function request(route, method, body, as = "json") {
   const signal = AbortSignal.timeout(TIMEOUT_MS);
   let response;
   try {
-    response = await fetch(`api/v1/${route}`, { method, headers, signal, body: JSON.stringify(body), cache: "no-store" });
+    response = await fetch(`api/v1/${route}`, {
+      method,
+      headers,
+      signal,
+      body: JSON.stringify(body),
+      cache: "no-store",
+    });
     if (response.ok) return await response[as]();
   } catch {
     throw new ApiError(0, "dcweb does not answer");
@@ -73,7 +79,8 @@ async function request(route, method, body, as = "json") {
 }
 
 /** @param {string} route @param {Query} [query] @returns {Promise<any>} */
-export const get = async (route, query = {}) => (isExport ? exported[route] : request(route + queryString(query), "GET"));
+export const get = async (route, query = {}) =>
+  isExport ? exported[route] : request(route + queryString(query), "GET");
 
 /** @param {string} route @param {object} [body] @returns {Promise<any>} */
 export const post = (route, body) => request(route, "POST", body);

@@ -47,7 +47,8 @@ function byTime(tiles) {
     palette: Array.from({ length: RAMP_STEPS + 1 }, (_, step) => ramp(step / RAMP_STEPS)),
     index: (id) => (times[id] < 0 ? -1 : Math.round(fraction(times[id]) * RAMP_STEPS)),
     legend: [
-      known.length > 0 && el("span.swatch", {}, `≤ ${duration(low)}`, scale, `≥ ${duration(high)} a cell (logarithmic)`),
+      known.length > 0 &&
+        el("span.swatch", {}, `≤ ${duration(low)}`, scale, `≥ ${duration(high)} a cell (logarithmic)`),
       swatch(css(themed("idle")), "not measured"),
     ],
   };

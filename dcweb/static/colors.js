@@ -3,7 +3,18 @@
 /** @typedef {number[]} Rgb */
 
 /** Okabe and Ito's palette, then Tol's indigo, wine and olive. */
-const CATEGORIES = ["#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#f0e442", "#5544aa", "#882255", "#999933"];
+const CATEGORIES = [
+  "#0072b2",
+  "#e69f00",
+  "#009e73",
+  "#cc79a7",
+  "#56b4e9",
+  "#d55e00",
+  "#f0e442",
+  "#5544aa",
+  "#882255",
+  "#999933",
+];
 export const CATEGORY_COUNT = CATEGORIES.length;
 
 /** @param {string} hex As #rrggbb. @returns {Rgb} */

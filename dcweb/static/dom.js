@@ -1,6 +1,6 @@
 // Building and updating elements. Strings always become text nodes: nothing here parses markup.
 
-/** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
+/** @typedef {Node | string | number | null | undefined | false | unknown[]} Child Arrays hold children, at any depth. */
 
 const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit"];
 

@@ -3,14 +3,15 @@
 import { jobButtons, jobNumber } from "./actions.js";
 import { ApiError, get, getImage, isExport } from "./api.js";
 import { el, patch } from "./dom.js";
-import { NONE, count, date, duration, percent, plural, short } from "./format.js";
-import { jobBadge, progress } from "./jobs.js";
+import { count, date, duration, percent, plural, short } from "./format.js";
+import { ACTIVE, jobBadge, progress } from "./jobs.js";
 import { DomainMap } from "./map.js";
 import { outputFiles } from "./output.js";
+import { spread } from "./spread.js";
 import { subtaskTable } from "./subtasks.js";
 import { Tiles } from "./tiles.js";
 import { Timeline } from "./timeline.js";
-import { card, empty, facts, meter, stat, tone } from "./widgets.js";
+import { button, card, empty, facts, meter, stat, tone } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
 
@@ -25,9 +26,11 @@ function summary(job, info) {
       stat("Progress", percent(progress(job)), meter(progress(job), "", tone(job.state))),
       stat("Subtasks done", count(job.subtasks_done), `of ${count(job.subtasks)}`),
       stat("Cells done", count(job.cells_done), `of ${count(job.cells)}`),
-      stat("Cores", job.cores ? count(job.cores) : NONE, job.nodes > 0 && `on ${plural(job.nodes, "node")}`),
+      stat("Cores", count(job.cores || job.report?.cores || null), job.nodes > 0 && `on ${plural(job.nodes, "node")}`),
       stat("Ran", duration(job.ran_ms), job.limit_ms != null && `limit ${duration(job.limit_ms)}`),
-      job.status == null ? stat("Time left", duration(job.left_ms), job.left_ms != null && "estimated") : stat("Exit status", job.status),
+      job.status == null
+        ? stat("Time left", duration(job.left_ms), job.left_ms != null && "estimated")
+        : stat("Exit status", job.status),
     ]),
   ];
 }
@@ -60,26 +63,32 @@ function reportCard(report) {
     ["Runs", report.runs > 1 && report.runs],
     ["Restarts", count(report.restarts)],
     ["Lost work", report.attempts_lost > 0 && `${time(report.lost_ns)} in ${plural(report.attempts_lost, "attempt")}`],
-    ["Slowest", slowest && `${slowest.name || `subtask ${slowest.subtask}`}, ${time(slowest.ran_ns)}`],
+    ["Slowest", slowest && `subtask ${slowest.name || slowest.subtask}, ${time(slowest.ran_ns)}`],
   ];
   return card("Report", null, facts(pairs));
 }
 
 /** The parts that only a job's owner sees. @param {string} route */
 async function openViews(route) {
-  const [layout, first] = await Promise.all([get(`${route}/layout`), get(`${route}/events`)]);
+  const planned = get(`${route}/layout`);
+  const masked = planned.then((layout) => (layout.mask ? getImage(`${route}/mask.png`) : null));
+  const [layout, mask, first] = await Promise.all([planned, masked, get(`${route}/events`)]);
   const tiles = new Tiles(layout, draw);
   tiles.apply(first);
-  const map = new DomainMap(tiles, layout.mask ? await getImage(`${route}/mask.png`) : null);
+  const map = new DomainMap(tiles, mask);
   const [timeline, subtasks] = [new Timeline(`${route}/timeline`, tiles), subtaskTable(tiles)];
   const output = isExport ? null : outputFiles(`${route}/output`);
-  const selected = el("section.card", { id: "selected", "aria-label": "Selected subtask", hidden: true });
+  const inspector = el("section.card", { id: "inspector" });
 
   function drawTiles() {
     map.draw();
     subtasks.draw();
-    selected.hidden = tiles.selected < 0;
-    patch(selected, tiles.selected >= 0 && tiles.describe(tiles.selected));
+    const clear = el(
+      "div.pager",
+      {},
+      button("Clear selection", () => tiles.select(-1)),
+    );
+    patch(inspector, tiles.selected < 0 ? spread(tiles) : [tiles.describe(tiles.selected), clear]);
   }
 
   function draw() {
@@ -95,15 +104,16 @@ async function openViews(route) {
     await Promise.all([timeline.refresh(hasChanged), output?.refresh()]);
     return events;
   }
-  return { map: map.root, selected, below: [timeline.root, subtasks.root, output?.root], draw, refresh };
+  const cards = [map, timeline, subtasks, output].filter(Boolean).map((part) => part.root);
+  return { cards, inspector, draw, refresh };
 }
 
 /** @param {string} key @returns {import("./widgets.js").Page} */
 export function jobPage(key) {
   const route = `jobs/${key}`;
-  const [head, main, cards, below] = [el("div.stack"), el("div.stack"), el("div.stack"), el("div.stack")];
+  const [head, main, cards] = [el("div.stack"), el("div.stack"), el("div.stack")];
   const side = el("aside.stack", {}, cards);
-  const root = el("div.stack", {}, head, el("div.split", {}, main, side), below);
+  const root = el("div.stack", {}, head, el("div.split", {}, main, side));
   /** @type {Awaited<ReturnType<typeof openViews>> | null} */
   let views = null;
   root.addEventListener("redraw", () => views?.draw());
@@ -127,10 +137,9 @@ export function jobPage(key) {
     const opened = await openViews(route);
     const events = await opened.refresh(true);
     views = opened;
-    main.replaceChildren(views.map);
-    side.prepend(views.selected);
-    below.append(...views.below.filter(Boolean));
-    views.draw();
+    main.replaceChildren(...views.cards);
+    side.prepend(views.inspector);
+    if (root.isConnected) views.draw();
     return events;
   }
 
@@ -138,7 +147,7 @@ export function jobPage(key) {
     const { job, stale } = await load();
     document.title = `${percent(progress(job))} ${job.name} · dc`;
     patch(head, summary(job, info));
-    patch(cards, job.report && reportCard(job.report), details(job));
+    patch(cards, job.report && !ACTIVE.includes(job.state) && reportCard(job.report), details(job));
     return stale;
   }
   return { root, refresh };

@@ -8,7 +8,7 @@ import { refreshNow } from "./poll.js";
 import { badge, card, choice, empty, meter, pager, searchBox, table, tone } from "./widgets.js";
 
 const PAGE_SIZE = 50;
-const ACTIVE = ["waiting", "running", "stopping", "merging"];
+export const ACTIVE = ["waiting", "running", "stopping", "merging"];
 const FAILED = ["failed", "timeout", "out-of-memory", "node-failed", "interrupted"];
 /** Labels, values of the filter, and the states that they count. @type {[string, string, (state: string) => boolean][]} */
 const GROUPS = [
@@ -27,12 +27,16 @@ export const jobBadge = (job) => badge(job.held && job.state === "waiting" ? "he
 
 /** @param {import("./api.js").Info} info */
 function columns(info) {
-  const status = (job) => (job.state === "waiting" ? el("span.muted", {}, job.reason) : meter(progress(job), undefined, tone(job.state)));
+  const status = (job) =>
+    job.state === "waiting" ? el("span.muted", {}, job.reason) : meter(progress(job), undefined, tone(job.state));
   return [
     { title: "Job", cell: (job) => el("span.muted", {}, jobNumber(job)) },
     { title: "Name", kind: "text", cell: (job) => el("a", { href: `#/jobs/${job.key}` }, job.name || "(no name)") },
     { title: "User", cell: (job) => job.user },
-    { title: "Queue", cell: (job) => (job.source === "local" ? el("span.muted", {}, "this machine") : job.queue) },
+    {
+      title: "Queue",
+      cell: (job) => (job.source === "local" ? el("span.muted", {}, "this machine") : job.queue || NONE),
+    },
     { title: "State", cell: jobBadge },
     { title: "Progress, or why it waits", kind: "text", cell: status },
     { title: "Subtasks", kind: "number", cell: (job) => `${count(job.subtasks_done)} / ${count(job.subtasks)}` },
@@ -46,7 +50,9 @@ function columns(info) {
 
 /** @param {URLSearchParams} address The filters, which are kept in the address. @returns {import("./widgets.js").Page} */
 export function jobsPage(address) {
-  const filter = Object.fromEntries(["state", "search", "user", "queue", "offset"].map((name) => [name, address.get(name) ?? ""]));
+  const filter = Object.fromEntries(
+    ["state", "search", "user", "queue", "offset"].map((name) => [name, address.get(name) ?? ""]),
+  );
   const change = (/** @type {import("./api.js").Query} */ values) => {
     Object.assign(filter, { offset: "" }, values);
     history.replaceState(null, "", `#/jobs${queryString(filter)}`);
@@ -54,18 +60,37 @@ export function jobsPage(address) {
   };
   const box = (label, name) => searchBox(label, filter[name], (value) => change({ [name]: value }));
   const [groups, list] = [el("div"), el("div")];
-  const root = card("Jobs", [groups, box("Name or number", "search"), box("User", "user"), box("Queue", "queue")], list);
+  const root = card(
+    "Jobs",
+    [groups, box("Name or number", "search"), box("User", "user"), box("Queue", "queue")],
+    list,
+  );
 
   async function refresh(/** @type {import("./api.js").Info} */ info) {
     const answer = await get("jobs", { ...filter, limit: PAGE_SIZE });
-    const total = (has) => Object.entries(answer.counts).reduce((sum, [state, jobs]) => sum + (has(state) ? jobs : 0), 0);
-    const options = GROUPS.map(([label, value, has]) => [value, [label, el("small", {}, count(total(has)))]]);
-    patch(groups, choice("State", options, filter.state, (state) => change({ state })));
+    const total = (has) =>
+      Object.entries(answer.counts).reduce((sum, [state, jobs]) => sum + (has(state) ? jobs : 0), 0);
+    const options = GROUPS.map(([label, value, has]) => [value, [label, " ", el("small", {}, count(total(has)))]]);
+    patch(
+      groups,
+      choice("State", options, filter.state, (state) => change({ state })),
+    );
     const none = Object.values(filter).some(Boolean)
       ? empty("No job matches", "Change the filters to see more.")
-      : empty("No jobs", "Jobs appear here when they are started with ", el("code", {}, "dcrun"), " or ", el("code", {}, "dcbatch"), ".");
+      : empty(
+          "No jobs",
+          "Jobs appear here when they are started with ",
+          el("code", {}, "dcrun"),
+          " or ",
+          el("code", {}, "dcbatch"),
+          ".",
+        );
     const rows = answer.jobs.length ? table(columns(info), answer.jobs, (job) => ({ key: job.key })) : none;
-    patch(list, rows, pager(answer, PAGE_SIZE, (offset) => change({ offset: offset || "" })));
+    patch(
+      list,
+      rows,
+      pager(answer, PAGE_SIZE, (offset) => change({ offset: offset || "" })),
+    );
     return answer.stale;
   }
   return { root, refresh };

@@ -12,6 +12,7 @@ import { empty, tooltip } from "./widgets.js";
 /** @typedef {import("./api.js").Info} Info */
 
 const CLUSTER_PAGES = { nodes: nodesPage, usage: usagePage, recurring: recurringPage };
+const REFUSALS = { 400: "Not a valid address", 403: "Not allowed", 404: "Not found" };
 const theme = new Stored("localStorage", "dc-theme");
 const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
 
@@ -53,18 +54,25 @@ function showConnection(label, tone, problem) {
 
 /** @param {ApiError} error */
 function showFailure({ status, message }) {
-  const instead = (...content) => patch(byId("page"), el("div.card", { key: "failure" }, empty(...content)));
+  const instead = (title, advice) => patch(byId("page"), el("div.card", { key: "failure" }, empty(title, advice)));
   if (status === 401) {
     showConnection("no access", "bad");
-    instead("This page needs its link", "Open the whole link that dcweb printed, including #token=. A restarted dcweb has a new link.");
+    instead(
+      "This page needs its link",
+      "Open the whole link that dcweb printed, including #token=. A restarted dcweb has a new link.",
+    );
     page = null;
-  } else if (status === 403 || status === 404) {
+  } else if (status in REFUSALS) {
     showConnection("live", "good");
-    instead(status === 404 ? "Not found" : "Not allowed", message);
+    instead(REFUSALS[status], message);
     page = null;
   } else {
     const hasData = page?.root.isConnected;
-    showConnection(status === 0 ? "disconnected" : "out of date", "bad", `${message}. Trying again${hasData ? "; this is the last known state" : ""}.`);
+    showConnection(
+      status === 0 ? "disconnected" : "out of date",
+      "bad",
+      `${message}. Trying again${hasData ? "; this is the last known state" : ""}.`,
+    );
     if (!hasData) instead("No data", "This page fills in when there is an answer.");
   }
 }
@@ -74,7 +82,11 @@ async function refresh() {
   try {
     /** @type {Info} */
     const info = await get("info");
-    patch(byId("where"), info.mode === "site" ? "" : `${info.user}@${info.host}`, info.cluster && ` cluster ${info.cluster.name}`);
+    patch(
+      byId("where"),
+      info.mode === "site" ? info.host : `${info.user}@${info.host}`,
+      info.cluster && ` · cluster ${info.cluster.name}`,
+    );
     asked = page ??= openPage(info);
     const stale = await asked.refresh(info);
     if (asked !== page) return;
@@ -85,7 +97,8 @@ async function refresh() {
       // Canvases have a size only in the document.
       dispatchEvent(new Event("resize"));
     }
-    const problem = stale || (info.cluster?.connected === false && (info.cluster.error ?? "The scheduler does not answer"));
+    const problem =
+      stale || (info.cluster?.connected === false && (info.cluster.error ?? "The scheduler does not answer"));
     if (problem) showConnection("out of date", "bad", `${problem}. Trying again; this is the last known state.`);
     else showConnection(isExport ? "saved copy" : "live", isExport ? "idle" : "good");
   } catch (error) {

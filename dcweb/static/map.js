@@ -42,8 +42,15 @@ export class DomainMap {
     this.boxes = new Int32Array();
     /** @type {number[] | null} The point that the tooltip describes, in pixels of the canvas. */
     this.point = null;
-    this.canvas = el("canvas", { id: "map", tabindex: 0, role: "application", "aria-label": "Map of subtasks. Arrow keys select one." });
-    [this.tools, this.legend, this.frame] = [el("div"), el("div.legend"), el("div.map", {}, this.canvas)];
+    this.canvas = el("canvas", {
+      id: "map",
+      tabindex: 0,
+      role: "application",
+      "aria-label": "Map of subtasks. Arrow keys select one.",
+    });
+    this.tools = el("div");
+    this.legend = el("div.legend");
+    this.frame = el("div", {}, this.canvas);
     const { width, height } = tiles.layout;
     const size = width && el("span.muted", {}, `${count(width)} × ${count(height)} cells`);
     this.root = card("Map", [size, this.tools], this.frame, this.legend);
@@ -84,7 +91,11 @@ export class DomainMap {
     let to = Math.max(0, from);
     if (from >= 0) {
       let [x, y] = this.middleOf(from);
-      for (; to === from && x >= 0 && y >= 0 && x < this.canvas.width && y < this.canvas.height; x += step[0], y += step[1]) {
+      for (
+        ;
+        to === from && x >= 0 && y >= 0 && x < this.canvas.width && y < this.canvas.height;
+        x += step[0], y += step[1]
+      ) {
         if (this.ownerAt([x, y]) >= 0) to = this.ownerAt([x, y]);
       }
     }
@@ -115,7 +126,8 @@ export class DomainMap {
       for (let at = 0; at < kinds.length; at++) if (grey[4 * at] < 128) kinds[at] |= MASKED;
     }
     const stripe = Math.round(2 * devicePixelRatio);
-    for (let y = 0; y < down; y++) for (let x = 0; x < across; x++) if ((x + y) % (4 * stripe) < stripe) kinds[y * across + x] |= HATCH;
+    for (let y = 0; y < down; y++)
+      for (let x = 0; x < across; x++) if ((x + y) % (4 * stripe) < stripe) kinds[y * across + x] |= HATCH;
     Object.assign(this, { owners, kinds, boxes });
   }
 
@@ -133,7 +145,11 @@ export class DomainMap {
       return kind & BORDER ? mix(color, surface, 0.75) : kind & HATCH ? mix(color, ink, 0.6) : color;
     };
     // Eight kinds of pixel for each colour: outside the tiles, without a value, then the palette.
-    const shades = Uint32Array.from([surface, themed("idle"), ...palette].flatMap((color) => [0, 1, 2, 3, 4, 5, 6, 7].map((kind) => pixel(shade(color, kind)))));
+    const shades = Uint32Array.from(
+      [surface, themed("idle"), ...palette].flatMap((color) =>
+        [0, 1, 2, 3, 4, 5, 6, 7].map((kind) => pixel(shade(color, kind))),
+      ),
+    );
     const [rows, allowed] = [new Int32Array(tiles.count + 1), new Uint8Array(tiles.count + 1).fill(BORDER | MASKED)];
     for (let id = 0; id < tiles.count; id++) {
       rows[id + 1] = 8 * (index(id) + 2);
@@ -141,12 +157,13 @@ export class DomainMap {
     }
     const image = new ImageData(canvas.width, canvas.height);
     const pixels = new Uint32Array(image.data.buffer);
-    for (let at = 0; at < pixels.length; at++) pixels[at] = shades[rows[owners[at] + 1] + (kinds[at] & allowed[owners[at] + 1])];
+    for (let at = 0; at < pixels.length; at++)
+      pixels[at] = shades[rows[owners[at] + 1] + (kinds[at] & allowed[owners[at] + 1])];
     const context = this.context();
     context.putImageData(image, 0, 0);
     if (tiles.selected < 0) return;
     const [x0, y0, x1, y1] = this.boxes.subarray(4 * tiles.selected);
-    for (const [color, width] of [["surface", 5], ["text", 2]]) {
+    for (const [color, width] of Object.entries({ surface: 5, text: 2 })) {
       Object.assign(context, { strokeStyle: css(themed(color)), lineWidth: width * devicePixelRatio });
       context.strokeRect(x0, y0, x1 - x0, y1 - y0);
     }
@@ -163,7 +180,15 @@ export class DomainMap {
       this.coloring = name;
       this.draw();
     };
-    patch(this.tools, choice("Colour by", Object.keys(COLORINGS).map((name) => [name, name]), this.coloring, choose));
+    patch(
+      this.tools,
+      choice(
+        "Colour by",
+        Object.keys(COLORINGS).map((name) => [name, name]),
+        this.coloring,
+        choose,
+      ),
+    );
     const restarted = this.tiles.columns.lost.reduce((sum, lost) => sum + (lost > 0 ? 1 : 0), 0);
     const hatched = restarted > 0 && swatch("var(--idle)", ["lost an attempt", el("b", {}, count(restarted))], true);
     patch(this.legend, coloring.legend, hatched);

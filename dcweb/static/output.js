@@ -19,9 +19,17 @@ export function outputFiles(route) {
     hasMoved = true;
     refreshNow();
   };
-  const [list, tools, text] = [el("div"), el("div.pager"), el("pre", { id: "output", tabindex: 0, "aria-label": "Output" })];
+  const [list, tools, text] = [
+    el("div"),
+    el("div.pager"),
+    el("pre", { id: "output", tabindex: 0, "aria-label": "Output" }),
+  ];
   const columns = [
-    { title: "File", kind: "text", cell: (file) => button(file.path, () => change({ index: file.index, from: null }), { class: "link" }) },
+    {
+      title: "File",
+      kind: "text",
+      cell: (file) => button(file.path, () => change({ index: file.index, from: null }), { class: "link" }),
+    },
     { title: "Stream", cell: (file) => file.stream },
     { title: "Subtask", kind: "number", cell: (file) => count(file.subtask) },
     { title: "Size", kind: "number", cell: (file) => bytes(file.bytes) },
@@ -34,7 +42,12 @@ export function outputFiles(route) {
     if (hasMoved || (isAtEnd && view.from === null)) text.scrollTop = view.from === null ? text.scrollHeight : 0;
     hasMoved = text.clientHeight === 0;
     const to = (label, from) => button(label, () => change({ from }));
-    const moves = [to("Start", 0), to("Earlier", Math.max(0, part.offset - PART_BYTES)), to("Later", part.next < part.bytes ? part.next : null), to("Follow the end", null)];
+    const moves = [
+      to("Start", 0),
+      to("Earlier", Math.max(0, part.offset - PART_BYTES)),
+      to("Later", part.next < part.bytes ? part.next : null),
+      to("Follow the end", null),
+    ];
     const range = el("span.muted", {}, `Bytes ${count(part.offset)}–${count(part.next)} of ${count(part.bytes)}`);
     patch(tools, (part.offset > 0 || part.next < part.bytes) && [range, moves]);
   }
@@ -43,9 +56,16 @@ export function outputFiles(route) {
     try {
       const answer = await get(route, { offset: view.offset, limit: PAGE_SIZE });
       const index = view.index ?? answer.files[0]?.index;
-      const rows = table(columns, answer.files, (file) => ({ key: file.index, class: file.index === index && "selected" }));
+      const rows = table(columns, answer.files, (file) => ({
+        key: file.index,
+        class: file.index === index && "selected",
+      }));
       const none = empty("No output files", "Output that goes to a terminal or pipe is not shown here.");
-      patch(list, answer.total ? rows : none, pager(answer, PAGE_SIZE, (offset) => change({ offset, index: null, from: null })));
+      patch(
+        list,
+        answer.total ? rows : none,
+        pager(answer, PAGE_SIZE, (offset) => change({ offset, index: null, from: null })),
+      );
       text.hidden = index === undefined;
       if (index !== undefined) await showPart(index);
     } catch (error) {

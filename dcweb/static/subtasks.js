@@ -9,7 +9,8 @@ const PAGE_SIZE = 15;
 /** @param {import("./tiles.js").Tiles} tiles Each column's `value` is what it is sorted by. */
 function columnsOf(tiles) {
   const number = (title, value, format) => ({ title, kind: "number", value, cell: (id) => format(value(id)) });
-  const select = (id) => button(String(id), () => tiles.select(id), { class: "link", "aria-label": `Select subtask ${id}` });
+  const select = (id) =>
+    button(String(id), () => tiles.select(id), { class: "link", "aria-label": `Select subtask ${id}` });
   return [
     { title: "Subtask", value: (id) => id, cell: select },
     ...(tiles.layout.names ? [{ title: "Name", kind: "text", cell: (id) => tiles.name(id) }] : []),
@@ -18,7 +19,11 @@ function columnsOf(tiles) {
     number("Cells", (id) => tiles.layout.cells[id], count),
     number("Time", (id) => tiles.columns.ran_ms[id], duration),
     number("Time per cell", (id) => tiles.timePerCell(id), duration),
-    number("Lost attempts", (id) => tiles.columns.lost[id], (lost) => (lost ? count(lost) : NONE)),
+    number(
+      "Lost attempts",
+      (id) => tiles.columns.lost[id],
+      (lost) => (lost ? count(lost) : NONE),
+    ),
   ];
 }
 
@@ -35,7 +40,8 @@ export function subtaskTable(tiles) {
 
   function matching() {
     const { state, search, sort, direction } = view;
-    const isFound = (id) => !search || String(id) === search || tiles.name(id).includes(search) || tiles.node(id) === search;
+    const isFound = (id) =>
+      !search || String(id) === search || tiles.name(id).includes(search) || tiles.node(id) === search;
     const ids = [];
     for (let id = 0; id < tiles.count; id++) if ((!state || tiles.state(id) === state) && isFound(id)) ids.push(id);
     if (sort === columns[0]) return direction > 0 ? ids : ids.reverse();
@@ -52,9 +58,12 @@ export function subtaskTable(tiles) {
 
   function draw() {
     const counts = tiles.tally("state");
-    const options = tiles.states.map((state, at) => [state, [state, el("small", {}, count(counts[at]))]]);
+    const options = tiles.states.map((state, at) => [state, [state, " ", el("small", {}, count(counts[at]))]]);
     const present = options.filter(([state], at) => counts[at] > 0 || state === view.state);
-    patch(states, choice("State", [["", "All"], ...present], view.state, (state) => change({ state })));
+    patch(
+      states,
+      choice("State", [["", "All"], ...present], view.state, (state) => change({ state })),
+    );
     const ids = matching();
     if (view.offset >= ids.length) view.offset = 0;
     const shown = ids.slice(view.offset, view.offset + PAGE_SIZE);

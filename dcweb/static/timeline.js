@@ -8,14 +8,17 @@ import { refreshNow } from "./poll.js";
 import { button, card, facts, swatch, tooltip } from "./widgets.js";
 
 const [LABELS_WIDTH, AXIS_HEIGHT, ROWS_HEIGHT_MAX, ROW_HEIGHT_MAX] = [120, 24, 420, 22];
-const COLORS = { running: "busy", done: "good", failed: "computed", "given-up": "computed" };
+const COLORS = { running: "busy", done: "good", failed: "kept", "given-up": "kept" };
 const LONG_TICKS_MS = [15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200].map((seconds) => seconds * 1000);
 const DAY_MS = 86_400_000;
 
 /** A round distance between ticks. @param {number} least In ms. */
 function tickStep(least) {
-  const round = (value) => [1, 2, 5, 10].map((digit) => digit * 10 ** Math.floor(Math.log10(value))).find((step) => step >= value);
-  return least <= 10_000 ? round(least) : (LONG_TICKS_MS.find((step) => step >= least) ?? DAY_MS * round(Math.max(1, least / DAY_MS)));
+  const round = (value) =>
+    [1, 2, 5, 10].map((digit) => digit * 10 ** Math.floor(Math.log10(value))).find((step) => step >= value);
+  return least <= 10_000
+    ? round(least)
+    : (LONG_TICKS_MS.find((step) => step >= least) ?? DAY_MS * round(Math.max(1, least / DAY_MS)));
 }
 
 /** @param {CanvasRenderingContext2D} context */
@@ -44,15 +47,25 @@ export class Timeline {
     const help = "Timeline. Plus and minus zoom, arrow keys move, 0 shows all.";
     this.canvas = el("canvas", { id: "timeline", tabindex: 0, role: "application", "aria-label": help });
     this.note = el("p.muted");
-    const tools = [button("Zoom in", () => this.zoom(0.5, 0)), button("Zoom out", () => this.zoom(2, 0)), button("All", () => this.show(null))];
+    const tools = [
+      button("Zoom in", () => this.zoom(0.5, 0)),
+      button("Zoom out", () => this.zoom(2, 0)),
+      button("All", () => this.show(null)),
+    ];
     const legend = [
       swatch("var(--busy)", "running"),
       swatch("var(--good)", "done"),
-      swatch("var(--computed)", "kept by a checkpoint"),
+      swatch("var(--kept)", "kept by a checkpoint"),
       swatch("var(--bad)", "lost work", true),
       el("span", {}, "▶ restart"),
     ];
-    this.root = card("Timeline", [el("span.muted", {}, "Drag to zoom"), el("div.choice", {}, tools)], this.canvas, el("div.legend", {}, legend), this.note);
+    this.root = card(
+      "Timeline",
+      [el("span.muted", {}, "Drag to zoom"), el("div.choice", {}, tools)],
+      this.canvas,
+      el("div.legend", {}, legend),
+      this.note,
+    );
     this.canvas.onpointerdown = (event) => {
       this.drag = [event.offsetX, event.offsetX];
       this.canvas.setPointerCapture(event.pointerId);
@@ -62,7 +75,14 @@ export class Timeline {
     this.canvas.onpointercancel = () => (this.drag = null);
     this.canvas.onpointerleave = () => tooltip(null);
     this.canvas.onkeydown = (event) => {
-      const move = { "+": [0.5, 0], "=": [0.5, 0], "-": [2, 0], 0: [Infinity, 0], ArrowLeft: [1, -0.25], ArrowRight: [1, 0.25] }[event.key];
+      const move = {
+        "+": [0.5, 0],
+        "=": [0.5, 0],
+        "-": [2, 0],
+        0: [Infinity, 0],
+        ArrowLeft: [1, -0.25],
+        ArrowRight: [1, 0.25],
+      }[event.key];
       if (!move || event.ctrlKey || event.metaKey || event.altKey) return;
       event.preventDefault();
       this.zoom(move[0], move[1]);
@@ -74,7 +94,11 @@ export class Timeline {
     if (this.isLoaded && !hasChanged) return;
     const range = this.zoomed;
     this.isLoaded = false;
-    this.data = await get(this.route, { from_ms: range?.[0], to_ms: range?.[1], width: Math.max(600, this.canvas.clientWidth || innerWidth) });
+    this.data = await get(this.route, {
+      from_ms: range?.[0],
+      to_ms: range?.[1],
+      width: Math.max(600, this.canvas.clientWidth || innerWidth),
+    });
     this.isLoaded = range === this.zoomed;
     this.draw();
   }
@@ -113,7 +137,11 @@ export class Timeline {
   barAt({ offsetX, offsetY }) {
     const { bars } = this.data;
     if (!bars || offsetX < LABELS_WIDTH) return -1;
-    const [row, early, late] = [Math.floor(offsetY / this.rowHeight()), this.timeAt(offsetX - 1), this.timeAt(offsetX + 1)];
+    const [row, early, late] = [
+      Math.floor(offsetY / this.rowHeight()),
+      this.timeAt(offsetX - 1),
+      this.timeAt(offsetX + 1),
+    ];
     return bars.row.findLastIndex((its, at) => its === row && bars.start_ms[at] <= late && bars.end_ms[at] >= early);
   }
 
@@ -125,7 +153,10 @@ export class Timeline {
     }
     const [{ bars, rows, kinds }, at] = [this.data, this.drag ? -1 : this.barAt(event)];
     if (at < 0) return tooltip(null);
-    const title = bars.subtask[at] < 0 ? `${count(bars.count[at])} attempts` : `Subtask ${bars.subtask[at]}, attempt ${bars.attempt[at]}`;
+    const title =
+      bars.subtask[at] < 0
+        ? `${count(bars.count[at])} attempts`
+        : `Subtask ${bars.subtask[at]}, attempt ${bars.attempt[at]}`;
     const details = facts([
       ["State", kinds[bars.kind[at]]],
       ["Where", rows[bars.row[at]].label],
@@ -141,13 +172,17 @@ export class Timeline {
     if (!this.drag) return;
     const [left, right] = this.drag.sort((a, b) => a - b);
     this.drag = null;
-    if (right - left > 4 && this.timeAt(right) - this.timeAt(left) > 0.01) this.show([this.timeAt(left), this.timeAt(right)]);
+    if (right - left > 4 && this.timeAt(right) - this.timeAt(left) > 0.01)
+      this.show([this.timeAt(left), this.timeAt(right)]);
     else this.tiles.select(this.data.bars?.subtask[this.barAt(event)] ?? -1);
   }
 
   draw() {
     const { canvas, data } = this;
-    const notes = [data.rows.length === 0 && "No attempts to show. ", data.partial && "Attempts that ended before this job was first watched are missing."];
+    const notes = [
+      data.rows.length === 0 && "No attempts to show. ",
+      data.partial && "Attempts that ended before this job was first watched are missing.",
+    ];
     patch(this.note, notes);
     canvas.hidden = data.rows.length === 0;
     const [width, bottom] = [canvas.clientWidth, this.rowHeight() * data.rows.length];
@@ -175,7 +210,12 @@ export class Timeline {
 
   /** @param {CanvasRenderingContext2D} context @param {(ms: number) => number} xOf @param {number} width @param {number} bottom */
   drawAxes(context, xOf, width, bottom) {
-    const [[from, to], height, line, muted] = [this.range(), this.rowHeight(), css(themed("line")), css(themed("muted"))];
+    const [[from, to], height, line, muted] = [
+      this.range(),
+      this.rowHeight(),
+      css(themed("line")),
+      css(themed("muted")),
+    ];
     const step = tickStep(((to - from) * 110) / (width - LABELS_WIDTH));
     // Far from the start, three digits cannot tell ticks apart.
     const label = (ms) => (step < 1000 && ms >= 1000 ? `${+(ms / 1000).toFixed(6)} s` : duration(ms));
@@ -188,8 +228,8 @@ export class Timeline {
       context.fillText(text, Math.min(width - length, x - length / 2), bottom + 15);
     }
     context.fillStyle = muted;
-    for (let row = 0; row < this.data.rows.length; row += Math.ceil(13 / height)) {
-      context.fillText(this.data.rows[row].label, 0, Math.max(6, (row + 0.5) * height), LABELS_WIDTH - 8);
+    for (let row = Math.floor(5 / height); row < this.data.rows.length; row += Math.ceil(14 / height)) {
+      context.fillText(this.data.rows[row].label, 0, (row + 0.5) * height, LABELS_WIDTH - 8);
     }
   }
 
@@ -202,7 +242,11 @@ export class Timeline {
     bars.row.forEach((row, at) => {
       const [start, end] = [xOf(bars.start_ms[at]), xOf(bars.end_ms[at])];
       if (end < LABELS_WIDTH || start > width) return;
-      const [left, right, top] = [Math.max(0, start), Math.min(width + 2, end - start > 3 ? end - 1 : Math.max(end, start + 1)), row * pitch];
+      const [left, right, top] = [
+        Math.max(0, start),
+        Math.min(width + 2, end - start > 3 ? end - 1 : Math.max(end, start + 1)),
+        row * pitch,
+      ];
       context.fillStyle = fills[bars.kind[at]];
       context.fillRect(left, top, right - left, height);
       const isSelected = bars.subtask[at] >= 0 && bars.subtask[at] === this.tiles.selected;
@@ -214,7 +258,7 @@ export class Timeline {
       if (bars.lost_ms[at] > 0) {
         const from = Math.min(right - 2, Math.max(left, xOf(bars.end_ms[at] - bars.lost_ms[at])));
         context.fillStyle = lost;
-        context.fillRect(from, top, right - from, height);
+        context.fillRect(from, top, right - from, Math.max(4, height));
       }
       if (bars.attempt[at] > 1) {
         const arrow = new Path2D(`M${left} ${top + height / 2 - 5}l8 5l-8 5z`);

@@ -14,22 +14,36 @@ const text = (title, field) => ({ title, kind: "text", cell: (row) => row[field]
  * A card with a paged list.
  * @param {string} title @param {string} route Also the list's field in the answer. @param {string} advice Shown if it is empty.
  * @param {(rows: import("./api.js").Row[]) => any[]} columns
- * @param {Record<string, [string, string][]>} [choices] For each query parameter its values and labels; the first is the default.
+ * @param {Record<string, string[][]>} [choices] For each query parameter its values and labels; the first is the default.
  * @returns {import("./widgets.js").Page}
  */
 function listCard(title, route, advice, columns, choices = {}) {
-  const query = { offset: 0, ...Object.fromEntries(Object.entries(choices).map(([name, options]) => [name, options[0][0]])) };
+  const query = {
+    offset: 0,
+    ...Object.fromEntries(Object.entries(choices).map(([name, options]) => [name, options[0][0]])),
+  };
   const change = (/** @type {import("./api.js").Query} */ values) => {
     Object.assign(query, { offset: 0 }, values);
     refreshNow();
   };
   const [tools, list] = [el("div.buttons"), el("div")];
   async function refresh() {
-    patch(tools, Object.entries(choices).map(([name, options]) => choice(name, options, query[name], (value) => change({ [name]: value }))));
+    patch(
+      tools,
+      Object.entries(choices).map(([name, options]) =>
+        choice(name, options, query[name], (value) => change({ [name]: value })),
+      ),
+    );
     try {
       const answer = await get(route, { ...query, limit: PAGE_SIZE });
-      const rows = answer[route].length ? table(columns(answer[route]), answer[route]) : empty("Nothing to show", advice);
-      patch(list, rows, pager(answer, PAGE_SIZE, (offset) => change({ offset })));
+      const rows = answer[route].length
+        ? table(columns(answer[route]), answer[route])
+        : empty("Nothing to show", advice);
+      patch(
+        list,
+        rows,
+        pager(answer, PAGE_SIZE, (offset) => change({ offset })),
+      );
     } catch (error) {
       if (!(error instanceof ApiError) || ![403, 409].includes(error.status)) throw error;
       patch(list, empty("Not available", error.message));
@@ -63,12 +77,22 @@ const shareColumns = () => [
   { title: "Fair-share factor", cell: (row) => (row.factor == null ? NONE : meter(row.factor, row.factor.toFixed(2))) },
   number("Recent core-hours", "recent", short),
   number("All core-hours", "total", short),
-  { title: "Budget", cell: (row) => (row.budget == null ? NONE : meter(row.total / row.budget, `${short(row.budget)} core-hours`, "busy")) },
+  {
+    title: "Budget",
+    cell: (row) =>
+      row.budget == null ? NONE : meter(row.total / row.budget, `${short(row.budget)} core-hours`, "busy"),
+  },
 ];
 
 const queueColumns = () => [
-  { title: "Queue", cell: (row) => el("a", { href: `#/jobs?queue=${encodeURIComponent(row.name)}` }, row.name) },
-  { title: "Nodes", cell: (row) => (row.nodes.length > 4 ? plural(row.nodes.length, "node") : row.nodes.join(", ") || NONE) },
+  {
+    title: "Queue",
+    cell: (row) => el("a", { href: `#/jobs?queue=${encodeURIComponent(row.name)}` }, row.name || "(default)"),
+  },
+  {
+    title: "Nodes",
+    cell: (row) => (row.nodes.length > 4 ? plural(row.nodes.length, "node") : row.nodes.join(", ") || NONE),
+  },
   { title: "Open", cell: (row) => (row.opens_ms ? `in ${duration(row.opens_ms)}` : "now") },
   number("Priority", "priority"),
   number("Jobs", "jobs"),
@@ -90,14 +114,26 @@ const recurringColumns = () => [
 /** @returns {import("./widgets.js").Page} */
 export function usagePage() {
   const by = ["user", "account", "queue", "kernel", "month"].map((name) => [name, `By ${name}`]);
-  const days = [["30", "30 days"], ["7", "Week"], ["1", "Day"], ["365", "Year"]];
+  const days = [
+    ["30", "30 days"],
+    ["90", "90 days"],
+    ["365", "Year"],
+  ];
   const cards = [
     listCard("Usage", "usage", "No job has ended in this period.", usageColumns, { by, days }),
     listCard("Shares", "shares", "Shares appear when accounts are configured or jobs have run.", shareColumns),
     listCard("Queues", "queues", "No queues are configured.", queueColumns),
   ];
   const refresh = async (info) => void (await Promise.all(cards.map((it) => it.refresh(info))));
-  return { root: el("div.stack", {}, cards.map((it) => it.root)), refresh };
+  return {
+    root: el(
+      "div.stack",
+      {},
+      cards.map((it) => it.root),
+    ),
+    refresh,
+  };
 }
 
-export const recurringPage = () => listCard("Recurring jobs", "recurring", "Jobs that dccron starts on a schedule appear here.", recurringColumns);
+export const recurringPage = () =>
+  listCard("Recurring jobs", "recurring", "Jobs that dccron starts on a schedule appear here.", recurringColumns);

@@ -35,10 +35,14 @@ export function meter(fraction, label = percent(fraction), color = "good") {
 export const stat = (label, value, detail) =>
   el("div.stat", { key: label }, el("span.muted", {}, label), el("strong", {}, value), el("span.muted", {}, detail));
 
-/** @param {[string, Child][]} pairs Those without a value are left out. */
+/** @param {Child[][]} pairs Names and values. Those without a value are left out. */
 export function facts(pairs) {
   const given = pairs.filter(([, value]) => value || value === 0);
-  return el("dl", {}, given.map(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]));
+  return el(
+    "dl",
+    {},
+    given.map(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]),
+  );
 }
 
 /** @param {string} title @param {Child} tools @param {...Child} body */
@@ -54,28 +58,50 @@ export const swatch = (color, label, isHatched = false) =>
 
 /**
  * Buttons of which one is pressed.
- * @param {string} name @param {[string, Child][]} options Values and labels.
+ * @param {string} name @param {Child[][]} options Values and labels.
  * @param {string} chosen @param {(value: string) => void} choose
  */
 export function choice(name, options, chosen, choose) {
   const option = ([value, label]) =>
-    el("button", { type: "button", key: value, "aria-pressed": String(value === chosen), onclick: () => choose(value) }, label);
+    el(
+      "button",
+      { type: "button", key: value, "aria-pressed": String(value === chosen), onclick: () => choose(value) },
+      label,
+    );
   return el("div.choice", { role: "group", "aria-label": name }, options.map(option));
 }
 
 /** @param {string} label @param {string} value @param {(value: string) => void} change */
 export const searchBox = (label, value, change) =>
-  el("input", { type: "search", placeholder: label, "aria-label": label, value, oninput: (event) => change(event.target.value.trim()) });
+  el("input", {
+    type: "search",
+    placeholder: label,
+    "aria-label": label,
+    value,
+    oninput: (event) => change(event.target.value.trim()),
+  });
 
 /**
+ * A column's `kind` is "number", "text" (which wraps) or "actions".
  * @template T
- * @param {{title: string, cell: (row: T) => Child, head?: Child, kind?: "number" | "text" | "actions", sorted?: string | null}[]} columns
+ * @param {{title: string, cell: (row: T) => Child, head?: Child, kind?: string, sorted?: string | null}[]} columns
  * @param {T[]} rows @param {(row: T) => Record<string, any>} [attributes] Of a row, such as its key.
  */
 export function table(columns, rows, attributes = () => ({})) {
-  const head = columns.map((it) => el("th", { scope: "col", class: it.kind, "aria-sort": it.sorted }, it.head ?? it.title));
-  const line = (row) => el("tr", attributes(row), columns.map((it) => el("td", { class: it.kind }, it.cell(row))));
-  return el("div.scroll", { key: "table" }, el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, rows.map(line))));
+  const head = columns.map((it) =>
+    el("th", { scope: "col", class: it.kind, "aria-sort": it.sorted }, it.head ?? it.title),
+  );
+  const line = (row) =>
+    el(
+      "tr",
+      attributes(row),
+      columns.map((it) => el("td", { class: it.kind }, it.cell(row))),
+    );
+  return el(
+    "div.scroll",
+    { key: "table" },
+    el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, rows.map(line))),
+  );
 }
 
 /** @param {{offset: number, total: number}} list @param {number} size @param {(offset: number) => void} go */
@@ -85,7 +111,14 @@ export function pager({ offset, total }, size, go) {
   const to = (label, target) => button(label, () => go(target), { "aria-disabled": String(target === offset) });
   const range = `${count(Math.min(total, offset + 1))}–${count(Math.min(total, offset + size))} of ${count(total)}`;
   const back = [to("First", 0), to("Previous", Math.min(last, Math.max(0, offset - size)))];
-  return el("div.pager", { key: "pager" }, el("span.muted", {}, range), back, to("Next", Math.min(last, offset + size)), to("Last", last));
+  return el(
+    "div.pager",
+    { key: "pager" },
+    el("span.muted", {}, range),
+    back,
+    to("Next", Math.min(last, offset + size)),
+    to("Last", last),
+  );
 }
 
 /**
