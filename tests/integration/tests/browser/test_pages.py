@@ -1,0 +1,201 @@
+"""dcweb's pages as a user sees them. Run by browser.rs, in an empty directory."""
+
+import os
+import signal
+import subprocess
+import unittest
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from harness import Browser, Cluster, run, start, start_dcweb, stop, until
+from selenium.webdriver import ActionChains, Keys
+
+MARKUP = "</script><img src=x onerror=alert(1)>&amp;"
+# Two tiles of 4 x 4 cells. The first cell of the left one is land.
+MASK = "P1 8 4 01111111" + "1" * 24
+LEFT, RIGHT, LAND = (0.15, 0.3, 0.3, 0.6), (0.55, 0.3, 0.3, 0.6), (0.02, 0.04, 0.08, 0.16)
+TWO_TILES = ["dcrun", "-q", "--local", "--oversubscribe", "-n", "2", "--split", "4x4", "--domain", "sea.pbm"]
+WAIT_FOR_GO = "echo $$ >pid.$DC_SUBTASK.$DC_ATTEMPT; until [ -e go ]; do sleep 0.1; done"
+MAP, SUBTASKS, REPORT = '[aria-label="Map"]', '[aria-label="Subtasks"]', '[aria-label="Report"]'
+
+browser = Browser()
+
+
+def setUpModule() -> None:
+    stack = ExitStack()
+    unittest.addModuleCleanup(stack.close)
+    Path("sea.pbm").write_text(MASK)
+    browser.start(stack)
+
+
+class PageTest(unittest.TestCase):
+    def setUp(self) -> None:
+        self.stack = ExitStack()
+        self.addCleanup(self.stack.close)
+
+    def tearDown(self) -> None:
+        self.assertEqual(browser.count("img, main script"), 0)
+        self.assertEqual(browser.errors(), [])
+        browser.driver.get("about:blank")
+
+
+class OneMachine(PageTest):
+    def test_a_killed_rank_recovers(self) -> None:
+        dcrun = start(self.stack, *TWO_TILES, "--continue", "killed", "--keep", "sh", "-c", WAIT_FOR_GO)
+        pid = int(until("the rank", Path("pid.1.1").read_text))
+        browser.open(start_dcweb(self.stack, "killed")[1])
+        browser.shows(MAP, "computing 2", "completed 0")
+        busy, good = browser.color("busy"), browser.color("good")
+        self.assertEqual([browser.colors("#map", *part) for part in (LEFT, RIGHT, LAND)], [[busy], [busy], [browser.color("land")]])
+        self.assertNotIn(browser.color("bad"), browser.colors("#timeline"))
+
+        os.kill(pid, signal.SIGKILL)
+        browser.shows(MAP, "computing 2", "lost an attempt 1")
+        ActionChains(browser.driver).move_to_element_with_offset(browser.find("#map"), 100, 0).perform()
+        browser.shows("#tooltip", "Subtask 1", "computing", "Cells 16", "Attempt 2 (1 lost)")
+
+        Path("go").touch()
+        self.assertEqual(dcrun.wait(60), 0)
+        browser.shows(MAP, "completed 2")
+        self.assertEqual(browser.colors("#map", *LEFT), [good])
+        solid, _hatching = browser.colors("#map", *RIGHT)
+        self.assertEqual(solid, good)
+        browser.shows(REPORT, "Restarts 1", "in 1 attempt")
+        until("lost work in the timeline", lambda: browser.color("bad") in browser.colors("#timeline"))
+
+    def test_the_export_opens_from_a_file(self) -> None:
+        run(*TWO_TILES, "--continue", "exported", "--keep", "true", MARKUP)
+        run("dcweb", "--export", "job.html", "exported")
+        browser.open(Path("job.html").resolve().as_uri())
+        browser.shows("main", MARKUP, "completed 2", "Wall time")
+        self.assertEqual(browser.colors("#map", *LAND), [browser.color("land")])
+        self.assertIn(browser.color("good"), browser.colors("#timeline"))
+
+        browser.find("#map").send_keys(Keys.ARROW_RIGHT, Keys.ARROW_RIGHT)
+        browser.shows("#inspector", "Subtask 1", "x 4–7, y 0–3")
+        browser.click("Cells")
+        browser.shows(f"{SUBTASKS} tbody tr", "1 completed", " 16 ")
+        browser.click("Time per cell")
+        browser.shows(MAP, "a cell (logarithmic)")
+        self.assertNotEqual(browser.colors("#map", *LEFT), browser.colors("#map", *RIGHT))
+
+        land = browser.color("land")
+        browser.find("#theme").click()
+        self.assertNotEqual(browser.color("land"), land)
+        self.assertEqual(browser.colors("#map", *LAND), [browser.color("land")])
+
+    def test_without_token_jobs_or_server(self) -> None:
+        command = ["--token-file", "token"]
+        dcweb, link = start_dcweb(self.stack, *command)
+        browser.open(link.split("#")[0])
+        browser.shows("main", "This page needs its link")
+        browser.driver.get(link)
+        browser.shows("main", "Waiting 0")
+        self.assertNotIn("token", browser.driver.current_url)
+        browser.driver.refresh()
+        browser.find('[aria-label="Name or number"]').send_keys("no such job")
+        browser.shows("main", "No job matches")
+
+        stop(dcweb)
+        browser.shows("body", "disconnected", "dcweb does not answer")
+        start_dcweb(self.stack, *command, "--listen", urlsplit(link).netloc)
+        browser.shows("#connection", "live")
+        self.assertEqual(browser.text("#banner"), "")
+
+
+class InACluster(PageTest):
+    cluster: Cluster
+    link: str
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        stack = ExitStack()
+        cls.addClassCleanup(stack.close)
+        cls.cluster = Cluster(stack)
+        cls.link = start_dcweb(stack)[1]
+
+    def submit(self, *options: str, script: str = "exec sleep 600") -> str:
+        job = run("dcbatch", "--parsable", *options, "--wrap", script)
+        self.stack.callback(lambda: subprocess.run(["dccancel", job], stderr=subprocess.DEVNULL))
+        return job
+
+    def test_release_and_cancel_a_job_with_markup(self) -> None:
+        job = self.submit("--hold", "-J", MARKUP, "-o", "markup.out", script=f"echo '{MARKUP}'; exec sleep 600")
+        row = f'tr[data-key="{job}"]'
+        browser.open(self.link)
+        browser.shows(row, MARKUP, "held")
+        browser.click(f"Release job {job}")
+        browser.shows(row, "running")
+        # Refreshing keeps the keyboard's focus.
+        browser.find(f"{row} a").send_keys("")
+        before = browser.text(row)
+        until("a refresh", lambda: browser.text(row) != before)
+        browser.driver.switch_to.active_element.send_keys(Keys.ENTER)
+        browser.shows("h1", MARKUP)
+        browser.shows("#output", MARKUP)
+
+        browser.click(f"Cancel job {job}")
+        browser.shows("dialog", MARKUP)
+        browser.click("Close")
+        browser.click(f"Cancel job {job}")
+        self.assertIn("running", run("dcqueue"))
+        browser.click("Cancel job")
+        browser.shows(".title", "cancelled")
+        browser.click("Usage")
+        browser.shows('[aria-label="Usage"]', "Core time")
+
+    def test_hold_and_requeue(self) -> None:
+        first = self.submit(script="echo >>starts; exec sleep 600")
+        second = self.submit("-d", f"afterok:{first}")
+        browser.open(self.link)
+        browser.shows(f'tr[data-key="{second}"]', f"waits for job {first}")
+        browser.click(f"Hold job {second}")
+        browser.shows(f'tr[data-key="{second}"]', "held")
+        until("the first start", Path("starts").read_text)
+        browser.click(f"Requeue job {first}")
+        browser.click("Requeue job")
+        until("the second start", lambda: Path("starts").read_text() == "\n\n")
+        browser.click("Waiting")
+        until("the filter", lambda: browser.count("tbody tr") == 1)
+        browser.shows("tbody", "held")
+
+    def test_the_scheduler_restarts(self) -> None:
+        job = self.submit(script="until [ -e back ]; do sleep 0.1; done")
+        browser.open(self.link)
+        browser.find(f'tr[data-key="{job}"] a').click()
+        browser.shows(MAP, "computing 1")
+        self.cluster.scheduler.kill()
+        self.cluster.scheduler.wait()
+        browser.shows("body", "out of date", "last known state", "computing 1")
+        self.cluster.start_scheduler()
+        browser.shows("#connection", "live")
+        Path("back").touch()
+        browser.shows(".title", "completed")
+        browser.shows(MAP, "completed 1")
+
+    def test_nodes(self) -> None:
+        start(self.stack, "dcrun", "-q", "-J", "pinned", "-w", "n2", "-n", "1", "sleep", "600")
+        browser.open(self.link)
+        browser.click("Nodes")
+        browser.click("n2")
+        browser.shows('[aria-label="Cores of n2"]', "NUMA domain 1", "pinned, subtask 0")
+        browser.click("Drain n1")
+        browser.find("dialog input").send_keys(MARKUP, Keys.ENTER)
+        browser.shows('tr[data-key="n1"]', "drain", MARKUP)
+        browser.click("Resume n1")
+        browser.shows('tr[data-key="n1"]', "n1 up")
+        browser.click("Add a node")
+        browser.shows("dialog", "dcd join")
+
+    def test_recurring_jobs(self) -> None:
+        browser.open(self.link)
+        browser.click("Recurring")
+        browser.shows("main", "Nothing to show")
+        Path("table").write_text("#DC -J leap\n0 3 29 2 * true\n")
+        run("dccron", "table")
+        browser.shows("main", "leap", "0 3 29 2 *")
+
+
+if __name__ == "__main__":
+    unittest.main()
