@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod commands;
 pub mod decide;
 pub mod enforce;
+pub mod executor;
 pub mod flood;
 pub mod gang;
 pub mod gather;

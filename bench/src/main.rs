@@ -142,6 +142,8 @@ pub enum Figure {
     Submit,
     /// The scheduler's memory with 100,000 held scripts
     Held,
+    /// The Python executor beside Python's own pools, Dask and Ray
+    Executor,
     /// Queries of dcacct out of a million jobs, beside awk
     Books,
     /// One user's submissions during another's flood; a million waiting jobs on a thousand nodes
@@ -232,6 +234,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Flood => ("flood", figures::flood::measure(&setting)?),
             Figure::Held => ("held", figures::held::measure(&setting)?),
             Figure::Submit => ("submit", figures::submit::measure(&setting)?),
+            Figure::Executor => ("executor", figures::executor::measure(&setting)?),
             Figure::Books => ("books", figures::books::measure(&setting)?),
             Figure::Order => ("order", figures::order::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),

@@ -1,6 +1,7 @@
-"""Builds the wheel of the module dcspool with its shared library inside. pip calls this; nothing has to be downloaded.
+"""Builds the wheel: the module dcspool with its shared library, and the package dc with the commands that it runs.
 
-cargo builds the library, unless DCSPOOL_LIBRARY names one that is built.
+pip calls this. cargo builds library and commands, unless DCSPOOL_LIBRARY names a library that is built: the commands are
+then those beside it. Without the commands the package uses the dcrun of PATH.
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ import base64
 import hashlib
 import os
 import re
+import shutil
 import subprocess
+import sys
 import sysconfig
 import zipfile
 from pathlib import Path
@@ -17,6 +20,8 @@ from typing import Any, Dict, Optional
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
+# The daemons are for Slurm allocations and host files.
+COMMANDS = ("dcrun", "dc-starter", "dcsched", "dcd")
 
 
 def _version() -> str:
@@ -32,9 +37,21 @@ def _library() -> Path:
     if given:
         return Path(given)
     target = ROOT / "target"
-    cargo = ["cargo", "build", "--locked", "--release", "--package", "dcspool-capi", "--target-dir", str(target)]
+    cargo = ["cargo", "build", "--locked", "--release", "--target-dir", str(target), "--package", "dcspool-capi"]
+    if shutil.which("pkg-config") and subprocess.run(["pkg-config", "--exists", "hwloc"]).returncode == 0:
+        cargo += ["--package=dcrun", "--package=dcsched", "--package=dcd"]
+    else:
+        print("the wheel gets no dcrun: that needs pkg-config and hwloc's development files", file=sys.stderr)
     subprocess.run(cargo, cwd=ROOT, check=True)
     return target / "release" / "libdcspool.so"
+
+
+def _package(built: Path) -> Dict[str, bytes]:
+    sources = [*sorted(HERE.glob("dc/*.py")), HERE / "dc/py.typed"]
+    files = {f"dc/{source.name}": source.read_bytes() for source in sources}
+    if all((built / command).is_file() for command in COMMANDS):
+        files.update((f"dc/bin/{command}", (built / command).read_bytes()) for command in COMMANDS)
+    return files
 
 
 def build_wheel(
@@ -46,13 +63,15 @@ def build_wheel(
     version = _version()
     tag = "py3-none-" + re.sub(r"[-.]", "_", sysconfig.get_platform())
     info = f"dcspool-{version}.dist-info"
+    library = _library()
     files = {
+        **_package(library.parent),
         "dcspool.py": (HERE / "dcspool.py").read_bytes(),
-        "libdcspool.so.0": _library().read_bytes(),
+        "libdcspool.so.0": library.read_bytes(),
         f"{info}/METADATA": (
             f"Metadata-Version: 2.1\nName: dcspool\nVersion: {version}\n"
-            "Summary: The kernel's side of dc: restore, checkpoint, progress, result\n"
-            "License: MIT OR Apache-2.0\nRequires-Python: >=3.8\n"
+            "Summary: dc for Python: an executor, and checkpoints and results for kernels\n"
+            "License: MIT OR Apache-2.0\nRequires-Python: >=3.8\nRequires-Dist: cloudpickle>=2.0\n"
         ).encode(),
         f"{info}/WHEEL": f"Wheel-Version: 1.0\nGenerator: dc\nRoot-Is-Purelib: false\nTag: {tag}\n".encode(),
     }
@@ -62,9 +81,11 @@ def build_wheel(
         record += f"{name},sha256={digest},{len(content)}\n"
     files[f"{info}/RECORD"] = f"{record}{info}/RECORD,,\n".encode()
     name = f"dcspool-{version}-{tag}.whl"
-    with zipfile.ZipFile(Path(wheel_directory) / name, "w", zipfile.ZIP_DEFLATED) as wheel:
+    with zipfile.ZipFile(Path(wheel_directory) / name, "w") as wheel:
         for path, content in files.items():
-            wheel.writestr(path, content)
+            entry = zipfile.ZipInfo(path)
+            entry.external_attr = (0o100755 if path.startswith("dc/bin/") else 0o100644) << 16
+            wheel.writestr(entry, content, zipfile.ZIP_DEFLATED, compresslevel=1)
     return name
 
 

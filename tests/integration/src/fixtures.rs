@@ -40,10 +40,16 @@ pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
 /// The Python of `PATH`; or the system's, for which `tools/deps` installs numpy, if only that has numpy.
 #[must_use]
 pub fn python() -> &'static str {
-    let has_numpy = |python: &&str| {
-        Command::new(python).args(["-c", "import numpy"]).output().is_ok_and(|it| it.status.success())
-    };
-    ["python3", "/usr/bin/python3"].into_iter().find(has_numpy).unwrap_or("python3")
+    python_with("numpy")
+}
+
+/// The same for other modules, with commas between.
+#[must_use]
+pub fn python_with(modules: &str) -> &'static str {
+    let import = format!("import {modules}");
+    let has_them =
+        |python: &&str| Command::new(python).args(["-c", &import]).output().is_ok_and(|it| it.status.success());
+    ["python3", "/usr/bin/python3"].into_iter().find(has_them).unwrap_or("python3")
 }
 
 fn compile(name: &str, libraries: &[PathBuf]) -> PathBuf {

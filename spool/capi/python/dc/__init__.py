@@ -1,0 +1,26 @@
+"""Python functions on the cores of this machine, of a Slurm allocation or of a cluster. See dc-python(3).
+
+    from dc import Executor
+
+    with Executor() as pool:
+        print(sum(pool.map(lambda x: x * x, range(1000))))
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+__all__ = ["Actor", "Executor", "WorkerDied"]
+
+if TYPE_CHECKING:
+    from ._calls import WorkerDied
+    from ._executor import Actor, Executor
+else:
+
+    def __getattr__(name: str) -> object:
+        # Imported on first use: a worker starts in half the time without the caller's modules.
+        if name not in __all__:
+            raise AttributeError(f"module 'dc' has no attribute {name!r}")
+        from . import _calls, _executor
+
+        return getattr(_calls if name == "WorkerDied" else _executor, name)

@@ -1,0 +1,194 @@
+"""A call on its way to a worker, and the interface that an executor has to the caller's loop or to a task's scope."""
+
+from __future__ import annotations
+
+import abc
+import pickle
+import weakref
+from concurrent.futures import CancelledError, Future
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any, Callable, Dict, List, Optional, Sequence, Set, Tuple
+
+from . import _future, _pack, _unpack
+from ._frames import CALL, OUTCOME, PIECE, VALUE
+from ._pack import Blob, Packed
+
+# What a call does to an actor.
+CREATE, METHOD, STOP = "create", "method", "stop"
+
+
+class WorkerDied(BrokenProcessPool):
+    """A call was running each time that a worker died, three times. The executor goes on."""
+
+
+WorkerDied.__module__ = "dc"
+
+
+class RemoteTraceback(Exception):
+    """The `__cause__` of an exception from a worker: its traceback there."""
+
+
+def unpack_error(data: bytes) -> BaseException:
+    packed, summary, text = pickle.loads(data)
+    try:
+        error: BaseException = _unpack.unpack(packed)
+    except Exception as reason:
+        error = RuntimeError(f"{summary} (the exception itself could not be unpickled: {reason})")
+    if text:
+        error.__cause__ = RemoteTraceback(f'\n"""\n{text}"""')
+    return error
+
+
+def error_of(future: Future[Any]) -> Optional[BaseException]:
+    """For a future that is done."""
+    return CancelledError() if future.cancelled() else future.exception()
+
+
+class Call:
+    __slots__ = ("future", "data", "blobs", "name", "cost", "actor", "begun", "weight", "deaths")
+
+    def __init__(self, name: str, cost: float = 0, actor: Optional[Tuple[str, str]] = None) -> None:
+        self.future: Future[Any] = _future.Future()
+        # Empty while futures among the arguments are not done.
+        self.data = b""
+        self.blobs: Tuple[Blob, ...] = ()
+        # Calls of one name are expected to take the same time.
+        self.name = name
+        self.cost = cost
+        # The actor's id, and CREATE, METHOD or STOP.
+        self.actor = actor
+        self.begun = False
+        self.weight = 0
+        self.deaths = 0
+
+    def begin(self) -> bool:
+        """False if it was cancelled. Otherwise it can no longer be."""
+        self.begun = self.begun or self.future.set_running_or_notify_cancel()
+        return self.begun
+
+    def finish(self, answer: bytes) -> None:
+        try:
+            if answer[0] != VALUE:
+                self.future.set_exception(unpack_error(answer[OUTCOME.size :]))
+                return
+            value = _unpack.unpack(answer[OUTCOME.size :])
+        except Exception as error:
+            self.future.set_exception(error)
+        else:
+            self.future.set_result(value)
+
+    def fail(self, error: BaseException) -> None:
+        if self.begin():
+            self.future.set_exception(error)
+
+    def cancel(self) -> bool:
+        """False if it has begun."""
+        return not self.begun and self.future.cancel() and not self.begin()
+
+
+class Backend(abc.ABC):
+    """Takes calls. Futures are completed, and `soon` is served, by one thread."""
+
+    # Names the executor in pickles.
+    token: str
+    # How many workers there are, and functions that are called when that number has grown.
+    workers: int
+    growing: Set[Callable[[], None]]
+    # By the numbers of running chunks: functions that are called when a worker cuts one short. None in a task.
+    cuts: Optional[Dict[int, Callable[[int], None]]] = None
+
+    @abc.abstractmethod
+    def pack(self, value: Any, futures: Optional[List[Future[Any]]] = None, limit: int = PIECE) -> Packed: ...
+
+    @abc.abstractmethod
+    def pack_function(self, function: Any) -> Packed: ...
+
+    @abc.abstractmethod
+    def soon(self, work: Any, new: bool = False) -> None:
+        """Starts a call, or runs a function. `new` work is refused after a shutdown.
+
+        A sequel of earlier work is taken until the backend has ended, and dropped after that.
+        """
+
+    @abc.abstractmethod
+    def hold(self, change: int) -> None:
+        """Counts work that a shutdown waits for and that is no call. Only from `soon`."""
+
+    def defer(self, futures: Sequence[Future[Any]], then: Callable[[], None]) -> None:
+        """Runs `then` when the futures are done. Only from `soon`."""
+        missing = len(futures)
+
+        def one_less() -> None:
+            nonlocal missing
+            missing -= 1
+            if missing == 0:
+                then()
+                self.hold(-1)
+
+        self.hold(1)
+        for future in futures:
+            # Through `soon`, so that a long chain of failures is a loop and no recursion.
+            future.add_done_callback(lambda _: self.soon(one_less))
+
+    def submit(self, call: Call, function: Packed, args: Sequence[Any], kwargs: Dict[str, Any], new: bool = True) -> None:
+        """An error in packing goes to the call's future, or is raised for an actor's constructor."""
+        head = CALL.pack(len(function[0])) + function[0]
+        data = _pack.plain((args, kwargs))
+        if data is not None:
+            call.data, call.blobs = head + data, function[1]
+            self.soon(call, new)
+            return
+        futures: List[Future[Any]] = []
+        try:
+            data, blobs = self.pack((args, kwargs), futures)
+        except Exception as error:
+            if call.actor is not None and call.actor[1] == CREATE:
+                raise
+            self.refuse(call, error, new)
+            return
+        call.blobs = function[1] + blobs
+        if futures:
+            self.soon(_Deferred(self, call, head, data, futures).wait, new)
+        else:
+            call.data = head + data
+            self.soon(call, new)
+
+    def refuse(self, call: Call, error: BaseException, new: bool = True) -> None:
+        self.soon(lambda: call.fail(error), new)
+
+    @abc.abstractmethod
+    def reserve(self, call: Call) -> None:
+        """Learns of a call whose arguments are not there yet, so that an actor keeps its place. Only from `soon`."""
+
+    @abc.abstractmethod
+    def resume(self, call: Call, error: Optional[BaseException]) -> None:
+        """Starts or fails a reserved call. Only from `soon`."""
+
+
+class _Deferred:
+    """A call with futures among its arguments."""
+
+    def __init__(self, backend: Backend, call: Call, head: bytes, data: bytes, futures: List[Future[Any]]) -> None:
+        self.backend, self.call, self.head, self.data, self.futures = backend, call, head, data, futures
+
+    def wait(self) -> None:
+        self.backend.reserve(self.call)
+        self.backend.defer(self.futures, self.resume)
+
+    def resume(self) -> None:
+        error = next((error for error in map(error_of, self.futures) if error is not None), None)
+        if error is None:
+            try:
+                data, blobs = self.backend.pack(self)
+                self.call.data = self.head + data
+                self.call.blobs += blobs
+            except Exception as failure:
+                error = failure
+        self.backend.resume(self.call, error)
+
+    def __reduce__(self) -> Any:
+        return _unpack.with_results, (self.data, [future.result() for future in self.futures])
+
+
+# The executors that this process has made, by their tokens.
+hubs: weakref.WeakValueDictionary[str, Backend] = weakref.WeakValueDictionary()

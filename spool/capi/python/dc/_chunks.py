@@ -1,0 +1,164 @@
+"""Runs the items of a map in chunks, sized by measured time."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections import deque
+from concurrent.futures import CancelledError, Future
+from concurrent.futures.process import BrokenProcessPool
+from operator import length_hint
+from typing import Any, Callable, Deque, Dict, Iterator, List, NamedTuple, Optional, Protocol, Sequence, Tuple
+
+from ._calls import Backend, Call, WorkerDied, error_of, unpack_error
+from ._running import Chunk
+
+_GROWTH = 16
+_BYTES = 1 << 19
+# Below this time a chunk costs more than it gains in balance.
+_SHORTEST = 0.0003
+# A chunk that failed as a whole is tried again in this many parts, until the item at fault is alone.
+_PARTS = 16
+
+_numbers = itertools.count()
+
+
+def name_of(function: Any) -> str:
+    name = getattr(function, "__qualname__", None)
+    return name if isinstance(name, str) else type(function).__qualname__
+
+
+class Consumer(Protocol):
+    def post(self, work: Callable[[], None]) -> None:
+        """Has the work run in the consumer's thread, in which the other methods are called."""
+
+    def take(self, start: int, done: int, value: Any) -> None:
+        """`done` items from `start` on gave this value."""
+
+    def fail(self, index: int, error: BaseException) -> None: ...
+
+    def end(self, error: Optional[BaseException]) -> None: ...
+
+
+class _Running(NamedTuple):
+    future: Future[Any]
+    start: int
+    items: List[Any]
+
+
+class Chunks:
+    """A chunk is to take a quarter of the time after which its worker cuts it short."""
+
+    def __init__(
+        self, backend: Backend, consumer: Consumer, chunk: Chunk, items: Iterator[Any], costs: Sequence[float] = ()
+    ) -> None:
+        self._backend, self._consumer, self._items, self._costs = backend, consumer, items, costs
+        self._name = f"a map of {name_of(chunk.function)}"
+        self._seconds = self._per_item = chunk.limit / 4
+        # The function goes with every chunk, so that it becomes a blob early.
+        self._function = backend.pack(chunk, limit=1 << 15)
+        self._again: Deque[Tuple[int, List[Any]]] = deque()
+        self._taken = 0
+        # Limits in items: by the growth from chunk to chunk, and by bytes.
+        self._largest = self._fitting = 1
+        self._running: Dict[int, _Running] = {}
+        self._has_ended = False
+
+    def begin(self) -> None:
+        self._backend.growing.add(self._on_growth)
+        self._fill()
+
+    def end(self, error: Optional[BaseException] = None) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            self._backend.growing.discard(self._on_growth)
+            while self._running:
+                self._remove(next(iter(self._running))).future.cancel()
+            self._items = iter(())
+            self._consumer.end(error)
+
+    def _on_growth(self) -> None:
+        self._consumer.post(self._fill)
+
+    def _size(self) -> int:
+        # Towards the end chunks shrink, so that all workers finish together.
+        left = length_hint(self._items, 1 << 60) + sum(len(items) for _, items in itertools.islice(self._again, 64))
+        share = max(left // (2 * max(self._backend.workers, 1)), int(_SHORTEST / self._per_item))
+        return max(1, min(self._largest, self._fitting, share, int(self._seconds / self._per_item)))
+
+    def _next(self) -> Tuple[int, List[Any]]:
+        size = self._size()
+        if self._again:
+            start, items = self._again.popleft()
+            if len(items) > size:
+                self._again.appendleft((start + size, items[size:]))
+            return start, items[:size]
+        start, items = self._taken, list(itertools.islice(self._items, size))
+        self._taken += len(items)
+        return start, items
+
+    def _fill(self) -> None:
+        while not self._has_ended and len(self._running) <= 2 * self._backend.workers + 1:
+            start, items = self._next()
+            if not items:
+                break
+            self._submit(start, items)
+        if not self._running:
+            self.end()
+
+    def _submit(self, start: int, items: List[Any]) -> None:
+        number, post = next(_numbers), self._consumer.post
+        call = Call(self._name, self._costs[start] if self._costs else 0)
+        cuts = self._backend.cuts
+        if cuts is not None:
+            cuts[number] = lambda kept: post(functools.partial(self._cut, number, kept))
+        self._backend.submit(call, self._function, (items, None if cuts is None else number), {}, new=False)
+        size = len(call.data) - len(self._function[0])
+        size += sum(len(blob.data) or _BYTES for blob in call.blobs[len(self._function[1]) :])
+        self._fitting = len(items) * _BYTES // max(size, 1)
+        self._running[number] = _Running(call.future, start, items)
+        call.future.add_done_callback(lambda _: post(functools.partial(self._settle, number)))
+
+    def _remove(self, number: int) -> _Running:
+        if self._backend.cuts is not None:
+            del self._backend.cuts[number]
+        return self._running.pop(number)
+
+    def _cut(self, number: int, kept: int) -> None:
+        """The worker is in a long item, and will begin no more than the first `kept`."""
+        running = self._running.get(number)
+        if running is not None and kept < len(running.items):
+            self._again.appendleft((running.start + kept, running.items[kept:]))
+            del running.items[kept:]
+            self._largest = 1
+            self._fill()
+
+    def _settle(self, number: int) -> None:
+        if self._has_ended:
+            return
+        future, start, items = self._remove(number)
+        error = error_of(future)
+        if error is None:
+            self._take(start, items, *future.result())
+        elif isinstance(error, (CancelledError, BrokenProcessPool)) and not isinstance(error, WorkerDied):
+            self.end(error)
+        elif len(items) == 1:
+            self._consumer.fail(start, error)
+        else:
+            step = -(-len(items) // _PARTS)
+            self._again.extendleft((start + at, items[at : at + step]) for at in reversed(range(0, len(items), step)))
+        self._fill()
+
+    def _take(self, start: int, items: List[Any], value: Any, done: int, error: Optional[bytes], seconds: float) -> None:
+        tried = done + (error is not None)
+        if tried > len(items):
+            # It was cut, and after a death ran again beyond the cut.
+            self._again.appendleft((start, items))
+            return
+        if tried < len(items):
+            self._again.appendleft((start + tried, items[tried:]))
+        self._per_item = max(seconds / tried, 1e-8)
+        self._largest = _GROWTH * tried
+        self._consumer.take(start, done, value)
+        if error is not None:
+            self._consumer.fail(start + done, unpack_error(error))

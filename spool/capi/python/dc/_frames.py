@@ -1,0 +1,96 @@
+"""The bytes between caller and workers: dcrun's frames (docs/item-frames.md), and what this package puts into them.
+
+An item is a call: `CALL` with the length of the packed function, that function, and the packed arguments. With a length
+of 0 it is a ticket, and the number of a nested call follows. An answer is `OUTCOME` and a packed value or error.
+
+A note is a pickled tuple whose first element names it:
+
+    to the caller   hello ready broken print cut large               _hub.py
+                    locate read holds store                          _blobs.py
+                    open submit claim steal finished close           _scopes.py
+                    acted                                            _actors.py
+    to a worker     reply path drop finished act                     _worker.py
+
+The second element of hello, locate, read, store, claim and steal is a number that the reply repeats.
+"""
+
+from __future__ import annotations
+
+import pickle
+import struct
+from typing import Any, Dict, List, Optional, Tuple
+
+HEADER = struct.Struct("<IBQ")
+ITEM, ANSWER, FAILED, OPEN, GONE, NOTE = 1, 2, 3, 4, 10, 12
+
+CALL = struct.Struct("<Q")
+
+# Kind and seconds. RETURNED: not started, since the worker is busy. LARGE: sent before, as a note. EMPTY: of a ticket.
+OUTCOME = struct.Struct("<Bf")
+VALUE, ERROR, RETURNED, LARGE, EMPTY = range(5)
+
+# Longer notes go in pieces, longer answers as notes, and longer arguments as blobs.
+PIECE = 1 << 20
+
+Frame = Tuple[int, int, bytes]
+Note = Tuple[Any, ...]
+
+
+def frame(kind: int, number: int, data: bytes) -> bytes:
+    return HEADER.pack(len(data), kind, number) + data
+
+
+def note_frames(worker: int, note: Note) -> List[bytes]:
+    """The first byte of each frame's data is 1 if more pieces follow."""
+    data = memoryview(pickle.dumps(note, 5))
+    return [
+        frame(NOTE, worker, (b"\1" if at + PIECE < len(data) else b"\0") + data[at : at + PIECE])
+        for at in range(0, len(data), PIECE)
+    ]
+
+
+def split_call(call: bytes) -> Tuple[bytes, bytes]:
+    """Function and arguments."""
+    end = CALL.size + CALL.unpack_from(call)[0]
+    return call[CALL.size : end], call[end:]
+
+
+class Reader:
+    """Cuts a stream into frames, and joins the pieces of notes."""
+
+    def __init__(self) -> None:
+        self._parts: List[bytes] = []
+        self._missing = 0
+        self._pieces: Dict[int, List[bytes]] = {}
+
+    def frames(self, data: bytes) -> List[Frame]:
+        if self._parts:
+            self._parts.append(data)
+            self._missing -= len(data)
+            if self._missing > 0:
+                return []
+            data = b"".join(self._parts)
+        frames = []
+        at, size, unpack, header = 0, len(data), HEADER.unpack_from, HEADER.size
+        self._missing = 0
+        while at + header <= size:
+            length, kind, number = unpack(data, at)
+            end = at + header + length
+            if end > size:
+                self._missing = end - size
+                break
+            frames.append((kind, number, data[at + header : end]))
+            at = end
+        self._parts = [data[at:]] if at < size else []
+        return frames
+
+    def note(self, worker: int, piece: bytes) -> Optional[Note]:
+        """The note that this piece completes."""
+        self._pieces.setdefault(worker, []).append(piece[1:])
+        if piece[0]:
+            return None
+        note: Note = pickle.loads(b"".join(self._pieces.pop(worker)))
+        return note
+
+    def forget(self, worker: int) -> None:
+        self._pieces.pop(worker, None)

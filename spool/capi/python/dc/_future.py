@@ -1,0 +1,36 @@
+"""A `concurrent.futures.Future` that costs less: its `threading.Condition` would take half the time of a short call."""
+
+from __future__ import annotations
+
+import _thread
+import concurrent.futures
+import threading
+from typing import Any, Optional
+
+_RLock: Any = getattr(_thread, "RLock")
+
+
+class _LazyCondition(_RLock):  # type: ignore[misc]
+    """A lock that gets its condition when a thread first waits."""
+
+    _real: Optional[threading.Condition] = None
+
+    def wait(self, timeout: Optional[float] = None) -> bool:
+        if self._real is None:
+            self._real = threading.Condition(self)
+        return self._real.wait(timeout)
+
+    def notify_all(self) -> None:
+        if self._real is not None:
+            self._real.notify_all()
+
+
+class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 takes no parameter here.
+    def __init__(self) -> None:
+        # The attributes of the base class, which `wait` and `as_completed` use too.
+        self._condition = _LazyCondition()
+        self._state = "PENDING"
+        self._result = None
+        self._exception = None
+        self._waiters = []
+        self._done_callbacks: Any = []

@@ -1,0 +1,37 @@
+"""The process of dcrun that runs an executor's workers."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from typing import List, Optional, Sequence
+
+_WORKER = "import sys; sys.path[:] = sys.argv[1:]; from dc._worker import main; main()"
+
+
+def _dcrun() -> str:
+    """That of the wheel, else that of the installation, else that of PATH."""
+    package = os.path.dirname(os.path.realpath(__file__))
+    prefix, _, rest = package.rpartition("/lib/dc/python/")
+    for directory in [f"{package}/bin", *([f"{prefix}/bin"] if rest == "dc" else []), *os.get_exec_path()]:
+        if os.access(os.path.join(directory, "dcrun"), os.X_OK):
+            return os.path.join(directory, "dcrun")
+    raise FileNotFoundError(f"dcrun is neither in {package}/bin nor in PATH: install dc")
+
+
+def search_path() -> List[str]:
+    return [entry for entry in sys.path if isinstance(entry, str)]
+
+
+def start(workers: Optional[int], options: Sequence[str]) -> subprocess.Popen[bytes]:
+    command = [_dcrun(), "--items", "-", "--frames", "--unordered", "--quiet", "--die-with-parent"]
+    if workers is not None:
+        command += ["-n", str(workers), "--oversubscribe"]
+    command += [*options, "--", sys.executable, "-c", _WORKER, *search_path()]
+    pipe = subprocess.PIPE
+    # In a session of its own, so that Ctrl-C reaches the caller alone: a notebook keeps its workers.
+    process = subprocess.Popen(command, bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True)
+    assert process.stdin is not None
+    os.set_blocking(process.stdin.fileno(), False)
+    return process

@@ -1,0 +1,150 @@
+"""`map(keep=FILE)`: results in an SQLite file, by function, position and arguments."""
+
+from __future__ import annotations
+
+import hashlib
+import pickle
+import sqlite3
+import threading
+import types
+import warnings
+from concurrent.futures import Future
+from contextlib import closing
+from queue import SimpleQueue
+from typing import Any, Dict, List, Optional, Sequence, Tuple
+
+from . import _pack, _unpack
+from ._calls import Backend
+from ._chunks import name_of
+from ._map import Results
+
+_APPLICATION = int.from_bytes(b"dcKp", "big")
+_VERSION = 1
+_TABLE = """CREATE TABLE IF NOT EXISTS results (
+    name TEXT, function BLOB, position INTEGER, arguments BLOB, value BLOB, PRIMARY KEY (name, function, position))"""
+_PLAIN = {int, float, bool, type(None), tuple, list, dict}
+
+
+class _Digest(pickle.Pickler):
+    """A pickle that is the same in every run for equal values: without addresses, line numbers or the order of sets."""
+
+    def __init__(self, seen: Dict[int, Any]) -> None:
+        self._hash = hashlib.sha256()
+        super().__init__(types.SimpleNamespace(write=self._hash.update), 5)
+        self._seen = seen
+
+    def of(self, value: Any) -> bytes:
+        self.dump(value)
+        return self._hash.digest()[:16]
+
+    def persistent_id(self, obj: Any) -> Any:
+        kind = type(obj)
+        if kind in _PLAIN:
+            return None
+        if kind is str:
+            # Equal strings are memoized only if they are one object.
+            self._hash.update(b"%d:%s" % (len(obj), obj.encode(errors="surrogatepass")))
+            return 0
+        if kind in (set, frozenset):
+            return sorted(_Digest(self._seen).of(member) for member in obj)
+        if isinstance(obj, Future):
+            return [obj.result()]
+        if kind is types.ModuleType:
+            return [obj.__name__]
+        if kind is types.CodeType:
+            return [obj.co_code, obj.co_consts, obj.co_names]
+        if kind in (staticmethod, classmethod, property):
+            return [obj.fget if kind is property else obj.__func__]
+        if kind is types.FunctionType or (isinstance(obj, type) and obj.__module__ == "__main__"):
+            is_new = id(obj) not in self._seen
+            self._seen[id(obj)] = obj
+            return [obj.__qualname__, self._parts(obj) if is_new else None]
+        return [obj.__wrapped__] if isinstance(obj, _pack.LRU_CACHE) else None
+
+    def _parts(self, obj: Any) -> List[Any]:
+        if isinstance(obj, type):
+            members = {name: value for name, value in vars(obj).items() if name[0] != "_" or callable(value)}
+            return [obj.__bases__, [self._lenient(value) for _, value in sorted(members.items())]]
+        used = _pack.names_in(obj.__code__)[0] if obj.__globals__ is _pack.main_globals() else ()
+        values = [*map(obj.__globals__.get, used), *_pack.closure_of(obj).values(), obj.__defaults__, obj.__kwdefaults__]
+        return [obj.__code__, [self._lenient(value) for value in values]]
+
+    def _lenient(self, value: Any) -> bytes:
+        """What cannot be pickled does not reach the workers either."""
+        try:
+            return _Digest(self._seen).of(value)
+        except Exception:
+            return b""
+
+
+class Keep:
+    def __init__(self, path: str, function: Any) -> None:
+        self._path = path
+        self._key = name_of(function), _Digest({}).of(function)
+        self._arguments: List[bytes] = []
+        self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
+
+    def _connect(self) -> sqlite3.Connection:
+        file = sqlite3.connect(self._path, timeout=60)
+        try:
+            marks = [file.execute(f"PRAGMA {mark}").fetchone()[0] for mark in ("application_id", "user_version")]
+            if marks == [0, 0] and not file.execute("SELECT 1 FROM sqlite_master").fetchone():
+                marking = f"PRAGMA application_id = {_APPLICATION}; PRAGMA user_version = {_VERSION}"
+                file.executescript(f"BEGIN IMMEDIATE; {marking}; {_TABLE}; COMMIT")
+            elif marks != [_APPLICATION, _VERSION]:
+                raise sqlite3.DatabaseError("not a file of kept results, or one of a newer dc")
+        except BaseException:
+            file.close()
+            raise
+        return file
+
+    def _failure(self, error: Exception) -> OSError:
+        return OSError(f"cannot keep results in {self._path}: {error}")
+
+    def load(self, items: List[Any], results: Results) -> List[int]:
+        """Puts the kept results; gives the positions of the others."""
+        self._arguments = [_Digest({}).of(item) for item in items]
+        kept = {}
+        try:
+            with closing(self._connect()) as file:
+                query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
+                for position, arguments, value in file.execute(query, self._key):
+                    if position < len(items) and arguments == self._arguments[position]:
+                        kept[position] = _unpack.unpack(value)
+                query = "SELECT count(*) FROM results WHERE name = ?"
+                others = 0 if kept else file.execute(query, self._key[:1]).fetchone()[0]
+        except sqlite3.Error as error:
+            raise self._failure(error) from None
+        if others and items:
+            changed = f"{self._key[0]}, a global that it uses, or the arguments have changed"
+            warnings.warn(f"{others} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
+        results.put(list(kept), list(kept.values()))
+        return [position for position in range(len(items)) if position not in kept]
+
+    def begin(self, backend: Backend, results: Results) -> None:
+        backend.hold(1)
+        threading.Thread(target=self._write, args=(backend, results), name="dc keep", daemon=True).start()
+
+    def put(self, positions: Sequence[int], values: Sequence[Any]) -> None:
+        self._queue.put((positions, values))
+
+    def close(self) -> None:
+        self._queue.put(None)
+
+    def _write(self, backend: Backend, results: Results) -> None:
+        """One transaction for all that has arrived during the last. A result is yielded when it is on disk."""
+        try:
+            with closing(self._connect()) as file:
+                batch: List[Any] = [()]
+                while batch[-1] is not None:
+                    batch = [self._queue.get()]
+                    batch += [self._queue.get() for _ in range(self._queue.qsize())]
+                    pairs = [pair for chunk in batch if chunk is not None for pair in zip(*chunk)]
+                    rows = ((*self._key, at, self._arguments[at], _pack.pack_result(value)) for at, value in pairs)
+                    with file:
+                        file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
+                    results.put([at for at, _ in pairs], [value for _, value in pairs])
+        except Exception as error:
+            results.end(self._failure(error))
+        finally:
+            backend.soon(lambda: backend.hold(-1))

@@ -1,0 +1,280 @@
+"""Packs functions and values in the form that _unpack.py describes.
+
+cloudpickle does the work, except for the functions of `__main__`: it would give each of them globals of its own.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import importlib
+import io
+import marshal
+import pickle
+import sys
+import types
+from concurrent.futures import Future
+from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
+
+from . import _unpack
+from ._frames import PIECE
+from ._unpack import ENVELOPE, Body, Definitions
+
+try:
+    cloudpickle: Any = importlib.import_module("cloudpickle")
+except ImportError as error:
+    raise ImportError(f"dc needs the package cloudpickle: {sys.executable} -m pip install cloudpickle") from error
+
+
+class Blob:
+    """A large value in the caller's memory. Workers know it by its key for as long as this object lives."""
+
+    def __init__(self, key: int, data: bytes = b"") -> None:
+        self.key = key
+        self.data = data
+
+
+Store = Callable[[memoryview], Blob]
+Packed = Tuple[bytes, Tuple[Blob, ...]]
+
+LRU_CACHE = type(functools.lru_cache()(len))
+_ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+_SCALARS = {type(None), bool, int, float, complex, str, bytes, range, types.ModuleType}
+_ABSENT = object()
+
+
+def main_globals() -> Dict[str, Any]:
+    return vars(sys.modules["__main__"])
+
+
+@functools.lru_cache(maxsize=1024)
+def names_in(code: types.CodeType) -> Tuple[Tuple[str, ...], Tuple[str, ...]]:
+    """The globals that the code and its inner functions use, and all their names, attributes included."""
+    used = {op.argval for op in dis.get_instructions(code) if "GLOBAL" in op.opname or op.opname == "LOAD_NAME"}
+    every = set(code.co_names)
+    for inner in code.co_consts:
+        if isinstance(inner, types.CodeType):
+            used.update(names_in(inner)[0])
+            every.update(names_in(inner)[1])
+    return tuple(sorted(used - {"__builtins__"})), tuple(sorted(every))
+
+
+def closure_of(function: types.FunctionType) -> Dict[int, Any]:
+    cells = {}
+    for index, cell in enumerate(function.__closure__ or ()):
+        try:
+            cells[index] = cell.cell_contents
+        except ValueError:  # Not assigned yet.
+            pass
+    return cells
+
+
+def _submodules(values: Iterable[Any], names: Iterable[str]) -> List[str]:
+    """After `import scipy.optimize` a function uses the global `scipy`, and needs the submodule imported too."""
+    found = [value.__name__ for value in values if isinstance(value, types.ModuleType)]
+    packages = len(found)
+    for package in found:
+        found.extend(module for module in (f"{package}.{name}" for name in names) if module in sys.modules)
+    return found[packages:]
+
+
+class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
+    """Adds the globals of `__main__` that the pickle needs to `names`."""
+
+    def __init__(self, file: io.BytesIO, packer: _Packer, buffer: Callable[[Any], bool], by_value: bool) -> None:
+        super().__init__(file, protocol=5, buffer_callback=buffer)
+        self._packer = packer
+        self._by_value = by_value
+
+    def reducer_override(self, obj: Any) -> Any:
+        main = main_globals()
+        if isinstance(obj, (types.FunctionType, type, LRU_CACHE)):
+            definition: Any = obj
+            name = getattr(obj, "__qualname__", "")
+            if definition.__module__ == "__main__" and main.get(name) is obj:
+                self._packer.need([name])
+                if not self._by_value:
+                    return NotImplemented
+            if isinstance(obj, types.FunctionType) and obj.__globals__ is main:
+                return self._main_function(obj)
+            if isinstance(obj, LRU_CACHE) and definition.__module__ == "__main__":
+                typed = sys.version_info >= (3, 9) and definition.cache_parameters()["typed"]
+                return _unpack.cached_function, (definition.__wrapped__, definition.cache_info().maxsize, typed)
+        elif isinstance(obj, Future):
+            futures = self._packer.futures
+            if futures is None or self._by_value:
+                raise pickle.PicklingError("a future can only be passed as an argument")
+            futures.append(obj)
+            return _unpack.result, (len(futures) - 1,)
+        return super().reducer_override(obj)
+
+    def _main_function(self, function: types.FunctionType) -> Any:
+        used, every = names_in(function.__code__)
+        self._packer.need(used)
+        cells = closure_of(function)
+        attributes = {name: getattr(function, name) for name in (*_ATTRIBUTES, "__annotations__")}
+        state = attributes, cells, _submodules([*map(function.__globals__.get, used), *cells.values()], every)
+        # Version 2 has no references, whose use depends on reference counts: equal code gives equal bytes.
+        return _unpack.main_function, (marshal.dumps(function.__code__, 2),), state, None, None, _unpack.fill_function
+
+
+class _Packer:
+    def __init__(self, store: Optional[Store], futures: Optional[List[Future[Any]]] = None, limit: int = PIECE) -> None:
+        self.store = store
+        self.futures = futures
+        self.limit = limit
+        self.names: List[str] = []
+        self.blobs: List[Blob] = []
+        self._seen: Set[str] = set()
+
+    def need(self, names: Iterable[str]) -> None:
+        self.names.extend(name for name in names if name not in self._seen)
+        self._seen.update(names)
+
+    def _blob(self, data: memoryview) -> Optional[int]:
+        if self.store is None or data.nbytes < self.limit:
+            return None
+        self.blobs.append(self.store(data))
+        return self.blobs[-1].key
+
+    def body(self, value: Any, by_value: bool = False) -> Body:
+        keys = []
+
+        def in_band(buffer: pickle.PickleBuffer) -> bool:
+            key = self._blob(buffer.raw())
+            if key is not None:
+                keys.append(key)
+            return key is None
+
+        file = io.BytesIO()
+        _Pickler(file, self, in_band, by_value).dump(value)
+        return self._blob(file.getbuffer()) or file.getvalue(), tuple(keys)
+
+    def definitions(self) -> Definitions:
+        definitions: Definitions = {}
+        main = main_globals()
+        for name in self.names:  # The list grows meanwhile.
+            if name in main:
+                try:
+                    definitions[name] = self.body(main[name], by_value=True)
+                except Exception as error:
+                    # No error yet: the initializer may give workers a value of their own, such as a connection.
+                    definitions[name] = f"the global {name!r} could not be pickled: {error}"
+        # What a value needs comes before it.
+        return dict(reversed(definitions.items()))
+
+    def pack(self, value: Any, inherited: Optional[Definitions]) -> Packed:
+        body = self.body(value)
+        definitions = self.definitions() if inherited is None else inherited
+        for definition in (inherited or {}).values():
+            if not isinstance(definition, str):
+                self.blobs.extend(Blob(key) for key in (definition[0], *definition[1]) if isinstance(key, int))
+        return ENVELOPE + pickle.dumps((definitions, body), 5), tuple(self.blobs)
+
+
+def _small(buffer: pickle.PickleBuffer) -> bool:
+    if buffer.raw().nbytes >= PIECE:
+        raise OverflowError
+    return True
+
+
+def plain(value: Any) -> Optional[bytes]:
+    """The ordinary pickle, which is ten times as quick, if it is small and needs no definitions."""
+    try:
+        data = pickle.dumps(value, 5, buffer_callback=_small)
+    except Exception:
+        return None
+    if len(data) >= PIECE or b"__main__" in data or cloudpickle.list_registry_pickle_by_value():
+        return None
+    return data
+
+
+def pack(
+    value: Any,
+    store: Optional[Store],
+    inherited: Optional[Definitions] = None,
+    futures: Optional[List[Future[Any]]] = None,
+    limit: int = PIECE,
+) -> Packed:
+    """Parts of `limit` bytes go to `store`, futures to `futures`. A task passes on the definitions that it `inherited`."""
+    return _Packer(store, futures, limit).pack(value, inherited)
+
+
+def pack_result(value: Any) -> bytes:
+    """For the caller, who has the globals of `__main__` already."""
+    try:
+        return pickle.dumps(value, 5)
+    except Exception:
+        return pack(value, None, {})[0]
+
+
+class _Snapshot:
+    """What the packed form of a function depends on, if all of that is immutable."""
+
+    def __init__(self) -> None:
+        self.main = main_globals()
+        self.globals: Dict[str, Any] = {}
+        self.functions: Dict[types.FunctionType, Tuple[Any, Any]] = {}
+        self.cells: List[Tuple[Any, Any]] = []
+
+    def add(self, value: Any) -> bool:
+        """False if the value may change unnoticed."""
+        kind = type(value)
+        if kind in _SCALARS:
+            return True
+        if kind in (tuple, frozenset):
+            return all(map(self.add, value))
+        if kind is types.FunctionType and value.__globals__ is self.main:
+            return value in self.functions or self._add_function(value)
+        if kind is types.BuiltinFunctionType:
+            return self.add(value.__self__)
+        is_named = kind is types.FunctionType or isinstance(value, type) or kind.__name__ == "ufunc"
+        return is_named and plain(value) is not None
+
+    def _add_function(self, function: types.FunctionType) -> bool:
+        self.functions[function] = function.__code__, function.__defaults__
+        used = {name: self.main.get(name, _ABSENT) for name in names_in(function.__code__)[0]}
+        self.globals.update(used)
+        # It is packed by its name only while it has that name.
+        self.globals.setdefault(function.__qualname__, self.main.get(function.__qualname__, _ABSENT))
+        cells = closure_of(function)
+        self.cells.extend(zip(function.__closure__ or (), cells.values()))
+        values = (function.__defaults__, *cells.values(), *(value for value in used.values() if value is not _ABSENT))
+        is_whole = len(cells) == len(function.__closure__ or ())
+        return is_whole and not function.__dict__ and not function.__kwdefaults__ and self.add(values)
+
+    def holds(self) -> bool:
+        for function, (code, defaults) in self.functions.items():
+            if function.__code__ is not code or function.__defaults__ is not defaults or function.__dict__:
+                return False
+        for name, value in self.globals.items():
+            if self.main.get(name, _ABSENT) is not value:
+                return False
+        try:
+            return not self.cells or all(cell.cell_contents is value for cell, value in self.cells)
+        except ValueError:  # Deleted.
+            return False
+
+
+class Functions:
+    """Packs functions. Packing takes longer than a short task, so the result is used again while nothing has changed."""
+
+    MOST = 64
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._packed: Dict[int, Tuple[Any, _Snapshot, Packed]] = {}
+
+    def pack(self, function: Any) -> Packed:
+        known = self._packed.get(id(function))
+        if known is not None and known[1].holds():
+            return known[2]
+        data = plain(function)
+        packed = pack(function, self._store) if data is None else (data, ())
+        snapshot = _Snapshot()
+        if snapshot.add(function):
+            if len(self._packed) >= self.MOST:
+                self._packed.clear()
+            # The function is kept, so that no other gets its id.
+            self._packed[id(function)] = function, snapshot, packed
+        return packed

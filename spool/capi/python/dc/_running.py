@@ -1,0 +1,143 @@
+"""Runs one call in a worker, and makes its answer."""
+
+from __future__ import annotations
+
+import pickle
+import threading
+import types
+from time import perf_counter
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Tuple
+
+from . import _unpack
+from ._frames import CALL, ERROR, OUTCOME, VALUE
+
+if TYPE_CHECKING:
+    from ._nested import Scope
+
+_FUNCTIONS = 32
+
+local = threading.local()
+# Running chunks: when each is to end, its number, its length, and its items after the first that have not begun.
+_chunks: Dict[int, Tuple[float, Optional[int], int, Iterator[Any]]] = {}
+
+
+def _pack(value: Any) -> bytes:
+    from ._pack import pack_result
+
+    return pack_result(value)
+
+
+def pack_error(error: BaseException) -> bytes:
+    import traceback
+
+    if isinstance(error, NameError) and error.__cause__ is None:
+        for name, why in list(_unpack.defined.items()):
+            if isinstance(why, str) and f"'{name}'" in str(error):
+                error.args = (f"{error}: {why}",)
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None and trace.tb_frame.f_globals is globals():
+        trace = trace.tb_next
+    text = "".join(traceback.format_exception(type(error), error, trace))
+    summary = "".join(traceback.format_exception_only(type(error), error)).strip()
+    try:
+        packed = _pack(error)
+    except Exception as reason:
+        packed = _pack(RuntimeError(f"{summary} (the exception itself could not be pickled: {reason})"))
+    return pickle.dumps((packed, summary, text))
+
+
+class Chunk:
+    """Applies a function to a list of items. Its result is (value, items done, packed error of the next, seconds).
+
+    The value is the list of results; or, with `reduce`, the dict of the combined pairs that the function yields.
+    """
+
+    def __init__(self, function: Any, star: bool, limit: float, reduce: Optional[Callable[[Any, Any], Any]] = None):
+        self.function, self.star, self.limit, self.reduce = function, star, limit, reduce
+
+    def __call__(self, items: List[Any], number: Optional[int]) -> Tuple[Any, int, Optional[bytes], float]:
+        began = perf_counter()
+        results: List[Any] = []
+        combined: Dict[Any, Any] = {}
+        function, append, error = self.function, results.append, None
+        rest = iter(items)
+        first = [next(rest)]
+        # `cut_chunks` exhausts the iterator, which costs less than a look at the clock for each item.
+        _chunks[id(items)] = began + self.limit, number, len(items), rest
+        try:
+            for part in (first, rest):
+                if self.reduce is not None:
+                    for item in part:
+                        combine(combined, function(item), self.reduce)
+                        append(None)
+                elif self.star:
+                    for item in part:
+                        append(function(*item))
+                else:
+                    for item in part:
+                        append(function(item))
+        except BaseException as failure:
+            error = pack_error(failure)
+        del _chunks[id(items)]
+        return results if self.reduce is None else combined, len(results), error, perf_counter() - began
+
+
+def combine(table: Dict[Any, Any], pairs: Any, reduce: Callable[[Any, Any], Any]) -> None:
+    for key, value in pairs:
+        table[key] = reduce(table[key], value) if key in table else value
+
+
+def cut_chunks(now: float) -> Iterator[Tuple[int, int]]:
+    """Ends chunks that take too long after their present item. Gives their numbers, and how many items they have begun."""
+    for end, number, length, rest in list(_chunks.values()):
+        left = len(list(rest)) if now > end else 0
+        if left and number is not None:
+            yield number, length - left
+
+
+class Runner:
+    """Runs calls one after another, in the thread that makes it."""
+
+    def __init__(self) -> None:
+        local.runner = self
+        # The running call, its key if it is a nested one, and its scope once it has submitted a call.
+        self.call = b""
+        self.key: Optional[int] = None
+        self.scope: Optional[Scope] = None
+        # For an actor: those of its earlier calls.
+        self.definitions: _unpack.Definitions = {}
+
+    def run(self, call: bytes, key: Optional[int] = None, invoke: Optional[Callable[..., Any]] = None) -> bytes:
+        began = perf_counter()
+        self.call, self.key = call, key
+        try:
+            end = CALL.size + CALL.unpack_from(call)[0]
+            packed = call[CALL.size : end]
+            function = _unpack.functions.get(packed)
+            if function is None:
+                function = _load_function(packed)
+            args, kwargs = _unpack.unpack(call[end:])
+            value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
+            try:
+                kind, data = VALUE, pickle.dumps(value, 5)
+            except Exception:
+                kind, data = VALUE, b""
+            data = data or _pack(value)
+        except BaseException as error:
+            kind, data = ERROR, pack_error(error)
+        if self.scope is not None:
+            self.scope.close()
+            self.scope = None
+        self.call = b""
+        return OUTCOME.pack(kind, perf_counter() - began) + data
+
+
+def _load_function(packed: bytes) -> Any:
+    function = _unpack.unpack(packed)
+    # Other callables, and closures, may have state, of which each call gets a fresh copy.
+    is_plain = isinstance(function, types.FunctionType) and not function.__closure__
+    if is_plain or isinstance(function, Chunk) or isinstance(getattr(function, "__self__", 0), types.ModuleType):
+        if len(_unpack.functions) >= _FUNCTIONS:
+            _unpack.functions.clear()
+        _unpack.functions[packed] = function
+    return function

@@ -1,0 +1,165 @@
+"""Nested tasks, large values and actors."""
+
+from __future__ import annotations
+
+import concurrent.futures as futures
+import operator
+import os
+import pickle
+import signal
+import threading
+from pathlib import Path
+from typing import Any, List, Tuple
+
+from dc import Actor, Executor, WorkerDied
+from support import DEADLINE, Case, die, die_once, meet, pool_of, until
+
+
+def fibonacci(pool: Executor, n: int) -> int:
+    if n < 2:
+        return n
+    return sum(call.result() for call in [pool.submit(fibonacci, pool, n - back) for back in (1, 2)])
+
+
+def depth(pool: Executor, n: int) -> int:
+    return n and 1 + pool.submit(depth, pool, n - 1).result()
+
+
+class Nested(Case):
+    def test_no_deadlock(self) -> None:
+        for workers in (1, 2):
+            pool = pool_of(workers)
+            self.assertEqual(list(pool.map(fibonacci, [pool] * 9, range(9), timeout=DEADLINE))[-3:], [8, 13, 21])
+        self.assertEqual(pool_of(1).submit(depth, pool_of(1), 150).result(DEADLINE), 150)
+
+    def test_every_way_to_wait(self) -> None:
+        pool = pool_of(1)
+
+        def parent() -> List[Any]:
+            first = pool.submit(abs, -1)
+            second = pool.submit(operator.add, first, 1)
+            futures.wait([second])
+            mapped = sum(pool.map(abs, range(1000)))
+            reduced = list(pool.map_reduce(lambda x: [(x % 2, x)], operator.add, range(10)))
+            return [second.result(), mapped, reduced, type(pool.submit(int, "x").exception())]
+
+        self.assertEqual(pool.submit(parent).result(DEADLINE), [2, 499500, [(0, 20), (1, 25)], ValueError])
+
+    def test_children_run_on_other_workers_too(self) -> None:
+        pool, place = pool_of(2), self.place
+        both = pool.submit(lambda: {call.result() for call in [pool.submit(meet, place, 2) for _ in range(2)]})
+        self.assertEqual(len(both.result(DEADLINE)), 2)
+
+    def test_a_task_ends_after_its_children(self) -> None:
+        pool, mark = pool_of(1), self.place / "mark"
+        pool.submit(lambda: bool(pool.submit(Path.touch, mark))).result(DEADLINE)
+        self.assertTrue(mark.exists())
+
+    def test_a_death_in_the_tree(self) -> None:
+        pool, mark = pool_of(2), self.place / "mark"
+
+        def tree(n: int) -> int:
+            if n == 0:
+                die_once(mark)
+                return 1
+            return sum(call.result() for call in [pool.submit(tree, n - 1) for _ in range(2)])
+
+        self.assertEqual(pool.submit(tree, 4).result(DEADLINE), 16)
+
+
+class Array:
+    """Pickled as numpy's arrays are."""
+
+    def __init__(self, data: Any) -> None:
+        self.data = data
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        return Array, (pickle.PickleBuffer(self.data),)
+
+
+def mappings() -> List[str]:
+    """The inodes of the large values that this process has mapped."""
+    return [line.split()[4] for line in Path("/proc/self/maps").read_text().splitlines() if "dc-value" in line]
+
+
+def look(array: Array, place: Path, count: int) -> Tuple[str, str, int]:
+    meet(place, count)
+    last, array.data[-2] = array.data[-2], 99
+    return os.environ["DC_NODEID"], mappings()[0], last
+
+
+class Large(Case):
+    def test_an_array_is_sent_once_to_each_node(self) -> None:
+        pool, array = pool_of(2), Array(bytearray(10 << 20))
+        seen = {call.result() for call in [pool.submit(look, array, self.place, 2) for _ in range(8)]}
+        self.assertEqual(len(seen), len({node for node, _, _ in seen}))
+        self.assertEqual({last for _, _, last in seen}, {0})
+        array.data[-2] = 7
+        self.assertEqual(pool.submit(look, array, self.place, 2).result()[2], 7)
+
+    def test_values_are_released(self) -> None:
+        pool = pool_of(1)
+        sizes = range(1 << 20, (1 << 20) + 20)
+        self.assertEqual([pool.submit(len, bytes(size)).result() for size in sizes], list(sizes))
+        until(lambda: len(pool.submit(os.listdir, "/proc/self/fd").result()) < 20)
+
+    def test_large_results_and_nested_arguments(self) -> None:
+        pool, data = pool_of(2), os.urandom(3 << 20)
+        self.assertEqual(pool.submit(lambda value: pool.submit(bytes, value).result(), data).result(DEADLINE), data)
+
+
+class Counter:
+    def __init__(self, start: int, can_be_pickled: bool = True) -> None:
+        self.values = [start]
+        self.lock = None if can_be_pickled else threading.Lock()
+        self.born = os.getpid()
+
+    def add(self, value: int) -> int:
+        self.values.append(value)
+        return sum(self.values)
+
+    def get(self, name: str) -> Any:
+        return getattr(self, name)
+
+    def call(self, function: Any, *args: Any) -> Any:
+        return function(*args)
+
+
+class Actors(Case):
+    def test_calls_run_in_order(self) -> None:
+        pool = pool_of(2)
+        counter = pool.actor(Counter, pool.submit(abs, 0))
+        late: futures.Future[int] = futures.Future()
+        calls = [counter.add(late), *(counter.add(x) for x in range(2, 600))]
+        late.set_result(1)
+        self.assertEqual(counter.get("values").result(DEADLINE), list(range(600)))
+        self.assertEqual(calls[3].result(), 10)
+        self.assertIsInstance(counter.nothing().exception(), AttributeError)
+        self.assertIsNone(pool.stop_actor(counter).result(DEADLINE))
+        self.assertRaisesRegex(RuntimeError, "stopped", counter.add(1).result, DEADLINE)
+        self.assertRaises(TypeError, pool.actor(Counter).add(1).result, DEADLINE)
+
+    def test_tasks_call_an_actor_on_their_own_worker(self) -> None:
+        pool = pool_of(1)
+        counter: Actor = pool.submit(lambda: pool.actor(Counter, 0)).result(DEADLINE)
+        self.assertEqual(max(pool.map(lambda x: counter.add(x).result(), range(10), timeout=DEADLINE)), 45)
+
+    def test_it_is_restored_when_its_worker_dies(self) -> None:
+        for can_be_pickled in (True, False):
+            counter = pool_of(2).actor(Counter, 0, can_be_pickled)
+            first = counter.call(os.getpid).result(DEADLINE)
+            calls = [counter.add(1) for _ in range(1000)]
+            calls[500].result(DEADLINE)
+            os.kill(first, signal.SIGKILL)
+            self.assertEqual([call.result(DEADLINE) for call in calls], list(range(1, 1001)))
+            self.assertNotEqual(counter.call(os.getpid).result(DEADLINE), first)
+            # From a checkpoint the constructor does not run again.
+            self.assertEqual(counter.get("born").result() == first, can_be_pickled)
+            self.assertEqual(counter.add(0).result(), 1000)
+
+    def test_a_method_that_kills_fails_alone(self) -> None:
+        pool = pool_of(1)
+        counter = pool.actor(Counter, 5)
+        killer, task, after = counter.call(die), pool.submit(abs, -1), counter.add(1)
+        self.assertRaises(WorkerDied, killer.result, DEADLINE)
+        self.assertEqual((task.result(DEADLINE), after.result(DEADLINE)), (1, 6))
