@@ -123,7 +123,7 @@ fn pip_installs(place: &Scratch, source: &str, library: Option<&Path>) {
         pip = pip.env("DCSPOOL_LIBRARY", library);
     }
     pip.run().ends_with(0);
-    let hands_over = "import dcspool; dcspool.result(b'x')";
+    let hands_over = "import dc, dcspool; dcspool.result(dc.Executor(1).submit(lambda: b'x').result())";
     place
         .ask("python3")
         .arg("-c")

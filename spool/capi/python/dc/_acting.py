@@ -11,7 +11,7 @@ from . import _pack, _unpack
 from ._calls import CREATE, STOP
 from ._frames import CALL, VALUE, split_call
 from ._running import Runner
-from ._worker import Worker, guarded
+from ._worker import Worker, start_thread
 
 # Checkpoints take a twentieth of an actor's time, counting this many bytes a second for their way to the caller.
 _SPACING, _BANDWIDTH = 20, 100e6
@@ -50,7 +50,7 @@ class _Actor:
         self.calls: SimpleQueue[Tuple[str, bytes, bool, bool]] = SimpleQueue()
         self._object: Any = None
         self._due = 0.0
-        threading.Thread(target=guarded, args=(self._serve,), name="dc actor", daemon=True).start()
+        start_thread("dc actor", self._serve)
 
     def _create(self, function: Any, args: Any, kwargs: Any) -> None:
         self._object = function(*args, **kwargs)

@@ -32,7 +32,7 @@ def unpack_error(data: bytes) -> BaseException:
     packed, summary, text = pickle.loads(data)
     try:
         error: BaseException = _unpack.unpack(packed)
-    except Exception as reason:
+    except BaseException as reason:
         error = RuntimeError(f"{summary} (the exception itself could not be unpickled: {reason})")
     if text:
         error.__cause__ = RemoteTraceback(f'\n"""\n{text}"""')
@@ -67,12 +67,12 @@ class Call:
         return self.begun
 
     def finish(self, answer: bytes) -> None:
+        if answer[0] != VALUE:
+            self.future.set_exception(unpack_error(answer[OUTCOME.size :]))
+            return
         try:
-            if answer[0] != VALUE:
-                self.future.set_exception(unpack_error(answer[OUTCOME.size :]))
-                return
             value = _unpack.unpack(answer[OUTCOME.size :])
-        except Exception as error:
+        except BaseException as error:
             self.future.set_exception(error)
         else:
             self.future.set_result(value)

@@ -62,20 +62,22 @@ class Chunks:
         # Limits in items: by the growth from chunk to chunk, and by bytes.
         self._largest = self._fitting = 1
         self._running: Dict[int, _Running] = {}
-        self._has_ended = False
+        self._is_stopped = self._has_ended = False
+        self._error: Optional[BaseException] = None
 
     def begin(self) -> None:
         self._backend.growing.add(self._on_growth)
         self._fill()
 
-    def end(self, error: Optional[BaseException] = None) -> None:
-        if not self._has_ended:
-            self._has_ended = True
+    def stop(self, error: Optional[BaseException] = None) -> None:
+        """Starts no more. The consumer still gets the results of running chunks, which it may want to keep."""
+        if not self._is_stopped:
+            self._is_stopped, self._error = True, error
             self._backend.growing.discard(self._on_growth)
-            while self._running:
-                self._remove(next(iter(self._running))).future.cancel()
             self._items = iter(())
-            self._consumer.end(error)
+            for number, running in self._running.items():
+                (self._backend.cuts or {}).pop(number, None)
+                running.future.cancel()
 
     def _on_growth(self) -> None:
         self._consumer.post(self._fill)
@@ -98,13 +100,15 @@ class Chunks:
         return start, items
 
     def _fill(self) -> None:
-        while not self._has_ended and len(self._running) <= 2 * self._backend.workers + 1:
+        while not self._is_stopped and len(self._running) <= 2 * self._backend.workers + 1:
             start, items = self._next()
             if not items:
                 break
             self._submit(start, items)
-        if not self._running:
-            self.end()
+        if not self._running and not self._has_ended:
+            self._has_ended = True
+            self.stop()
+            self._consumer.end(self._error)
 
     def _submit(self, start: int, items: List[Any]) -> None:
         number, post = next(_numbers), self._consumer.post
@@ -119,11 +123,6 @@ class Chunks:
         self._running[number] = _Running(call.future, start, items)
         call.future.add_done_callback(lambda _: post(functools.partial(self._settle, number)))
 
-    def _remove(self, number: int) -> _Running:
-        if self._backend.cuts is not None:
-            del self._backend.cuts[number]
-        return self._running.pop(number)
-
     def _cut(self, number: int, kept: int) -> None:
         """The worker is in a long item, and will begin no more than the first `kept`."""
         running = self._running.get(number)
@@ -134,14 +133,13 @@ class Chunks:
             self._fill()
 
     def _settle(self, number: int) -> None:
-        if self._has_ended:
-            return
-        future, start, items = self._remove(number)
+        future, start, items = self._running.pop(number)
+        (self._backend.cuts or {}).pop(number, None)
         error = error_of(future)
         if error is None:
             self._take(start, items, *future.result())
         elif isinstance(error, (CancelledError, BrokenProcessPool)) and not isinstance(error, WorkerDied):
-            self.end(error)
+            self.stop(error)
         elif len(items) == 1:
             self._consumer.fail(start, error)
         else:

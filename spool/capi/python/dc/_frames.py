@@ -21,7 +21,7 @@ import struct
 from typing import Any, Dict, List, Optional, Tuple
 
 HEADER = struct.Struct("<IBQ")
-ITEM, ANSWER, FAILED, OPEN, GONE, NOTE = 1, 2, 3, 4, 10, 12
+ITEM, ANSWER, FAILED, OPEN, NOTE, GONE = range(1, 7)
 
 CALL = struct.Struct("<Q")
 

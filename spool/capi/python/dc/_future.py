@@ -32,5 +32,5 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
         self._state = "PENDING"
         self._result = None
         self._exception = None
-        self._waiters = []
+        self._waiters: Any = []
         self._done_callbacks: Any = []

@@ -5,9 +5,11 @@ from __future__ import annotations
 import fcntl
 import io
 import itertools
+import mmap
 import os
 import sys
 import threading
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Dict, List
 
@@ -70,9 +72,16 @@ class Link:
                     break
                 self._printed_sent += len(printed)
                 self._output.writelines(note_frames(0, ("print", printed)))
+                self._free_printed(self._printed_sent - len(printed))
             self._output.writelines(self._answers[:count] + frames)
             del self._answers[:count]
             self._output.flush()
+
+    def _free_printed(self, before: int) -> None:
+        """Gives memory back whenever a whole piece of the file has been sent."""
+        if before // PIECE < self._printed_sent // PIECE:
+            with suppress(OSError, ValueError), mmap.mmap(self._printed, PIECE, offset=before // PIECE * PIECE) as sent:
+                sent.madvise(mmap.MADV_REMOVE)
 
     def ask(self, name: str, *arguments: Any) -> Any:
         """Sends a note, and waits for the reply."""

@@ -97,7 +97,7 @@ class Map:
         finally:
             chunks = self._chunks
             if chunks is not None:
-                self.post(chunks.end)
+                self.post(chunks.stop)
 
     def _begin(self) -> None:
         if self._chunks is not None:

@@ -45,7 +45,7 @@ class Nesting:
         self.numbers = itertools.count()
         self.sent: Dict[int, Tuple[Scope, Call]] = {}
         self.work: SimpleQueue[Tuple[Scope, Callable[[], None]]] = SimpleQueue()
-        threading.Thread(target=_worker.guarded, args=(self._serve,), name="dc futures", daemon=True).start()
+        _worker.start_thread("dc futures", self._serve)
 
     def _serve(self) -> None:
         while True:
@@ -111,8 +111,7 @@ class Scope(Backend):
         self._link.tell("submit", self._number, number, call.name, call.actor, call.data, [b.key for b in call.blobs])
         with self._changed:
             if call.actor is None and self._thief is None:
-                self._thief = threading.Thread(target=_worker.guarded, args=(self._steal,), name="dc task", daemon=True)
-                self._thief.start()
+                self._thief = _worker.start_thread("dc task", self._steal)
 
     def submit(self, call: Call, function: Packed, args: Sequence[Any], kwargs: Dict[str, Any], new: bool = True) -> None:
         call.future = _Awaited(self._is_waiting)

@@ -106,6 +106,10 @@ class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
                 raise pickle.PicklingError("a future can only be passed as an argument")
             futures.append(obj)
             return _unpack.result, (len(futures) - 1,)
+        elif isinstance(obj, getattr(sys.modules.get("multiprocessing.managers"), "BaseProxy", ())):
+            # multiprocessing leaves the key out, since its own children inherit it.
+            rebuild, (*arguments, keywords) = obj.__reduce__()
+            return rebuild, (*arguments, {**keywords, "authkey": bytes(obj._authkey)})
         return super().reducer_override(obj)
 
     def _main_function(self, function: types.FunctionType) -> Any:
@@ -184,9 +188,8 @@ def plain(value: Any) -> Optional[bytes]:
         data = pickle.dumps(value, 5, buffer_callback=_small)
     except Exception:
         return None
-    if len(data) >= PIECE or b"__main__" in data or cloudpickle.list_registry_pickle_by_value():
-        return None
-    return data
+    is_special = b"__main__" in data or b"RebuildProxy" in data or cloudpickle.list_registry_pickle_by_value()
+    return None if is_special or len(data) >= PIECE else data
 
 
 def pack(

@@ -125,6 +125,6 @@ def map_reduce(backend: Backend, function: Any, reduce: Reduce, inputs: Iterable
         while not reduction.has_ended:
             reduction.work.get()()
     finally:
-        chunks.end()
+        chunks.stop()
         backend.soon(lambda: backend.hold(-1))
     return reduction.table.sorted()

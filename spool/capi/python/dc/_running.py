@@ -41,7 +41,7 @@ def pack_error(error: BaseException) -> bytes:
     summary = "".join(traceback.format_exception_only(type(error), error)).strip()
     try:
         packed = _pack(error)
-    except Exception as reason:
+    except BaseException as reason:
         packed = _pack(RuntimeError(f"{summary} (the exception itself could not be pickled: {reason})"))
     return pickle.dumps((packed, summary, text))
 

@@ -32,6 +32,7 @@ class Worker:
         self.runner = _running.Runner()
         self.token = ""
         self.is_ready = threading.Event()
+        self._has_ended = threading.Event()
         self.nesting: Optional[Nesting] = None
         self._stage: Optional[Stage] = None
         self._mapped = Mapped(self.link.ask, self.link.tell)
@@ -41,8 +42,15 @@ class Worker:
         _unpack.map_blob = self._mapped.map
 
     def run(self) -> None:
-        for work in (self._read, self._tick):
-            threading.Thread(target=guarded, args=(work,), name=f"dc{work.__name__}", daemon=True).start()
+        start_thread("dc frames", self._read)
+        ticker = start_thread("dc clock", self._tick)
+        guarded(self._work)
+        # A thread that writes while Python exits could leave a lock held.
+        self._has_ended.set()
+        ticker.join()
+        guarded(self.link.close)
+
+    def _work(self) -> None:
         rank = int(os.environ.get("DC_RANK", 0))
         self.token, sys.path[:], sys.argv[:], initializer = self.link.ask("hello", rank)
         answer = self.runner.run(initializer, invoke=_without_result) if initializer else bytes([VALUE])
@@ -89,8 +97,7 @@ class Worker:
     def _tick(self) -> None:
         """Nothing waits behind a long call: earlier answers are sent, and later items are given back."""
         has_peers = os.environ.get("DC_NTASKS") != "1"
-        while True:
-            time.sleep(_TICK)
+        while not self._has_ended.wait(_TICK):
             now, since = time.perf_counter(), self._busy_since
             for number, kept in _running.cut_chunks(now):
                 self.link.tell("cut", number, kept)
@@ -110,7 +117,7 @@ class Worker:
         notes: Dict[str, Callable[..., None]] = {
             "reply": self.link.on_reply,
             "path": _set_path,
-            "drop": self._mapped.drop,
+            "drop": self._on_drop,
             "finished": self._on_finished,
             "act": self._on_act,
         }
@@ -124,6 +131,11 @@ class Worker:
                         notes[note[0]](*note[1:])
         self.link.on_end()
         self._items.put(None)
+
+    def _on_drop(self, key: int) -> None:
+        self._mapped.drop(key)
+        # They may have it mapped.
+        _unpack.functions.clear()
 
     def _on_finished(self, number: int, answer: bytes) -> None:
         assert self.nesting is not None
@@ -158,11 +170,16 @@ def guarded(work: Callable[[], None]) -> None:
         os._exit(1)
 
 
+def start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=guarded, args=(work,), name=name, daemon=True)
+    thread.start()
+    return thread
+
+
 def main() -> None:
     global current
     # Its globals become the caller's.
     for name in ("main", "sys"):
         delattr(sys.modules["__main__"], name)
     current = Worker()
-    guarded(current.run)
-    guarded(current.link.close)
+    current.run()

@@ -20,7 +20,8 @@ _pools: Dict[int, Executor] = {}
 def pool_of(workers: int) -> Executor:
     """Shared by tests, since starting Python costs more than most of them."""
     if workers not in _pools:
-        _pools[workers] = Executor(workers)
+        # Where the test has several nodes, the workers are spread over them.
+        _pools[workers] = Executor(workers, options=["-N", str(min(workers, int(os.environ.get("NODES", 1))))])
     return _pools[workers]
 
 

@@ -8,6 +8,7 @@ import concurrent.futures as futures
 import contextlib
 import io
 import itertools
+import multiprocessing
 import operator
 import os
 import random
@@ -26,6 +27,11 @@ from support import DEADLINE, Case, die, die_once, meet, pool_of, unknown, until
 class NeedsTwo(Exception):
     def __init__(self, first: int, second: int) -> None:
         super().__init__(f"{first} and {second}")
+
+
+class Exits:
+    def __reduce__(self) -> Any:
+        return sys.exit, ()
 
 
 def fail(error: BaseException) -> None:
@@ -74,6 +80,7 @@ class Submit(Case):
             self.assertIn("pickle", str(call.exception()))
         self.assertIn("NeedsTwo: 1 and 2", str(pool.submit(lambda: fail(NeedsTwo(1, 2))).exception()))
         self.assertIsInstance(pool.submit(lambda: NeedsTwo(1, 2)).exception(), TypeError)
+        self.assertIsInstance(pool.submit(Exits).exception(DEADLINE), SystemExit)
         self.assertEqual(pool.submit(abs, -1).result(), 1)
 
     def test_waiting_calls_can_be_cancelled_and_start_by_cost(self) -> None:
@@ -101,7 +108,7 @@ class Submit(Case):
 
     def test_futures_are_arguments(self) -> None:
         pool = pool_of(2)
-        last = pool.submit(abs, 0)
+        last: futures.Future[Any] = pool.submit(abs, 0)
         for _ in range(50):
             last = pool.submit(operator.add, last, 1)
         self.assertEqual(pool.submit(lambda *, of: sum(of["all"]), of={"all": [last, last, 1]}).result(), 101)
@@ -133,6 +140,11 @@ class Submit(Case):
             self.assertEqual(pool_of(2).submit(talk).result(), "")
         self.assertEqual(out.getvalue(), "grüß\nchild\nno newline")
 
+    def test_much_output_of_a_child(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as out:
+            pool_of(2).submit(os.system, "seq 400000").result()
+        self.assertTrue(out.getvalue().split() == [str(n + 1) for n in range(400_000)])
+
     def test_a_later_entry_of_the_path(self) -> None:
         pool = pool_of(2)
         pool.submit(abs, 0).result()
@@ -145,8 +157,14 @@ class Submit(Case):
         result = weakref.ref(pool_of(2).submit(set, [1]).result())
         until(lambda: result() is None)
 
+    def test_a_proxy_of_multiprocessing(self) -> None:
+        with multiprocessing.get_context("spawn").Manager() as manager:
+            shared: Any = manager.list()
+            pool_of(2).submit(shared.append, 1).result()
+            self.assertEqual(list(shared), [1])
+
     def test_asyncio(self) -> None:
-        async def both() -> List[int]:
+        async def both() -> List[Any]:
             run = asyncio.get_running_loop().run_in_executor
             return list(await asyncio.gather(run(pool_of(2), pow, 2, 3), run(pool_of(2), abs, -4)))
 
@@ -204,6 +222,22 @@ class Map(Case):
         self.assertEqual(list(pool.map(scaled[0], [1], keep=keep)), [2])
         with self.assertWarnsRegex(RuntimeWarning, "1 results in .* are not used"):
             self.assertEqual(list(pool.map(scaled[1], [1], keep=keep)), [3])
+
+    def test_keep_stores_what_ends_after_an_error(self) -> None:
+        pool, place = pool_of(2), self.place
+
+        def work(x: int) -> int:
+            meet(place, 2)
+            until(lambda: x == 0 or (place / "gate").exists())
+            return 1 // x
+
+        def kept() -> Any:
+            with contextlib.closing(sqlite3.connect(place / "keep")) as file:
+                return file.execute("SELECT position FROM results").fetchall()
+
+        self.assertRaises(ZeroDivisionError, list, pool.map(work, [0, 1], keep=place / "keep"))
+        (place / "gate").touch()
+        until(lambda: kept() == [(1,)])
 
     def test_keep_leaves_other_files_alone(self) -> None:
         text, database = self.place / "text", self.place / "database"

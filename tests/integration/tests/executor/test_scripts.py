@@ -15,7 +15,7 @@ from support import DEADLINE, Case, is_alive, until
 PRELUDE = "import os, sys, time, support\nfrom pathlib import Path\nfrom dc import Executor\n"
 
 
-class Scripts(Case):
+class ScriptCase(Case):
     def start(self, script: str) -> subprocess.Popen[str]:
         (self.place / "script.py").write_text(PRELUDE + textwrap.dedent(script))
         pipe = subprocess.PIPE
@@ -33,6 +33,8 @@ class Scripts(Case):
         out, err = process.communicate(timeout=DEADLINE)
         self.assertEqual((out.split("\n")[:-1], process.returncode), (expected.split(" | "), 0), err)
 
+
+class Scripts(ScriptCase):
     def test_globals_as_after_a_fork_and_as_in_a_notebook(self) -> None:
         script = """
             import dataclasses, functools, threading, xml.dom.minidom
@@ -81,6 +83,8 @@ class Scripts(Case):
         failed = "BrokenProcessPool the initializer failed: ZeroDivisionError('division by zero')"
         self.prints(script, f"{failed} | BrokenProcessPool a worker died 3 times in the | True")
 
+
+class Ends(ScriptCase):
     def test_shutdown(self) -> None:
         script = """
             pool = Executor(1)
