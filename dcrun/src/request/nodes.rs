@@ -149,6 +149,8 @@ pub fn on_one_machine(job: &mut NewJob, host: &str) -> Result<(), RequestError> 
             return Err(RequestError::PerNode { per_node, ranks });
         }
     }
+    // A worker never ends, so one that waited for a core would never start. A cluster may have more cores later.
+    job.options.oversubscribe |= job.options.items.is_some() && job.ranks.is_some();
     Ok(())
 }
 

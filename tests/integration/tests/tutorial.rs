@@ -93,6 +93,7 @@ fn the_tutorial() {
         }
     }
     assert_eq!(at.types("wc -l <roots; tail -n 1 roots").out(), "1000000\n1000\n");
+    assert_eq!(at.read("primes"), "9592\n");
     assert!(typed > 15, "{typed} commands");
     let rows = at.types("tail -c 128 rows.npy | od -An -tu1 -w16").out();
     assert!(

@@ -27,7 +27,7 @@ def search_path() -> List[str]:
 def start(workers: Optional[int], options: Sequence[str]) -> subprocess.Popen[bytes]:
     command = [_dcrun(), "--items", "-", "--frames", "--unordered", "--quiet", "--die-with-parent"]
     if workers is not None:
-        command += ["-n", str(workers), "--oversubscribe"]
+        command += ["-n", str(workers)]
     command += [*options, "--", sys.executable, "-c", _WORKER, *search_path()]
     pipe = subprocess.PIPE
     # In a session of its own, so that Ctrl-C reaches the caller alone: a notebook keeps its workers.

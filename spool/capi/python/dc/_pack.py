@@ -108,8 +108,9 @@ class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             return _unpack.result, (len(futures) - 1,)
         elif isinstance(obj, getattr(sys.modules.get("multiprocessing.managers"), "BaseProxy", ())):
             # multiprocessing leaves the key out, since its own children inherit it.
-            rebuild, (*arguments, keywords) = obj.__reduce__()
-            return rebuild, (*arguments, {**keywords, "authkey": bytes(obj._authkey)})
+            proxy: Any = obj
+            rebuild, (*arguments, keywords) = proxy.__reduce__()
+            return rebuild, (*arguments, {**keywords, "authkey": bytes(proxy._authkey)})
         return super().reducer_override(obj)
 
     def _main_function(self, function: types.FunctionType) -> Any:
