@@ -47,8 +47,9 @@ pub fn python() -> &'static str {
 #[must_use]
 pub fn python_with(modules: &str) -> &'static str {
     let import = format!("import {modules}");
-    let has_them =
-        |python: &&str| Command::new(python).args(["-c", &import]).output().is_ok_and(|it| it.status.success());
+    let has_them = |python: &&str| {
+        Command::new(python).args(["-c", &import]).output().is_ok_and(|it| it.status.success())
+    };
     ["python3", "/usr/bin/python3"].into_iter().find(has_them).unwrap_or("python3")
 }
 

@@ -48,7 +48,8 @@ fn the_example_of_the_page_after_make_install() {
     let at = Installed::new();
     let Some(python) = python(&at.place) else { return };
     at.write("example.py", &blocks("dc-python.3", Some("EXAMPLES"))[0].text);
-    let line = format!("python=$(command -v {python}); PYTHONPATH=../.local/lib/dc/python $python example.py");
+    let line =
+        format!("python=$(command -v {python}); PYTHONPATH=../.local/lib/dc/python $python example.py");
     assert_eq!(at.types(&line).out(), "998001 2 55\n");
 }
 
