@@ -43,7 +43,7 @@ fn files(record: &JobRecord) -> Box<Files> {
     let streams = &record.options.streams;
     Box::new(Files {
         program: record.kernel.path.to_string_lossy().into_owned(),
-        cwd: record.cwd.to_string_lossy().into_owned(),
+        cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
         stdin: if let InputFrom::File(pattern) = &streams.stdin { text(pattern) } else { String::new() },
         stdout: output(&streams.stdout),
         stderr: output(&streams.stderr),

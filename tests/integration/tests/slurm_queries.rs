@@ -81,7 +81,7 @@ fn squeue_lists_and_scancel_selects() {
     for (options, wanted) in [
         ("-o %t", "PD PD PD R R"),
         ("-rj 2 -o %i", "2_3 2_5 2_7 2_9 2_1"),
-        ("-j 2_5,2_7 -o %i", "2_[5,7%1]"),
+        ("-j 2_5,2_7 -o %i", "2_[5,7]"),
         ("-j $(squeue -hj 2_5 -o %A) -o %i,%F,%K", "2_5,2,5"),
         ("--states=R,S,CG,RS,SI,SO,ST --me -S -i -o %i", "2_1 1"),
         ("-t PD,CF,RF,RH,RQ,SE -n held,after -o %i,%E", "4,afterok:1(unfulfilled) 3,(null)"),

@@ -51,6 +51,24 @@ impl Ids {
         Ok(ids)
     }
 
+    /// The ids of jobs and tasks, and those of steps.
+    pub fn split(&self) -> [Self; 2] {
+        let mut both = [Self::default(), Self::default()];
+        for id in self.all() {
+            both[usize::from(id.step.is_some())].0.entry(id.job).or_default().push(id.clone());
+        }
+        both
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether only some tasks of this job are named.
+    pub fn names_tasks(&self, job: u64) -> bool {
+        self.narrow(job, None).is_none()
+    }
+
     pub fn jobs(&self) -> Vec<u64> {
         self.0.keys().copied().collect()
     }

@@ -21,6 +21,8 @@ pub struct Job {
     pub state: State,
     pub setup: Rc<Setup>,
     pub unit: Unit,
+    /// Its tasks were named singly.
+    is_narrowed: bool,
 }
 
 /// The selected jobs, without steps.
@@ -42,7 +44,7 @@ pub fn list(
         for mut run in runs {
             let Some(tasks) = ids.narrow(detail.id, run.tasks.take()) else { continue };
             let (state, run) = (State::of(&run.state), Run { tasks, ..run });
-            jobs.push(Job { detail: detail.clone(), run, state, setup: setup.clone(), unit: Unit::Fitting });
+            jobs.push(Job { detail: detail.clone(), run, state, setup: setup.clone(), unit: Unit::Fitting, is_narrowed: ids.names_tasks(detail.id) });
         }
     }
     Ok(jobs)
@@ -177,7 +179,7 @@ impl Job {
     /// `3`, or `3-9%2`.
     pub fn tasks(&self) -> Option<String> {
         let list = ids::task_list(self.run.tasks.as_ref()?);
-        let limit = self.throttle().filter(|_| self.task().is_none());
+        let limit = self.throttle().filter(|_| self.task().is_none() && !self.is_narrowed);
         Some(limit.map_or_else(|| list.clone(), |limit| format!("{list}%{limit}")))
     }
 

@@ -150,7 +150,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         {
             let row = Row { entry, id, tasks, step: None, state, job, cluster: cluster.clone(), unit };
             match &row.tasks {
-                Some(tasks) if cli.array || ids.narrow(id, None).is_none() => rows
+                Some(tasks) if cli.array || ids.names_tasks(id) => rows
                     .extend(tasks.indices().map(|it| Row { tasks: Array::of(vec![it]).ok(), ..row.clone() })),
                 _ => rows.push(row),
             }

@@ -103,36 +103,36 @@ pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let has_filter = filters.iter().any(|(given, _)| given.is_some())
         || [&cli.name, &cli.state, &cli.nodelist].iter().any(|given| given.is_some())
         || uids.is_some();
-    let is_named = ids.all().next().is_some();
+    let is_named = !ids.is_empty();
     // `scancel --me "$UNSET"` must not cancel everything.
     if !is_named && (!has_filter || !cli.jobs.is_empty()) {
         return Err(Failed::own("No job identification provided"));
     }
     let (mut connection, setup) = cli.common.dial()?;
-    let selection = Selection { names: cli.name.iter().cloned().collect(), ..Selection::default() };
-    let mut jobs = job::list(&mut connection, setup, selection, &ids)?;
-    let found: BTreeSet<u64> = jobs.iter().map(|job| job.detail.id).collect();
-    let is_narrowed = states.is_some() || !nodes.is_empty();
-    jobs.retain(|job| {
-        uids.as_ref().is_none_or(|uids| uids.contains(&job.detail.uid))
-            && states.as_ref().is_none_or(|states| states.contains(&job.state))
-            && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
-            && filters.iter().all(|(given, letter)| job.passes(given.as_deref(), *letter))
-    });
-    if cli.verbose > 0 {
-        let verb = signal.map_or("Terminating".to_owned(), |signal| format!("Signal {signal} to"));
-        jobs.iter().try_for_each(|job| said.complain(&format!("{verb} job {}", job.id())))?;
-    }
     let is_cancel = signal.is_none_or(|signal| signal == SIGKILL && !cli.batch);
-    let names_job = |job: &Job| {
-        !is_named
-            || ids.has_step(job.detail.id, job.task(), "")
-            || job.task().is_none() && job.detail.is_array
-    };
-    let (whole, stepwise): (Vec<Job>, Vec<Job>) =
-        jobs.into_iter().partition(|job| is_cancel && names_job(job));
-    let mut errors = cancel_jobs(&mut connection, &whole, &ids, is_narrowed, states.as_deref())?;
-    errors.extend(cli.send(&mut connection, &stepwise, &ids, signal)?);
+    let (mut errors, mut found) = (Errors::new(), BTreeSet::new());
+    for (ids, are_steps) in ids.split().iter().zip([false, true]) {
+        if ids.is_empty() && (is_named || are_steps) {
+            continue;
+        }
+        let selection = Selection { names: cli.name.iter().cloned().collect(), ..Selection::default() };
+        let mut jobs = job::list(&mut connection, setup.clone(), selection, ids)?;
+        found.extend(jobs.iter().map(|job| job.detail.id));
+        jobs.retain(|job| {
+            uids.as_ref().is_none_or(|uids| uids.contains(&job.detail.uid))
+                && states.as_ref().is_none_or(|states| states.contains(&job.state))
+                && (cli.nodelist.is_none() || job.run.nodes.iter().any(|node| nodes.contains(node)))
+                && filters.iter().all(|(given, letter)| job.passes(given.as_deref(), *letter))
+        });
+        if cli.verbose > 0 {
+            let verb = signal.map_or("Terminating".to_owned(), |signal| format!("Signal {signal} to"));
+            jobs.iter().try_for_each(|job| said.complain(&format!("{verb} job {}", job.id())))?;
+        }
+        errors.extend(match is_cancel && !are_steps {
+            true => cancel_jobs(&mut connection, &jobs, ids, states.as_deref(), cli.nodelist.is_some())?,
+            false => cli.send(&mut connection, &jobs, ids, signal)?,
+        });
+    }
     // Slurm reports no error for the jobs of others that only a filter selects.
     errors.retain(|(_, why)| is_named || uids.is_some() || why != DENIED);
     let mut status = if errors.is_empty() { 0 } else { ERROR };
@@ -158,26 +158,27 @@ fn note<T>(errors: &mut Errors, id: String, answer: Result<T, ClusterError>) -> 
     Ok(())
 }
 
-/// `is_narrowed`: a filter may have left out tasks of an array.
+/// Of an array that is selected by states or nodes, only the listed tasks are cancelled.
 fn cancel_jobs(
     connection: &mut Connection,
     jobs: &[Job],
     ids: &Ids,
-    is_narrowed: bool,
     states: Option<&[State]>,
+    by_nodes: bool,
 ) -> Result<Errors, Failed> {
     let (mut whole, mut arrays, mut errors) =
         (BTreeMap::new(), BTreeMap::<u64, Vec<u32>>::new(), Errors::new());
     for job in jobs {
         let id = job.detail.id;
         match &job.run.tasks {
-            Some(tasks) if is_narrowed || ids.narrow(id, None).is_none() => {
+            Some(tasks) if states.is_some() || by_nodes || ids.names_tasks(id) => {
                 arrays.entry(id).or_default().extend(tasks.indices());
             }
             _ => *whole.entry(id).or_default() |= job.state != PENDING,
         }
     }
-    let words = states.into_iter().flatten().flat_map(|state| state.words()).collect();
+    // A job that has started since it was listed as waiting is spared.
+    let words = if states == Some(&[PENDING]) { vec!["waiting".to_owned()] } else { Vec::new() };
     for (id, outcome) in cancel::together(connection, whole, words)?.1 {
         errors.extend((outcome == Cancelled::NotYours).then(|| (id.to_string(), DENIED.to_owned())));
     }

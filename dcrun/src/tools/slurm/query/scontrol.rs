@@ -242,7 +242,10 @@ impl Cli {
                 }
             };
             for why in errors {
-                status = bare_error(said, &format!("{why} for job {value}"))?;
+                // Slurm's phrases begin with a capital, and dc's sentences do not.
+                let is_slurms = why.starts_with(char::is_uppercase);
+                let line = if is_slurms { format!("{why} for job {value}") } else { format!("scontrol: error: {why}") };
+                status = bare_error(said, &line)?;
             }
         }
         Ok(status)
@@ -320,7 +323,7 @@ fn apply(
             Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
                 Err("Job is pending execution".to_owned())
             }
-            Ok(_) if ids.narrow(id, None).is_none() => Err("Only the whole array can be changed".to_owned()),
+            Ok(_) if ids.names_tasks(id) => Err("Only the whole array can be changed".to_owned()),
             change => change,
         };
         let sent = change.map(|change| {

@@ -75,10 +75,6 @@ impl State {
         items(Some(given)).map(|word| ALL.iter().copied().find(|state| is(state, word)).ok_or(word)).collect()
     }
 
-    pub fn words(self) -> impl Iterator<Item = String> {
-        self.words.iter().map(|word| (*word).to_owned())
-    }
-
     pub fn has_ended(self) -> bool {
         self.end.is_some()
     }
