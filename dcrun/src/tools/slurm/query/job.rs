@@ -261,7 +261,7 @@ impl Job {
         let waits = &self.detail.wants.waits;
         let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
         let all = waits.after.iter().map(ToString::to_string).chain(singleton);
-        values::or(&all.map(|item| item + "(unfulfilled)").collect::<Vec<_>>().join(","), values::NULL)
+        values::or(&all.map(|item| item + "(unfulfilled)").collect::<Vec<_>>().join(if waits.is_any { "?" } else { "," }), values::NULL)
     }
 
     pub fn memory(&self) -> String {

@@ -4,13 +4,14 @@ use super::format::{Field, field};
 use super::job::{self, Job};
 use super::state::{CANCELLED, COMPLETED, PENDING};
 use super::values::{NULL, date, hosts, limit, or, owner, span};
+use dc_model::cluster::Notes;
 
 /// The fields that need [`dc_model::cluster::detail::Selection::files`].
 pub const OF_FILES: &[&str] = &["Command", "WorkDir", "StdIn", "StdOut", "StdErr"];
 const NONE: &str = "N/A";
 
-pub fn null<R>(_: &R) -> String {
-    NULL.to_owned()
+fn note(job: &Job, text: fn(&Notes) -> &String) -> String {
+    or(job.detail.wants.notes.as_deref().map_or("", |notes| text(notes)), NULL)
 }
 
 fn zero(_: &Job) -> String {
@@ -25,20 +26,23 @@ fn none(_: &Job) -> String {
     NONE.to_owned()
 }
 
-pub fn gres(job: &Job) -> String {
+fn gres(job: &Job) -> String {
     let all = job.detail.resources.iter().map(|(name, count)| format!("gres:{name}:{count}"));
     or(&all.collect::<Vec<_>>().join(","), NONE)
 }
 
-pub fn command(job: &Job) -> String {
+fn command(job: &Job) -> String {
+    if is_script(job) {
+        return note(job, |notes| &notes.command);
+    }
     or(job.detail.files.as_ref().map_or("", |files| &files.program), NULL)
 }
 
-pub fn work_dir(job: &Job) -> String {
+fn work_dir(job: &Job) -> String {
     or(job.detail.files.as_ref().map_or("", |files| &files.cwd), NULL)
 }
 
-pub fn over_subscribe(job: &Job) -> String {
+fn over_subscribe(job: &Job) -> String {
     let wants = &job.detail.wants;
     let is_exclusive = wants.nodes.exclusive || wants.holds.as_ref().is_some_and(|holds| holds.cores == 0);
     if is_exclusive { "NO" } else { "OK" }.to_owned()
@@ -75,7 +79,7 @@ pub const FIELDS: &[Field<Job>] = &[
     field('h', "OverSubscribe", "OVER_SUBSCRIBE", over_subscribe),
     field('i', "JobArrayID", "JOBID", Job::id),
     field('j', "Name", "NAME", |it| it.detail.name.clone()),
-    field('k', "Comment", "COMMENT", null),
+    field('k', "Comment", "COMMENT", |it| note(it, |notes| &notes.comment)),
     field('l', "TimeLimit", "TIME_LIMIT", |it| limit(it.detail.limit_ms, span)),
     field('m', "MinMemory", "MIN_MEMORY", Job::memory),
     field('n', "ReqNodes", "REQ_NODES", |it| {
@@ -89,7 +93,7 @@ pub const FIELDS: &[Field<Job>] = &[
     field('t', "StateCompact", "ST", |it| it.state.short.to_owned()),
     field('u', "UserName", "USER", |it| owner(it.detail.uid).name),
     field('v', "Reservation", "RESERVATION", |it| or(&it.detail.wants.policy().reservation, NULL)),
-    field('w', "WCKey", "WCKEY", null),
+    field('w', "WCKey", "WCKEY", |it| note(it, |notes| &notes.wckey)),
     field('x', "ExcNodes", "EXC_NODES", |it| {
         hosts(job::node_wants(&it.detail).except.iter().map(String::as_str))
     }),
@@ -121,7 +125,7 @@ pub const FIELDS: &[Field<Job>] = &[
     field('V', "SubmitTime", "SUBMIT_TIME", |it| date(it.detail.submitted_ms, NONE)),
     field('W', "Licenses", "LICENSES", |it| or(&it.detail.wants.policy().licenses.to_string(), NULL)),
     field('X', "CoreSpec", "CORE_SPEC", none),
-    field('Y', "SchedNodes", "SCHEDNODES", null),
+    field('Y', "SchedNodes", "SCHEDNODES", |_| NULL.to_owned()),
     field('Z', "WorkDir", "WORK_DIR", work_dir),
     field(' ', "BatchFlag", "BATCH_FLAG", |it| u8::from(is_script(it)).to_string()),
     field(' ', "Cluster", "CLUSTER", |it| it.setup.name.clone()),

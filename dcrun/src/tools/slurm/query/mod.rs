@@ -82,7 +82,8 @@ fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> {
 // The options that all these commands have; a doc comment would replace their descriptions.
 #[derive(clap::Args, Debug)]
 #[command(
-    version,
+    display_name = "slurm",
+    version = super::VERSION.trim_start_matches("slurm "),
     after_help = "See dc-squeue(1).",
     infer_long_args = true,
     args_override_self = true,
