@@ -2,11 +2,11 @@
 
 use super::authority::{self, Party, Verb};
 use super::{Daemon, clock, rows};
-use dc_model::cluster::detail::{Detail, Files, Run, Selection, Setup};
+use dc_model::cluster::detail::{Detail, Files, NEVER_SATISFIED, Run, Selection, Setup};
 use dc_model::cluster::{ToClient, Wants};
 use dc_model::job::{Array, InputFrom, JobRecord, OutputTo, SUBTASKS_MAX};
 use dc_model::{SubtaskId, Tick};
-use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::cluster::{JobId, JobView, NEVER_MET, is_large};
 use dcsched_core::job::{JobPhase, Phase};
 use std::collections::BTreeSet;
 
@@ -41,13 +41,23 @@ fn files(record: &JobRecord) -> Box<Files> {
         _ => String::new(),
     };
     let streams = &record.options.streams;
+    let number = |prefix: &[u8]| {
+        let value = record.env.iter().find_map(|entry| entry.strip_prefix(prefix));
+        value.and_then(|value| text(value).parse().ok()).unwrap_or(0)
+    };
     Box::new(Files {
+        tasks: (!record.is_short()).then(|| (number(b"SLURM_NTASKS="), number(b"SLURM_CPUS_PER_TASK="))),
         program: record.kernel.path.to_string_lossy().into_owned(),
         cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
         stdin: if let InputFrom::File(pattern) = &streams.stdin { text(pattern) } else { String::new() },
         stdout: output(&streams.stdout),
         stderr: output(&streams.stderr),
     })
+}
+
+/// Slurm's word for the cause of an end that the job's state does not tell.
+pub(super) fn cause_of_end(view: &JobView<'_>) -> &'static str {
+    if view.reason_of_end().starts_with(NEVER_MET) { NEVER_SATISFIED } else { "" }
 }
 
 impl Daemon {
@@ -86,7 +96,9 @@ impl Daemon {
         let (id, wants) = (view.id, view.wants());
         let array = self.known.arrays.get(&id);
         let needs_record = has_files || view.job().is_none() && (array.is_some() || wants.holds.is_none());
-        let record = needs_record.then(|| dc_spool::job::decode_needs(&view.record()).ok()).flatten();
+        let is_whole = has_files && !is_large(self.known.outline(id).subtasks as usize);
+        let decode = if is_whole { dc_spool::job::decode } else { dc_spool::job::decode_needs };
+        let record = needs_record.then(|| decode(&view.record()).ok()).flatten();
         let options = view.job().map(|job| &job.spec().options).or(record.as_ref().map(|it| &it.options));
         let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);
         let resources = wants.holds.as_ref().map(|it| &it.resources).or(options.map(|it| &it.resources));
@@ -142,7 +154,8 @@ impl Daemon {
         Run {
             tasks: None,
             state: state.to_owned(),
-            cause: if waits { self.core.cause(view.id) } else { "" }.to_owned(),
+            cause: if waits { self.core.cause(view.id) } else { cause_of_end(view) }.to_owned(),
+            signal: 0,
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {
                 0 => view.wants().ticket.cores_min,

@@ -6,6 +6,8 @@ use crate::job::Array;
 use crate::layouts;
 use crate::wire::Wire;
 
+pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
+
 /// Selects jobs. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Selection {
@@ -47,10 +49,13 @@ pub struct Detail {
     pub runs: Vec<Run>,
 }
 
+/// Values of the job record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Files {
     pub program: String,
     pub cwd: String,
+    /// Its SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once it has ended.
+    pub tasks: Option<(u32, u32)>,
     /// Patterns; empty: the stream goes to no file.
     pub stdin: String,
     pub stdout: String,
@@ -63,9 +68,11 @@ pub struct Run {
     pub tasks: Option<Array>,
     /// As in [`super::JobRow`], or `suspended`.
     pub state: String,
-    /// Why it waits, in Slurm's word; else empty.
+    /// Why it waits, or has never run, in Slurm's word; else empty.
     pub cause: String,
     pub status: u8,
+    /// The signal that has killed it, or 0.
+    pub signal: u8,
     pub nodes: Vec<String>,
     /// Cores that it has; else the fewest that it can start with.
     pub cores: u32,
@@ -98,7 +105,7 @@ layouts! { Wire;
         id, uid, name: Cut, wants: Delimited<Wire>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
         runs,
     }
-    struct Files { program: Cut, cwd: Cut, stdin: Cut, stdout: Cut, stderr: Cut }
-    struct Run { tasks, state, cause, status, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
+    struct Files { program: Cut, cwd: Cut, tasks, stdin: Cut, stdout: Cut, stderr: Cut }
+    struct Run { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
     struct Setup { name, keep_ms, lease_ms, jobs_max, tasks_max, accounts, queue }
 }

@@ -58,7 +58,7 @@ impl Site {
 #[test]
 fn squeue_lists_and_scancel_selects() {
     let site = Site::of(Small::start());
-    site.submit("-H -J longer-name -t 5 --mem 10 -w n1 --wrap \"dcrun sh -c '$WAITS'\"", 1);
+    site.submit("-H -J longer-name -t 5 --mem 10 -w n1 --wrap \"srun sh -c '$WAITS'\"", 1);
     site.submit("-J array -a 1-9:2%1 -w n2 --wrap \"$WAITS\"", 2);
     site.submit("-J held -H -N2 -A sea --wrap true", 3);
     site.submit("-J after -d afterok:1 --wrap true", 4);
@@ -129,7 +129,7 @@ fn signals_reach_the_steps_or_the_script() {
         format!("for s in HUP USR1 USR2; do trap \"echo {who} $s >>seen\" $s; done; echo {who} >>ready")
     };
     std::fs::write(site.0.path("step"), format!("{}\n{WAITS}\n", traps("step"))).unwrap();
-    let script = format!("#!/bin/sh\nsetsid dcrun sh step &\n{}\n{WAITS}\n", traps("script"));
+    let script = format!("#!/bin/sh\nsetsid srun sh step &\n{}\n{WAITS}\n", traps("script"));
     std::fs::write(site.0.path("script"), script).unwrap();
     site.submit("script", 1);
     site.becomes("sort ready", "script\nstep\n");
@@ -143,6 +143,55 @@ fn signals_reach_the_steps_or_the_script() {
     site.becomes("sacct -nPbj 1", "1|RUNNING|0:0\n1.batch|RUNNING|0:0\n1.0|CANCELLED|0:15\n");
     site.is("scancel -s KILL 1", "");
     site.becomes("sacct -nPbXj 1", "1|CANCELLED|0:0\n");
+}
+
+#[test]
+fn single_tasks_are_signalled_and_requeued() {
+    let site = Site::of(Small::start());
+    let step =
+        format!("trap 'echo $SLURM_ARRAY_TASK_ID >>seen' USR1; echo $SLURM_ARRAY_TASK_ID >>ready; {WAITS}");
+    std::fs::write(site.0.path("step"), step).unwrap();
+    site.is("sbatch --parsable -a 4,5 --comment 'a b' --wckey key -o %j.out --wrap 'srun sh step'", "1\n");
+    site.becomes("sort ready | xargs", "4 5\n");
+    site.is("squeue -hso %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
+    site.is("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
+    site.becomes("cat seen", "5\n");
+    site.is("scontrol requeue 1_4", "");
+    site.becomes("sort ready | xargs", "4 4 5\n");
+    site.is("squeue -hO ArrayTaskID:/,RestartCnt:; cat seen", "4/1\n5/0\n5\n");
+    site.is("scontrol hold 1_4 2>/dev/null", "[1]");
+    site.is("scancel $(squeue -hj 1_4 -o %A)", "");
+    site.becomes("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
+}
+
+#[test]
+fn lost_nodes_and_lack_of_memory_have_their_states() {
+    let mut small = Small::without_nodes();
+    small.configure("lease = \"3s\"");
+    small.spawn("dcd", &["--name", "n1"]);
+    let mut site = Site::of(small);
+    site.is("scontrol reconfigure", "");
+    site.becomes("sinfo -ho %t", "idle\n");
+    site.submit("--no-requeue --wrap \"touch a; $WAITS\"", 1);
+    site.submit("--no-requeue -a 7 --wrap \"touch b; $WAITS\"", 2);
+    site.becomes("ls a b", "a\nb\n");
+    site.0.kill("dcd");
+    site.becomes(
+        "sacct -nXPj 1,2 -o jobid,state; sinfo -ho %t,%E",
+        "1|NODE_FAIL\n2_7|NODE_FAIL\ndown*,Not responding\n",
+    );
+    site.becomes("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
+
+    if !dc_host::cgroup::homes::of_node(dc_model::wire::Enforced::ALL, false).scripts {
+        dc_kit::skip!("no control groups with limits can be made here");
+        return;
+    }
+    site.0.spawn("dcd", &["--name", "n2"]);
+    site.becomes("sinfo -hn n2 -o %t", "idle\n");
+    let hog = "--mem 60M --wrap 'dd if=/dev/zero of=/dev/null bs=200M count=1; true'";
+    site.submit(hog, 3);
+    site.submit(&format!("-a 7 {hog}"), 4);
+    site.becomes("sacct -nXPbj 3,4", "3|OUT_OF_MEMORY|0:125\n4_7|OUT_OF_MEMORY|0:125\n");
 }
 
 #[test]

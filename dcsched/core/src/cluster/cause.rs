@@ -1,6 +1,7 @@
 //! Why a job waits, in Slurm's word. Unlike [`Cluster::reason`] it is cheap enough for every job of a long queue.
 
 use super::{Cluster, JobId};
+use dc_model::cluster::detail::NEVER_SATISFIED;
 use dc_model::cluster::{Hold, Ticket};
 
 impl Cluster {
@@ -16,7 +17,7 @@ impl Cluster {
                 Hold::ByUser => "JobHeldUser",
                 Hold::ByOperator => "JobHeldAdmin",
                 Hold::No if self.lost_admission(id).is_some() => "PartitionConfig",
-                Hold::No if waits.stays && self.never_met(id).is_some() => "DependencyNeverSatisfied",
+                Hold::No if waits.stays && self.never_met(id).is_some() => NEVER_SATISFIED,
                 Hold::No if !waits.after.is_empty() => "Dependency",
                 Hold::No if waits.begin_ns.is_some_and(|ns| ns > self.order.now) => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",

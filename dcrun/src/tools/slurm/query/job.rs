@@ -6,7 +6,7 @@ use super::values::{self, Unit};
 use crate::tools::Failed;
 use dc_client::Connection;
 use dc_model::cluster::books::{Entry, NOT_ENDED, Query, VALUES_MAX};
-use dc_model::cluster::detail::{Detail, Files, Run, Selection, Setup};
+use dc_model::cluster::detail::{Detail, Files, NEVER_SATISFIED, Run, Selection, Setup};
 use dc_model::cluster::{Hold, NodeWants};
 use dc_model::job::Array;
 use dc_model::pattern::{Names, Pattern};
@@ -43,8 +43,15 @@ pub fn list(
         let detail = Rc::new(detail);
         for mut run in runs {
             let Some(tasks) = ids.narrow(detail.id, run.tasks.take()) else { continue };
-            let (state, run) = (State::of(&run.state), Run { tasks, ..run });
-            jobs.push(Job { detail: detail.clone(), run, state, setup: setup.clone(), unit: Unit::Fitting, is_narrowed: ids.names_tasks(detail.id) });
+            let (state, run) = (State::of(&run.state, &run.cause), Run { tasks, ..run });
+            jobs.push(Job {
+                detail: detail.clone(),
+                run,
+                state,
+                setup: setup.clone(),
+                unit: Unit::Fitting,
+                is_narrowed: ids.names_tasks(detail.id),
+            });
         }
     }
     Ok(jobs)
@@ -77,7 +84,7 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
         .map(|(id, job)| (*id, job.runs.iter().flat_map(|run| &run.tasks).flat_map(Array::indices).collect()))
         .collect();
     for entry in entries(connection, &query)? {
-        let Some(job) = jobs.get_mut(&entry.id).filter(|_| State::of(&entry.state).has_ended()) else {
+        let Some(job) = jobs.get_mut(&entry.id).filter(|_| State::of(&entry.state, "").has_ended()) else {
             continue;
         };
         let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
@@ -108,17 +115,23 @@ pub struct Step {
     pub detail: Detail,
     pub job: u64,
     pub task: Option<u32>,
-    pub number: u32,
+    /// The text behind the dot.
+    pub label: String,
+}
+
+/// The number of an srun. A dcrun has none, and is named after its job.
+pub fn step_label(number: Option<u32>, id: u64) -> String {
+    number.map_or_else(|| format!("dcrun{id}"), |number| number.to_string())
 }
 
 /// The steps that have not ended, of these jobs or of all.
 pub fn steps(connection: &mut Connection, ids: Vec<u64>) -> Result<Vec<Step>, Failed> {
-    let all = connection.details(Selection { ids, steps: true, ended: true, ..Selection::default() })?;
-    let mut counts = BTreeMap::new();
+    let all = connection.details(Selection { ids, steps: true, ..Selection::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
-        let job = detail.wants.allocation?;
-        let number = *counts.entry(job).and_modify(|count| *count += 1).or_insert(0);
-        detail.runs.iter().all(|run| run.ended_ms == 0).then_some(Step { detail, job, task: None, number })
+        let step = detail.wants.step.as_ref();
+        let (task, label) =
+            (step.and_then(|step| step.task), step_label(step.map(|step| step.number), detail.id));
+        Some(Step { job: detail.wants.allocation?, task, label, detail })
     });
     Ok(steps.collect())
 }
@@ -224,6 +237,13 @@ impl Job {
         if has > 0 { has } else { nodes_asked(&self.detail) }
     }
 
+    /// Its tasks, and the cores of each.
+    pub fn task_counts(&self) -> Option<(u32, u32)> {
+        let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
+        let usual = if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
+        Some((if tasks == 0 { usual } else { tasks }, cores.max(1)))
+    }
+
     pub fn first_node(&self) -> &str {
         self.run.nodes.first().map_or("", String::as_str)
     }
@@ -248,8 +268,8 @@ impl Job {
 
     /// Since when it waits only for cores; 0: it waits for more.
     pub fn eligible_ms(&self) -> u64 {
-        let is_blocked =
-            ["JobHeldUser", "JobHeldAdmin", "Dependency", "JobArrayTaskLimit"].contains(&self.reason());
+        let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED, "JobArrayTaskLimit"]
+            .contains(&self.reason());
         if is_blocked { 0 } else { self.detail.submitted_ms.max(self.detail.begin_ms) }
     }
 
@@ -260,8 +280,12 @@ impl Job {
     pub fn dependency(&self) -> String {
         let waits = &self.detail.wants.waits;
         let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
+        let outlook = if self.reason() == NEVER_SATISFIED { "(failed)" } else { "(unfulfilled)" };
         let all = waits.after.iter().map(ToString::to_string).chain(singleton);
-        values::or(&all.map(|item| item + "(unfulfilled)").collect::<Vec<_>>().join(if waits.is_any { "?" } else { "," }), values::NULL)
+        values::or(
+            &all.map(|item| item + outlook).collect::<Vec<_>>().join(if waits.is_any { "?" } else { "," }),
+            values::NULL,
+        )
     }
 
     pub fn memory(&self) -> String {

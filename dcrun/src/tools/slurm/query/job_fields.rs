@@ -7,7 +7,8 @@ use super::values::{NULL, date, hosts, limit, or, owner, span};
 use dc_model::cluster::Notes;
 
 /// The fields that need [`dc_model::cluster::detail::Selection::files`].
-pub const OF_FILES: &[&str] = &["Command", "WorkDir", "StdIn", "StdOut", "StdErr"];
+pub const OF_FILES: &[&str] =
+    &["Command", "WorkDir", "StdIn", "StdOut", "StdErr", "NumTasks", "cpus-per-task"];
 const NONE: &str = "N/A";
 
 fn note(job: &Job, text: fn(&Notes) -> &String) -> String {
@@ -131,12 +132,16 @@ pub const FIELDS: &[Field<Job>] = &[
     field(' ', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
     field(' ', "Deadline", "DEADLINE", none),
     field(' ', "EligibleTime", "ELIGIBLE_TIME", |it| date(it.eligible_ms(), NONE)),
-    field(' ', "exit_code", "EXIT_CODE", |it| it.state.exit_code(it.run.status)),
+    field(' ', "exit_code", "EXIT_CODE", |it| it.state.exit_code(it.run.status, it.run.signal)),
     field(' ', "Gres", "TRES_PER_NODE", gres),
     field(' ', "HetJobID", "HET_JOB_ID", none),
     field(' ', "HetJobOffset", "HET_JOB_OFFSET", none),
     field(' ', "MaxCPUs", "MAX_CPUS", |it| it.run.cores.to_string()),
     field(' ', "MaxNodes", "MAX_NODES", |it| it.node_count().to_string()),
+    field(' ', "NumTasks", "TASKS", |it| it.task_counts().map_or(NONE.to_owned(), |it| it.0.to_string())),
+    field(' ', "cpus-per-task", "CPUS_PER_TASK", |it| {
+        it.task_counts().map_or(NONE.to_owned(), |it| it.1.to_string())
+    }),
     field(' ', "PendingTime", "PENDING_TIME", pending_s),
     field(' ', "Requeue", "REQUEUE", |it| u8::from(!it.detail.wants.no_requeue).to_string()),
     field(' ', "RestartCnt", "RESTART_COUNT", |it| it.run.restarts.to_string()),

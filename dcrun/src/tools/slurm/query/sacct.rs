@@ -137,7 +137,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     for mut entry in entries {
         let Some(tasks) = ids.narrow(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
-        let state = Some(State::of(&entry.state)).filter(|state| *state != COMPLETING).unwrap_or(RUNNING);
+        let state = Some(State::of(&entry.state, "")).filter(|state| *state != COMPLETING).unwrap_or(RUNNING);
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
             entry = Entry { tasks: entry.tasks, restarts: entry.restarts, ..entry_of(job) };
         }
@@ -251,7 +251,7 @@ fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
         return vec![job];
     }
     let step = |name: String, entry: Entry| {
-        let state = Some(State::of(&entry.state)).filter(|state| state.has_ended()).unwrap_or(RUNNING);
+        let state = Some(State::of(&entry.state, "")).filter(|state| state.has_ended()).unwrap_or(RUNNING);
         Row { step: Some(name), state, entry, ..job.clone() }
     };
     let own = job.entry.clone();

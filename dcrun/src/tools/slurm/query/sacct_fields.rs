@@ -122,7 +122,7 @@ fn cpu_time(ms: u64) -> String {
 }
 
 fn exit_code(row: &Row) -> String {
-    if row.is_stopped_step() { "0:15".to_owned() } else { row.state.exit_code(row.entry.status as u8) }
+    if row.is_stopped_step() { "0:15".to_owned() } else { row.state.exit_code(row.entry.status as u8, 0) }
 }
 
 fn node_list(row: &Row) -> String {

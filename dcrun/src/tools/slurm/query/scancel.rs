@@ -8,6 +8,7 @@ use crate::tools::{Failed, Said, cancel, filter};
 use clap::Parser;
 use dc_client::{ClusterError, Connection};
 use dc_model::SubtaskId;
+use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::detail::Selection;
 use dc_model::cluster::{Cancelled, FromClient};
 use dc_model::job::Array;
@@ -224,7 +225,7 @@ impl Cli {
         }
         let mut steps = BTreeMap::<_, Vec<_>>::new();
         for step in job::steps(connection, ids.jobs())? {
-            if ids.has_step(step.job, step.task, &step.number.to_string()) && (self.full || !self.batch) {
+            if ids.has_step(step.job, step.task, &step.label) && (self.full || !self.batch) {
                 steps.entry((step.job, step.task)).or_default().push(step.detail.id);
             }
         }
@@ -238,7 +239,10 @@ impl Cli {
             }
             let is_whole = ids.has_step(id, task, "");
             let has_script = super::job_fields::is_script(job);
-            let own = steps.remove(&(id, task)).unwrap_or_default();
+            let mut own = steps.remove(&(id, task)).unwrap_or_default();
+            if !ids.names_tasks(id) {
+                own.extend(steps.remove(&(id, None)).unwrap_or_default());
+            }
             let to_script = if is_whole {
                 self.batch || self.full || !has_script
             } else {
@@ -248,6 +252,17 @@ impl Cli {
                 let leaders_only = self.batch && !self.full;
                 let sent =
                     connection.signal(id, task.map(SubtaskId), signal.unwrap_or(SIGKILL), leaders_only);
+                note(&mut errors, job.id(), sent)?;
+            } else if let Some((task, signal)) = task.zip(signal).filter(|_| is_whole) {
+                // The dcruns of a task may run inside its starter; this combination of flags reaches their ranks.
+                let sent = connection.order(|request| FromClient::Signal {
+                    request,
+                    job: WhichJob::Id(id),
+                    signal,
+                    subtask: Some(SubtaskId(task)),
+                    leaders_only: false,
+                    wants_checkpoint: true,
+                });
                 note(&mut errors, job.id(), sent)?;
             } else if !is_whole && own.is_empty() {
                 errors.push((job.id(), INVALID.to_owned()));

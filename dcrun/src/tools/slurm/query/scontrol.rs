@@ -10,6 +10,7 @@ use clap::Parser;
 use dc_client::{ClusterError, Connection};
 use dc_model::cluster::detail::Selection;
 use dc_model::cluster::{Change, FromClient, Hold};
+use dc_model::job::Array;
 use dc_model::shown::shown;
 use dc_model::{hostlist, timespec};
 
@@ -159,7 +160,8 @@ impl Cli {
                 let ids = Ids::parse(&named)
                     .map_err(|word| Failed::own(format!("Invalid job id: {}", shown(word))))?;
                 let selection = Selection { ended: true, files: true, ..Selection::default() };
-                let jobs = job::list(&mut connection, setup, selection, &ids)?;
+                let mut jobs = job::list(&mut connection, setup, selection, &ids)?;
+                jobs.sort_by_key(|job| (job.detail.id, job.task()));
                 if jobs.is_empty() && named.is_some() {
                     return bare_error(said, &format!("slurm_load_jobs error: {INVALID}"));
                 }
@@ -244,7 +246,11 @@ impl Cli {
             for why in errors {
                 // Slurm's phrases begin with a capital, and dc's sentences do not.
                 let is_slurms = why.starts_with(char::is_uppercase);
-                let line = if is_slurms { format!("{why} for job {value}") } else { format!("scontrol: error: {why}") };
+                let line = if is_slurms {
+                    format!("{why} for job {value}")
+                } else {
+                    format!("scontrol: error: {why}")
+                };
                 status = bare_error(said, &line)?;
             }
         }
@@ -323,7 +329,10 @@ fn apply(
             Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
                 Err("Job is pending execution".to_owned())
             }
-            Ok(_) if ids.names_tasks(id) => Err("Only the whole array can be changed".to_owned()),
+            Ok(change) if ids.names_tasks(id) => {
+                let tasks = rows.iter().flat_map(|row| &row.run.tasks).flat_map(Array::indices);
+                Ok(Change { tasks: Array::of(tasks.collect()).ok(), ..change })
+            }
             change => change,
         };
         let sent = change.map(|change| {

@@ -30,6 +30,7 @@ pub fn job(job: &Job) -> Record {
     let optional = |key: &str, value: String| {
         (![NULL, "n/a", "N/A"].contains(&&*value)).then(|| format!("{key}={value}"))
     };
+    let tasks = job.task_counts().map(|(tasks, cores)| format!(" NumTasks={tasks} CPUs/Task={cores}"));
     let mut lines = vec![
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
@@ -40,7 +41,7 @@ pub fn job(job: &Job) -> Record {
             u8::from(!detail.wants.no_requeue),
             run.restarts,
             u8::from(is_script(job)),
-            job.state.exit_code(run.status)
+            job.state.exit_code(run.status, run.signal)
         ),
         format!(
             "RunTime={} TimeLimit={} TimeMin=N/A",
@@ -55,7 +56,7 @@ pub fn job(job: &Job) -> Record {
     ];
     lines.extend(optional("BatchHost", text('B')));
     lines.extend([
-        format!("NumNodes={} NumCPUs={}", job.node_count(), run.cores),
+        format!("NumNodes={} NumCPUs={}{}", job.node_count(), run.cores, tasks.unwrap_or_default()),
         format!("TRES={}", job.tres()),
         format!("MinCPUsNode={} MinMemoryNode={} MinTmpDiskNode=0", text('c'), job.memory()),
         format!("Features={} DelayBoot=00:00:00", text('f')),

@@ -225,7 +225,7 @@ impl Cli {
         let mut steps = job::steps(&mut connection, ids.jobs())?;
         steps.retain(|step| {
             let ticket = &step.detail.wants.ticket;
-            ids.has_step(step.job, step.task, &step.number.to_string())
+            ids.has_step(step.job, step.task, &step.label)
                 && (uids.is_empty() || uids.contains(&step.detail.uid))
                 && (nodes.is_empty() || run_of(step).nodes.iter().any(|node| nodes.contains(node)))
                 && accepts(self.name.as_deref(), &step.detail.name)
@@ -246,7 +246,7 @@ fn run_of(step: &Step) -> Run {
 }
 
 fn step_id(step: &Step) -> String {
-    format!("{}{}.{}", step.job, step.task.map(|task| format!("_{task}")).unwrap_or_default(), step.number)
+    format!("{}{}.{}", step.job, step.task.map(|task| format!("_{task}")).unwrap_or_default(), step.label)
 }
 
 const STEP_FIELDS: &[Field<Step>] = &[

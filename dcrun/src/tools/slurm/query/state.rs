@@ -1,6 +1,7 @@
 //! Slurm's job states and reasons.
 
 use super::items;
+use dc_model::cluster::detail::NEVER_SATISFIED;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct State {
@@ -60,7 +61,11 @@ const ALL: &[State] = &[
 ];
 
 impl State {
-    pub fn of(word: &str) -> Self {
+    /// From dc's word for a state, and the cause of an end.
+    pub fn of(word: &str, cause: &str) -> Self {
+        if word == "failed" && cause == NEVER_SATISFIED {
+            return CANCELLED;
+        }
         ALL.iter().copied().find(|state| state.words.contains(&word)).unwrap_or(FAILED)
     }
 
@@ -81,12 +86,13 @@ impl State {
 
     /// One word, since tools split lines at spaces.
     pub fn reason(self, cause: &str) -> &str {
-        self.end.unwrap_or(if cause.is_empty() { "None" } else { cause })
+        if cause.is_empty() { self.end.unwrap_or("None") } else { cause }
     }
 
     /// `STATUS:SIGNAL`.
-    pub fn exit_code(self, status: u8) -> String {
+    pub fn exit_code(self, status: u8, signal: u8) -> String {
         match self {
+            FAILED if signal > 0 => format!("0:{signal}"),
             FAILED => format!("{status}:0"),
             OUT_OF_MEMORY => "0:125".to_owned(),
             _ => "0:0".to_owned(),
