@@ -62,6 +62,13 @@ impl Rules {
             time_max_ns: it.time_max.map(|ms| ms * MS_NS),
             per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
             per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
+            preempts: it
+                .preempts
+                .iter()
+                .filter_map(|name| order.queues.iter().position(|it| it.name == *name))
+                .collect(),
+            preempt_grace_ns: it.preempt_grace * MS_NS,
+            preempt_after_ns: it.preempt_after.unwrap_or(0) * MS_NS,
         });
         let queues = queues.chain(order.queues.is_empty().then(Queue::default)).collect();
         let accounts = order.accounts.iter().map(|it| Account {

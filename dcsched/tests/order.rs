@@ -8,8 +8,9 @@
 use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
 use dc_model::{Counts, TimeSpec, timespec};
 use dcsched::rules::Rules;
+use dcsched::sim::site::preempt::{Assumed, Victims, losses};
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
-use dcsched::sim::site::{SECOND, Seen, Site, Work, gpus, model, script, swf};
+use dcsched::sim::site::{SECOND, Saving, Seen, Site, Work, gpus, model, script, swf};
 use dcsched_core::cluster::{Event, Policy};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,8 @@ fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
     PolicyTexts { queue, account, constraint, qos, reservation, licenses }
 }
 
-/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. The other
+/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
+/// `every` so often, and one on request in the time `saves`. The other
 /// keys are named after the options of dcrun and dcbatch.
 fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
@@ -39,6 +41,11 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
         is_array: keys.contains_key("array"),
+        saving: Saving {
+            every_ns: keys.get("every").copied().map(ns),
+            asked_ns: keys.get("saves").copied().map(ns),
+            ..Saving::default()
+        },
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
@@ -56,6 +63,7 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         wants.nodes.exclusive = keys.contains_key("exclusive");
     }
     (wants.ticket, wants.policy) = texts(|key| keys.get(key).copied()).read().unwrap();
+    wants.no_requeue = keys.contains_key("no-requeue");
     wants.ticket.kernel = number("kernel", 0).into();
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
@@ -157,6 +165,8 @@ fn play(transcript: &str) -> String {
             let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
             out += &match same[0].1 {
                 Seen::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
+                Seen::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
+                Seen::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
                 Seen::Ended(_, 0) => continue,
                 Seen::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
             };
@@ -342,6 +352,20 @@ fn check_site_rules(site: &Site, seed: u64) {
         && few.iter().all(|it| *it <= 2)
         && gpus.iter().all(|it| *it <= 4);
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
+}
+
+/// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.
+#[test]
+fn the_losses_of_a_worked_example() {
+    let jobs = [[0, 20_000, 30_000, 1], [600, 20_000, 30_000, 1], [6000, 100, 100, 1]];
+    let trace = swf::parse(&trace(2, &jobs)).unwrap();
+    let assumed =
+        Assumed { urgent_percent: 34, saving_percent: 100, checkpoint_every: 3600, checkpoint_time: 60 };
+    let found = [Victims::FromStart, Victims::FromLastCheckpoint, Victims::AskedToSave].map(|victims| {
+        let it = losses(&trace, victims, assumed, &Policy::default()).unwrap();
+        format!("{} {:.0} min {:.0} s", it.preemptions, it.core_hours * 60.0, it.urgent_wait)
+    });
+    assert_eq!(found, ["1 90 min 0 s", "1 31 min 0 s", "1 2 min 60 s"]);
 }
 
 /// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.

@@ -159,8 +159,12 @@ fn decisions() -> Vec<ClusterRecord> {
 fn notes() -> Vec<(u16, Vec<u8>)> {
     let mut entry = Entry::default();
     let (numbers, texts) = entry.fields_mut();
-    numbers.into_iter().zip(1..).for_each(|(field, number)| *field = number);
-    texts.into_iter().zip(Entry::TEXTS).for_each(|(field, name)| *field = (*name).to_owned());
+    numbers.into_iter().take(Entry::FIRST.0).zip(1..).for_each(|(field, number)| *field = number);
+    texts
+        .into_iter()
+        .take(Entry::FIRST.1)
+        .zip(Entry::TEXTS)
+        .for_each(|(field, name)| *field = (*name).to_owned());
     let used = Used { core_us: 1, cpu_us: 2, peak_bytes: 3, lost_us: 4, cells: 5 };
     let line = |overlap| cron::Entry {
         line: 1,

@@ -11,12 +11,21 @@ pub enum EndState {
     Timeout = 3,
     OutOfMemory = 4,
     NodeFailed = 5,
+    /// A script with `--no-requeue` was stopped for a job of another queue.
+    Preempted = 6,
 }
 
 impl EndState {
     /// In the order of their stored numbers.
-    pub const ALL: [Self; 6] =
-        [Self::Completed, Self::Failed, Self::Cancelled, Self::Timeout, Self::OutOfMemory, Self::NodeFailed];
+    pub const ALL: [Self; 7] = [
+        Self::Completed,
+        Self::Failed,
+        Self::Cancelled,
+        Self::Timeout,
+        Self::OutOfMemory,
+        Self::NodeFailed,
+        Self::Preempted,
+    ];
 
     #[must_use]
     pub const fn word(self) -> &'static str {
@@ -27,6 +36,7 @@ impl EndState {
             Self::Timeout => "timeout",
             Self::OutOfMemory => "out-of-memory",
             Self::NodeFailed => "node-failed",
+            Self::Preempted => "preempted",
         }
     }
 

@@ -3,16 +3,14 @@
 //! version of the file: `dcsched/tests/stored_bytes.rs` has the golden bytes.
 
 use crate::cluster::StepWants;
-use crate::cluster::books::Entry as BookEntry;
+use crate::cluster::books::{Entry as BookEntry, Row};
 use crate::cluster::cron::{Entry, Overlap, Table};
 use crate::cluster::{
     After, AllocationWants, Change, Condition, Consumed, Hold, Holds, Label, MailBits, NodeWants, Note,
     Notes, PolicyChange, PolicyWants, Position, Ticket, WaitFlags, Waits, Wants,
 };
-use crate::codec::{
-    CutText, DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone,
-};
-use crate::{Adjustment, EndState, layouts};
+use crate::codec::{DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone};
+use crate::{Adjustment, EndState, layout, layouts};
 
 /// The layouts of values in files, which never change once they are released.
 pub struct Stored;
@@ -21,7 +19,6 @@ impl Format for Stored {}
 
 type NodeNames = List<Text<64>>;
 type CronText = Text<{ 64 << 10 }>;
-type BookText = CutText<1024>;
 
 layouts! { Stored;
     struct NodeWants { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
@@ -59,6 +56,7 @@ layouts! { Stored;
     struct Adjustment { mem_permille, mem_max_bytes, time_s }
     enum EndState: u8, "state of a job" {
         0 => Completed, 1 => Failed, 2 => Cancelled, 3 => Timeout, 4 => OutOfMemory, 5 => NodeFailed,
+        6 => Preempted,
     }
 
     struct Table { text: CronText, entries }
@@ -67,14 +65,28 @@ layouts! { Stored;
         wants: Delimited<Stored>, record,
     }
     enum Overlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
-
-    struct BookEntry {
-        id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
-        subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms, lost_ms,
-        saved_ms, name: BookText, user: BookText, account: BookText, queue: BookText, kernel: BookText,
-        state: BookText, nodelist: BookText, tasks: BookText,
-    }
 }
+
+/// Set in an entry's stored `id` if the added fields follow its first ones.
+const HAS_ADDED: u64 = 1 << 63;
+
+layout!(Stored: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
+|entry, w| {
+    if entry.has_added() {
+        BookEntry { id: entry.id | HAS_ADDED, ..entry.clone() }.put_first(w);
+        entry.put_added(w);
+    } else {
+        entry.put_first(w);
+    }
+},
+|r| {
+    let mut entry = BookEntry::get_first(r)?;
+    if entry.id & HAS_ADDED != 0 {
+        entry.id ^= HAS_ADDED;
+        entry.get_added(r)?;
+    }
+    Ok(entry)
+});
 
 impl Wants {
     /// Its stored bytes.

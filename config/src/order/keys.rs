@@ -42,6 +42,10 @@ pub static QUEUE_HOURS: Key<Or<List<HoursOf>>> = live("queues", "hours", Or("all
 pub static QUEUE_PRIORITY: Key<Count> = live("queues", "priority", WEIGHT, 0);
 pub static QUEUE_TIME_DEFAULT: Key<Or<Time>> = live("queues", "time_default", Or("none", SPAN), None);
 pub static QUEUE_TIME_MAX: Key<Or<Time>> = live("queues", "time_max", Or("none", SPAN), None);
+pub static QUEUE_PREEMPTS: Key<List<NameOf>> = live("queues", "preempts", List(NameOf::ANY), Vec::new());
+pub static QUEUE_PREEMPT_GRACE: Key<Time> =
+    live("queues", "preempt_grace", Time { min_ms: 0, max_ms: D }, 120 * S);
+pub static QUEUE_PREEMPT_AFTER: Key<Or<Time>> = live("queues", "preempt_after", Or("none", SPAN), None);
 pub static QUEUE_JOBS_PER_USER: Key<Or<Count>> = live("queues", "jobs_per_user", Or("none", AMOUNT), None);
 pub static QUEUE_CORES_PER_USER: Key<Or<Count>> = live("queues", "cores_per_user", Or("none", AMOUNT), None);
 pub static QUEUE_JOBS_PER_ACCOUNT: Key<Or<Count>> =
@@ -108,6 +112,9 @@ pub static LISTED: &[&dyn AnyKey] = &[
     &QUEUE_PRIORITY,
     &QUEUE_TIME_DEFAULT,
     &QUEUE_TIME_MAX,
+    &QUEUE_PREEMPTS,
+    &QUEUE_PREEMPT_GRACE,
+    &QUEUE_PREEMPT_AFTER,
     &QUEUE_JOBS_PER_USER,
     &QUEUE_CORES_PER_USER,
     &QUEUE_JOBS_PER_ACCOUNT,

@@ -11,6 +11,7 @@ use crate::kinds::{Kind, NameOf};
 use crate::reader::{Reader, Section};
 use crate::{AnyKey, Entry, Key};
 use jiff::civil::DateTime;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 /// The most queues; also of QOS, reservations and times of maintenance.
@@ -68,6 +69,10 @@ pub struct Queue {
     pub priority: u64,
     pub time_default: Option<u64>,
     pub time_max: Option<u64>,
+    /// Names of other queues; none of them leads back to this one.
+    pub preempts: Vec<String>,
+    pub preempt_grace: u64,
+    pub preempt_after: Option<u64>,
     pub jobs_per_user: Option<u64>,
     pub cores_per_user: Option<u64>,
     pub jobs_per_account: Option<u64>,
@@ -125,7 +130,9 @@ impl Order {
         section.finish();
         let mut tables = Vec::new();
         let accounts = each(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), account);
+        let places = RefCell::new(Vec::new());
         let queues = each(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
+            places.borrow_mut().push(it.at());
             queue(it, name, &accounts)
         });
         let qos = each(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
@@ -138,6 +145,9 @@ impl Order {
             each(reader, &mut tables, (&keys::RESERVATION_NAME, QUEUES_MAX), |it, name, before| {
                 site::reservation(it, name, &accounts, before)
             });
+        for (queue, at) in queues.iter().zip(places.into_inner()) {
+            check_preempts(queue, &queues).unwrap_or_else(|why| reader.mistake(at, why));
+        }
         let maintenance = each(reader, &mut tables, (&keys::MAINTENANCE_NAME, QUEUES_MAX), |it, name, _| {
             maintenance(it, name)
         });
@@ -246,12 +256,35 @@ fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queu
         priority: section.value(&keys::QUEUE_PRIORITY),
         time_default,
         time_max,
+        preempts: section.value(&keys::QUEUE_PREEMPTS),
+        preempt_grace: section.value(&keys::QUEUE_PREEMPT_GRACE),
+        preempt_after: section.value(&keys::QUEUE_PREEMPT_AFTER),
         jobs_per_user: section.value(&keys::QUEUE_JOBS_PER_USER),
         cores_per_user: section.value(&keys::QUEUE_CORES_PER_USER),
         jobs_per_account: section.value(&keys::QUEUE_JOBS_PER_ACCOUNT),
         cores_per_account: section.value(&keys::QUEUE_CORES_PER_ACCOUNT),
         gpus_per_user: section.value(&keys::QUEUE_GPUS_PER_USER),
         gpus_per_account: section.value(&keys::QUEUE_GPUS_PER_ACCOUNT),
+    }
+}
+
+/// Queues that preempt each other, directly or through others, would stop each other's jobs for ever.
+fn check_preempts(queue: &Queue, all: &[Queue]) -> Result<(), String> {
+    let named = |name: &String| all.iter().find(|it| it.name == *name);
+    if let Some(odd) = queue.preempts.iter().find(|name| named(name).is_none()) {
+        return Err(format!("queues.preempts: no queue is called {odd}"));
+    }
+    let (mut open, mut seen): (Vec<_>, _) = (queue.preempts.iter().collect(), BTreeSet::new());
+    while let Some(name) = open.pop() {
+        if seen.insert(name) {
+            open.extend(named(name).into_iter().flat_map(|it| &it.preempts));
+        }
+    }
+    match seen.contains(&queue.name) {
+        true => {
+            Err(format!("queues.preempts: {} preempts itself, or a queue that can preempt it", queue.name))
+        }
+        false => Ok(()),
     }
 }
 

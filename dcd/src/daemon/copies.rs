@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(super) struct Waiting {
     by_job: BTreeMap<JobUuid, Queue>,
     numbers: u64,
-    /// Resumed jobs: their checkpoints are fetched from other nodes even if no copies are made.
+    /// Resumed and preempted jobs: their checkpoints are fetched from other nodes even if no copies are made.
     pub resumed: BTreeSet<JobUuid>,
 }
 
@@ -117,6 +117,7 @@ impl System {
                     ToStarter::Launch(_)
                         | ToStarter::Gang(_)
                         | ToStarter::Remark { .. }
+                        | ToStarter::Save { .. }
                         | ToStarter::Nodes { .. }
                 )
             };

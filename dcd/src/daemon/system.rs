@@ -184,6 +184,7 @@ impl Host for System {
                     debug!("{error}");
                 }
             }
+            (ToNode::Fetch { job }, _) => drop(self.waiting.resumed.insert(job)),
             (ToNode::Peers { mut nodes }, _) => {
                 if let Some(guest) = &mut self.guest {
                     nodes.iter_mut().for_each(|node| guest.route(node));

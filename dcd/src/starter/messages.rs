@@ -68,6 +68,7 @@ impl Starter {
                 ToStarter::Terms(terms) => self.on_terms(terms),
                 ToStarter::Resume => self.on_resume(),
                 ToStarter::Remark { subtask, attempt, text } => self.on_remark(subtask, attempt, text),
+                ToStarter::Save { subtask, attempt, within_ms } => self.on_save(subtask, attempt, within_ms),
                 ToStarter::TimeLimit { seconds } => self.on_time_limit(seconds),
                 ToStarter::Close => return Ok(Taken::Ending(Ending::Closed)),
                 _ => return Err(self.refuse("a control connection does not take that message")),

@@ -46,6 +46,7 @@ mod program;
 mod pruner;
 pub mod pty;
 mod python;
+mod save;
 mod script;
 mod serve;
 mod shared;

@@ -45,16 +45,20 @@ impl Starter {
             && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
     }
 
-    /// Keeps a script's standard error for dc's own lines.
+    /// Writes the line that precedes a launch, and keeps a script's standard error for further ones.
     pub(super) fn keep_stderr(&mut self, key: AttemptKey, stderr: BorrowedFd<'_>) {
         let is_script = self.is_script();
-        let Some(entry) = self.table.get_mut(key).filter(|_| is_script) else { return };
-        entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
         // An emptied file has no earlier run to set apart.
         let is_emptied =
             self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OpenMode::Truncate));
-        if let Some(text) = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied) {
-            self.remark(key, &text);
+        let Some(entry) = self.table.get_mut(key) else { return };
+        let text = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied);
+        if is_script || text.is_some() {
+            entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
+        }
+        text.into_iter().for_each(|text| self.remark(key, &text));
+        if let Some(entry) = self.table.get_mut(key).filter(|_| !is_script) {
+            entry.stderr = None;
         }
     }
 

@@ -477,6 +477,7 @@ impl Starter {
             Timer::Late(key) => self.on_late(key),
             Timer::Unanswered(key) => self.dismiss(key),
             Timer::Group => self.enter_group(),
+            Timer::Save(asked) => self.on_look_for_save(asked, now),
             Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             Timer::Look(key) => self.on_look(key, now),

@@ -32,6 +32,8 @@ pub enum Timer {
     Drain(StreamKey),
     /// Streams of an ended rank that are drained by threads are closed.
     DrainOver(AttemptKey),
+    /// An attempt that was asked for a checkpoint is to be checked.
+    Save(super::save::Asked),
     /// The report with this number is to be saved, unless it is acknowledged.
     SaveEnds(u64),
 }

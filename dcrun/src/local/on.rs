@@ -141,6 +141,7 @@ impl Local {
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
             | FromStarter::Paused { .. }
+            | FromStarter::Saved { .. }
             | FromStarter::Fence(_) => {}
         }
     }

@@ -10,8 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use thiserror::Error;
 
-/// SQLite's `user_version` of this schema.
-const VERSION: i64 = 1;
+/// SQLite's `user_version` of this schema. Version 1 lacks the columns beyond [`Row::FIRST`].
+const VERSION: i64 = 2;
 /// The most sums of a report.
 const SUMS_MAX: usize = 50_000;
 
@@ -43,8 +43,13 @@ pub fn write(path: &Path, entries: impl IntoIterator<Item = Entry>) -> Result<()
     if !has_table(&transaction)? {
         create(&transaction, "jobs")?;
         transaction.execute_batch(INDEXES)?;
-        transaction.pragma_update(None, "user_version", VERSION)?;
     }
+    let missing = missing_columns(&transaction)?;
+    for (name, kind, default) in &missing {
+        transaction
+            .execute_batch(&format!("ALTER TABLE jobs ADD {name} {kind} NOT NULL DEFAULT {default}"))?;
+    }
+    transaction.pragma_update(None, "user_version", VERSION)?;
     insert(&transaction, "jobs", entries)?;
     Ok(transaction.commit()?)
 }
@@ -56,15 +61,34 @@ pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
 pub(crate) fn has_table(connection: &Connection) -> Result<bool, Error> {
     match connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
         0 => Ok(false),
-        VERSION => Ok(true),
+        1..=VERSION => Ok(true),
         other => Err(Error::Version(other)),
     }
 }
 
+/// Name, type and empty value.
+type Column = (&'static str, &'static str, &'static str);
+
+fn columns() -> impl Iterator<Item = Column> {
+    let numbers = Entry::NUMBERS.iter().map(|name| (*name, "INTEGER", "0"));
+    numbers.chain(Entry::TEXTS.iter().map(|name| (*name, "TEXT", "''")))
+}
+
+/// All columns for a statement; the `missing` ones as their empty values.
+fn names(missing: &[Column]) -> String {
+    columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
+}
+
+/// The columns that the file of an earlier release lacks.
+fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<Column>> {
+    let statement = connection.prepare("SELECT * FROM jobs")?;
+    let present: Vec<_> = statement.column_names().collect();
+    Ok(columns().filter(|it| !present.contains(&it.0)).collect())
+}
+
 fn create(connection: &Connection, table: &'static str) -> rusqlite::Result<()> {
-    let numbers = Entry::NUMBERS.iter().map(|name| format!("{name} INTEGER NOT NULL"));
-    let texts = Entry::TEXTS.iter().map(|name| format!("{name} TEXT NOT NULL"));
-    let columns = numbers.chain(texts).collect::<Vec<_>>().join(", ");
+    let columns =
+        columns().map(|(name, kind, _)| format!("{name} {kind} NOT NULL")).collect::<Vec<_>>().join(", ");
     connection.execute_batch(&format!("CREATE TABLE {table} ({columns}, month TEXT)"))
 }
 
@@ -79,8 +103,8 @@ fn insert(
 ) -> rusqlite::Result<()> {
     let marks = "?, ".repeat(Entry::NUMBERS.len() + Entry::TEXTS.len());
     let month = "strftime('%Y-%m', ? / 1000, 'unixepoch', 'localtime')";
-    let mut statement =
-        connection.prepare(&format!("INSERT OR IGNORE INTO {table} VALUES ({marks}{month})"))?;
+    let mut statement = connection
+        .prepare(&format!("INSERT OR IGNORE INTO {table} ({}, month) VALUES ({marks}{month})", names(&[])))?;
     for entry in entries {
         let (numbers, texts) = entry.fields();
         let values =
@@ -111,7 +135,8 @@ impl View {
 
     /// The first [`PAGE_JOBS`] jobs, in the order of their ends.
     pub fn jobs(&self, query: &Query) -> Result<Vec<Entry>, Error> {
-        let (selected, values) = select("*", query, "submitted_ms");
+        let (selected, values) =
+            select([&names(&missing_columns(&self.0)?), &names(&[])], query, "submitted_ms");
         self.rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {PAGE_JOBS}"), values)
     }
 
@@ -130,7 +155,7 @@ impl View {
         });
         let totals = totals.collect::<Vec<_>>().join(", ");
         let used = "status, cells, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms";
-        let (selected, values) = select(&format!("{used}, {keys}"), query, "ended_ms");
+        let (selected, values) = select([&format!("{used}, {keys}"); 2], query, "ended_ms");
         let sql = format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {SUMS_MAX} + 1");
         Some(self.rows(&sql, values)?).filter(|sums| sums.len() <= SUMS_MAX).ok_or(Error::TooManySums)
     }
@@ -152,8 +177,8 @@ impl View {
     }
 }
 
-/// The statement that selects a query's jobs from both tables, and its parameters.
-fn select(columns: &str, query: &Query, until: &'static str) -> (String, Vec<Value>) {
+/// The statement that selects a query's jobs from both tables, and its parameters. `columns`: of each table.
+fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String, Vec<Value>) {
     let mut values =
         query.from.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
     let mut bind = |list: Vec<Value>| {
@@ -189,8 +214,8 @@ fn select(columns: &str, query: &Query, until: &'static str) -> (String, Vec<Val
     }
     let terms = terms.join(" AND ");
     (
-        ["jobs", "recent"]
-            .map(|table| format!("SELECT {columns} FROM {table} WHERE {terms}"))
+        [(columns[0], "jobs"), (columns[1], "recent")]
+            .map(|(columns, table)| format!("SELECT {columns} FROM {table} WHERE {terms}"))
             .join(" UNION ALL "),
         values,
     )
@@ -248,12 +273,28 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (foreign, newer) = (dir.path().join("foreign"), dir.path().join("newer"));
         std::fs::write(&foreign, "some text").unwrap();
-        Connection::open(&newer).unwrap().pragma_update(None, "user_version", 2).unwrap();
+        Connection::open(&newer).unwrap().pragma_update(None, "user_version", VERSION + 1).unwrap();
         for path in [foreign, newer] {
             let before = std::fs::read(&path).unwrap();
             assert!(write(&path, [entry(1)]).is_err() && View::open(&path, []).is_err());
             assert_eq!(std::fs::read(&path).unwrap(), before);
         }
+    }
+
+    #[test]
+    fn a_file_of_version_1_is_read_and_gets_the_added_columns() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        write(&path, [entry(1)]).unwrap();
+        let old = Connection::open(&path).unwrap();
+        for name in Entry::NUMBERS[Entry::FIRST.0..].iter().chain(&Entry::TEXTS[Entry::FIRST.1..]) {
+            old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
+        }
+        old.pragma_update(None, "user_version", 1).unwrap();
+        let both = [entry(1), Entry { preemptions: 2, comment: "c".into(), ..entry(2) }];
+        assert_eq!(View::open(&path, [both[1].clone()]).unwrap().jobs(&all()).unwrap(), both);
+        write(&path, [both[1].clone()]).unwrap();
+        assert_eq!(View::open(&path, []).unwrap().jobs(&all()).unwrap(), both);
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! `dcsched simulate`: how long the jobs of a workload would wait.
+//! `dcsched simulate`: how long the jobs of a workload would wait, and what preemption would cost.
 
 use super::{Failed, place};
 use dc_model::exit;
 use dc_spool::files::shown;
 use dcsched::rules::Rules;
+use dcsched::sim::site::preempt::{Assumed, Victims, losses};
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
 use dcsched::sim::site::{model, swf};
 use std::fs::File;
@@ -24,6 +25,18 @@ pub struct Args {
     /// The dc.toml whose priorities are used
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The share of jobs that preempt the others; 0 leaves preemption out
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=100))]
+    urgent: u64,
+    /// The share of programs that write checkpoints
+    #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u64).range(..=100))]
+    saving: u64,
+    /// The interval of their periodic checkpoints
+    #[arg(long, value_name = "SECONDS", default_value_t = 3600, value_parser = clap::value_parser!(u64).range(60..=604_800))]
+    checkpoint_every: u64,
+    /// The time to write a checkpoint, and again to read it
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    checkpoint_time: u64,
 }
 
 fn read(path: &Path) -> Result<String, String> {
@@ -57,6 +70,31 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     ] {
         let it = Figures::of(&trace, &starts(&trace, scheduler, &policy).map_err(failed)?);
         writeln!(out, "{name:<18}  {:>11.0}  {:>14}  {:>16.1}", it.mean_wait, it.longest_wait, it.slowdown)?;
+        out.flush()?;
+    }
+    if args.urgent == 0 {
+        return Ok(exit::OK);
+    }
+    let Args { urgent: urgent_percent, saving: saving_percent, checkpoint_every, checkpoint_time, .. } =
+        *args;
+    let assumed = Assumed { urgent_percent, saving_percent, checkpoint_every, checkpoint_time };
+    writeln!(
+        out,
+        "\n{urgent_percent} % of the jobs preempt; {saving_percent} % of the programs save every {checkpoint_every} s, \
+         and take {checkpoint_time} s to save or restore"
+    )?;
+    writeln!(out, "VICTIMS                       PREEMPTIONS  CORE-HOURS LOST  URGENT MEAN WAIT/s")?;
+    for (name, victims) in [
+        ("killed, from the start", Victims::FromStart),
+        ("killed, from last checkpoint", Victims::FromLastCheckpoint),
+        ("dc: asked to save", Victims::AskedToSave),
+    ] {
+        let it = losses(&trace, victims, assumed, &policy).map_err(failed)?;
+        writeln!(
+            out,
+            "{name:<28}  {:>11}  {:>15.1}  {:>18.0}",
+            it.preemptions, it.core_hours, it.urgent_wait
+        )?;
         out.flush()?;
     }
     Ok(exit::OK)

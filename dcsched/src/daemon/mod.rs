@@ -39,6 +39,7 @@ mod perform;
 mod places;
 mod poller;
 mod position;
+mod preempt;
 pub mod private;
 mod progress;
 mod providers;

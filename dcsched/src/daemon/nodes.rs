@@ -73,7 +73,7 @@ impl Daemon {
             FromNode::Report { job, starter, seq, frame } => {
                 return self.on_report(node, job, starter, seq, frame);
             }
-            FromNode::Progress { job, said } => self.on_progress(node, job, said),
+            FromNode::Progress { job, said, is_asking } => self.on_progress(node, job, said, is_asking)?,
             // A drained node keeps its first reason, which may be an operator's.
             FromNode::Unfit { reason } => {
                 if self.core.node(node).is_some_and(|view| view.drained().is_none()) {
@@ -90,7 +90,7 @@ impl Daemon {
                 self.forget_starter(node, job);
                 let name = self.node_name(node);
                 warn!("{name} cannot run job {job}: {}", shown(&why));
-                self.tell_notice(node, job, &format!("{name} cannot run this job: {why}"))?;
+                self.tell_notice(node, job, &format!("{name} cannot run this job: {why}"));
                 self.step(Event::CannotOpen { node, job, why })?;
                 // Otherwise the job would wait for ever: no node can run it.
                 if of_user && let Some(id) = self.core.job_by_uuid(job).filter(|id| self.core.is_refused(*id))
@@ -121,11 +121,10 @@ impl Daemon {
     }
 
     /// Sends a line to the job's followers, as if its starter had said it.
-    fn tell_notice(&mut self, node: NodeId, job: JobUuid, text: &str) -> Result<(), Failed> {
+    pub(super) fn tell_notice(&mut self, node: NodeId, job: JobUuid, text: &str) {
         let mut frame = Vec::new();
         FromStarter::Notice { text: text.to_owned() }.encode(&mut frame);
         self.pass_on(node, job, frame);
-        Ok(())
     }
 
     fn on_report(
@@ -154,7 +153,10 @@ impl Daemon {
         }
         let is_for_people = !matches!(
             report,
-            FromStarter::Ready { .. } | FromStarter::Grouped { .. } | FromStarter::Paused { .. }
+            FromStarter::Ready { .. }
+                | FromStarter::Grouped { .. }
+                | FromStarter::Paused { .. }
+                | FromStarter::Saved { .. }
         );
         if is_new && is_for_people {
             self.pass_on(node, job, frame);

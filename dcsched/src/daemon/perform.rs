@@ -76,6 +76,7 @@ impl Daemon {
                     }
                     self.add_script_variables(job, node, &described.record, &mut launch);
                     self.remark_on_launch(node, job, subtask, attempt);
+                    self.resume_preempted(node, job, (subtask, attempt), true);
                     debug!(job, %subtask, %attempt, node, "launch");
                     self.plan_warnings(job, subtask);
                     self.tell_nodes_of_job(node, job);
@@ -110,6 +111,9 @@ impl Daemon {
                 }
                 debug!(job, %attempt, node, ranks = gang.ranks.len(), "launch a gang");
                 self.plan_warnings_again(job);
+                if let Some(first) = gang.ranks.iter().flatten().next() {
+                    self.resume_preempted(node, job, (first.subtask, attempt), first.rank.0 == 0);
+                }
                 self.tell_nodes_of_gang(node, described.record.uuid, &nodes);
                 self.order(node, described.record.uuid, &ToStarter::Gang(Box::new(gang)));
             }
@@ -119,6 +123,9 @@ impl Daemon {
             }
             Action::Dismiss { node, job, subtask, attempt } => {
                 self.order(node, job, &ToStarter::Dismiss { subtask, attempt });
+            }
+            Action::Save { node, job, subtask, attempt, within_ns } => {
+                self.ask_to_save(node, job, (subtask, attempt), within_ns)
             }
             Action::Acknowledge { node, job, starter, seq } => {
                 self.send_node(node, &ToNode::Acknowledge { job, starter, seq });
@@ -182,6 +189,10 @@ impl Daemon {
                 self.plan_warnings_again(*job)
             }
             ClusterRecord::Requeued { job } => self.warnings.on_ended(*job, None),
+            ClusterRecord::Preempted { job, subtask, by, .. } => {
+                self.plan_warnings_again(*job);
+                self.tell_preempted(*job, *subtask, *by);
+            }
             ClusterRecord::Submitted { .. }
             | ClusterRecord::Interrupted { .. }
             | ClusterRecord::Rerun { .. }
@@ -206,10 +217,19 @@ impl Daemon {
         self.account_for(record)?;
         self.journal.append(seq, record)?;
         self.mail_for(record);
-        // After a crash that lost this record, the new run would be stopped too.
-        if let ClusterRecord::Requeued { job } = record
-            && let Some(view) = self.core.job(*job)
-        {
+        let awaited = match record {
+            // After a crash that lost this record, the new run would be stopped too.
+            ClusterRecord::Requeued { job } => Some(job),
+            // Without these the stop would count as a failure of an MPI job.
+            ClusterRecord::Changed { job, change } if change.requeue => Some(job),
+            ClusterRecord::Preempted { job, .. } => Some(job),
+            ClusterRecord::Job { job, record: Record::Stopping { .. } } => {
+                let script = self.core.job(*job).and_then(|step| self.core.job(step.wants().allocation?));
+                script.is_some_and(|script| script.wants().waits.is_requeued).then_some(job)
+            }
+            _ => None,
+        };
+        if let Some(view) = awaited.and_then(|job| self.core.job(*job)) {
             self.known.launch_marks.insert(view.uuid(), self.journal.mark());
         }
         Ok(())

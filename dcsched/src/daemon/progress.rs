@@ -1,10 +1,10 @@
 //! Progress that ranks report: a hint from the nodes, kept outside the core for lists, and passed on to
-//! followers.
+//! followers. The core gets the counts of checkpoints if a queue preempts.
 
-use super::Daemon;
+use super::{Daemon, Failed};
 use dc_model::cluster::{RankProgress, ToClient};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::{Event, JobId, NodeId};
 use std::collections::BTreeMap;
 
 /// The last reports of running attempts. Those of ended attempts are removed, which bounds the size.
@@ -41,10 +41,16 @@ impl Progress {
 
 impl Daemon {
     /// A node passes on ranks' reports. Those about attempts that do not run there are ignored.
-    pub(super) fn on_progress(&mut self, node: NodeId, uuid: JobUuid, mut said: Vec<RankProgress>) {
-        let Some(id) = self.core.job_by_uuid(uuid) else { return };
-        let Some(view) = self.core.job(id) else { return };
-        let Some(job) = view.job() else { return };
+    pub(super) fn on_progress(
+        &mut self,
+        node: NodeId,
+        uuid: JobUuid,
+        mut said: Vec<RankProgress>,
+        is_asking: bool,
+    ) -> Result<(), Failed> {
+        let Some(id) = self.core.job_by_uuid(uuid) else { return Ok(()) };
+        let Some(view) = self.core.job(id) else { return Ok(()) };
+        let Some(job) = view.job() else { return Ok(()) };
         said.retain_mut(|said| {
             let runs = job.running(said.subtask).is_some_and(|running| {
                 running.attempt == said.attempt && view.node_of_part(running.placement.part) == Some(node)
@@ -54,10 +60,14 @@ impl Daemon {
             runs
         });
         if said.is_empty() {
-            return;
+            return Ok(());
         }
         let known = self.progress.0.entry(id).or_default();
         known.extend(said.iter().map(|said| (said.subtask, (said.attempt, said.cells))));
+        if self.core.preempts() {
+            self.step(Event::Checkpoints { job: id, said: said.clone(), is_asking })?;
+        }
         self.pass_to_followers(id, &ToClient::Progress { job: uuid, said });
+        Ok(())
     }
 }

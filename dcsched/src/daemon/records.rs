@@ -52,6 +52,7 @@ layouts! { Journal;
         48 => Charged { account: Text<64>, uid, consumed: Stored; gpu_ms },
         49 => Timed { kernel, cells, ns },
         50 => AllocationDrops { allocation, node },
+        53 => Preempted { job, subtask, by, at, lost_ms },
     }
 }
 
@@ -192,6 +193,15 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
                 ("subtask", json!(subtask.0)),
                 ("attempt", json!(attempt.0)),
                 ("node", json!(node)),
+            ],
+        ),
+        Ok(ClusterRecord::Preempted { job, subtask, by, lost_ms, .. }) => named(
+            "preempted",
+            vec![
+                ("job", json!(job)),
+                ("subtask", json!(subtask.map(|it| it.0))),
+                ("by", json!(by)),
+                ("lost_ms", json!(lost_ms)),
             ],
         ),
         Ok(ClusterRecord::Rerun { job, subtask }) => {

@@ -89,6 +89,7 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::Paused { job: 7, until: 9, ns: 2 },
         ClusterRecord::Interrupted { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
         ClusterRecord::Rerun { job: 7, subtask: SubtaskId(1) },
+        ClusterRecord::Preempted { job: 7, subtask: Some(SubtaskId(1)), by: 8, at: 9, lost_ms: 10 },
         ClusterRecord::Restored { last_job: 9, attempts: 2 },
         ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
         ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(EndState::NodeFailed) },

@@ -62,6 +62,12 @@ impl Daemon {
         let mut task = self
             .entry(job)
             .and_then(|array| Some(ended(self.running_task(&array, subtask)?, outcome?, ended_ms)));
+        if let Some(task) =
+            task.as_mut().filter(|it| it.preemptions > 0 && it.status == u64::from(exit::CANCELLED))
+            && self.core.job(job).is_some_and(|view| view.wants().no_requeue)
+        {
+            EndState::Preempted.word().clone_into(&mut task.state);
+        }
         if self.core.job(job).and_then(|view| view.job()?.running(subtask)).is_some() {
             self.books.cancelled.extend(task.take().map(|task| ((job, subtask), task)));
         }
@@ -101,6 +107,7 @@ impl Daemon {
             nodelist: if node == 0 { String::new() } else { self.node_name(node) },
             subtasks: 1,
             restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
+            preemptions: view.preemptions().subtasks.get(&subtask).map_or(0, |count| (*count).into()),
             cpu_ms: used.cpu_us / 1000,
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),

@@ -142,6 +142,8 @@ impl Daemon {
         Some(Entry {
             uid: view.uid().into(),
             restarts: if view.is_script() { view.reruns() } else { used.restarts },
+            preemptions: view.preemptions().count,
+            preempted_by: view.preemptions().by,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
             subtasks: record.subtasks.len().into(),
             asked_bytes: view.job().map_or(0, |job| job.most().mem_bytes),

@@ -1,7 +1,11 @@
 //! Accounting: what a job used, sums over jobs, and queries for both (docs/books.md).
 
+use crate::codec::{CutText, DecodeError, Layout, Reader, Writer};
+
 /// The longest text of a row, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1024;
+/// The same for the texts beyond [`Row::FIRST`], so that a page fits into a message.
+const ADDED_BYTES_MAX: usize = 256;
 /// The most jobs in one answer.
 pub const PAGE_JOBS: usize = 1500;
 /// The most values of one filter.
@@ -13,14 +17,69 @@ pub const NOT_ENDED: u64 = i64::MAX as u64;
 pub trait Row: Default {
     const NUMBERS: &[&str];
     const TEXTS: &[&str];
+    /// How many numbers and texts it had when it was first released. Bytes have the added ones apart.
+    const FIRST: (usize, usize);
 
     fn fields(&self) -> (Vec<u64>, Vec<&str>);
 
     fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>);
+
+    fn put_first(&self, w: &mut Writer) {
+        let (numbers, texts) = self.fields();
+        numbers[..Self::FIRST.0].iter().for_each(|number| w.u64(*number));
+        texts[..Self::FIRST.1].iter().for_each(|text| CutText::<TEXT_BYTES_MAX>::put_str(text, w));
+    }
+
+    fn get_first(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut row = Self::default();
+        let (numbers, texts) = row.fields_mut();
+        for number in numbers.into_iter().take(Self::FIRST.0) {
+            *number = r.u64()?;
+        }
+        for text in texts.into_iter().take(Self::FIRST.1) {
+            *text = CutText::<TEXT_BYTES_MAX>::get(r)?;
+        }
+        Ok(row)
+    }
+
+    fn has_added(&self) -> bool {
+        let (numbers, texts) = self.fields();
+        numbers[Self::FIRST.0..].iter().any(|number| *number > 0)
+            || texts[Self::FIRST.1..].iter().any(|text| !text.is_empty())
+    }
+
+    /// The added numbers, then the added texts, each behind their count.
+    fn put_added(&self, w: &mut Writer) {
+        let (numbers, texts) = self.fields();
+        w.u8((numbers.len() - Self::FIRST.0) as u8);
+        numbers[Self::FIRST.0..].iter().for_each(|number| w.u64(*number));
+        w.u8((texts.len() - Self::FIRST.1) as u8);
+        texts[Self::FIRST.1..].iter().for_each(|text| CutText::<ADDED_BYTES_MAX>::put_str(text, w));
+    }
+
+    /// Fields of a later release are skipped.
+    fn get_added(&mut self, r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        let (mut numbers, mut texts) = self.fields_mut();
+        for at in 0..usize::from(r.u8()?) {
+            let read = r.u64()?;
+            numbers.get_mut(Self::FIRST.0 + at).into_iter().for_each(|number| **number = read);
+        }
+        for at in 0..usize::from(r.u8()?) {
+            let read = CutText::<ADDED_BYTES_MAX>::get(r)?;
+            texts.get_mut(Self::FIRST.1 + at).into_iter().for_each(|text| text.clone_from(&read));
+        }
+        Ok(())
+    }
 }
 
 macro_rules! row {
     ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; }) => {
+        $crate::cluster::books::row! {
+            $(#[$doc])*
+            $name { numbers: $($number),+; texts: $($text),+; first: (Self::NUMBERS.len(), Self::TEXTS.len()); }
+        }
+    };
+    ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; first: $first:expr; }) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Default, Debug)]
         pub struct $name {
@@ -31,6 +90,7 @@ macro_rules! row {
         impl Row for $name {
             const NUMBERS: &[&str] = &[$(stringify!($number)),+];
             const TEXTS: &[&str] = &[$(stringify!($text)),+];
+            const FIRST: (usize, usize) = $first;
 
             fn fields(&self) -> (Vec<u64>, Vec<&str>) {
                 (vec![$(self.$number),+], vec![$(&self.$text),+])
@@ -50,8 +110,9 @@ row! {
     Entry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
-            lost_ms, saved_ms;
-        texts: name, user, account, queue, kernel, state, nodelist, tasks;
+            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms;
+        texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment;
+        first: (23, 8);
     }
 }
 

@@ -45,8 +45,8 @@ fn wants() -> Vec<Wants> {
 fn row<R: Row>() -> Vec<R> {
     let mut row = R::default();
     let (numbers, texts) = row.fields_mut();
-    numbers.into_iter().zip(1..).for_each(|(field, number)| *field = number);
-    texts.into_iter().zip(R::TEXTS).for_each(|(field, name)| *field = (*name).to_owned());
+    numbers.into_iter().zip(1..).take(R::FIRST.0).for_each(|(field, number)| *field = number);
+    texts.into_iter().zip(&R::TEXTS[..R::FIRST.1]).for_each(|(field, name)| *field = (*name).to_owned());
     vec![row]
 }
 
@@ -153,4 +153,17 @@ fn the_bytes_are_these() {
         assert_eq!(ToClient::decode(message.kind(), &message.body()), Ok(message));
     }
     assert_eq!(text, include_str!("filled_golden.hex"), "released bytes never change");
+}
+
+#[test]
+fn added_columns_follow_the_bytes_that_an_older_command_reads() {
+    use crate::codec::Layout;
+    let first = vec![Entry { id: 1, ..Entry::default() }, Entry { id: 2, ..Entry::default() }];
+    let mut entries = first.clone();
+    (entries[1].preemptions, entries[1].comment) = (3, "c".into());
+    let stored = crate::stored::Stored::to_bytes(&entries);
+    assert_eq!(crate::stored::Stored::from_bytes(&stored), Ok(entries.clone()));
+    let [old, new] = [first, entries].map(|entries| ToClient::Entries { request: 1, entries });
+    assert!(new.body().starts_with(&old.body()));
+    assert_eq!(ToClient::decode(new.kind(), &new.body()), Ok(new));
 }

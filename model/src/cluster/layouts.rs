@@ -30,7 +30,6 @@ type Progress = List<Wire, PROGRESS_RANKS_MAX>;
 type Piece = List<Wire, PIECE_BYTES_MAX>;
 type FrameText = CutText<FRAME_BYTES_MAX>;
 type Filter = List<Text<{ books::TEXT_BYTES_MAX }>>;
-type BookText = CutText<{ books::TEXT_BYTES_MAX }>;
 type CronText = Text<{ cron::TEXT_BYTES_MAX }>;
 
 macro_rules! messages {
@@ -66,7 +65,7 @@ layouts! { Wire;
         0x14 => Report { job, starter, seq, frame },
         0x15 => Closed { job, asked },
         0x16 => CannotOpen { job, why: Reason, of_user },
-        0x17 => Progress { job, said: Progress },
+        0x17 => Progress { job, said: Progress; is_asking },
         0x1c => Unfit { reason: Reason },
     }
     enum ToNode: u8, "message" {
@@ -80,6 +79,7 @@ layouts! { Wire;
         0x27 => Keys { all, gone: KeyLines, lines: KeyLines },
         0x28 => Terms(terms),
         0x29 => Position(position),
+        0x2a => Fetch { job },
     }
     struct Register {
         name: NodeName, incarnation, up_ns, epoch_seen, address: Address, topology, threads_all, cores_all, packages,
@@ -211,9 +211,9 @@ layouts! { Wire;
         0x6f => Standing { request, queues, shares },
         0x70 => Enrolled { request, cluster, scheduler },
         0x73 => Site { request, site },
-        0x78 => Entries { request, entries: List<Columns> },
-        0x79 => Sums { request, sums: List<Columns> },
-        0x7a => NextRuns { request, runs: List<Columns> },
+        0x78 => Entries { request, entries: Rows },
+        0x79 => Sums { request, sums: Rows },
+        0x7a => NextRuns { request, runs: Rows },
         0x7d => Details { request, jobs, next },
         0x7e => Setup { request, setup },
     }
@@ -258,20 +258,23 @@ layout!(Wire: Cancelled, 2,
     _ => return Err(DecodeError::Unknown("answer to a cancel")),
 }));
 
-/// A [`Row`]: its numbers, then its texts.
-struct Columns;
-layout!([R: Row] Columns: R, 8 * R::NUMBERS.len() + 4 * R::TEXTS.len(),
-|row, w| {
-    let (numbers, texts) = row.fields();
-    Wire::put_items(&numbers, w);
-    texts.into_iter().for_each(|text| BookText::put_str(text, w));
+/// A list of [`Row`]s at the end of a body; behind it their added fields, if any row has some.
+struct Rows;
+layout!([R: Row] Rows: Vec<R>, 4,
+|rows, w| {
+    w.u32(rows.len() as u32);
+    rows.iter().for_each(|row| row.put_first(w));
+    if rows.iter().any(R::has_added) {
+        rows.iter().for_each(|row| row.put_added(w));
+    }
 },
 |r| {
-    let mut row = R::default();
-    let (numbers, texts) = row.fields_mut();
-    numbers.into_iter().try_for_each(|number| r.u64().map(|read| *number = read))?;
-    texts.into_iter().try_for_each(|text| BookText::get(r).map(|read| *text = read))?;
-    Ok(row)
+    let count = r.count(8 * R::FIRST.0 + 4 * R::FIRST.1)?;
+    let mut rows = (0..count).map(|_| R::get_first(r)).collect::<Result<Vec<_>, _>>()?;
+    if R::FIRST != (R::NUMBERS.len(), R::TEXTS.len()) && !r.rest().is_empty() {
+        rows.iter_mut().try_for_each(|row| row.get_added(r))?;
+    }
+    Ok(rows)
 });
 
 // To and from a node's peer port, and a relay before it.

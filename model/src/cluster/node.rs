@@ -38,6 +38,7 @@ pub const TO_NODE: &[Kind] = &[
     (0x27, "keys", 15 << 20),
     (0x28, "terms", 64),
     (0x29, "position", 64),
+    (0x2a, "fetch", 64),
 ];
 
 /// One run of dcd on one boot of a host. Nothing that was told to an earlier incarnation holds for this one.
@@ -176,6 +177,8 @@ pub enum FromNode {
         job: JobUuid,
         /// At most [`PROGRESS_RANKS_MAX`].
         said: Vec<RankProgress>,
+        /// A rank asks whether checkpoints are due, so it would save on request.
+        is_asking: bool,
     },
 }
 
@@ -195,6 +198,8 @@ pub enum ToNode {
     Terms(LeaseTerms),
     /// To be stored for the next [`Register`]. Since version 6.
     Position(Position),
+    /// The job was preempted: its next launches need the checkpoints that other nodes have. Since version 6.
+    Fetch { job: JobUuid },
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,

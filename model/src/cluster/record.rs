@@ -56,6 +56,16 @@ pub enum ClusterRecord {
     Changed { job: u64, change: Box<Change> },
     /// A job has been stopped, and waits again; its allocation holds nothing any more.
     Requeued { job: u64 },
+    /// A job, or one of its subtasks, is stopped to make room for job `by`.
+    Preempted {
+        job: u64,
+        subtask: Option<SubtaskId>,
+        by: u64,
+        /// When, on the scheduler's axis, in ns.
+        at: u64,
+        /// Estimated core time since its last checkpoint.
+        lost_ms: u64,
+    },
     /// Nodes keep the files of a job that ends early, until it is resumed or forgotten.
     FilesKept { job: u64 },
     /// Points in time are CLOCK_BOOTTIME plus this offset, in nanoseconds: one axis over all restarts.

@@ -94,7 +94,7 @@ fn from_node() -> Vec<FromNode> {
         FromNode::Closed { job: JOB, asked: true },
         FromNode::CannotOpen { job: JOB, why: "no".into(), of_user: true },
         FromNode::Unfit { reason: "prolog".into() },
-        FromNode::Progress { job: JOB, said: said() },
+        FromNode::Progress { job: JOB, said: said(), is_asking: false },
     ]
 }
 
@@ -319,7 +319,11 @@ pub(super) fn check<M: PartialEq + std::fmt::Debug>(
 #[test]
 fn every_message_is_what_it_was() {
     check(&from_node(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
-    let added = vec![ToNode::Terms(Default::default()), ToNode::Position(Default::default())];
+    let added = vec![
+        ToNode::Terms(Default::default()),
+        ToNode::Position(Default::default()),
+        ToNode::Fetch { job: JOB },
+    ];
     check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
     let added = vec![FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] }];
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);

@@ -100,6 +100,12 @@ pub enum FromStarter {
     Notice {
         text: String,
     },
+    /// Answers [`super::ToStarter::Save`]: the attempt has written a checkpoint since, or writes none.
+    Saved {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        has_checkpoint: bool,
+    },
     /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
     Paused {
         length_ns: u64,

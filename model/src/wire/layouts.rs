@@ -38,6 +38,7 @@ layouts! { Wire;
         0x28 => TimeLimit { seconds },
         0x29 => Terms(terms),
         0x2d => Dismiss { subtask, attempt },
+        0x2b => Save { subtask, attempt, within_ms },
         0x2e => FenceWanted(id),
         0x2f => FenceTooLarge(id),
     }
@@ -83,6 +84,7 @@ layouts! { Wire;
         0x63 => Refused { text: LossyText },
         0x64 => Fence(fence),
         0x65 => Paused { length_ns, age_ns },
+        0x6b => Saved { subtask, attempt, has_checkpoint },
     }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,

@@ -172,11 +172,17 @@ pub enum ToStarter {
     Terms(LeaseTerms),
     /// The scheduler has killed the attempts that it has given up: the others may go on after a lapse of the lease.
     Resume,
-    /// A line for a script's standard error. It may precede the attempt's launch.
+    /// A line for an attempt's standard error. It precedes the launch, unless the attempt is a script's.
     Remark {
         subtask: SubtaskId,
         attempt: Attempt,
         text: String,
+    },
+    /// Requests a checkpoint of an attempt; [`super::FromStarter::Saved`] answers, unless it takes longer than `within_ms`.
+    Save {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        within_ms: u64,
     },
     /// Replaces the time limit of all attempts; 0: none.
     TimeLimit {
@@ -189,7 +195,14 @@ impl ToStarter {
     #[must_use]
     pub fn is_known_to(&self, version: u16) -> bool {
         version >= crate::VERSION_6
-            || !matches!(self, Self::Terms(_) | Self::Resume | Self::Remark { .. } | Self::TimeLimit { .. })
+            || !matches!(
+                self,
+                Self::Terms(_)
+                    | Self::Resume
+                    | Self::Remark { .. }
+                    | Self::Save { .. }
+                    | Self::TimeLimit { .. }
+            )
     }
 
     /// Appends it as a frame.

@@ -90,11 +90,8 @@ impl Kernel {
     /// Whether a checkpoint is due.
     #[must_use]
     pub fn checkpoint_due(&self) -> bool {
-        self.pace.due(self.began.elapsed(), self.checkpoint_wanted())
-    }
-
-    fn checkpoint_wanted(&self) -> bool {
-        self.slot.as_ref().is_some_and(Slot::checkpoint_wanted)
+        self.slot.iter().for_each(Slot::asking);
+        self.pace.due(self.began.elapsed()) || self.slot.as_ref().is_some_and(Slot::checkpoint_wanted)
     }
 
     /// Writes a checkpoint; durable on return. On an error nothing of it is left.
@@ -125,7 +122,9 @@ impl Kernel {
         step: Step,
         write: impl FnOnce(&Store, SubtaskId, Restart) -> Result<T, CheckpointError>,
     ) -> Result<T, KernelError> {
-        let (wanted, subtask) = (self.checkpoint_wanted(), self.env.subtask);
+        // A failed try answers a request too.
+        self.slot.iter().for_each(Slot::answer);
+        let subtask = self.env.subtask;
         let begins = self.began.elapsed();
         let written = self.store().and_then(|store| {
             let at = Restart { attempt: store.attempt, step };
@@ -133,7 +132,7 @@ impl Kernel {
         });
         // A rank with several subtasks writes a checkpoint of each at the same step: they are due together.
         let continues = self.list.is_some() && self.last_step.replace(step) == Some(step);
-        self.pace.tried(begins, self.began.elapsed(), wanted, continues);
+        self.pace.tried(begins, self.began.elapsed(), continues);
         if let (Ok(_), Some(slot)) = (&written, &self.slot) {
             slot.checkpointed(step);
         }

@@ -25,8 +25,6 @@ pub struct Pace {
     /// The time in all checkpoints, and the percentage of the program's time that it may be.
     spent: Duration,
     budget: Option<f64>,
-    /// Whether the request to checkpoint now has been answered.
-    answered: bool,
 }
 
 impl Pace {
@@ -34,21 +32,20 @@ impl Pace {
     #[must_use]
     pub fn new(fixed: Option<Duration>, budget: Option<f64>) -> Self {
         let [last, cost, spent] = [Duration::ZERO; 3];
-        Self { fixed, last, cost, spent, budget, answered: false }
+        Self { fixed, last, cost, spent, budget }
     }
 
-    /// Whether a checkpoint is due at `now`. `wanted`: dc requests one at once; a single one answers that.
+    /// Whether a checkpoint is due at `now`.
     #[must_use]
-    pub fn due(&self, now: Duration, wanted: bool) -> bool {
+    pub fn due(&self, now: Duration) -> bool {
         let since = now.saturating_sub(self.last);
-        let is_time = match self.fixed {
+        match self.fixed {
             Some(interval) => since >= interval,
             None => {
                 since >= INTERVAL_MIN.max(self.cost.saturating_mul(COST_FACTOR))
                     && (since >= BUDGET_INTERVAL_MAX || self.affords_another(now))
             }
-        };
-        is_time || (wanted && !self.answered)
+        }
     }
 
     fn affords_another(&self, now: Duration) -> bool {
@@ -58,12 +55,11 @@ impl Pace {
 
     /// Records a try from `began` to `now`, even a failed one: on a full disk the next step need not retry.
     /// `continues`: it belongs to the one before, whose time counts too.
-    pub fn tried(&mut self, began: Duration, now: Duration, wanted: bool, continues: bool) {
+    pub fn tried(&mut self, began: Duration, now: Duration, continues: bool) {
         let before = if continues { self.cost } else { Duration::ZERO };
         self.cost = before + now.saturating_sub(began);
         self.spent += now.saturating_sub(began);
         self.last = now;
-        self.answered |= wanted;
     }
 }
 
@@ -78,44 +74,34 @@ mod tests {
     #[test]
     fn a_twentieth_of_the_time() {
         let mut pace = Pace::new(None, None);
-        assert!(!pace.due(ms(999), false));
-        assert!(pace.due(ms(1000), false));
-        pace.tried(ms(1000), ms(1010), false, false);
-        assert!(!pace.due(ms(2009), false) && pace.due(ms(2010), false), "a second at least");
-        pace.tried(ms(2010), ms(2510), false, false);
-        assert!(!pace.due(ms(12_509), false) && pace.due(ms(12_510), false), "20 times half a second");
-        pace.tried(ms(2510), ms(2610), false, true);
-        assert!(!pace.due(ms(14_609), false) && pace.due(ms(14_610), false), "both together");
+        assert!(!pace.due(ms(999)));
+        assert!(pace.due(ms(1000)));
+        pace.tried(ms(1000), ms(1010), false);
+        assert!(!pace.due(ms(2009)) && pace.due(ms(2010)), "a second at least");
+        pace.tried(ms(2010), ms(2510), false);
+        assert!(!pace.due(ms(12_509)) && pace.due(ms(12_510)), "20 times half a second");
+        pace.tried(ms(2510), ms(2610), true);
+        assert!(!pace.due(ms(14_609)) && pace.due(ms(14_610)), "both together");
     }
 
     #[test]
     fn a_budget_counts_all_checkpoints_and_the_next() {
         let mut pace = Pace::new(None, Some(1.0));
-        assert!(!pace.due(ms(999), false) && pace.due(ms(1000), false));
-        pace.tried(ms(1000), ms(1030), false, false);
-        assert!(!pace.due(ms(7990), false) && pace.due(ms(8010), false));
-        assert!(pace.due(ms(1031), true), "a request is not put off");
-        pace.tried(ms(8010), ms(8040), false, false);
-        assert!(!pace.due(ms(11_990), false) && pace.due(ms(12_010), false));
-        pace.tried(ms(20_000), ms(30_000), false, false);
-        assert!(!pace.due(ms(629_999), false) && pace.due(ms(630_000), false), "ten minutes at most");
+        assert!(!pace.due(ms(999)) && pace.due(ms(1000)));
+        pace.tried(ms(1000), ms(1030), false);
+        assert!(!pace.due(ms(7990)) && pace.due(ms(8010)));
+        pace.tried(ms(8010), ms(8040), false);
+        assert!(!pace.due(ms(11_990)) && pace.due(ms(12_010)));
+        pace.tried(ms(20_000), ms(30_000), false);
+        assert!(!pace.due(ms(629_999)) && pace.due(ms(630_000)), "ten minutes at most");
     }
 
     #[test]
     fn a_fixed_interval_is_obeyed() {
         let mut pace = Pace::new(Some(ms(50)), Some(1.0));
-        assert!(!pace.due(ms(49), false) && pace.due(ms(50), false));
-        pace.tried(ms(50), ms(5050), false, false);
-        assert!(!pace.due(ms(5099), false) && pace.due(ms(5100), false));
-        assert!(Pace::new(Some(ms(0)), None).due(ms(7), false), "0: each time it is asked");
-    }
-
-    #[test]
-    fn a_request_is_answered_once() {
-        let mut pace = Pace::new(None, None);
-        assert!(pace.due(ms(1), true));
-        pace.tried(ms(1), ms(2), true, false);
-        assert!(!pace.due(ms(3), true));
-        assert!(pace.due(ms(1002), true));
+        assert!(!pace.due(ms(49)) && pace.due(ms(50)));
+        pace.tried(ms(50), ms(5050), false);
+        assert!(!pace.due(ms(5099)) && pace.due(ms(5100)));
+        assert!(Pace::new(Some(ms(0)), None).due(ms(7)), "0: each time it is asked");
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the slots of a starter that may belong to another user: by read calls and never by mapping, so that
 //! nothing the other side does to the file can crash the reader.
 
-use super::{CELLS, CHECKPOINTS, Progress, SLOT_BYTES, SLOT_WORDS, STEP, TAG};
+use super::{ASKING, CELLS, CHECKPOINTS, Progress, SLOT_BYTES, SLOT_WORDS, STEP, TAG};
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use std::fs::File;
@@ -38,6 +38,7 @@ impl Afar {
             cells: before[CELLS],
             step: before[STEP],
             checkpoints: before[CHECKPOINTS],
+            is_asking: before[ASKING] != 0,
         })
     }
 

@@ -3,8 +3,8 @@
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
 //! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
-//! it is of (both written by libdcmpitime, `spool/mpitime/`), 6 zero, 7 the tag of the attempt that is asked for a
-//! checkpoint now.
+//! it is of (both written by libdcmpitime, `spool/mpitime/`), 6 is 1 once the kernel has asked whether a checkpoint is
+//! due, 7 the tag of the attempt that is asked for a checkpoint now.
 
 mod afar;
 pub mod map;
@@ -28,6 +28,7 @@ const STEP: usize = 2;
 const CHECKPOINTS: usize = 3;
 const WORKED: usize = 4;
 const WORKED_IN: usize = 5;
+const ASKING: usize = 6;
 const WANTED: usize = 7;
 
 /// Never 0 for a real attempt, since attempts count from 1.

@@ -1,7 +1,7 @@
 //! The kernel's side: its own slot.
 
 use super::map::Words;
-use super::{CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
+use super::{ASKING, CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
 use dc_model::{Attempt, Rank, Step, SubtaskId};
 use std::fs::OpenOptions;
 use std::io;
@@ -32,11 +32,10 @@ impl Slot {
     }
 
     /// The tag is cleared first and set last, so that no reader sees another attempt's numbers under it. The
-    /// word that requests a checkpoint is not reset: it belongs to the starter, and names the attempt it
-    /// means.
+    /// word that requests a checkpoint is not reset: it names the attempt it means.
     fn take_over(&self) {
         self.word(TAG).store(0, Ordering::SeqCst);
-        for i in [CELLS, STEP, CHECKPOINTS] {
+        for i in [CELLS, STEP, CHECKPOINTS, ASKING] {
             self.word(i).store(0, Ordering::SeqCst);
         }
         self.word(TAG).store(self.tag, Ordering::SeqCst);
@@ -72,6 +71,16 @@ impl Slot {
     #[must_use]
     pub fn checkpoint_wanted(&self) -> bool {
         self.word(WANTED).load(Ordering::Acquire) == self.tag
+    }
+
+    /// Reports that the kernel asks whether checkpoints are due.
+    pub fn asking(&self) {
+        self.word(ASKING).store(1, Ordering::Relaxed);
+    }
+
+    /// Takes the request for a checkpoint back.
+    pub fn answer(&self) {
+        let _ = self.word(WANTED).compare_exchange(self.tag, 0, Ordering::AcqRel, Ordering::Relaxed);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The starter's and dcrun's side: the file with all slots.
 
 use super::map::Words;
-use super::{CELLS, CHECKPOINTS, SLOT_BYTES, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
+use super::{ASKING, CELLS, CHECKPOINTS, SLOT_BYTES, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
 use dc_model::{Attempt, Rank, Step, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -22,6 +22,8 @@ pub struct Progress {
     pub step: Step,
     /// How many checkpoints it wrote in this attempt.
     pub checkpoints: u64,
+    /// Whether it has asked if a checkpoint is due, and so would notice a request.
+    pub is_asking: bool,
 }
 
 /// All slots of a job's lanes.
@@ -69,7 +71,8 @@ impl Slots {
     pub fn read(&self, rank: Rank) -> Option<Progress> {
         let slot = self.slot(rank)?;
         let before = slot[TAG].load(Ordering::Acquire);
-        let [cells, step, checkpoints] = [CELLS, STEP, CHECKPOINTS].map(|i| slot[i].load(Ordering::Acquire));
+        let [cells, step, checkpoints, asking] =
+            [CELLS, STEP, CHECKPOINTS, ASKING].map(|i| slot[i].load(Ordering::Acquire));
         let after = slot[TAG].load(Ordering::Acquire);
         let (subtask, attempt) = (SubtaskId(before as u32), Attempt((before >> 32) as u32));
         (before == after && attempt != Attempt(0)).then_some(Progress {
@@ -78,6 +81,7 @@ impl Slots {
             cells,
             step,
             checkpoints,
+            is_asking: asking != 0,
         })
     }
 

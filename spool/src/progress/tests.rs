@@ -20,7 +20,14 @@ fn a_rank_is_heard() {
     let heard = slots.read(Rank(1)).unwrap();
     assert_eq!(
         heard,
-        Progress { subtask: SubtaskId(7), attempt: Attempt(2), cells: 100, step: 9, checkpoints: 2 }
+        Progress {
+            subtask: SubtaskId(7),
+            attempt: Attempt(2),
+            cells: 100,
+            step: 9,
+            checkpoints: 2,
+            is_asking: false
+        }
     );
     assert_eq!((slots.read(Rank(0)), slots.read(Rank(2)), slots.read(Rank(3))), (None, None, None));
 }
@@ -46,6 +53,10 @@ fn only_the_attempt_that_is_meant_is_asked() {
     slots.want_checkpoint(Rank(0), SubtaskId(3), Attempt(1));
     slots.want_checkpoint(Rank(9), SubtaskId(3), Attempt(1));
     assert!(one.checkpoint_wanted());
+    one.answer();
+    assert!(!one.checkpoint_wanted(), "a request is answered once");
+    slots.want_checkpoint(Rank(0), SubtaskId(3), Attempt(1));
+    assert!(one.checkpoint_wanted(), "and so is the next one");
     let two = Slot::open(&path(&slots), Rank(0), SubtaskId(3), Attempt(2)).unwrap();
     assert!(!two.checkpoint_wanted());
 }

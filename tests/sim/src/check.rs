@@ -23,6 +23,7 @@ pub struct Run {
     pub is_excused: bool,
     /// A user has requeued its job.
     pub is_requeued: bool,
+    pub is_preempted: bool,
     /// Its starter has dropped the report of its end: no fault can lose that any more.
     pub is_acknowledged: bool,
     /// The journal's length once the scheduler had received its end in time.

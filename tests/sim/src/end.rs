@@ -91,6 +91,7 @@ impl World {
         runs().any(|run| run.exit == Some(status))
             || is_unmet && [exit::DC_ERROR, exit::CANCELLED].contains(&status)
             || is_orphan
+            || job.wants.no_requeue && status == exit::CANCELLED && runs().any(|run| run.is_preempted)
             || is_interrupted && status == Outcome::NODE_FAILED.status()
             || !must_move && runs().any(|run| run.has_failed_to_start)
     }

@@ -43,6 +43,8 @@ pub struct Faults {
     pub bad_node: u32,
     /// Ranks are killed at the end of the lease, in a thousand worlds; as often, after a short pause.
     pub harsh_terms: u32,
+    /// Some jobs are in a queue that preempts the others.
+    pub preempts: bool,
 }
 
 impl Faults {
@@ -63,6 +65,7 @@ impl Faults {
         aimed: 0,
         bad_node: 0,
         harsh_terms: 0,
+        preempts: false,
     };
 
     /// Only the scheduler fails, and ranks are paused: no attempt may be lost.
@@ -89,6 +92,7 @@ impl Faults {
         aimed: 20,
         bad_node: 200,
         harsh_terms: 300,
+        preempts: false,
     };
 
     /// Whether the scheduler can have a reason to give up a node.

@@ -13,6 +13,7 @@ mod link;
 mod machine;
 mod node;
 mod orders;
+mod preempt;
 mod ranks;
 mod run;
 mod scheduler;

@@ -137,6 +137,9 @@ impl World {
         let mut jobs: Vec<Wanted> = (0..random.between(1, 8) as usize)
             .map(|at| any_job(&mut random, at, &cores, !faults.loses_nodes()))
             .collect();
+        if faults.preempts {
+            crate::preempt::make_some_urgent(&mut random, &mut jobs);
+        }
         Self {
             allocations: any_allocations(&mut random, &cores, &mut jobs),
             links: vec![None; nodes.len()],

@@ -45,6 +45,9 @@ impl World {
             marks: BTreeMap::new(),
         });
         self.numbers.clear();
+        if self.faults.preempts {
+            self.step(crate::preempt::rules());
+        }
         self.step(Event::Begin);
         // Commands attach again, and learn of jobs that have ended.
         let Some(Scheduler { cluster, .. }) = &self.scheduler else { return };
@@ -148,6 +151,9 @@ impl World {
                 self.order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
             Action::Dismiss { .. } => unreachable!("no simulated kernel calls dc_next"),
+            Action::Save { node, job, subtask, attempt, within_ns } => {
+                self.order(node, job, &ToStarter::Save { subtask, attempt, within_ms: within_ns / MS })
+            }
             Action::Acknowledge { node, job, starter, seq } => {
                 self.send_down(node, ToNode::Acknowledge { job, starter, seq })
             }
@@ -195,6 +201,7 @@ impl World {
             }
             _ => {}
         }
+        self.check_preemption(&record);
         self.checker.on_decided(&record, &self.jobs);
         self.disk.records.push(record);
     }
@@ -213,7 +220,7 @@ impl World {
         }
     }
 
-    fn index_of(&self, job: u64) -> Option<usize> {
+    pub fn index_of(&self, job: u64) -> Option<usize> {
         self.scheduler.as_ref()?.cluster.job(job).map(|job| index(job.uuid()))
     }
 

@@ -191,6 +191,10 @@ impl Starter {
                 gang.ranks.into_iter().flatten().for_each(|launch| self.launch(launch, cx))
             }
             ToStarter::Stop { subtask, attempt, signal } => self.stop(subtask, attempt, signal, cx),
+            // Some kernels save at once, and the others never answer.
+            ToStarter::Save { subtask, attempt, .. } if cx.random.chance(700) => {
+                self.send(Event::Said(FromStarter::Saved { subtask, attempt, has_checkpoint: true }));
+            }
             ToStarter::Ack { seq } => {
                 let kept: Vec<_> = self.ledger.ended().map(|it| (self.job, it.subtask, it.attempt)).collect();
                 assert!(self.ledger.ack(seq).is_ok(), "report {seq} is acknowledged, and was never made");

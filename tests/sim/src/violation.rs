@@ -18,6 +18,10 @@ pub enum Violation {
     NotItsCores(u64, CpuSet),
     /// Some ranks of an MPI job were launched without the others.
     HalfAGang(u64),
+    /// A job was preempted by one whose queue may not do that.
+    WronglyPreempted(usize),
+    /// Without any other fault, a preempted attempt has counted as a failure.
+    PreemptionCounted(usize),
     /// It began before its grant was on disk.
     LaunchedBeforeDurable(Key),
     /// It began after its subtask's commit was on disk.

@@ -83,6 +83,13 @@ fn every_promise_holds_whatever_dies() {
 }
 
 #[test]
+fn preemption_is_no_failure_and_keeps_every_promise_whatever_dies() {
+    let expected = ["jobs preempted", "subtasks preempted"];
+    check("with preemption and outages", seeds(60), Faults { preempts: true, ..Faults::OUTAGES }, &expected);
+    check("with preemption and all faults", seeds(60), Faults { preempts: true, ..Faults::ALL }, &expected);
+}
+
+#[test]
 fn a_seed_repeats_its_run() {
     assert_eq!(run(1, Faults::ALL, Plant::Nothing), run(1, Faults::ALL, Plant::Nothing));
 }

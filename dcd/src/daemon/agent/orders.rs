@@ -36,6 +36,7 @@ pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
             | ToStarter::FenceTooLarge(_)
             | ToStarter::Signal { .. }
             | ToStarter::Remark { .. }
+            | ToStarter::Save { .. }
             | ToStarter::TimeLimit { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(BadOrder::NotYours),

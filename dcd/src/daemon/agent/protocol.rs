@@ -45,7 +45,7 @@ impl<H: Host> Agent<H> {
         self.tell_progress(host, now);
     }
 
-    /// Sent only with heartbeats: progress is only for display.
+    /// Sent only with heartbeats: progress is a hint.
     fn tell_progress(&mut self, host: &mut H, now: u64) {
         let news: Vec<_> = self.jobs.values_mut().filter_map(Job::progress).collect();
         for message in news {
@@ -140,7 +140,7 @@ impl<H: Host> Agent<H> {
                 }
             }
             ToNode::Close { job, remove } => self.on_close(host, job, remove, now),
-            ToNode::Position(_) | ToNode::Peers { .. } | ToNode::Keys { .. } => {
+            ToNode::Position(_) | ToNode::Fetch { .. } | ToNode::Peers { .. } | ToNode::Keys { .. } => {
                 if let Err(why) = host.store(message) {
                     self.lose(host, why, now);
                 }

@@ -231,7 +231,16 @@ impl Starter {
 
     /// Whether this attempt belongs to a gang, which picks checkpoints and starts processes in its own way.
     pub(super) fn is_of_gang(&self, key: AttemptKey) -> bool {
-        self.gang.iter().flat_map(|gang| &gang.seats).any(|seat| seat.keys.contains(&key))
+        self.sharing_rank(key).is_some()
+    }
+
+    /// The attempts of the gang's rank that has this one; the first owns the process.
+    pub(super) fn sharing_rank(&self, key: AttemptKey) -> Option<&[AttemptKey]> {
+        self.gang
+            .iter()
+            .flat_map(|gang| &gang.seats)
+            .map(|seat| &seat.keys[..])
+            .find(|keys| keys.contains(&key))
     }
 
     /// The set of checkpoints is chosen: starts the launcher, or the ranks.

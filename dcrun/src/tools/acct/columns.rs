@@ -39,6 +39,8 @@ pub const JOBS: &[Column<Entry>] = &[
     Column::number("rate", |it| cells_per_s(it).map(|rate| format!("{rate:.1}")).unwrap_or_default()),
     Column::number("balance", |it| unless_zero(it.balance_permille, |n| format!("{:.3}", n as f64 / 1e3))),
     Column::number("restarts", |it| it.restarts.to_string()),
+    Column::number("preemptions", |it| it.preemptions.to_string()),
+    Column::number("preemptedby", |it| unless_zero(it.preempted_by, |id| id.to_string())),
     Column::number("lost", |it| span(it.lost_ms)),
     Column::number("saved", |it| span(it.saved_ms)),
 ];

@@ -52,6 +52,7 @@ fn states(given: &str) -> Result<Vec<String>, Failed> {
         "to" => "timeout",
         "oom" | "out_of_memory" => "out-of-memory",
         "nf" | "node_fail" => "node-failed",
+        "pr" => "preempted",
         word => word,
     });
     Ok(queue::states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())

@@ -19,7 +19,10 @@ fn all_states() -> Vec<&'static str> {
 pub(in crate::tools) fn states(given: &str) -> Result<BTreeSet<String>, Failed> {
     let mut states = filter::words(given, "job", &all_states())?;
     if states.contains(EndState::Failed.word()) {
-        states.extend([EndState::OutOfMemory, EndState::NodeFailed].map(|state| state.word().to_owned()));
+        states.extend(
+            [EndState::OutOfMemory, EndState::NodeFailed, EndState::Preempted]
+                .map(|state| state.word().to_owned()),
+        );
     }
     Ok(states)
 }

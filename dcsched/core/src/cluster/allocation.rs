@@ -166,28 +166,7 @@ impl Cluster {
             self.note_served(id);
             return true;
         }
-        let cores_max = self.order.gate.map_or(u64::MAX, |gate| gate.cores_left) / count as u64;
-        let mem_bytes = self.memory_asked(id);
-        let least =
-            self.order.gate.filter(|_| cores == 0).map_or(cores, |gate| self.extent(gate.queue).smallest);
-        let is_free = |node: &NodeId| {
-            *looks = looks.saturating_sub(1);
-            let free = self.free_for(id, *node);
-            free >= least
-                && self.nodes.get(node).map(|node| &node.cores).is_some_and(|of| {
-                    let needed = if cores == 0 { of.all() } else { cores };
-                    u64::from(needed) <= cores_max
-                        && free >= needed
-                        && of.memory_free_bytes() >= mem_bytes
-                        && self.ranks_equipped(id, of) > 0
-                        && self.ranks_spared(id, *node, of.memory_share(needed), 1) > 0
-                        && self.may_use(id, &wants, *node)
-                })
-        };
-        let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= least).map(|(.., node)| *node);
-        let are_enough = large.clone().nth(count - 1).is_some();
-        let free: Vec<NodeId> =
-            if are_enough { large.filter(is_free).take(count).collect() } else { Vec::new() };
+        let free = self.nodes_for_allocation(id, looks);
         if free.len() < count {
             let whole =
                 super::keep::Whole { nodes: count, cores, ranks: Spread::default(), is_alone: cores == 0 };
@@ -214,6 +193,35 @@ impl Cluster {
         self.limit_allocation(id);
         out.push(Action::Granted { allocation: id });
         true
+    }
+
+    /// The nodes that an allocation could have now; fewer than it lacks if there are not enough.
+    pub(super) fn nodes_for_allocation(&self, id: JobId, looks: &mut u32) -> Vec<NodeId> {
+        let Some(allocation) = self.durable.allocations.get(&id).filter(|it| it.missing() > 0) else {
+            return Vec::new();
+        };
+        let (wants, cores, count) = (&allocation.wants.nodes, allocation.wants.cores, allocation.missing());
+        let cores_max = self.order.gate.map_or(u64::MAX, |gate| gate.cores_left) / count as u64;
+        let mem_bytes = self.memory_asked(id);
+        let least =
+            self.order.gate.filter(|_| cores == 0).map_or(cores, |gate| self.extent(gate.queue).smallest);
+        let is_free = |node: &NodeId| {
+            *looks = looks.saturating_sub(1);
+            let free = self.free_for(id, *node);
+            free >= least
+                && self.nodes.get(node).map(|node| &node.cores).is_some_and(|of| {
+                    let needed = if cores == 0 { of.all() } else { cores };
+                    u64::from(needed) <= cores_max
+                        && free >= needed
+                        && of.memory_free_bytes() >= mem_bytes
+                        && self.ranks_equipped(id, of) > 0
+                        && self.ranks_spared(id, *node, of.memory_share(needed), 1) > 0
+                        && self.may_use(id, wants, *node)
+                })
+        };
+        let large = self.rooms.iter().take_while(|(free, ..)| free.0 >= least).map(|(.., node)| *node);
+        let are_enough = large.clone().nth(count - 1).is_some();
+        if are_enough { large.filter(is_free).take(count).collect() } else { Vec::new() }
     }
 
     /// The memory that a script needs on each node, or another job for one subtask.

@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    fn carry_out(&mut self, now: Tick, id: JobId, action: JobAction, out: &mut Vec<Action>) {
+    pub(super) fn carry_out(&mut self, now: Tick, id: JobId, action: JobAction, out: &mut Vec<Action>) {
         match action {
             JobAction::Append { seq: job_seq, record } => {
                 if let dc_model::Record::Ended { status } = &record {
@@ -85,6 +85,9 @@ impl Cluster {
                 }
                 self.note_task(id, &record);
                 self.stop_steps_of_task(now, id, &record, out);
+                if self.preemption.is_on() {
+                    self.preemption.marks.on_record(now, id, &record);
+                }
                 self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.pending.push_back((self.seq, id, job_seq));
             }

@@ -2,10 +2,11 @@
 
 use super::stock::Stock;
 use dc_model::{CpuSet, Device, Topology};
+use std::sync::Arc;
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Cores {
-    topology: Option<Topology>,
+    topology: Option<Arc<Topology>>,
     is_free: Vec<bool>,
     free: u32,
     domains: Vec<u32>,
@@ -38,7 +39,7 @@ impl Cores {
             self.memory_free_bytes = memory_bytes;
         }
         self.memory_bytes = memory_bytes;
-        self.topology = Some(topology.clone());
+        self.topology = Some(Arc::new(topology.clone()));
     }
 
     /// Whether the node still has the same cores.
@@ -53,6 +54,10 @@ impl Cores {
     /// The number of cores of a pool made by `carve`.
     pub fn all_carved(&self) -> u32 {
         self.carved.len() as u32
+    }
+
+    pub fn carved(&self) -> &[u32] {
+        &self.carved
     }
 
     pub fn free(&self) -> u32 {

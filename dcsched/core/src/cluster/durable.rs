@@ -1,6 +1,6 @@
 //! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
 
-use super::incidents::Incidents;
+use super::incidents::{Incidents, Preemptions};
 use super::records::{Bases, Stored};
 use super::{JobId, NodeId, Rename};
 use crate::job::{self, JobSpec};
@@ -52,6 +52,7 @@ impl Kept {
             attempt_min: 0,
             has_step_out_of_memory: false,
             interruptions: BTreeMap::new(),
+            preemptions: Preemptions { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new() },
         };
         self.incidents.as_deref().unwrap_or(&NONE)
     }
@@ -264,6 +265,18 @@ impl Durable {
                 (kept.began, kept.wants.waits.is_requeued) = (None, false);
                 if let Some(held) = self.allocations.get_mut(job) {
                     *held = Allocation::new(held.key, held.uid, held.wants.clone());
+                }
+            }
+            ClusterRecord::Preempted { job, subtask, by, at, lost_ms } => {
+                let past = &mut self.incidents(*job)?.preemptions;
+                (past.count, past.by, past.at) = (past.count.saturating_add(1), *by, *at);
+                past.lost_ms = past.lost_ms.saturating_add(*lost_ms);
+                if let Some(subtask) = subtask {
+                    let count = past.subtasks.entry(*subtask).or_default();
+                    *count = count.saturating_add(1);
+                    // A job that goes on with fewer cores gets its whole time limit again, as a requeued one does.
+                    let kept = self.job(*job)?;
+                    kept.began = kept.began.map(|began| kept.wants.time_limit_ns.map_or(began, |_| *at));
                 }
             }
             ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),

@@ -38,6 +38,8 @@ impl Cluster {
         const CHARS_MAX: usize = 500;
         let now = self.reported_end.unwrap_or(now);
         let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
+        let is_preempted = status != exit::OK && self.cannot_rerun(id) && self.is_preempted_script(id);
+        let state = if is_preempted { Some(EndState::Preempted) } else { state };
         let state = state.filter(|state| *state != EndState::of_status(status));
         if status == exit::OK {
             self.note_time(now, id, out);

@@ -187,6 +187,13 @@ pub enum Event {
         job: JobId,
         change: Box<Change>,
     },
+    /// Counts of checkpoints that ranks have written, for the choice of victims.
+    Checkpoints {
+        job: JobId,
+        said: Vec<dc_model::cluster::RankProgress>,
+        /// The kernel asks whether checkpoints are due.
+        is_asking: bool,
+    },
     /// The journal's times are CLOCK_BOOTTIME of this boot plus an offset.
     Axis {
         boot: [u8; 16],
@@ -325,6 +332,14 @@ pub enum Action {
         job: JobUuid,
         subtask: SubtaskId,
         attempt: Attempt,
+    },
+    /// Ask an attempt for a checkpoint, which is waited for at most this long.
+    Save {
+        node: NodeId,
+        job: JobUuid,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        within_ns: u64,
     },
     /// A starter's reports up to this number are on disk, or need not be.
     Acknowledge {

@@ -32,6 +32,9 @@ impl Cluster {
         if !self.has_space {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
         }
+        if let Some(claim) = self.claim_text(id) {
+            return claim;
+        }
         if let Some(rule) = self.rule_met(id) {
             return rule;
         }
@@ -133,6 +136,7 @@ impl Cluster {
             text += &format!("it could use {} cores more, {} at least\n", appetite.cores, appetite.piece);
         }
         text.extend(self.explain_order(id));
+        text += &self.explain_preemption(id);
         let reason = self.reason(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");

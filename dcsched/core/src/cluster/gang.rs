@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// The ranks and nodes of a gang that may share cores, if the nodes that it may use have too few for it.
-    fn oversubscribed(&self, id: JobId, wants: &NodeWants) -> Option<(Spread, NodeWants)> {
+    pub(super) fn oversubscribed(&self, id: JobId, wants: &NodeWants) -> Option<(Spread, NodeWants)> {
         let job = self.jobs.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
         let nodes_max = if job.spec().may_spread() { wants.nodes_max } else { 1 };
         let may_use = |node: &&NodeId| self.is_usable_for(id, **node) && self.is_asked_for(id, wants, **node);
@@ -159,7 +159,7 @@ impl Cluster {
 
     /// How many ranks to place on each node, and their cores; fewer than all if there is no room for more, none if
     /// these are on too few nodes.
-    fn seats_over_nodes(
+    pub(super) fn seats_over_nodes(
         &self,
         id: JobId,
         wants: &NodeWants,

@@ -217,6 +217,7 @@ impl Cluster {
             return 0;
         }
         let free = self.nodes.get(&node).map_or(0, |node| node.cores.free());
+        let free = self.unclaimed(id, node).map_or(free, |left| left.cores);
         let spare = self.spares(node).fold(free, |least, spare| least.min(spare.cores));
         u64::from(spare).min(gate.cores_left) as u32
     }
@@ -240,7 +241,9 @@ impl Cluster {
 
     /// How many times the reservations of a node and the limits on GPUs leave room for [`Cluster::need`].
     pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+        let unclaimed = self.order.gate.and_then(|_| self.unclaimed(id, node));
         self.spares(node)
+            .chain(&unclaimed)
             .map(|spare| self.need(id, mem_bytes, ranks).times_surely_in(spare))
             .fold(self.times_within_gpu_limit(id, ranks), u32::min)
     }

@@ -1,9 +1,9 @@
-//! The durable facts about a job that was paused, interrupted or restored. Most jobs have none.
+//! The durable facts about a job that was paused, interrupted, preempted or restored. Most jobs have none.
 
 use super::NodeId;
-use dc_model::codec::ZeroIsNone;
+use dc_model::codec::{DecodeError, ZeroIsNone};
 use dc_model::stored::Stored;
-use dc_model::{Attempt, SubtaskId, Tick, layouts};
+use dc_model::{Attempt, SubtaskId, Tick, layout, layouts};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, Debug)]
@@ -15,6 +15,20 @@ pub(super) struct Incidents {
     /// A step of this run of the script has ended out of memory.
     pub has_step_out_of_memory: bool,
     pub interruptions: BTreeMap<SubtaskId, Interruption>,
+    pub preemptions: Preemptions,
+}
+
+/// The stops of a job, or of its subtasks, for other jobs.
+#[derive(Clone, Default, Debug)]
+pub struct Preemptions {
+    pub count: u64,
+    /// The job that the latest one was for, and its time.
+    pub by: super::JobId,
+    pub at: Tick,
+    /// Estimated core time that was not saved, in all.
+    pub lost_ms: u64,
+    /// Counts of the subtasks that were stopped singly.
+    pub subtasks: BTreeMap<SubtaskId, u32>,
 }
 
 /// The latest lost run of a script, or of a task of an array.
@@ -27,6 +41,26 @@ pub struct Interruption {
 }
 
 layouts! { Stored;
-    struct Incidents { paused_until, attempt_min, has_step_out_of_memory, interruptions }
+    struct Preemptions { count, by, at, lost_ms, subtasks }
     struct Interruption { node, attempt: ZeroIsNone<Stored>, reruns }
 }
+
+// Bit 1 of the flags says that preemptions follow.
+layout!(Stored: Incidents, 17,
+|it, w| {
+    let flags = u8::from(it.has_step_out_of_memory) | u8::from(it.preemptions.count > 0) << 1;
+    Stored::put(&(it.paused_until, it.attempt_min, flags), w);
+    Stored::put(&it.interruptions, w);
+    if it.preemptions.count > 0 {
+        Stored::put(&it.preemptions, w);
+    }
+},
+|r| {
+    let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = Stored::get(r)?;
+    let preemptions = match flags >> 1 {
+        0 => Preemptions::default(),
+        1 => Stored::get(r)?,
+        _ => return Err(DecodeError::Impossible("incidents of a job")),
+    };
+    Ok(Incidents { paused_until, attempt_min, has_step_out_of_memory: flags & 1 != 0, interruptions, preemptions })
+});

@@ -172,7 +172,7 @@ impl Cluster {
         self.nodes.keys().filter(suits).nth(wants.nodes_min.max(1) as usize - 1).is_some()
     }
 
-    fn claim_licenses(&mut self, id: JobId, start: Tick) {
+    pub(super) fn claim_licenses(&mut self, id: JobId, start: Tick) {
         let runs = self.least(id, Held::Runs);
         let claim = |(license, count)| Claim { by: id, license, count: count * runs, start };
         let claims: Vec<_> = self.licenses(id).into_iter().map(claim).collect();

@@ -44,6 +44,8 @@ mod parts;
 mod pass;
 mod policy;
 mod predict;
+mod preempt;
+mod preempt_text;
 mod priority;
 mod qos;
 mod reconcile;
@@ -62,7 +64,10 @@ mod step;
 mod stock;
 mod submit;
 mod transfer;
+mod trial;
 mod twin;
+mod unsaved;
+mod victims;
 mod view;
 mod waiting;
 
@@ -76,7 +81,7 @@ pub use ended::ShortOf;
 pub use event::{Action, AllocationRequest, Event, Registration, Request, Submission, Told, is_large};
 pub use features::Features;
 pub use gang_plan::plan_gang;
-pub use incidents::Interruption;
+pub use incidents::{Interruption, Preemptions};
 pub use licenses::License;
 pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
 pub use qos::Qos;
@@ -187,6 +192,7 @@ pub struct Cluster {
     asleep: BTreeSet<JobId>,
     waiting: Waiting,
     paired: paired::Paired,
+    preemption: preempt::Preemption,
     spec_of: Option<SpecOf>,
     short_of: Option<ShortOf>,
     /// Cores or appetites have changed since cores were last given.
@@ -245,6 +251,7 @@ impl Cluster {
             asleep: BTreeSet::new(),
             waiting: Waiting::default(),
             paired: paired::Paired::default(),
+            preemption: preempt::Preemption::default(),
             spec_of: None,
             short_of: None,
             is_dirty: false,
@@ -327,6 +334,7 @@ impl Cluster {
                 self.step_job(now, job, crate::job::Event::Cancel { subtasks }, out);
             }
             Event::Change { job, change } => self.on_change(now, job, change, out),
+            Event::Checkpoints { job, said, is_asking } => self.on_checkpoints(now, job, &said, is_asking),
             Event::Axis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
                     self.commit(ClusterRecord::Axis { boot, offset_ns }, out);
@@ -376,6 +384,7 @@ impl Cluster {
         let begin = self.waiting.due();
         [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), self.order.due(), ended, begin]
             .into_iter()
+            .chain([self.preemption.due()])
             .flatten()
             .chain(self.next_reservation_end().map(|(end, _)| end))
             .min()

@@ -261,6 +261,7 @@ impl Cluster {
         if policy != self.order.policy {
             self.save_all_usage(out);
             self.hungry.touched.extend(self.order.members.keys());
+            self.preemption.set_policy(&policy);
             self.order = Order { policy, now: self.order.now, ..Order::default() };
             self.take_up_order(out);
             for id in self.order.members.keys().copied().collect::<Vec<_>>() {

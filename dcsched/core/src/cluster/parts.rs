@@ -24,6 +24,11 @@ impl Part {
         Self { node, cores, left, launched: None, memory_bytes, gpus }
     }
 
+    /// The node's index of one of its cores.
+    pub fn core(&self, index: u32) -> Option<u32> {
+        *self.cores.get(index as usize)?
+    }
+
     pub fn has(&self) -> Vec<u32> {
         self.cores.iter().flatten().copied().collect()
     }

@@ -1,22 +1,40 @@
 //! A pass over the waiting jobs: first those in allocations, then those of the cluster in the order of their
-//! ranks, for as long as a core is free.
+//! ranks, for as long as a core is free or could be freed by preemption.
 
 use super::allocate::Served;
 use super::gate::Barred;
+use super::limits::Held;
 use super::order::PASSED_OVER_MAX;
-use super::priority::Walk;
+use super::priority::{Rank, Walk};
 use super::{Action, Cluster, JobId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
 /// Nodes examined in one pass, with the same effect as [`PASSED_OVER_MAX`].
 const LOOKS_MAX: u32 = 50_000;
+/// A pass stops preempting after so many jobs for which that did not help, or when it has examined so much running work.
+const VAIN_SEARCHES_MAX: usize = 16;
+const EXAMINED_MAX: usize = 100_000;
+/// The next search waits [`SEARCH_NS`] for each this many items that were examined. That bounds the share of the
+/// scheduler's time that searches take.
+const SEARCH_ITEMS: usize = 256;
+const SEARCH_NS: u64 = 10_000_000;
+
+/// The search for victims within a pass.
+#[derive(Default)]
+struct Search {
+    /// The queues whose jobs may preempt now.
+    queues: BTreeSet<usize>,
+    vain: usize,
+    examined: usize,
+}
 
 impl Cluster {
     /// Gives free cores to jobs that can use them.
     pub(super) fn want_cores(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.settle(out);
         self.refresh();
+        self.want_victims(now, out);
         // A second pass for cores that jobs gave back during the first.
         for _ in 0..2 {
             if !self.is_dirty || !self.has_space {
@@ -27,6 +45,7 @@ impl Cluster {
             self.is_dirty = false;
             self.serve_inside(now, out);
             self.serve_lines(now, out);
+            self.want_victims(now, out);
         }
     }
 
@@ -55,27 +74,122 @@ impl Cluster {
         self.order.licensing.claims.clear();
         let (mut walk, mut awaited) = (Walk::default(), BTreeSet::new());
         let (mut passed_over, mut looks) = (0, LOOKS_MAX);
-        while !self.rooms.is_empty()
+        self.serve_claims(now, out);
+        let mut search = self.begin_search(now);
+        while (!self.rooms.is_empty() || !search.queues.is_empty())
             && let Some(rank) = walk.next(self)
         {
+            let may_preempt = search.queues.contains(&self.order.lines[rank.line].queue);
+            if self.rooms.is_empty() && !may_preempt {
+                continue;
+            }
+            if self.preemption.claim_of(rank.id).is_some() {
+                walk.follow(self, rank);
+                continue;
+            }
             if !self.lacks_nodes(rank.id) {
                 self.wake(now, rank.id, out);
             }
-            let is_served = match self.gate(rank, &mut awaited) {
+            let mut is_served = match self.serve_ranked(now, rank, &mut awaited, &mut looks, out) {
                 Err(Barred::Line) => continue,
                 Err(Barred::Job) => false,
-                Ok(gate) => {
-                    self.order.gate = Some(gate);
-                    self.serve(now, rank.id, &mut looks, out) == Served::Some
-                }
+                Ok(served) => served == Served::Some,
             };
-            self.order.gate = None;
-            self.settle(out);
+            if may_preempt && self.still_waits(rank) {
+                is_served |= self.search_for(now, rank, &mut search, out);
+            }
             passed_over += usize::from(!is_served);
             if is_served || (passed_over <= PASSED_OVER_MAX && looks > 0) {
                 walk.follow(self, rank);
             }
         }
         self.settle(out);
+    }
+
+    fn serve_ranked(
+        &mut self,
+        now: Tick,
+        rank: Rank,
+        awaited: &mut BTreeSet<(usize, Held)>,
+        looks: &mut u32,
+        out: &mut Vec<Action>,
+    ) -> Result<Served, Barred> {
+        self.open_gate(rank, awaited)?;
+        let served = self.serve(now, rank.id, looks, out);
+        self.order.gate = None;
+        self.settle(out);
+        Ok(served)
+    }
+
+    /// Applies the rules to a job. What other jobs have claimed counts against the limits that it shares with them.
+    fn open_gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<(), Barred> {
+        let mut gate = self.gate(rank, awaited)?;
+        let (lines, claims) = (&self.order.lines, &self.preemption.claims);
+        let before = &claims[..claims.iter().position(|it| it.rank.id == rank.id).unwrap_or(claims.len())];
+        let left = [&mut gate.cores_left, &mut gate.gpus_left, &mut gate.runs_left];
+        for (kind, left) in Held::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
+            for at in &lines[rank.line].tallies {
+                let Some((max, used)) = self.order.tallies[*at].limit(kind) else { continue };
+                let sharing = before.iter().filter(|claim| lines[claim.rank.line].tallies.contains(at));
+                *left =
+                    max.saturating_sub(used + sharing.map(|claim| claim.count(kind)).sum::<u64>()).min(*left);
+                if *left < self.least(rank.id, kind) {
+                    return Err(Barred::Job);
+                }
+            }
+        }
+        self.order.gate = Some(gate);
+        Ok(())
+    }
+
+    /// Serves the jobs that have preempted before all others. MPI jobs that were preempted and can go on with fewer
+    /// ranks come next, and so keep the rest of their cores.
+    fn serve_claims(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let claims: Vec<Rank> = self.preemption.claims.iter().map(|claim| claim.rank).collect();
+        let shrunk = std::mem::take(&mut self.preemption.shrunk);
+        for rank in
+            claims.into_iter().chain(shrunk.into_iter().filter_map(|id| self.rank(id))).collect::<Vec<_>>()
+        {
+            let may_start = self.still_waits(rank)
+                && self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out).is_ok();
+            self.order.reservations.retain(|it| it.by != rank.id);
+            let is_pending = self.preemption.claim_of(rank.id).is_some_and(|claim| self.is_pending(claim));
+            if may_start && is_pending && self.still_waits(rank) {
+                self.claim_licenses(rank.id, 0);
+            } else {
+                self.preemption.claims.retain(|claim| claim.rank.id != rank.id);
+                // Victims that are still saving are spared.
+                self.is_dirty |= is_pending;
+            }
+        }
+    }
+
+    fn begin_search(&mut self, now: Tick) -> Search {
+        // After a restart it is unknown which cores are in use until all nodes have reported.
+        if !self.preemption.is_on() || !self.expected.is_empty() {
+            return Search::default();
+        }
+        let waiting: BTreeSet<_> =
+            self.order.heads.iter().map(|head| self.order.lines[head.line].queue).collect();
+        let mut queues: BTreeSet<_> =
+            waiting.into_iter().filter(|queue| self.could_preempt(*queue)).collect();
+        if !queues.is_empty() && now < self.preemption.next_search {
+            self.preemption.wake_at(self.preemption.next_search);
+            queues.clear();
+        }
+        Search { queues, ..Search::default() }
+    }
+
+    /// Returns whether the job has got a claim.
+    fn search_for(&mut self, now: Tick, rank: Rank, search: &mut Search, out: &mut Vec<Action>) -> bool {
+        let has_claim = self.open_gate(rank, &mut BTreeSet::new()).is_ok()
+            && self.preempt_for(rank, &mut search.examined, out);
+        self.order.gate = None;
+        search.vain += usize::from(!has_claim);
+        self.preemption.next_search = now.saturating_add((search.examined / SEARCH_ITEMS) as u64 * SEARCH_NS);
+        if search.vain >= VAIN_SEARCHES_MAX || search.examined >= EXAMINED_MAX {
+            search.queues.clear();
+        }
+        has_claim
     }
 }

@@ -140,6 +140,12 @@ pub struct Queue {
     pub priority: u64,
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
+    /// Indices of the queues whose jobs are stopped for its jobs. They form no cycle.
+    pub preempts: Vec<usize>,
+    /// How long its jobs may take to save when they are preempted.
+    pub preempt_grace_ns: u64,
+    /// How long they run before that may happen.
+    pub preempt_after_ns: u64,
     pub per_user: Limits,
     pub per_account: Limits,
 }

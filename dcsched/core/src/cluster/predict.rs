@@ -136,7 +136,12 @@ impl Cluster {
         let (kernel, ran_ns) = (ticket.kernel, now.saturating_sub(began));
         let cells = span(ticket, live.cores_told.into());
         let said_ns = self.durable.history.predict_ns(kernel, cells).unwrap_or(0);
-        if kernel == 0 || cells == 0 || ran_ns.max(said_ns) < SECOND_NS {
+        // The time of a preempted job covers only its last run.
+        if kernel == 0
+            || cells == 0
+            || kept.incidents().preemptions.count > 0
+            || ran_ns.max(said_ns) < SECOND_NS
+        {
             return;
         }
         let run = match job.spec().is_gang() {

@@ -20,6 +20,8 @@ pub(super) const FRONT_JOBS: usize = 32;
 /// A job's place in the order: the smallest goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
+    /// Queues that can be preempted come after those that preempt them.
+    tier: u8,
     /// Since when an overdue job has waited; `Tick::MAX` for others.
     overdue_since: Tick,
     priority: Reverse<u64>,
@@ -144,7 +146,8 @@ impl Cluster {
         let terms = Terms { queue: self.order.policy.queues[line.queue].priority, ..self.terms(id)? };
         let preference =
             self.order.other_lines(id).iter().position(|other| *other == at).map_or(0, |nth| nth + 1);
-        Some(Rank { overdue_since, priority: Reverse(terms.sum()), id, preference, line: at })
+        let tier = self.preemption.tier(line.queue);
+        Some(Rank { tier, overdue_since, priority: Reverse(terms.sum()), id, preference, line: at })
     }
 
     /// A job that wants cores and goes before this one.

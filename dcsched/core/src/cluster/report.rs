@@ -78,6 +78,9 @@ impl Cluster {
                 }
                 self.note_started(now, node, id, subtask, out);
             }
+            FromStarter::Saved { subtask, attempt, has_checkpoint } => {
+                self.on_saved(id, subtask, attempt, has_checkpoint)
+            }
             FromStarter::Paused { length_ns, age_ns } => {
                 self.on_paused(now, node, id, (length_ns, age_ns), out)
             }
@@ -107,6 +110,8 @@ impl Cluster {
                 {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
+                // A script whose step was stopped may end before its own signal comes, with any status.
+                let stopped = stopped || self.is_preempted_script(id);
                 let outcome = match stopped {
                     true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED,
                     true => outcome,

@@ -60,6 +60,11 @@ impl<'a> JobView<'a> {
         self.kept.incidents().interruptions.get(&subtask).copied()
     }
 
+    #[must_use]
+    pub fn preemptions(&self) -> &'a super::Preemptions {
+        &self.kept.incidents().preemptions
+    }
+
     /// How often a script, or any task of an array, was launched again after an interruption.
     #[must_use]
     pub fn reruns(&self) -> u64 {

@@ -2,9 +2,13 @@
 //! syncs at once. It shows the order of jobs: in transcripts, in replays of workloads, and in benchmarks.
 
 mod baseline;
+mod checkpoints;
 pub mod model;
+pub mod preempt;
 pub mod replay;
 pub mod swf;
+
+pub use checkpoints::Saving;
 
 use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{AllocationWants, ClusterRecord, NodeWants, Wants};
@@ -31,6 +35,8 @@ pub struct Work {
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
     pub fails: bool,
+    /// Not in the job record.
+    pub saving: Saving,
 }
 
 impl Work {
@@ -47,6 +53,7 @@ impl Work {
             is_array: false,
             takes_ns,
             fails: false,
+            saving: Saving::default(),
         }
     }
 
@@ -74,6 +81,7 @@ impl Work {
             is_mpi: r.bool().ok()?,
             is_array: r.bool().ok()?,
             fails: r.bool().ok()?,
+            saving: Saving::default(),
         })
     }
 
@@ -114,6 +122,9 @@ pub fn script(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> Wants {
 pub enum Seen {
     Launched(JobId, NodeId),
     Ended(JobId, u8),
+    Asked(JobId),
+    /// The job, and the one that it is stopped for.
+    Preempted(JobId, JobId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +133,7 @@ struct Running {
     attempt: Attempt,
     began: Tick,
     outcome: Outcome,
+    progress: checkpoints::Progress,
 }
 
 #[derive(Debug)]
@@ -133,6 +145,7 @@ pub struct Site {
     pub journal: Option<Vec<ClusterRecord>>,
     /// By the time of their end.
     running: BTreeMap<(Tick, JobUuid, SubtaskId), Running>,
+    pub kernels: checkpoints::Kernels,
     submissions: u64,
     refusal: String,
 }
@@ -157,6 +170,7 @@ impl Default for Site {
             seen: Vec::new(),
             journal: None,
             running: BTreeMap::new(),
+            kernels: Default::default(),
             submissions: 0,
             refusal,
         };
@@ -201,6 +215,7 @@ impl Site {
         self.submissions += 1;
         let key = u128::from(self.submissions).to_be_bytes();
         let (uuid, wants) = (JobUuid(key), Box::new(Wants { detached: true, ..wants }));
+        self.kernels.add(uuid, work.saving);
         let job =
             Submission { uuid, key, uid, wants, record: work.encode().into(), told: Told::of(work.spec()) };
         self.step(Event::Submit { request: 0, job: Box::new(job) });
@@ -224,6 +239,9 @@ impl Site {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Append { record, .. } => {
+                if let ClusterRecord::Preempted { job, by, .. } = record {
+                    self.seen.push((self.now, Seen::Preempted(job, by)));
+                }
                 if let Some(journal) = &mut self.journal {
                     journal.push(record);
                 }
@@ -236,14 +254,11 @@ impl Site {
                     .for_each(|subtask| self.launch(node, job, *subtask, attempt));
             }
             Action::Stop { job, subtask, signal, .. } => {
-                let key = self.running.keys().find(|key| (key.1, key.2) == (job, subtask)).copied();
-                if let Some(running) = key.and_then(|key| self.running.remove(&key)) {
-                    self.running.insert(
-                        (self.now, job, subtask),
-                        Running { outcome: Outcome::Signalled(signal), ..running },
-                    );
-                }
+                let Some((_, running)) = self.take_running(job, subtask) else { return };
+                let stopped = Running { outcome: Outcome::Signalled(signal), ..running };
+                self.running.insert((self.now, job, subtask), stopped);
             }
+            Action::Save { job, subtask, .. } => self.on_save(job, subtask),
             Action::Ended { job, status } => self.seen.push((self.now, Seen::Ended(job, status))),
             Action::Refused { text, .. } => self.refusal = text,
             _ => {}
@@ -253,9 +268,18 @@ impl Site {
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
         let Some(view) = self.core.job(job) else { return };
         let Some(work) = Work::decode(&view.record()) else { return };
-        let running = Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()) };
-        self.running.insert((self.now.saturating_add(work.takes_ns), view.uuid(), subtask), running);
+        let (takes_ns, progress) =
+            self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.takes_ns);
+        let running =
+            Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()), progress };
+        self.running.insert((self.now.saturating_add(takes_ns), view.uuid(), subtask), running);
         self.seen.push((self.now, Seen::Launched(job, node)));
+    }
+
+    /// Removes a running attempt; gives the time of its end too.
+    fn take_running(&mut self, job: JobUuid, subtask: SubtaskId) -> Option<(Tick, Running)> {
+        let key = *self.running.keys().find(|key| (key.1, key.2) == (job, subtask))?;
+        Some((key.0, self.running.remove(&key)?))
     }
 
     /// When the next subtask ends.
@@ -265,15 +289,21 @@ impl Site {
     }
 
     pub fn run_until(&mut self, until: Tick) {
-        while let Some(next) =
-            self.next_end().into_iter().chain(self.core.due()).min().filter(|at| *at <= until)
+        while let Some(next) = [self.next_end(), self.kernels.due(), self.core.due()]
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|at| *at <= until)
         {
             self.now = self.now.max(next);
             let Some(ended) = self.running.first_entry().filter(|it| it.key().0 == next) else {
-                self.step(Event::Due);
+                let event = self.next_checkpoint();
+                self.step(event.unwrap_or(Event::Due));
                 continue;
             };
-            let ((_, job, subtask), Running { node, attempt, began, outcome }) = ended.remove_entry();
+            let ((_, job, subtask), running @ Running { node, attempt, began, outcome, .. }) =
+                ended.remove_entry();
+            self.kernels.on_ended(self.now, (job, subtask), &running);
             let report = Box::new(FromStarter::Ended {
                 subtask,
                 attempt,

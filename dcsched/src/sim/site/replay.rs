@@ -1,8 +1,9 @@
 //! Replays a trace through the real core, and through the schedulers that it is compared with.
 
-use super::swf::Trace;
-use super::{SECOND, Seen, Site, Work, baseline, script};
-use dcsched_core::cluster::{Calendar, Event, Policy};
+use super::swf::{Trace, Traced};
+use super::{SECOND, Saving, Seen, Site, Work, baseline, script};
+use dc_model::cluster::Wants;
+use dcsched_core::cluster::{Calendar, Event, Policy, Queue};
 use std::collections::BTreeMap;
 
 /// Shorter jobs count as this long in the bounded slowdown, in seconds.
@@ -47,7 +48,10 @@ impl Figures {
 pub fn starts(trace: &Trace, scheduler: Scheduler, policy: &Policy) -> Result<Vec<u64>, String> {
     match scheduler {
         Scheduler::Fcfs | Scheduler::Easy => Ok(baseline::starts(trace, scheduler == Scheduler::Easy)),
-        Scheduler::DcByLimits | Scheduler::Dc => by_core(trace, scheduler == Scheduler::Dc, policy),
+        Scheduler::DcByLimits | Scheduler::Dc => {
+            let (learns, queues) = (scheduler == Scheduler::Dc, Policy::default().queues);
+            Ok(replay(trace, learns, policy, queues, |_, _, _| Saving::default())?.1)
+        }
     }
 }
 
@@ -56,19 +60,26 @@ fn gcd(a: u32, b: u32) -> u32 {
 }
 
 /// Each job is a batch script on whole nodes. A node stands for as many processors as divide all sizes, so
-/// that the same jobs fit together as in the other schedulers.
-fn by_core(trace: &Trace, learns: bool, policy: &Policy) -> Result<Vec<u64>, String> {
+/// that the same jobs fit together as in the other schedulers. `adjust` gets each job's index, may change its request,
+/// and says how it saves. Gives the site at the end, and the first starts.
+pub(super) fn replay(
+    trace: &Trace,
+    learns: bool,
+    policy: &Policy,
+    queues: Vec<Queue>,
+    adjust: impl Fn(usize, &Traced, &mut Wants) -> Saving,
+) -> Result<(Site, Vec<u64>), String> {
     let unit = trace.jobs.iter().fold(trace.processors, |unit, job| gcd(unit, job.processors));
     let nodes = trace.processors / unit;
     if nodes > NODES_MAX {
         return Err(format!("it needs {nodes} simulated nodes, and {NODES_MAX} is the most"));
     }
-    let Policy { queues, accounts, user, .. } = Policy::default();
+    let Policy { accounts, user, .. } = Policy::default();
     let policy = Policy { queues, accounts, user, tick_ns: 3600 * SECOND, ..policy.clone() };
     let (mut site, mut kernels) = (Site::default(), BTreeMap::new());
     site.step(Event::Policy(Box::new((policy, Calendar::default()))));
     site.add_nodes(nodes, 1, &[]);
-    for job in &trace.jobs {
+    for (at, job) in trace.jobs.iter().enumerate() {
         site.run_until(job.submitted * SECOND);
         let mut wants = script(job.processors / unit, 1, Some(job.guess * SECOND));
         if learns {
@@ -76,16 +87,19 @@ fn by_core(trace: &Trace, learns: bool, policy: &Policy) -> Result<Vec<u64>, Str
             wants.ticket.kernel =
                 *kernels.entry((job.user, job.program, job.processors, job.guess)).or_insert(next);
         }
-        site.submit(job.user, wants, Work { fails: job.fails, ..Work::of(job.takes * SECOND) })?;
+        let saving = adjust(at, job, &mut wants);
+        site.submit(job.user, wants, Work { fails: job.fails, saving, ..Work::of(job.takes * SECOND) })?;
     }
     while let Some(end) = site.next_end().filter(|end| end / SECOND <= TIME_MAX) {
         site.run_until(end);
     }
     let mut starts = vec![None; trace.jobs.len()];
-    for (at, seen) in site.seen {
-        if let Seen::Launched(job, _) = seen {
+    for (at, seen) in &site.seen {
+        if let Seen::Launched(job, _) = *seen {
             starts[job as usize - 1].get_or_insert(at / SECOND);
         }
     }
-    (1..).zip(starts).map(|(job, start)| start.ok_or_else(|| format!("job {job} never started"))).collect()
+    let starts =
+        (1..).zip(starts).map(|(job, start)| start.ok_or_else(|| format!("job {job} never started")));
+    Ok((site, starts.collect::<Result<_, _>>()?))
 }

@@ -15,14 +15,17 @@ use std::os::fd::OwnedFd;
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     file: Option<Afar>,
-    /// For each running attempt: its slot in the progress file, and the cells and checkpoints last sent.
-    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, (u64, u32))>,
+    /// For each running attempt: its slot in the progress file, and what was last sent of it.
+    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, Told)>,
 }
+
+/// Cells, checkpoints, and whether the rank asks if one is due.
+type Told = (u64, u32, bool);
 
 impl Seen {
     /// An attempt was ordered, or found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
-        self.lanes.insert((subtask, attempt), (rank, (0, 0)));
+        self.lanes.insert((subtask, attempt), (rank, Told::default()));
     }
 
     pub fn add_ordered(&mut self, order: &ToStarter) {
@@ -47,7 +50,8 @@ impl Seen {
         let news = self.lanes.iter_mut().filter_map(|((subtask, attempt), (rank, told))| {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
             let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
-            let is_news = std::mem::replace(told, (cells, checkpoints)) != (cells, checkpoints);
+            let found = (cells, checkpoints, progress.is_asking);
+            let is_news = std::mem::replace(told, found) != found;
             is_news.then_some(RankProgress { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
         news.take(PROGRESS_RANKS_MAX).collect()
@@ -63,6 +67,7 @@ impl<C: Channel> Job<C> {
     /// Progress that has not been sent yet.
     pub fn progress(&mut self) -> Option<FromNode> {
         let said = self.seen.news();
-        (!said.is_empty()).then_some(FromNode::Progress { job: self.uuid, said })
+        let is_asking = self.seen.lanes.values().any(|(_, (.., is_asking))| *is_asking);
+        (!said.is_empty()).then_some(FromNode::Progress { job: self.uuid, said, is_asking })
     }
 }

@@ -217,6 +217,8 @@ impl<C: Channel> Job<C> {
             }
             // If this message is lost, the cores become free with the report of the attempt's end.
             FromStarter::Vacated { .. } => self.tell(0, &said, wants),
+            // If this message is lost, the attempt is stopped at the end of its grace.
+            FromStarter::Saved { .. } => self.tell(0, &said, wants),
             // If this message is lost, the starter repeats it.
             FromStarter::Fence(_) | FromStarter::Paused { .. } => self.tell(0, &said, wants),
             _ => {}

@@ -1,0 +1,342 @@
+//! Preemption in progress. A waiting job has a *claim* on cores of some nodes; its *victims* are asked to save, and
+//! then stopped. `victims.rs` chooses them. docs/preemption-states.md has the table.
+//!
+//! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
+
+use super::allocation::STOPPED;
+use super::amount::Amount;
+use super::limits::Held;
+use super::priority::Rank;
+use super::unsaved::Marks;
+use super::{Action, Cluster, JobId, NodeId, Policy};
+use crate::job::{Action as JobAction, Event as JobEvent, JobPhase, Running};
+use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SIGKILL: u8 = 9;
+const SIGTERM: u8 = 15;
+/// Time after the queue's grace at which a victim is killed, whatever grace its user has set.
+const KILL_AFTER_NS: u64 = 30 * super::policy::SECOND_NS;
+
+/// A whole job, or one subtask of a job that goes on.
+pub(super) type Key = (JobId, Option<SubtaskId>);
+
+#[derive(Default, Debug)]
+pub(super) struct Preemption {
+    /// By queue: the longest chain of queues that preempt it. Empty if no queue preempts.
+    tiers: Vec<u8>,
+    /// The oldest first.
+    pub claims: Vec<Claim>,
+    pub victims: BTreeMap<Key, Victim>,
+    /// Jobs that launch nothing on a node, because subtasks of theirs are victims there.
+    withdrawn: BTreeSet<(JobId, NodeId)>,
+    /// MPI jobs that have just been stopped, and can go on with fewer ranks.
+    pub shrunk: Vec<JobId>,
+    pub marks: Marks,
+    /// No victims are looked for before this time.
+    pub next_search: Tick,
+    /// When a pass is due although nothing has happened.
+    due: Option<Tick>,
+}
+
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub rank: Rank,
+    pub seats: BTreeMap<NodeId, Amount>,
+    /// The running jobs or tasks that it adds.
+    pub runs: u64,
+}
+
+impl Claim {
+    pub fn count(&self, kind: Held) -> u64 {
+        match kind {
+            Held::Cores => self.seats.values().map(|it| u64::from(it.cores)).sum(),
+            Held::Gpus => self.seats.values().map(Amount::gpus).sum(),
+            Held::Runs => self.runs,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Stage {
+    Saving,
+    Stopping,
+    Killing,
+}
+
+#[derive(Debug)]
+pub(super) struct Victim {
+    pub by: JobId,
+    pub stage: Stage,
+    pub grace_end: Tick,
+    pub nodes: BTreeSet<NodeId>,
+    /// Of a single subtask.
+    attempt: Option<Attempt>,
+    /// Attempts that were asked to save and have not answered: the victim's own, and those of its steps.
+    asked: BTreeMap<(JobId, SubtaskId), Attempt>,
+}
+
+impl Preemption {
+    pub fn is_on(&self) -> bool {
+        !self.tiers.is_empty()
+    }
+
+    pub fn tier(&self, queue: usize) -> u8 {
+        self.tiers.get(queue).copied().unwrap_or(0)
+    }
+
+    pub fn due(&self) -> Option<Tick> {
+        self.due
+    }
+
+    pub fn wake_at(&mut self, at: Tick) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    pub fn claim_of(&self, id: JobId) -> Option<&Claim> {
+        self.claims.iter().find(|claim| claim.rank.id == id)
+    }
+
+    /// Applies changed rules. Claims are dropped, since their lines are.
+    pub fn set_policy(&mut self, policy: &Policy) {
+        let edges = || {
+            policy.queues.iter().enumerate().flat_map(|(at, it)| it.preempts.iter().map(move |to| (at, *to)))
+        };
+        self.claims.clear();
+        self.tiers = edges().next().map_or_else(Vec::new, |_| vec![0; policy.queues.len()]);
+        for _ in 0..self.tiers.len() {
+            edges()
+                .for_each(|(at, to)| self.tiers[to] = self.tiers[to].max(self.tiers[at].saturating_add(1)));
+        }
+        if !self.is_on() {
+            self.marks = Marks::default();
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether any queue preempts another, so that [`super::Event::Checkpoints`] matters.
+    #[must_use]
+    pub fn preempts(&self) -> bool {
+        self.preemption.is_on()
+    }
+
+    /// The free part of a node that claims of other jobs leave; `None` if there are none. Where two jobs claim the
+    /// same node, the older claim goes first.
+    pub(super) fn unclaimed(&self, id: JobId, node: NodeId) -> Option<Amount> {
+        if self.preemption.withdrawn.contains(&(id, node)) {
+            return Some(Amount::default());
+        }
+        let there = self.preemption.claims.iter().filter_map(|it| Some((it.rank.id, it.seats.get(&node)?)));
+        let mut before = there.take_while(|(by, _)| *by != id).peekable();
+        before.peek()?;
+        let pool = &self.nodes.get(&node)?.cores;
+        let mut left = Amount::of(pool.free(), pool.memory_free_bytes(), &pool.stock.free);
+        before.for_each(|(_, claimed)| left.subtract(claimed));
+        Some(left)
+    }
+
+    /// Whether a claim's nodes are in use, and a victim has yet to leave one of them.
+    pub(super) fn is_pending(&self, claim: &Claim) -> bool {
+        let is_there = |victim: &Victim| victim.nodes.iter().any(|node| claim.seats.contains_key(node));
+        claim.seats.keys().all(|node| self.is_usable(*node)) && self.preemption.victims.values().any(is_there)
+    }
+
+    /// The running attempts of a victim, with their jobs.
+    pub(super) fn attempts_of(&self, (id, subtask): Key) -> Vec<(JobId, Running)> {
+        let job = |id: JobId| self.jobs.get(&id).and_then(|live| live.job.as_deref());
+        if let Some(subtask) = subtask {
+            return job(id)
+                .and_then(|job| job.running(subtask))
+                .map(|it| (id, it.clone()))
+                .into_iter()
+                .collect();
+        }
+        let steps =
+            self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).filter(|step| **step != id);
+        let of =
+            |id: JobId| job(id).into_iter().flat_map(|job| job.launched_in(|_| true)).map(move |it| (id, it));
+        std::iter::once(id).chain(steps.copied()).flat_map(of).collect()
+    }
+
+    /// Whether a job is being stopped, for whatever reason.
+    pub(super) fn is_leaving(&self, id: JobId) -> bool {
+        self.is_requeued(id)
+            || self.job(id).is_none_or(|it| !matches!(it.phase(), JobPhase::New | JobPhase::Running))
+    }
+
+    /// Whether a script or a task would end by its preemption, because it must not run twice.
+    pub(super) fn cannot_rerun(&self, id: JobId) -> bool {
+        self.job(id).is_some_and(|it| it.is_script() && it.wants().no_requeue && it.first_launch().is_some())
+    }
+
+    /// Makes a victim of a job or a subtask, and asks it to save.
+    pub(super) fn add_victim(&mut self, key: Key, nodes: BTreeSet<NodeId>, by: JobId, out: &mut Vec<Action>) {
+        let (id, now, grace_ns) = (key.0, self.order.now, self.grace_ns(key.0));
+        let mut attempts = self.attempts_of(key);
+        let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
+        let stage = if self.is_leaving(id) { Stage::Stopping } else { Stage::Saving };
+        attempts.retain(|(job, _)| {
+            stage == Stage::Saving && grace_ns > 0 && (*job == id || self.is_continued(*job))
+        });
+        let mut asked = BTreeMap::new();
+        for (job, Running { subtask, attempt, placement, .. }) in attempts {
+            let Some(uuid) = self.job(job).map(|view| view.uuid()) else { continue };
+            out.push(Action::Save { node: placement.node, job: uuid, subtask, attempt, within_ns: grace_ns });
+            asked.insert((job, subtask), attempt);
+        }
+        let grace_end = now.saturating_add(grace_ns);
+        self.preemption.victims.insert(key, Victim { by, stage, grace_end, nodes, attempt, asked });
+        self.is_dirty = true;
+    }
+
+    pub(super) fn grace_ns(&self, id: JobId) -> u64 {
+        self.order.line_of(id).map_or(0, |line| self.order.policy.queues[line.queue].preempt_grace_ns)
+    }
+
+    /// An attempt has answered the request to save.
+    pub(super) fn on_saved(
+        &mut self,
+        job: JobId,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        has_checkpoint: bool,
+    ) {
+        for key in [(job, Some(subtask)), (self.allocation_of(job).unwrap_or(job), None)] {
+            let Some(victim) = self.preemption.victims.get_mut(&key) else { continue };
+            if victim.asked.get(&(job, subtask)) == Some(&attempt) {
+                victim.asked.remove(&(job, subtask));
+                self.is_dirty |= victim.asked.is_empty();
+                if has_checkpoint {
+                    self.preemption.marks.on_checkpoint((job, subtask), self.order.now);
+                }
+            }
+        }
+    }
+
+    /// Moves each victim on by the table.
+    pub(super) fn want_victims(&mut self, now: Tick, out: &mut Vec<Action>) {
+        self.is_dirty |= self.preemption.due.take_if(|due| *due <= now).is_some();
+        if !self.is_dirty || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
+            return;
+        }
+        let mut victims = std::mem::take(&mut self.preemption.victims);
+        victims.retain(|key, victim| self.move_on(now, *key, victim, out));
+        let single = victims.iter().filter(|(key, _)| key.1.is_some());
+        let withdrawn: BTreeSet<_> =
+            single.flat_map(|(key, it)| it.nodes.iter().map(|node| (key.0, *node))).collect();
+        self.preemption.victims = victims;
+        let before = std::mem::replace(&mut self.preemption.withdrawn, withdrawn.clone());
+        for &(id, node) in withdrawn.difference(&before) {
+            self.step_job(now, id, JobEvent::Withdrawn { node, is_withdrawn: true }, out);
+        }
+        for &(id, node) in before.difference(&withdrawn) {
+            self.step_job(now, id, self.withdrawal(id, node), out);
+        }
+    }
+
+    /// Returns whether it is still a victim.
+    fn move_on(&mut self, now: Tick, key: Key, victim: &mut Victim, out: &mut Vec<Action>) -> bool {
+        if victim.stage == Stage::Saving && self.is_there(key, victim) {
+            if !self.preemption.claim_of(victim.by).is_some_and(|claim| self.still_waits(claim.rank)) {
+                return false;
+            }
+            victim.asked.retain(|(job, subtask), attempt| self.is_running(*job, *subtask, *attempt));
+            if victim.asked.is_empty() || now >= victim.grace_end || self.is_leaving(key.0) {
+                victim.stage = Stage::Stopping;
+                self.stop_victim(now, key, victim.by, out);
+            }
+        }
+        if !self.is_there(key, victim) {
+            if victim.stage != Stage::Saving {
+                self.on_victim_gone(now, key, out);
+            }
+            return false;
+        }
+        let kill_due = victim.grace_end.saturating_add(KILL_AFTER_NS);
+        match victim.stage {
+            Stage::Saving => self.preemption.wake_at(victim.grace_end),
+            Stage::Stopping if now < kill_due => self.preemption.wake_at(kill_due),
+            Stage::Stopping => {
+                victim.stage = Stage::Killing;
+                self.signal_victim(now, key, SIGKILL, out);
+            }
+            Stage::Killing => {}
+        }
+        true
+    }
+
+    pub(super) fn still_waits(&self, rank: Rank) -> bool {
+        self.order.lines[rank.line].hungry.contains(&rank.id)
+    }
+
+    fn is_running(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let running = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.running(subtask));
+        running.is_some_and(|it| it.attempt == attempt)
+    }
+
+    /// Whether a victim still has its cores.
+    fn is_there(&self, (id, subtask): Key, victim: &Victim) -> bool {
+        if let Some(subtask) = subtask {
+            return victim.attempt.is_some_and(|attempt| self.is_running(id, subtask, attempt));
+        }
+        let has_cores =
+            self.held(id).next().is_some() || self.jobs.get(&id).is_some_and(|it| !it.parts.is_empty());
+        has_cores && (victim.stage == Stage::Saving || self.is_leaving(id))
+    }
+
+    fn stop_victim(&mut self, now: Tick, key @ (id, subtask): Key, by: JobId, out: &mut Vec<Action>) {
+        if self.is_leaving(id) {
+            return;
+        }
+        let lost_ms = self.unsaved_ms(key, u64::MAX);
+        self.commit(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms }, out);
+        self.limit_time(now, id);
+        match (subtask, self.cannot_rerun(id)) {
+            (Some(subtask), true) => {
+                self.step_job(now, id, JobEvent::Cancel { subtasks: vec![subtask] }, out)
+            }
+            (Some(_), false) => self.signal_victim(now, key, SIGTERM, out),
+            (None, true) => {
+                let why = format!("preempted by job {by}, and not run again (--no-requeue)");
+                self.stop_job(now, id, STOPPED, why, out);
+            }
+            (None, false) => self.requeue_victim(now, id, out),
+        }
+    }
+
+    fn signal_victim(&mut self, now: Tick, key: Key, signal: u8, out: &mut Vec<Action>) {
+        for (job, Running { subtask, attempt, placement, .. }) in self.attempts_of(key) {
+            self.carry_out(now, job, JobAction::Stop { subtask, attempt, part: placement.part, signal }, out);
+        }
+    }
+
+    fn requeue_victim(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
+        self.want_waiting(now, out);
+    }
+
+    fn on_victim_gone(&mut self, now: Tick, (id, subtask): Key, out: &mut Vec<Action>) {
+        let Some(view) = self.job(id).filter(|_| !self.is_leaving(id)) else { return };
+        if subtask.is_some() && view.wants().time_limit_ns.is_some() && view.cores_and_nodes().0 == 0 {
+            // Its time limit must not pass while it waits.
+            self.requeue_victim(now, id, out);
+        } else if view
+            .job()
+            .is_some_and(|job| job.spec().is_gang() && job.spec().ranks_min() < job.spec().options.ranks)
+        {
+            self.preemption.shrunk.push(id);
+        }
+    }
+
+    /// Whether a script was preempted in its present run.
+    pub(super) fn is_preempted_script(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|kept| {
+            let preempted = &kept.incidents().preemptions;
+            preempted.count > 0
+                && kept.wants.holds.is_some()
+                && kept.began.is_some_and(|began| began <= preempted.at)
+        })
+    }
+}

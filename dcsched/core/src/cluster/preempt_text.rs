@@ -1,0 +1,100 @@
+//! Preemption in words, for both sides.
+
+use super::preempt::Stage;
+use super::standing::shown;
+use super::{Cluster, JobId};
+use std::collections::BTreeSet;
+
+/// The most jobs that a line names.
+const NAMES_MAX: usize = 8;
+
+fn named(jobs: &BTreeSet<JobId>) -> String {
+    let ids: Vec<_> = jobs.iter().map(JobId::to_string).collect();
+    match ids.len() {
+        1 => format!("job {}", ids[0]),
+        ..=NAMES_MAX => format!("jobs {}", ids.join(" ")),
+        count => format!("{count} jobs"),
+    }
+}
+
+impl Cluster {
+    /// The reason of a job that waits for its victims.
+    pub(super) fn claim_text(&self, id: JobId) -> Option<String> {
+        let claim = self.preemption.claim_of(id)?;
+        let victims = self.preemption.victims.iter();
+        let victims = victims.filter(|(_, it)| it.nodes.iter().any(|node| claim.seats.contains_key(node)));
+        let saving =
+            victims.clone().filter(|(_, it)| it.stage == Stage::Saving).map(|(_, it)| it.grace_end).max();
+        let what = saving.map_or("to stop".to_owned(), |end| {
+            format!("to save, for {} at most", shown(end.saturating_sub(self.order.now)))
+        });
+        Some(format!(
+            "preempts {}: waits for the work there {what}",
+            named(&victims.map(|(key, _)| key.0).collect())
+        ))
+    }
+
+    /// Lines about a job as a victim, past, present or possible.
+    pub(super) fn explain_preemption(&self, id: JobId) -> String {
+        let Some(view) = self.job(id) else { return String::new() };
+        let mut text = String::new();
+        let victims = self.preemption.victims.range((id, None)..(id + 1, None));
+        for (stages, what) in
+            [(&[Stage::Saving][..], "asked to save"), (&[Stage::Stopping, Stage::Killing], "being stopped")]
+        {
+            let these: Vec<_> = victims.clone().filter(|(_, it)| stages.contains(&it.stage)).collect();
+            let who = match these[..] {
+                [] => continue,
+                [((_, None), _)] => "it is".to_owned(),
+                [_] => "one of its subtasks is".to_owned(),
+                _ => format!("{} of its subtasks are", these.len()),
+            };
+            text += &format!(
+                "{who} {what}, to make room for {}\n",
+                named(&these.iter().map(|(_, it)| it.by).collect())
+            );
+        }
+        text.extend(self.claim_text(id).filter(|_| view.cores_and_nodes().0 > 0).map(|line| line + "\n"));
+        let (past, now) = (view.preemptions(), self.order.now);
+        if past.count > 0 {
+            let times =
+                if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
+            let (ago, lost) = (shown(now.saturating_sub(past.at)), core_time(past.lost_ms));
+            text += &format!(
+                "it was preempted {times} by job {}, {ago} ago; unsaved core time: {lost}\n",
+                past.by
+            );
+        }
+        let line = self.order.line_of(id).filter(|_| self.order.holders.contains(&id));
+        let queues = self
+            .order
+            .policy
+            .queues
+            .iter()
+            .filter(|it| line.is_some_and(|line| it.preempts.contains(&line.queue)));
+        let queues: Vec<_> = queues.map(|it| &*it.name).collect();
+        if !queues.is_empty() {
+            let steps = self.running_steps(id);
+            let is_asking = |id: &JobId| self.mark((*id, None)).is_asking;
+            let saves = if self.cannot_rerun(id) {
+                "it would not run again (--no-requeue)"
+            } else if steps.iter().any(|step| !self.is_continued(*step)) {
+                "its steps without dcrun --continue would begin anew"
+            } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
+                "it saves on request"
+            } else {
+                "it is not known to save on request"
+            };
+            let unsaved = core_time(self.unsaved_ms((id, None), u64::MAX));
+            text += &format!(
+                "queue {} may preempt it: {saves}; unsaved core time: {unsaved}\n",
+                queues.join(" or ")
+            );
+        }
+        text
+    }
+}
+
+fn core_time(ms: u64) -> dc_model::TimeSpec {
+    dc_model::TimeSpec { ms: ms / 1000 * 1000 }
+}

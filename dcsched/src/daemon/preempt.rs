@@ -1,0 +1,92 @@
+//! The messages of preemption: requests to save, the fetching of checkpoints, and the lines for the victim's user.
+
+use super::Daemon;
+use dc_model::cluster::ToNode;
+use dc_model::wire::ToStarter;
+use dc_model::{Attempt, JobUuid, SubtaskId, VERSION_6};
+use dcsched_core::cluster::{JobId, NodeId};
+use tracing::info;
+
+impl Daemon {
+    fn is_current(&self, node: NodeId) -> bool {
+        self.facts.get(&node).is_some_and(|facts| facts.version >= VERSION_6)
+    }
+
+    pub(super) fn ask_to_save(
+        &mut self,
+        node: NodeId,
+        job: JobUuid,
+        (subtask, attempt): (SubtaskId, Attempt),
+        within_ns: u64,
+    ) {
+        const SIGCONT: u8 = 18;
+        let request = match self.is_current(node) {
+            true => ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 },
+            // An older node does not answer, so its ranks get the whole grace.
+            false => ToStarter::Signal {
+                signal: SIGCONT,
+                only: Some(subtask),
+                leaders_only: true,
+                wants_checkpoint: true,
+            },
+        };
+        self.order(node, job, &request);
+    }
+
+    /// Tells a victim's user; the orders that stop it follow.
+    pub(super) fn tell_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
+        info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
+        let Some(view) = self.core.job(id) else { return };
+        let Some(job) = view.job() else { return };
+        let (uuid, is_script) = (view.uuid(), view.is_script());
+        let running = match subtask {
+            Some(subtask) => job.running(subtask).cloned().into_iter().collect(),
+            None => job.all_running(),
+        };
+        let who = match subtask
+            .map(|it| (it, job.spec().options.array.as_ref().and_then(|array| array.index(it))))
+        {
+            Some((_, Some(index))) => format!("task {id}_{index}"),
+            Some((subtask, None)) => format!("subtask {subtask} of job {id}"),
+            None => format!("job {id}"),
+        };
+        let then = match is_script && view.wants().no_requeue {
+            true => "it does not run again (--no-requeue)",
+            false => "it starts again when cores are free",
+        };
+        let text = format!("{who} is preempted by job {by}; {then}");
+        for it in running.iter().filter(|_| is_script) {
+            let remark = ToStarter::Remark { subtask: it.subtask, attempt: it.attempt, text: text.clone() };
+            self.order(it.placement.node, uuid, &remark);
+        }
+        if let Some(first) = running.first().filter(|_| !is_script) {
+            self.tell_notice(first.placement.node, uuid, &text);
+        }
+    }
+
+    /// Precedes the launch of a subtask, or of an MPI job's ranks on a node. `tells`: the line for a detached job's
+    /// output goes to this subtask.
+    pub(super) fn resume_preempted(
+        &mut self,
+        node: NodeId,
+        id: JobId,
+        (subtask, attempt): (SubtaskId, Attempt),
+        tells: bool,
+    ) {
+        let Some(view) =
+            self.core.job(id).filter(|view| view.preemptions().count > 0 && attempt > Attempt(1))
+        else {
+            return;
+        };
+        let (uuid, past) = (view.uuid(), view.preemptions());
+        let was_stopped = past.subtasks.is_empty() || past.subtasks.contains_key(&subtask);
+        if tells && was_stopped && view.wants().detached && !view.is_script() {
+            let text =
+                format!("job {id} was preempted by job {}, and goes on on {}", past.by, self.node_name(node));
+            self.order(node, uuid, &ToStarter::Remark { subtask, attempt, text });
+        }
+        if self.is_current(node) {
+            self.send_node(node, &ToNode::Fetch { job: uuid });
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Simulated kernels that write checkpoints, and the time that their stops cost.
+
+use super::{Running, Seen, Site};
+use dc_model::cluster::RankProgress;
+use dc_model::wire::FromStarter;
+use dc_model::{Attempt, JobUuid, Outcome, SubtaskId, Tick};
+use dcsched_core::cluster::Event;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How a kernel saves; by default not at all.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Saving {
+    /// Interval of its own checkpoints, whose time is a part of its run time.
+    pub every_ns: Option<u64>,
+    /// The time of a checkpoint on request; `None`: it ignores requests.
+    pub asked_ns: Option<u64>,
+    pub restore_ns: u64,
+    /// The scheduler learns nothing of its checkpoints.
+    pub is_hidden: bool,
+}
+
+/// The work of an attempt, in ns of computing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    /// When it began to compute, plus the time of the checkpoints that were asked for.
+    from: Tick,
+    left_ns: u64,
+    /// The work in its newest checkpoint.
+    saved_ns: u64,
+    checkpoints: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Next {
+    Began,
+    Periodic,
+    /// The answer to a request; with a checkpoint or not.
+    Answer(bool),
+}
+
+type Which = (JobUuid, SubtaskId, Attempt);
+
+#[derive(Default, Debug)]
+pub struct Kernels {
+    saving: BTreeMap<JobUuid, Saving>,
+    /// Work that earlier attempts have saved.
+    kept_ns: BTreeMap<(JobUuid, SubtaskId), u64>,
+    next: BTreeSet<(Tick, Which, Next)>,
+    /// By job: the run time of its attempts that did not advance them.
+    pub lost_ns: BTreeMap<JobUuid, u64>,
+}
+
+impl Kernels {
+    pub(super) fn add(&mut self, job: JobUuid, saving: Saving) {
+        self.saving.extend((saving != Saving::default()).then_some((job, saving)));
+    }
+
+    pub(super) fn due(&self) -> Option<Tick> {
+        self.next.first().map(|(at, ..)| *at)
+    }
+
+    /// Gives the time that the attempt takes, if nothing interrupts it.
+    pub(super) fn launch(&mut self, now: Tick, which: Which, takes_ns: u64) -> (u64, Progress) {
+        let (saving, kept_ns) = (self.saving.get(&which.0), self.kept_ns.get(&(which.0, which.1)));
+        let restore_ns = saving.zip(kept_ns).map_or(0, |(saving, _)| saving.restore_ns);
+        let (from, left_ns) = (now + restore_ns, takes_ns.saturating_sub(kept_ns.copied().unwrap_or(0)));
+        self.next.extend(saving.map(|_| (from, which, Next::Began)));
+        (restore_ns.saturating_add(left_ns), Progress { from, left_ns, saved_ns: 0, checkpoints: 0 })
+    }
+
+    pub(super) fn on_ended(&mut self, now: Tick, of: (JobUuid, SubtaskId), running: &Running) {
+        let Progress { left_ns, saved_ns, .. } = running.progress;
+        let is_stopped = matches!(running.outcome, Outcome::Signalled(_));
+        if is_stopped && saved_ns > 0 {
+            *self.kept_ns.entry(of).or_default() += saved_ns;
+        }
+        let lost_ns = (now - running.began).saturating_sub(if is_stopped { saved_ns } else { left_ns });
+        if lost_ns > 0 {
+            *self.lost_ns.entry(of.0).or_default() += lost_ns;
+        }
+    }
+}
+
+impl Site {
+    /// A kernel that answers computes nothing while it writes.
+    pub(super) fn on_save(&mut self, job: JobUuid, subtask: SubtaskId) {
+        let Some((end, mut running)) = self.take_running(job, subtask) else { return };
+        let computes = running.progress.from <= self.now;
+        let asked_ns = self.kernels.saving.get(&job).and_then(|it| it.asked_ns).filter(|_| computes);
+        let ns = asked_ns.unwrap_or(0);
+        running.progress.from += ns;
+        self.kernels.next.insert((
+            self.now + ns,
+            (job, subtask, running.attempt),
+            Next::Answer(asked_ns.is_some()),
+        ));
+        self.running.insert((end.saturating_add(ns), job, subtask), running);
+        self.seen.extend(
+            self.core.job_by_uuid(job).filter(|_| asked_ns.is_some()).map(|id| (self.now, Seen::Asked(id))),
+        );
+    }
+
+    /// Lets a kernel do what is due; gives its node's message about that.
+    pub(super) fn next_checkpoint(&mut self) -> Option<Event> {
+        self.kernels.due().filter(|due| *due <= self.now)?;
+        let (_, which @ (job, subtask, attempt), next) = self.kernels.next.pop_first()?;
+        let saving = self.kernels.saving.get(&job).copied().unwrap_or_default();
+        let mut all = self.running.iter_mut();
+        let (_, running) = all.find(|(key, it)| (key.1, key.2, it.attempt) == which)?;
+        let progress = &mut running.progress;
+        if matches!(next, Next::Periodic | Next::Answer(true)) && progress.from <= self.now {
+            (progress.saved_ns, progress.checkpoints) = (self.now - progress.from, progress.checkpoints + 1);
+        }
+        if let Next::Answer(has_checkpoint) = next {
+            let report = Box::new(FromStarter::Saved { subtask, attempt, has_checkpoint });
+            return Some(Event::Report { node: running.node, job, starter: 1, seq: 0, report });
+        }
+        self.kernels.next.extend(saving.every_ns.map(|ns| (self.now + ns, which, Next::Periodic)));
+        let said = vec![RankProgress { subtask, attempt, cells: 0, checkpoints: progress.checkpoints }];
+        let job = self.core.job_by_uuid(job).filter(|_| !saving.is_hidden)?;
+        Some(Event::Checkpoints { job, said, is_asking: saving.asked_ns.is_some() })
+    }
+}
