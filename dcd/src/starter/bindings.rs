@@ -108,6 +108,6 @@ mod tests {
     #[test]
     fn one_thread_of_each_core_is_kept() {
         let siblings = |cpu: u32| (cpu < 8).then(|| [cpu % 4, cpu % 4 + 4].into_iter().collect());
-        assert_eq!(first_threads(&CpuSet::parse("0-1,4-6,9").unwrap(), siblings).to_string(), "0-1,6,9");
+        assert_eq!(first_threads(&CpuSet::parse("0-1,4-6,9").unwrap(), siblings).to_string(), "0,1,6,9");
     }
 }

@@ -242,10 +242,11 @@ pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<Dom
 }
 
 /// Variables of a batch system's job: its devices, directories and numbers.
-const OF_A_BATCH_JOB: [&str; 7] = [
+const OF_A_BATCH_JOB: [&str; 8] = [
     "SLURM_",
     "PBS_",
     "TMPDIR=",
+    "DC_TMPDIR=",
     "CUDA_VISIBLE_DEVICES=",
     "ROCR_VISIBLE_DEVICES=",
     "ZE_AFFINITY_MASK=",

@@ -111,10 +111,11 @@ impl Daemon {
                 || status != exit::OK && on.has(MailOn::FAIL)
                 || state == EndState::Timeout && on.has(MailOn::TIME_LIMIT)
                 || view.reason_of_end().starts_with(NEVER_MET) && on.has(MailOn::INVALID_DEPEND);
-            is_wanted.then(|| format!("has ended: {}, status {status}", state.word()))
+            let word = if status == exit::OK { "Ended" } else { "Failed" };
+            is_wanted.then(|| format!("{word}, {}, ExitCode {status}", state.word().to_uppercase()))
         };
-        let began = || on.has(MailOn::BEGIN).then(|| "has begun".to_owned());
-        let requeued = || on.has(MailOn::REQUEUE).then(|| "is requeued".to_owned());
+        let began = || on.has(MailOn::BEGIN).then(|| "Began".to_owned());
+        let requeued = || on.has(MailOn::REQUEUE).then(|| "Requeued".to_owned());
         let (task, event) = match *decision {
             JobBegan { .. } if !of_tasks => (None, began()),
             Requeued { .. } if is_array && !of_tasks => (None, requeued()),
@@ -143,7 +144,8 @@ impl Daemon {
         };
         let id = task.map_or(job.to_string(), |task| format!("{job}_{}", self.shown_subtask(job, task)));
         let name: String = described.record.name.chars().take(NAME_CHARS_MAX).collect();
-        let subject = format!("dc job {id} ({}) {event}", plain(&name));
+        // Mail filters and programs that were written for Slurm look for these words.
+        let subject = format!("dc Job_id={id} Name={} {event}", plain(&name));
         let mut body = format!("{subject}\nCluster: {}\n", self.settings.name);
         if !view.reason_of_end().is_empty() {
             body += &format!("Reason: {}\n", plain(view.reason_of_end()));

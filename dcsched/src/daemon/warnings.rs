@@ -61,13 +61,20 @@ impl Warnings {
 }
 
 impl Daemon {
+    fn has_warnings(&self, job: JobId) -> bool {
+        let machine = self.core.job(job).and_then(|view| view.job());
+        machine.is_some_and(|it| {
+            it.spec().options.failure.warning.is_some() || self.mail_on(job) != MailOn::NONE
+        })
+    }
+
     /// Plans the warnings that belong to a running attempt.
     pub(super) fn plan_warnings(&mut self, job: JobId, subtask: SubtaskId) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;
         };
         let (options, mail_on) = (&machine.spec().options, self.mail_on(job));
-        if options.failure.warning.is_none() && mail_on == MailOn::NONE {
+        if !self.has_warnings(job) {
             return;
         }
         let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
@@ -99,7 +106,10 @@ impl Daemon {
 
     /// Plans the warnings of a job that ran before this scheduler started, or whose deadline has moved.
     pub(super) fn plan_warnings_again(&mut self, job: JobId) {
-        let Some(machine) = self.core.job(job).and_then(|view| view.job()) else { return };
+        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.has_warnings(job))
+        else {
+            return;
+        };
         let running = match machine.spec().options.array {
             Some(_) => machine.all_running().iter().map(|running| running.subtask).collect(),
             None => vec![SubtaskId(0)],
@@ -116,9 +126,7 @@ impl Daemon {
             self.warnings.planned.insert(key, None);
             match kind {
                 Kind::Signal => self.signal_before_limit(job, task),
-                Kind::Mail(percent) => {
-                    self.mail(job, task, &format!("has used {percent} % of its time limit"))
-                }
+                Kind::Mail(percent) => self.mail(job, task, &format!("Reached {percent}% of time limit")),
             }
         }
     }

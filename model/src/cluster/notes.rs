@@ -107,6 +107,22 @@ mod tests {
     }
 
     #[test]
+    fn notes_are_stored_with_the_job() {
+        let [comment, wckey, command, mail_user] = ["c", "w", "/s", "m"].map(str::to_owned);
+        let notes = Notes {
+            comment,
+            wckey,
+            command,
+            mail_user,
+            mail_on: MailOn::parse("TIME_LIMIT_90,END").unwrap(),
+        };
+        let wants = super::super::Wants { notes: Some(Box::new(notes)), ..Default::default() };
+        let bytes = wants.to_bytes();
+        assert!(bytes.ends_with(b"\x01\x01\0\0\0c\x01\0\0\0w\x02\0\0\0/s\x01\0\0\0m\x02\x02"));
+        assert_eq!(super::super::Wants::from_bytes(&bytes), Ok(wants));
+    }
+
+    #[test]
     fn an_address_is_no_option_file_or_command() {
         assert!(is_mail_address("ada") && is_mail_address("a.b+c@d-e.org"));
         for text in ["", "-Sexpandaddr", "|sh", "/etc/x", "a/b", "+folder", "a b", "a\nBcc: x", "$USER@x"] {

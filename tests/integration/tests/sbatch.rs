@@ -247,14 +247,14 @@ fn mails_go_to_the_sites_command() {
     status(&small, &submit(&small, "--mail-type=INVALID_DEPEND --mail-user=a -d afterok:5", "true"));
     status(&small, &submit(&small, "--mail-type=TIME_LIMIT_90,TIME_LIMIT --mail-user=a -t 0:2", UNTIL_GO));
     let wanted = [
-        "4 ($(x)\\n~!y) has begun|a@b.org|c",
-        "4 ($(x)\\n~!y) has ended: completed, status 0|a@b.org|c",
-        "5_3 (wrap) has ended: failed, status 3|a",
-        "5 (wrap) has ended: failed, status 3|a",
-        "6 (wrap) has ended: failed, status 125|a",
-        "7 (wrap) has used 90 % of its time limit|a",
-        "7 (wrap) has ended: timeout, status 124|a",
+        "4 Name=$(x)\\n~!y Began|a@b.org|c",
+        "4 Name=$(x)\\n~!y Ended, COMPLETED, ExitCode 0|a@b.org|c",
+        "5_3 Name=wrap Failed, FAILED, ExitCode 3|a",
+        "5 Name=wrap Failed, FAILED, ExitCode 3|a",
+        "6 Name=wrap Failed, FAILED, ExitCode 125|a",
+        "7 Name=wrap Reached 90% of time limit|a",
+        "7 Name=wrap Failed, TIMEOUT, ExitCode 124|a",
     ];
     until("all mails", || (text(&small, "sent").lines().count() >= wanted.len()).then_some(()));
-    assert_eq!(text(&small, "sent"), wanted.map(|mail| format!("-s|dc job {mail}|0\n")).concat());
+    assert_eq!(text(&small, "sent"), wanted.map(|mail| format!("-s|dc Job_id={mail}|0\n")).concat());
 }
