@@ -95,9 +95,7 @@ impl Starter {
     }
 
     pub(super) fn remove_tmpdirs(&mut self) {
-        if let (Some(dirs), Some(serve)) = (self.scripts.tmpdirs.take(), &self.serve) {
-            dirs.finish(&serve.dir);
-        }
+        self.scripts.tmpdirs.take().into_iter().for_each(TmpDirs::finish);
     }
 
     /// An attempt has ended by itself, and its report is the newest.

@@ -91,8 +91,11 @@ fn found(list: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// Removes the runs that the job with this directory has on this node.
 pub fn remove_all(job_dir: &Path) {
-    let Ok(list) = fs::read_link(job_dir.join(LINK)) else { return };
-    for list in found(&list) {
+    fs::read_link(job_dir.join(LINK)).iter().for_each(|list| remove_listed(list));
+}
+
+fn remove_listed(list: &Path) {
+    for list in found(list) {
         for run in fs::read_dir(&list).into_iter().flatten().flatten() {
             remove_tree(&list.with_file_name(run.file_name()));
         }
@@ -135,9 +138,9 @@ impl TmpDirs {
         }
     }
 
-    pub fn finish(self, job_dir: &Path) {
+    pub fn finish(self) {
         self.removals.into_iter().for_each(|removal| drop(removal.join()));
-        remove_all(job_dir);
+        remove_listed(&self.list);
     }
 }
 
