@@ -28,13 +28,16 @@ fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
         account: array.account.clone(),
         queue: array.queue.clone(),
         kernel: array.kernel.clone(),
+        comment: array.comment.clone(),
+        wckey: array.wckey.clone(),
         ..Entry::default()
     }
 }
 
 fn ended(task: Entry, outcome: Outcome, ended_ms: u64) -> Entry {
     let state = EndState::of_outcome(outcome, true).word().to_owned();
-    Entry { status: outcome.status().into(), state, ended_ms, ..task }
+    let signal = if let Outcome::Signalled(signal) = outcome { signal.into() } else { 0 };
+    Entry { status: outcome.status().into(), signal, state, ended_ms, ..task }
 }
 
 fn lists(array: &Entry, indices: Vec<u32>) -> Vec<Entry> {

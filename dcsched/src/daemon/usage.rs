@@ -4,9 +4,10 @@ use super::{Daemon, Failed, clock, rows};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::books::{Entry, TEXT_BYTES_MAX};
 use dc_model::wire::Usage;
-use dc_model::{Record, SubtaskId, exit};
+use dc_model::{Outcome, Record, SubtaskId, exit};
 use dcsched_books::note::{Clock, Note, Used};
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::job::Durable;
 
 /// Resolution of the ledger's clock: it bounds the number of clock records.
 const CLOCK_NS: u64 = 10_000_000;
@@ -157,6 +158,12 @@ impl Daemon {
             },
             state: rows::state(&view).to_owned(),
             nodelist: nodelist.join(","),
+            comment: wants.notes.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
+            wckey: wants.notes.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
+            step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {
+                Some(task) => format!("{task}.{}", step.number),
+                None => step.number.to_string(),
+            }),
             ..used
         })
     }
@@ -176,12 +183,21 @@ impl Daemon {
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
         Some(Entry {
             status: status.into(),
-
+            signal: signal_of(&view, status).into(),
+            cause: super::details::cause_of_end(&view).to_owned(),
             balance_permille: (most * count * 1000).checked_div(sum).unwrap_or(0) as u64,
             saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
             ..entry
         })
     }
+}
+
+/// The signal that a failed job has its status from; 0 if a process exited with that status.
+fn signal_of(view: &JobView<'_>, status: u8) -> u8 {
+    let Some(signal) = Outcome::Exited(status).signal() else { return 0 };
+    let has = |state: &Durable| state.entries.iter().any(|it| it.last == Some(Outcome::Signalled(signal)));
+    let archived = || view.past().and_then(|past| past.durable().ok()).is_some_and(|state| has(&state));
+    if view.job().map_or_else(archived, |job| has(job.durable())) { signal } else { 0 }
 }
 
 /// Corrects the entry of a script that was given up with its node, and turned out to have ended in time.

@@ -110,8 +110,9 @@ row! {
     Entry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
-            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms;
-        texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment;
+            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal;
+        texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
+            wckey, step, cause;
         first: (23, 8);
     }
 }

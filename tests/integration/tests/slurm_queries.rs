@@ -162,15 +162,17 @@ fn single_tasks_are_signalled_and_requeued() {
     site.is("scontrol hold 1_4 2>/dev/null", "[1]");
     site.is("scancel $(squeue -hj 1_4 -o %A)", "");
     site.becomes("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
+    site.is("touch go", "");
+    let task = "1_5|COMPLETED|a b|key\n1_5.batch|COMPLETED||\n1_5.0|COMPLETED||\n";
+    site.becomes("sacct -nPj 1_5 -W key -o jobid,state,comment,wckey", task);
 }
 
 #[test]
 fn lost_nodes_and_lack_of_memory_have_their_states() {
-    let mut small = Small::without_nodes();
-    small.configure("lease = \"3s\"");
-    small.spawn("dcd", &["--name", "n1"]);
-    let mut site = Site::of(small);
+    let mut site = Site::of(Small::without_nodes());
+    site.0.configure("lease = \"3s\"");
     site.is("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n1"]);
     site.becomes("sinfo -ho %t", "idle\n");
     site.submit("--no-requeue --wrap \"touch a; $WAITS\"", 1);
     site.submit("--no-requeue -a 7 --wrap \"touch b; $WAITS\"", 2);
@@ -186,6 +188,8 @@ fn lost_nodes_and_lack_of_memory_have_their_states() {
         dc_kit::skip!("no control groups with limits can be made here");
         return;
     }
+    site.0.configure("lease = \"60s\"");
+    site.is("scontrol reconfigure", "");
     site.0.spawn("dcd", &["--name", "n2"]);
     site.becomes("sinfo -hn n2 -o %t", "idle\n");
     let hog = "--mem 60M --wrap 'dd if=/dev/zero of=/dev/null bs=200M count=1; true'";
@@ -236,6 +240,15 @@ fn sacct_has_states_by_their_causes() {
             .filter(|it| !["PENDING\n", "RUNNING\n"].contains(&&**it))
     };
     assert_eq!(within(DEADLINE, look).unwrap(), "COMPLETED\n");
+
+    site.submit("--wrap 'kill -9 $$'", 4);
+    site.submit("-a 0,1 --wrap '[ $DC_ARRAY_TASK_ID = 0 ] && kill -9 $$; exit 137'", 5);
+    site.submit("-d afterok:4 --wrap true", 6);
+    site.becomes("sacct -nPbXj 4,5,6", "4|FAILED|0:9\n5_0|FAILED|0:9\n5_1|FAILED|137:0\n6|CANCELLED|0:0\n");
+    site.is(
+        "squeue -hj 6 -t CA -o %r; sacct -nPj 6 -o reason,start",
+        "DependencyNeverSatisfied\nDependencyNeverSatisfied|None\n",
+    );
 }
 
 #[test]

@@ -89,6 +89,7 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
         };
         let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
         if let (false, [run]) = (job.is_array, &mut job.runs[..]) {
+            run.signal = entry.signal as u8;
             (run.nodes, run.cores) = (nodes, run.cores.max(entry.cores as u32));
         } else if let Ok(tasks) = Array::parse(&entry.tasks)
             && let Ok(tasks) = Array::of(tasks.indices().filter(|it| !open[&entry.id].contains(it)).collect())
@@ -96,6 +97,7 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
             job.runs.push(Run {
                 tasks: Some(tasks),
                 status: entry.status as u8,
+                signal: entry.signal as u8,
                 nodes,
                 cores: entry.cores.max(1) as u32,
                 started_ms: entry.started_ms,

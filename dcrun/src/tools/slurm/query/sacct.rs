@@ -10,6 +10,7 @@ use super::{Common, accepts, items, partition};
 use crate::tools::{Failed, Said, acct, filter};
 use clap::Parser;
 use dc_client::Connection;
+use dc_model::cluster::PolicyWants;
 use dc_model::cluster::books::{Entry, NOT_ENDED, Query};
 use dc_model::cluster::detail::Selection;
 use dc_model::job::Array;
@@ -72,6 +73,9 @@ pub struct Cli {
     /// Jobs in these partitions
     #[arg(short = 'r', long, value_name = "PARTITIONS")]
     partition: Option<String>,
+    /// Jobs with one of these QOS
+    #[arg(short, long, value_name = "QOS")]
+    qos: Option<String>,
     /// Jobs that had not ended before this time [default: midnight]
     #[arg(short = 'S', long, value_name = "TIME")]
     starttime: Option<String>,
@@ -84,6 +88,9 @@ pub struct Cli {
     /// Jobs of these users [default: your own]
     #[arg(short, long, alias = "uid", value_name = "USERS")]
     user: Option<String>,
+    /// Jobs with one of these wckeys
+    #[arg(short = 'W', long, value_name = "KEYS")]
+    wckeys: Option<String>,
     #[command(flatten)]
     style: Style,
     #[command(flatten)]
@@ -137,7 +144,9 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     for mut entry in entries {
         let Some(tasks) = ids.narrow(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
-        let state = Some(State::of(&entry.state, "")).filter(|state| *state != COMPLETING).unwrap_or(RUNNING);
+        let state = Some(State::of(&entry.state, &entry.cause))
+            .filter(|state| *state != COMPLETING)
+            .unwrap_or(RUNNING);
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
             entry = Entry { tasks: entry.tasks, restarts: entry.restarts, ..entry_of(job) };
         }
@@ -145,6 +154,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             && entry.submitted_ms < window.1
             && entry.ended_ms >= window.0
             && (nodes.is_empty() || entry.nodelist.split(',').any(|node| nodes.iter().any(|it| it == node)))
+            && accepts(cli.qos.as_deref(), &values::or(&entry.qos, PolicyWants::DEFAULT_QOS))
+            && accepts(cli.wckeys.as_deref(), &entry.wckey)
             && accepts(cli.accounts.as_deref(), &entry.account)
             && accepts(cli.partition.as_deref(), partition(&entry.queue))
         {
@@ -203,6 +214,7 @@ fn add_missing(entries: &mut Vec<Entry>, open: &[Job]) {
 
 fn entry_of(job: &Job) -> Entry {
     let (detail, ticket) = (&job.detail, &job.detail.wants.ticket);
+    let (policy, notes) = (detail.wants.policy(), *detail.wants.notes.clone().unwrap_or_default());
     Entry {
         id: detail.id,
         uid: detail.uid.into(),
@@ -215,6 +227,12 @@ fn entry_of(job: &Job) -> Entry {
         user: values::owner(detail.uid).name,
         account: ticket.account.clone(),
         queue: ticket.queue.clone(),
+        qos: policy.qos.clone(),
+        reservation: policy.reservation.clone(),
+        licenses: policy.licenses.to_string(),
+        features: policy.constraint.to_string(),
+        comment: notes.comment,
+        wckey: notes.wckey,
         state: job.run.state.clone(),
         tasks: job.run.tasks.as_ref().map(super::ids::task_list).unwrap_or_default(),
         ..Entry::default()
@@ -239,7 +257,8 @@ fn steps_of(connection: &mut Connection, rows: &[Row]) -> Result<Steps, Failed> 
         let mut all = job::entries(connection, &query)?;
         all.sort_by_key(|entry| entry.id);
         for entry in all.into_iter().filter(|entry| entry.parent > 0) {
-            steps.entry((entry.parent, None)).or_default().push(entry);
+            let task = entry.step.split_once('.').and_then(|(task, _)| task.parse().ok());
+            steps.entry((entry.parent, task)).or_default().push(entry);
         }
     }
     Ok(steps)
@@ -251,7 +270,8 @@ fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
         return vec![job];
     }
     let step = |name: String, entry: Entry| {
-        let state = Some(State::of(&entry.state, "")).filter(|state| state.has_ended()).unwrap_or(RUNNING);
+        let state =
+            Some(State::of(&entry.state, &entry.cause)).filter(|state| state.has_ended()).unwrap_or(RUNNING);
         Row { step: Some(name), state, entry, ..job.clone() }
     };
     let own = job.entry.clone();
@@ -266,7 +286,10 @@ fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
         }
         false => step("0".to_owned(), own),
     }];
-    rows.extend(steps.into_iter().enumerate().map(|(number, entry)| step(number.to_string(), entry)));
+    let label = |entry: &Entry| {
+        job::step_label(entry.step.rsplit('.').next().and_then(|it| it.parse().ok()), entry.id)
+    };
+    rows.extend(steps.into_iter().map(|entry| step(label(&entry), entry)));
     job.entry.cpu_ms = rows.iter().map(|row| row.entry.cpu_ms).sum();
     rows.insert(0, job);
     rows

@@ -5,24 +5,15 @@ use super::job::{self, Job};
 use super::state::{CANCELLED, State, TIMEOUT};
 use super::table::{Field, field};
 use super::values::{self, NULL, Unit, date, full_span, limit, owner, size};
+use dc_model::cluster::PolicyWants;
 use dc_model::cluster::books::{Entry, NOT_ENDED};
 use dc_model::cluster::detail::Files;
 use dc_model::job::Array;
-use dc_model::slurm;
+use dc_model::{Counts, slurm};
 use std::rc::Rc;
 
-/// Fields that the books lack: they are empty once the scheduler has forgotten a job.
-pub const OF_SCHEDULER: &[&str] = &[
-    "AllocTRES",
-    "Comment",
-    "Constraints",
-    "Licenses",
-    "Priority",
-    "QOS",
-    "ReqTRES",
-    "Reservation",
-    "WCKey",
-];
+/// Fields that the books lack: they are empty or less exact once the scheduler has forgotten a job.
+pub const OF_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
 pub const OF_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
 
 #[derive(Clone)]
@@ -85,7 +76,12 @@ impl Row {
     }
 
     fn cores(&self) -> String {
-        self.entry.cores.max(1).to_string()
+        self.entry.cores.to_string()
+    }
+
+    fn cores_asked(&self) -> u64 {
+        let listed = self.job.as_ref().filter(|_| self.entry.cores == 0).map(|job| job.run.cores.into());
+        listed.unwrap_or(self.entry.cores).max(1)
     }
 
     fn mem_bytes(&self) -> u64 {
@@ -93,8 +89,12 @@ impl Row {
     }
 
     fn tres(&self) -> String {
-        let resources = self.job.as_ref().map(|job| job.detail.resources.clone()).unwrap_or_default();
-        values::tres(self.entry.cores.max(1), self.mem_bytes(), self.nodes(), &resources, self.unit)
+        let resources = self.job.as_ref().map(|job| job.detail.resources.clone());
+        let booked = || {
+            Counts::parse(&format!("gpu:{}", self.entry.gpus / self.nodes())).filter(|_| self.entry.gpus > 0)
+        };
+        let resources = resources.filter(|_| self.step.is_none()).or_else(booked).unwrap_or_default();
+        values::tres(self.cores_asked(), self.mem_bytes(), self.nodes(), &resources, self.unit)
     }
 
     fn peak(&self) -> String {
@@ -122,7 +122,11 @@ fn cpu_time(ms: u64) -> String {
 }
 
 fn exit_code(row: &Row) -> String {
-    if row.is_stopped_step() { "0:15".to_owned() } else { row.state.exit_code(row.entry.status as u8, 0) }
+    if row.is_stopped_step() {
+        "0:15".to_owned()
+    } else {
+        row.state.exit_code(row.entry.status as u8, row.entry.signal as u8)
+    }
 }
 
 fn node_list(row: &Row) -> String {
@@ -147,8 +151,8 @@ pub const FIELDS: &[Field<Row>] = &[
     field("AveRSS", 10, blank),
     field("AveVMSize", 10, blank),
     field("Cluster", 10, |it| it.cluster.to_string()),
-    field("Comment", 14, |it| it.listed('k')),
-    field("Constraints", 19, |it| it.listed('f')),
+    field("Comment", 14, |it| it.of_job(&it.entry.comment)),
+    field("Constraints", 19, |it| it.of_job(&it.entry.features)),
     field("ConsumedEnergy", 14, blank),
     field("CPUTime", 10, |it| full_span(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
     field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cores).to_string()),
@@ -165,7 +169,7 @@ pub const FIELDS: &[Field<Row>] = &[
     field("JobID", -12, Row::id),
     field("JobIDRaw", -12, |it| it.with_step(slurm::job_id(it.id, it.task()).to_string())),
     field("JobName", 10, |it| it.entry.name.clone()),
-    field("Licenses", 10, |it| it.listed('W')),
+    field("Licenses", 10, |it| it.of_job(&it.entry.licenses)),
     field("MaxDiskRead", 12, blank),
     field("MaxDiskWrite", 12, blank),
     field("MaxPages", 8, blank),
@@ -180,15 +184,20 @@ pub const FIELDS: &[Field<Row>] = &[
     field("Partition", 10, |it| it.of_job(super::partition(&it.entry.queue))),
     field("Planned", 10, |it| it.of_job(full_span(it.waited_ms()))),
     field("Priority", 10, |it| it.listed('Q')),
-    field("QOS", 10, |it| it.listed('q')),
+    field("QOS", 10, |it| it.of_job(values::or(&it.entry.qos, PolicyWants::DEFAULT_QOS))),
     field("Reason", 22, |it| {
-        it.of_job(it.job.as_ref().filter(|_| !it.state.has_ended()).map_or("None", |job| job.reason()))
+        it.of_job(
+            it.job
+                .as_ref()
+                .filter(|_| !it.state.has_ended())
+                .map_or(values::or(&it.entry.cause, "None"), |job| job.reason().to_owned()),
+        )
     }),
-    field("ReqCPUS", 8, Row::cores),
+    field("ReqCPUS", 8, |it| it.cores_asked().to_string()),
     field("ReqMem", 10, |it| it.of_job(size(it.mem_bytes(), 'M', it.unit))),
     field("ReqNodes", 8, |it| it.nodes().to_string()),
     field("ReqTRES", 10, |it| it.of_job(it.tres())),
-    field("Reservation", 20, |it| it.listed('v')),
+    field("Reservation", 20, |it| it.of_job(&it.entry.reservation)),
     field("Reserved", 10, |it| it.of_job(full_span(it.waited_ms()))),
     field("Restarts", 8, |it| it.of_job(it.entry.restarts)),
     field("Start", 19, |it| date(it.entry.started_ms, if it.state.has_ended() { "None" } else { "Unknown" })),
@@ -204,6 +213,6 @@ pub const FIELDS: &[Field<Row>] = &[
     field("UID", 6, |it| it.of_job(it.entry.uid)),
     field("User", 9, |it| it.of_job(&it.entry.user)),
     field("UserCPU", 10, blank),
-    field("WCKey", 10, |it| it.listed('w')),
+    field("WCKey", 10, |it| it.of_job(&it.entry.wckey)),
     field("WorkDir", 20, |it| it.listed('Z')),
 ];
