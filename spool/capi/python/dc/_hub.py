@@ -379,10 +379,12 @@ def _at_exit() -> None:
     global _is_exiting
     _is_exiting = True
     is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
-    for hub in list(_running):
+    running = list(_running)
+    for hub in running:
         if is_interrupted:
             hub.stop()
         hub.close()
+    for hub in running:
         hub.join()
 
 

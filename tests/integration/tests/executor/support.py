@@ -46,11 +46,16 @@ def unknown(function: Callable[[], Any]) -> Callable[[], Any]:
     return function
 
 
-def meet(place: Path, count: int) -> int:
+def process() -> str:
+    """Differs also between nodes."""
+    return f"{os.uname().nodename}-{os.getpid()}"
+
+
+def meet(place: Path, count: int) -> str:
     """Returns when this many workers are in it."""
-    (place / f"met-{os.getpid()}").touch()
+    (place / f"met-{process()}").touch()
     until(lambda: len(list(place.glob("met-*"))) >= count)
-    return os.getpid()
+    return process()
 
 
 def die() -> None:

@@ -6,13 +6,12 @@ import concurrent.futures as futures
 import operator
 import os
 import pickle
-import signal
 import threading
 from pathlib import Path
 from typing import Any, List, Tuple
 
 from dc import Actor, Executor, WorkerDied
-from support import DEADLINE, Case, die, die_once, meet, pool_of, until
+from support import DEADLINE, Case, die, die_once, meet, pool_of, process, until
 
 
 def fibonacci(pool: Executor, n: int) -> int:
@@ -112,7 +111,7 @@ class Counter:
     def __init__(self, start: int, can_be_pickled: bool = True) -> None:
         self.values = [start]
         self.lock = None if can_be_pickled else threading.Lock()
-        self.born = os.getpid()
+        self.born = process()
 
     def add(self, value: int) -> int:
         self.values.append(value)
@@ -147,12 +146,12 @@ class Actors(Case):
     def test_it_is_restored_when_its_worker_dies(self) -> None:
         for can_be_pickled in (True, False):
             counter = pool_of(2).actor(Counter, 0, can_be_pickled)
-            first = counter.call(os.getpid).result(DEADLINE)
-            calls = [counter.add(1) for _ in range(1000)]
-            calls[500].result(DEADLINE)
-            os.kill(first, signal.SIGKILL)
+            first = counter.call(process).result(DEADLINE)
+            calls = [counter.add(1) for _ in range(500)]
+            counter.call(die_once, self.place / f"mark-{can_be_pickled}")
+            calls += [counter.add(1) for _ in range(500)]
             self.assertEqual([call.result(DEADLINE) for call in calls], list(range(1, 1001)))
-            self.assertNotEqual(counter.call(os.getpid).result(DEADLINE), first)
+            self.assertNotEqual(counter.call(process).result(DEADLINE), first)
             # From a checkpoint the constructor does not run again.
             self.assertEqual(counter.get("born").result() == first, can_be_pickled)
             self.assertEqual(counter.add(0).result(), 1000)
