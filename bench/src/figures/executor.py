@@ -15,6 +15,7 @@ import multiprocessing
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List
@@ -60,9 +61,10 @@ def started(case: str, peer: str) -> Iterator[Run]:
     else:
         os.environ["RAY_USAGE_STATS_ENABLED"] = "0"
         ray = importlib.import_module("ray")
-        with ray.init("local", num_cpus=WORKERS, include_dashboard=False, _node_ip_address="127.0.0.1"):
-            remote = ray.remote(trivial)
-            yield lambda _, count: ray.get([remote.remote(x) for x in range(count)])
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as os.environ["HOME"]:
+            with ray.init("local", num_cpus=WORKERS, include_dashboard=False, _temp_dir=os.environ["HOME"]):
+                remote = ray.remote(trivial)
+                yield lambda _, count: ray.get([remote.remote(x) for x in range(count)])
 
 
 def cpu_seconds() -> float:

@@ -15,6 +15,8 @@ from ._running import Chunk
 
 _GROWTH = 16
 _BYTES = 1 << 19
+# More items at a time do not fit into the processor's caches.
+_ITEMS = 10_000
 # Below this time a chunk costs more than it gains in balance.
 _SHORTEST = 0.0003
 # A chunk that failed as a whole is tried again in this many parts, until the item at fault is alone.
@@ -156,7 +158,7 @@ class Chunks:
         if tried < len(items):
             self._again.appendleft((start + tried, items[tried:]))
         self._per_item = max(seconds / tried, 1e-8)
-        self._largest = _GROWTH * tried
+        self._largest = min(_GROWTH * tried, _ITEMS)
         self._consumer.take(start, done, value)
         if error is not None:
             self._consumer.fail(start + done, unpack_error(error))

@@ -130,7 +130,8 @@ class Executor(concurrent.futures.Executor):
                 raise ValueError("cost and keep need all items at once: leave out buffersize")
             return self._buffered((self.submit(fn, *args) for args in zip(*iterables)), buffersize, deadline)
         star = len(iterables) != 1
-        items = list(zip(*iterables) if star else iterables[0])
+        source: Iterable[Any] = zip(*iterables) if star else iterables[0]
+        items: Sequence[Any] = source if isinstance(source, range) else list(source)
         if callable(cost):
             cost = [cost(*item) if star else cost(item) for item in items]
         costs = [] if cost is None else [_cost(value) for value in islice(cost, len(items) + 1)]

@@ -101,7 +101,7 @@ class Keep:
     def _failure(self, error: Exception) -> OSError:
         return OSError(f"cannot keep results in {self._path}: {error}")
 
-    def load(self, items: List[Any], results: Results) -> List[int]:
+    def load(self, items: Sequence[Any], results: Results) -> List[int]:
         """Puts the kept results; gives the positions of the others."""
         self._arguments = [_Digest({}).of(item) for item in items]
         kept = {}

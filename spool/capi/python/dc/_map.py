@@ -5,7 +5,8 @@ from __future__ import annotations
 import threading
 import time
 from concurrent.futures import TimeoutError
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Sequence
+from itertools import chain, repeat
+from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, Iterator, List, Optional, Sequence
 
 from ._calls import Backend
 from ._chunks import Chunks
@@ -67,11 +68,15 @@ class Results:
         return values
 
 
+class _Chain(chain):  # type: ignore[type-arg]
+    """Iterates without Python code for each item, and can be given a generator's `close`."""
+
+
 class Map:
     """Consumes chunks in the backend's thread."""
 
     def __init__(
-        self, backend: Backend, function: Any, items: List[Any], star: bool, costs: List[float], keep: Optional[Keep]
+        self, backend: Backend, function: Any, items: Sequence[Any], star: bool, costs: List[float], keep: Optional[Keep]
     ) -> None:
         self._backend, self._keep = backend, keep
         self._results = Results(len(items))
@@ -90,10 +95,17 @@ class Map:
         backend.soon(self._begin, new=True)
 
     def results(self, deadline: Optional[float]) -> Iterator[Any]:
+        batches = self._batches(deadline)
+        results: Any = _Chain.from_iterable(batches)
+        results.close = batches.close
+        iterator: Iterator[Any] = results
+        return iterator
+
+    def _batches(self, deadline: Optional[float]) -> Generator[Iterator[Any], None, None]:
         try:
             while values := self._results.take(deadline):
-                while values:
-                    yield values.pop()
+                # Popped, so that a result is freed when the user is done with it.
+                yield map(list.pop, repeat(values, len(values)))
         finally:
             chunks = self._chunks
             if chunks is not None:

@@ -100,6 +100,11 @@ class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             if isinstance(obj, LRU_CACHE) and definition.__module__ == "__main__":
                 typed = sys.version_info >= (3, 9) and definition.cache_parameters()["typed"]
                 return _unpack.cached_function, (definition.__wrapped__, definition.cache_info().maxsize, typed)
+        elif isinstance(obj, types.ModuleType):
+            is_imported = sys.modules.get(obj.__name__) is obj and obj.__spec__ is not None
+            if is_imported and not cloudpickle.list_registry_pickle_by_value():
+                # As cloudpickle would, but the worker need not import that.
+                return importlib.import_module, (obj.__name__,)
         elif isinstance(obj, Future):
             futures = self._packer.futures
             if futures is None or self._by_value:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import threading
@@ -183,3 +184,5 @@ def main() -> None:
         delattr(sys.modules["__main__"], name)
     current = Worker()
     current.run()
+    # Python's last collections take a tenth of the time of importing numpy, and the caller waits for them.
+    gc.freeze()
