@@ -10,7 +10,7 @@ from typing import Any, Dict, List, Optional, Tuple
 from . import _pack, _unpack
 from ._calls import CREATE, STOP
 from ._frames import CALL, VALUE, split_call
-from ._running import Runner
+from ._running import Runner, pack_result
 from ._worker import Worker, start_thread
 
 # Checkpoints take a twentieth of an actor's time, counting this many bytes a second for their way to the caller.
@@ -84,7 +84,7 @@ class _Actor:
         if began < self._due:
             return None
         try:
-            function = _pack.pack_result(_unpack.identity)
+            function = pack_result(_unpack.identity)
             arguments, blobs = _pack.pack(((self._object,), {}), None, definitions)
         except Exception:
             # The caller keeps the calls, and restores the actor from them.

@@ -9,7 +9,7 @@ import threading
 import types
 import warnings
 from concurrent.futures import Future
-from contextlib import closing
+from contextlib import closing, suppress
 from queue import SimpleQueue
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
@@ -17,6 +17,7 @@ from . import _pack, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._map import Results
+from ._running import pack_result
 
 _APPLICATION = int.from_bytes(b"dcKp", "big")
 _VERSION = 1
@@ -110,7 +111,8 @@ class Keep:
                 query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
                 for position, arguments, value in file.execute(query, self._key):
                     if position < len(items) and arguments == self._arguments[position]:
-                        kept[position] = _unpack.unpack(value)
+                        with suppress(Exception):  # Its class has gone, for example: it is computed again.
+                            kept[position] = _unpack.unpack(value)
                 query = "SELECT count(*) FROM results WHERE name = ?"
                 others = 0 if kept else file.execute(query, self._key[:1]).fetchone()[0]
         except sqlite3.Error as error:
@@ -140,7 +142,7 @@ class Keep:
                     batch = [self._queue.get()]
                     batch += [self._queue.get() for _ in range(self._queue.qsize())]
                     pairs = [pair for chunk in batch if chunk is not None for pair in zip(*chunk)]
-                    rows = ((*self._key, at, self._arguments[at], _pack.pack_result(value)) for at, value in pairs)
+                    rows = ((*self._key, at, self._arguments[at], pack_result(value)) for at, value in pairs)
                     with file:
                         file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
                     results.put([at for at, _ in pairs], [value for _, value in pairs])

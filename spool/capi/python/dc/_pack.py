@@ -209,14 +209,6 @@ def pack(
     return _Packer(store, futures, limit).pack(value, inherited)
 
 
-def pack_result(value: Any) -> bytes:
-    """For the caller, who has the globals of `__main__` already."""
-    try:
-        return pickle.dumps(value, 5)
-    except Exception:
-        return pack(value, None, {})[0]
-
-
 class _Snapshot:
     """What the packed form of a function depends on, if all of that is immutable."""
 

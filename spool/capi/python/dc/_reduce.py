@@ -13,10 +13,10 @@ from operator import itemgetter
 from queue import SimpleQueue
 from typing import IO, Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
 
-from . import _pack, _unpack
+from . import _unpack
 from ._calls import Backend
 from ._chunks import Chunks
-from ._running import Chunk, combine
+from ._running import Chunk, combine, pack_result
 
 # Long chunks combine more.
 _CUT = 0.4
@@ -35,7 +35,7 @@ def _pair_bytes(table: Dict[Any, Any]) -> float:
     """The memory of an average pair, by a sample."""
     sample = list(islice(table.items(), 0, None, max(1, len(table) // _SAMPLE)))
     own = sum(sys.getsizeof(key) + sys.getsizeof(value) for key, value in sample)
-    return _ENTRY + (own + len(_pack.pack_result(sample))) / max(len(sample), 1)
+    return _ENTRY + (own + len(pack_result(sample))) / max(len(sample), 1)
 
 
 class _Table:
@@ -70,7 +70,7 @@ class _Table:
         self._runs[level].append(file)
         rest = iter(pairs)
         for block in iter(lambda: list(islice(rest, self._block)), []):
-            pickle.dump(_pack.pack_result(block), file)
+            pickle.dump(pack_result(block), file)
         if len(self._runs[level]) == _WAYS:
             runs, self._runs[level] = self._runs[level], []
             self._spill(self._merge(map(_read, runs)), level + 1)
@@ -105,7 +105,7 @@ class _Reduction:
         self.work.put(work)
 
     def take(self, start: int, done: int, value: Any) -> None:
-        self.table.add(value)
+        self.table.add(_unpack.unpack(value))
 
     def fail(self, index: int, error: BaseException) -> None:
         raise error

@@ -21,10 +21,13 @@ local = threading.local()
 _chunks: Dict[int, Tuple[float, Optional[int], int, Iterator[Any]]] = {}
 
 
-def _pack(value: Any) -> bytes:
-    from ._pack import pack_result
-
-    return pack_result(value)
+def pack_result(value: Any) -> bytes:
+    """For the caller, who has the globals of `__main__` already."""
+    try:
+        return pickle.dumps(value, 5)
+    except Exception:
+        from ._pack import pack
+    return pack(value, None, {})[0]
 
 
 def pack_error(error: BaseException) -> bytes:
@@ -40,16 +43,16 @@ def pack_error(error: BaseException) -> bytes:
     text = "".join(traceback.format_exception(type(error), error, trace))
     summary = "".join(traceback.format_exception_only(type(error), error)).strip()
     try:
-        packed = _pack(error)
+        packed = pack_result(error)
     except BaseException as reason:
-        packed = _pack(RuntimeError(f"{summary} (the exception itself could not be pickled: {reason})"))
+        packed = pack_result(RuntimeError(f"{summary} (the exception itself could not be pickled: {reason})"))
     return pickle.dumps((packed, summary, text))
 
 
 class Chunk:
     """Applies a function to a list of items. Its result is (value, items done, packed error of the next, seconds).
 
-    The value is the list of results; or, with `reduce`, the dict of the combined pairs that the function yields.
+    The value is the list of results; or, with `reduce`, the packed dict of the combined pairs that the function yields.
     """
 
     def __init__(self, function: Any, star: bool, limit: float, reduce: Optional[Callable[[Any, Any], Any]] = None):
@@ -79,7 +82,8 @@ class Chunk:
         except BaseException as failure:
             error = pack_error(failure)
         del _chunks[id(items)]
-        return results if self.reduce is None else combined, len(results), error, perf_counter() - began
+        # Pairs stay packed until the caller has time for them: a dict takes ten times the memory.
+        return results if self.reduce is None else pack_result(combined), len(results), error, perf_counter() - began
 
 
 def combine(table: Dict[Any, Any], pairs: Any, reduce: Callable[[Any, Any], Any]) -> None:
@@ -118,11 +122,7 @@ class Runner:
                 function = _load_function(packed)
             args, kwargs = _unpack.unpack(call[end:])
             value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
-            try:
-                kind, data = VALUE, pickle.dumps(value, 5)
-            except Exception:
-                kind, data = VALUE, b""
-            data = data or _pack(value)
+            kind, data = VALUE, pack_result(value)
         except BaseException as error:
             kind, data = ERROR, pack_error(error)
         if self.scope is not None:

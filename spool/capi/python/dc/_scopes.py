@@ -16,7 +16,8 @@ from typing import Callable, Deque, Dict, Iterator, Optional, Tuple
 
 from ._calls import Call
 from ._frames import CALL, ERROR, OUTCOME
-from ._pack import Blob, pack_result
+from ._pack import Blob
+from ._running import pack_result
 
 _Tell = Callable[..., None]
 
