@@ -181,7 +181,10 @@ mod tests {
             assert_eq!(short(bad), None, "{bad}");
         }
         let long = draw(Format::long("jobid,name:.3x,NAME:\x1f,Name:", FIELDS, "job"), "é\nab");
-        assert_eq!(long.unwrap(), format!("{:20}NAMxNAME\x1fNAME\n{:20}é\\nxé\\nab\x1fé\\nab\n", "JOBID", 1));
+        assert_eq!(
+            long.unwrap(),
+            format!("{:20}NAMxNAME\x1fNAME\n{:20}é\\nxé\\nab\x1fé\\nab\n", "JOBID", "1")
+        );
     }
 
     #[test]
