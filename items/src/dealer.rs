@@ -19,6 +19,8 @@ pub struct End {
     /// As a shell shows it.
     pub status: u8,
     pub is_signal: bool,
+    /// Whether its rank has ended too: the job itself reports that.
+    pub is_of_rank: bool,
     /// Such as "killed by SIGSEGV".
     pub text: String,
     /// Bytes left in its input.
@@ -32,8 +34,11 @@ pub enum Event<'a> {
     /// A rank is ready to run this worker.
     Joined(u32),
     Output(u32, &'a [u8]),
-    /// A filter has read all its input, and has not answered all of it.
-    Drained(u32),
+    /// A filter has read all its input, and has not answered all of it. It was not so at `looked_ns`.
+    Drained {
+        worker: u32,
+        looked_ns: u64,
+    },
     /// Comes after all of the process's output.
     Ended(u32, End),
     /// The rank is gone; comes after the end of its process.
@@ -95,8 +100,8 @@ pub struct Dealer {
     received: u64,
     /// The total that the hub was last asked for.
     asked: Option<u64>,
-    /// The hub sends nothing more before it has answers.
-    is_flushing: bool,
+    /// The hub sends nothing more before it has the answer to this item, or to [`frame::ALL`].
+    awaited: Option<u64>,
     /// Whether a filter was found idle while it owed answers.
     buffers: bool,
     /// Workers may wait for notes: they are never taken to buffer.
@@ -118,7 +123,7 @@ impl Dealer {
             deaths: BTreeMap::new(),
             received: 0,
             asked: None,
-            is_flushing: false,
+            awaited: None,
             buffers: false,
             has_caller: false,
         }
@@ -144,9 +149,9 @@ impl Dealer {
                 }
             }
             Event::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
-            Event::Drained(id) => {
+            Event::Drained { worker, looked_ns } => {
                 self.buffers = true;
-                self.workers.entry(id).and_modify(|worker| worker.relieve(now_ns, 0));
+                self.workers.entry(worker).and_modify(|worker| worker.drain(now_ns, looked_ns));
             }
             Event::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
             Event::Left(id) => drop(self.workers.remove(&id)),
@@ -202,7 +207,7 @@ impl Dealer {
             match frame.kind {
                 frame::RUN => {
                     let run = Run::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
-                    (self.received, self.is_flushing) = (self.received + run.count, false);
+                    (self.received, self.awaited) = (self.received + run.count, None);
                     self.queue.insert(run);
                 }
                 frame::NOTE => {
@@ -213,7 +218,7 @@ impl Dealer {
                     }
                 }
                 frame::OPEN => self.has_caller = true,
-                frame::FLUSH => self.is_flushing = true,
+                frame::FLUSH => self.awaited = Some(frame.number),
                 frame::END => self.phase = Phase::Ending,
                 frame::RELEASE => {
                     self.phase = Phase::Released;
@@ -280,8 +285,8 @@ impl Dealer {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death = end.status != 0 && !(was_closed && process.given == 0);
-        put(&mut out.to_hub, frame::GONE, id.into(), if is_death { end.text.as_bytes() } else { &[] });
+        let is_death = end.status != 0 && !end.is_of_rank && !(was_closed && process.given == 0);
+        put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
         self.suspect(process, end, out);
     }
 
@@ -318,8 +323,8 @@ impl Dealer {
             self.restart(out);
             self.try_suspects(now_ns, out);
             self.deal(now_ns, out);
-            if self.is_flushing && self.queue.count == 0 {
-                self.close(holds, out);
+            if let Some(item) = self.awaited.filter(|_| self.queue.count == 0) {
+                self.close(|it| holds(it) && (item == frame::ALL || it.owes_item(item)), out);
             }
             self.ask(now_ns, out);
         }

@@ -19,6 +19,8 @@ pub(crate) const RUN: u8 = 0x80;
 pub(crate) const FLUSH: u8 = 0x81;
 pub(crate) const END: u8 = 0x82;
 pub(crate) const RELEASE: u8 = 0x83;
+/// The number of a `FLUSH` that waits for all items.
+pub(crate) const ALL: u64 = u64::MAX;
 // Only from a dealer to the hub.
 pub(crate) const WANT: u8 = 0x90;
 pub(crate) const ANSWERS: u8 = 0x91;

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 const QUEUED_BYTES: usize = 256 << 10;
 /// Dealing pauses when this much output is not written yet.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
+/// For each worker this much may wait for an earlier answer, or this many large answers.
+const WAITING_BYTES: usize = 1 << 20;
+const WAITING_RUNS: usize = 16;
 /// What keeping a run costs beside its bytes.
 const RUN_BYTES: usize = 96;
 /// A job stops when this many items are set aside before the first answer.
@@ -115,7 +118,7 @@ struct Node {
     /// For each worker that has a process, the number by which the caller knows that process.
     workers: BTreeMap<u64, u64>,
     /// The last of `FLUSH`, `END` and `RELEASE` that it was sent since its last items.
-    told: u8,
+    told: Option<(u8, u64)>,
     knows_caller: bool,
     has_ended: bool,
 }
@@ -170,7 +173,9 @@ impl Hub {
 
     #[must_use]
     pub fn wants_input(&self) -> bool {
-        let has_room = || self.queue.bytes < QUEUED_BYTES && !self.is_backlogged() && !self.is_full();
+        let has_room = || {
+            self.queue.bytes < QUEUED_BYTES && !(self.is_backlogged() || self.is_full() || self.is_held_up())
+        };
         self.phase == Phase::Dealing && !self.counts.has_input_ended && (self.has_caller || has_room())
     }
 
@@ -184,8 +189,15 @@ impl Hub {
     fn is_full(&self) -> bool {
         let sum = |(count, bytes), node: &Node| (count + node.owed.count, bytes + node.owed.bytes);
         let (count, bytes) = self.nodes.values().fold((0, 0), sum);
-        let max = self.settings.held_bytes_max;
-        self.waiting_bytes >= max || (bytes >= max && count > self.counts.workers)
+        bytes >= self.settings.held_bytes_max && count > self.counts.workers
+    }
+
+    /// Whether too many answers wait for an earlier one: then only the items that they wait for are dealt.
+    fn is_held_up(&self) -> bool {
+        let workers = self.counts.workers.max(1) as usize;
+        let share_bytes = WAITING_BYTES * workers;
+        self.waiting_bytes >= share_bytes && self.waiting.len() >= WAITING_RUNS * workers
+            || self.waiting_bytes >= self.settings.held_bytes_max
     }
 
     pub fn step(&mut self, event: Event<'_>, out: &mut Actions) {
@@ -292,9 +304,9 @@ impl Hub {
                 self.counts.workers = self.counts.workers.max(self.processes.len() as u64);
             }
             frame::GONE => {
-                let why = on_node(if bytes.is_empty() { b"exit status 0" } else { bytes });
+                let (is_death, why) = bytes.split_first().map(|(flag, why)| (*flag != 0, on_node(why)))?;
                 self.gone(node.workers.remove(&number)?, &why, out);
-                if !bytes.is_empty() && self.phase == Phase::Dealing {
+                if is_death && self.phase == Phase::Dealing {
                     self.counts.deaths += 1;
                     out.told.extend((!self.has_caller).then_some(Told::Died { worker: number, why }));
                 }
@@ -388,28 +400,29 @@ impl Hub {
         }
         let word = match self.phase {
             Phase::Dealing => {
-                let is_held_up = self.deal(out);
-                if !is_held_up && !(self.queue.count == 0 && (has_input_ended || self.is_full())) {
-                    return;
+                self.deal(out);
+                match self.queue.count {
+                    0 if has_input_ended || self.is_full() => (frame::FLUSH, frame::ALL),
+                    _ if self.is_held_up() => (frame::FLUSH, self.next_output),
+                    _ => return,
                 }
-                frame::FLUSH
             }
-            Phase::Ending | Phase::Finished => frame::END,
-            Phase::Released => frame::RELEASE,
+            Phase::Ending | Phase::Finished => (frame::END, 0),
+            Phase::Released => (frame::RELEASE, 0),
             Phase::Stopped => return,
         };
-        for (id, node) in self.nodes.iter_mut().filter(|(_, it)| it.wanted.is_some() && it.told != word) {
-            node.told = word;
-            put(out.to_nodes.entry(*id).or_default(), word, 0, &[]);
+        for (id, node) in self.nodes.iter_mut().filter(|(_, it)| it.wanted.is_some() && it.told != Some(word))
+        {
+            node.told = Some(word);
+            put(out.to_nodes.entry(*id).or_default(), word.0, word.1, &[]);
         }
     }
 
-    /// Returns whether too many answers wait: then only the items that they wait for are dealt.
-    fn deal(&mut self, out: &mut Actions) -> bool {
-        let is_held_up = self.waiting_bytes >= self.settings.held_bytes_max;
+    fn deal(&mut self, out: &mut Actions) {
+        let is_held_up = self.is_held_up();
         let is_due = !is_held_up || self.queue.first() == Some(self.next_output);
         if self.queue.count == 0 || !is_due || self.is_backlogged() {
-            return is_held_up;
+            return;
         }
         let credit = |node: &Node| node.wanted.unwrap_or(0).saturating_sub(node.sent);
         let mut takers: Vec<_> = self.nodes.iter_mut().filter(|(_, node)| credit(node) > 0).collect();
@@ -418,13 +431,12 @@ impl Hub {
             let mut share = credit(node).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
                 put(out.to_nodes.entry(*id).or_default(), frame::RUN, run.first, run.bytes());
-                (share, node.sent, node.told) = (share - run.count, node.sent + run.count, 0);
+                (share, node.sent, node.told) = (share - run.count, node.sent + run.count, None);
                 node.owed.insert(run);
                 if is_held_up {
-                    return true;
+                    return;
                 }
             }
         }
-        is_held_up
     }
 }

@@ -119,14 +119,20 @@ impl Node {
             written.chunks(1 + random.below(500) as usize).for_each(|it| step(dealer::Event::Output(id, it)));
             let unread_bytes = process.pipe.front().len() as u64;
             if let Some(status) = status {
-                let end = End { status, is_signal: status != 0, text: status.to_string(), unread_bytes };
+                let end = End {
+                    status,
+                    is_signal: status != 0,
+                    is_of_rank: false,
+                    text: status.to_string(),
+                    unread_bytes,
+                };
                 step(dealer::Event::Ended(id, end));
                 continue;
             }
             if let Some(watch) = self.dealer.watch(id, process.looked_ns).filter(|it| it.due_ns <= now_ns) {
-                process.looked_ns = now_ns;
+                let looked_ns = std::mem::replace(&mut process.looked_ns, now_ns);
                 if unread_bytes == 0 && (watch.is_eager || process.work.is_none()) {
-                    self.dealer.step(now_ns, dealer::Event::Drained(id), &mut self.out);
+                    self.dealer.step(now_ns, dealer::Event::Drained { worker: id, looked_ns }, &mut self.out);
                 }
             }
             self.processes.insert(id, process);

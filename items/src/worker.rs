@@ -79,6 +79,10 @@ impl Process {
         self.owed.front().map(|run| run.first)
     }
 
+    pub fn owes_item(&self, item: u64) -> bool {
+        self.owed.iter().any(|run| (run.first..run.end()).contains(&item))
+    }
+
     /// Marks items from `first` on as answered, as far as one run has them; returns how many.
     pub fn settle(&mut self, first: u64, count_max: u64) -> u64 {
         let found = self.owed.iter().position(|run| (run.first..run.end()).contains(&first));
@@ -122,6 +126,12 @@ impl Worker {
         self.window = (AHEAD_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
         process.first_ns.iter_mut().filter(|it| it.is_none()).take(1).for_each(|it| *it = Some(item_ns));
         (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
+    }
+
+    /// It has been found to want more. It is taken to have finished soon after the look before: a late look says
+    /// nothing about the items.
+    pub fn drain(&mut self, now_ns: u64, looked_ns: u64) {
+        self.relieve(now_ns.min(looked_ns.max(self.process.since_ns) + AHEAD_NS / 4), 0);
     }
 
     pub fn is_quick(&self) -> bool {

@@ -83,7 +83,7 @@ impl Links {
         let Some(link) = self.links.get_mut(&node) else { return Down { node, news: None } };
         let (now, name) = (Instant::now(), &link.site.name);
         let news = match link.tried_since {
-            None => Some(format!("the connection to {name} is lost ({why}); its items are dealt again")),
+            None => Some(format!("{name}: {why}; its items are dealt again")),
             Some(since) if now - since >= TOLD_AFTER && !std::mem::replace(&mut link.is_told, true) => {
                 Some(format!("cannot send items to {name}: {why}; retrying"))
             }

@@ -160,7 +160,9 @@ impl Items {
         ];
         let shown: Vec<String> =
             parts.into_iter().filter_map(|(is_shown, text)| is_shown.then_some(text)).collect();
-        front.say_if_not_quiet(shown.join(", "));
+        if front.stdout_failed != Some(StopReason::BrokenPipe) {
+            front.say_if_not_quiet(shown.join(", "));
+        }
     }
 }
 

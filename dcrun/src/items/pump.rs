@@ -22,7 +22,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-const HELD_BYTES_MAX: usize = 32 << 20;
+const HELD_BYTES_MAX: usize = 64 << 20;
 
 pub enum Order {
     /// All nodes that run ranks.
@@ -151,10 +151,7 @@ impl Pump {
         } {}
         let counts = self.hub.counts();
         if self.is_closed && !self.is_ending && counts.read > counts.answered {
-            self.fail(
-                "the job has ended before its items were answered; is its dcd of an older release?"
-                    .to_owned(),
-            );
+            self.fail("the job's ranks have ended before its items were answered".to_owned());
         }
         let total = if counts.has_input_ended { counts.read } else { self.source.total() };
         *self.standing.lock().unwrap_or_else(PoisonError::into_inner) = Standing { counts, total };

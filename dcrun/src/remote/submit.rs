@@ -159,6 +159,10 @@ fn send(
     (detached, waits): (bool, &Waits),
 ) -> Result<(Scheduler, Accepted, Option<Attached>), Error> {
     let (view, record) = (&session.view, &job.prepared.record);
+    if record.options.items.is_some() && scheduler.connection.version() < dc_model::VERSION_6 {
+        let text = "--items: the scheduler is of an older release: upgrade it, or give --local".to_owned();
+        return Err(ClusterError::Refused { status: exit::DC_ERROR, text }.into());
+    }
     super::hosts::check_mpi(record, &job.wants, &scheduler.nodes).map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
         scheduler = scheduler.enrolled()?;

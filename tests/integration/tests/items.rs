@@ -193,7 +193,7 @@ fn wrong_workers_and_wrong_input_are_clear_errors() {
 #[test]
 fn a_run_is_stopped_as_any_job() {
     let place = Scratch::new();
-    let closed = sh(&place, "dcrun -q --items <(yes) cat | head -n 2").ends_with(141);
+    let closed = sh(&place, "dcrun --items <(yes) cat | head -n 2").ends_with(141);
     assert_eq!((closed.out(), closed.err()), ("y\ny\n".to_owned(), String::new()));
 
     place.script("worker", r#"while read a; do [ $a != 3 ] || [ -e go ] || sleep 600; echo $a; done"#);

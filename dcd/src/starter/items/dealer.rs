@@ -173,9 +173,10 @@ impl Table {
 
     fn look(&mut self) {
         for (id, seat) in &mut self.seats {
-            let watch = self.dealer.watch(*id, seat.looked_ns).filter(|watch| watch.due_ns <= self.now_ns);
+            let looked_ns = seat.looked_ns;
+            let watch = self.dealer.watch(*id, looked_ns).filter(|watch| watch.due_ns <= self.now_ns);
             if watch.is_some_and(|watch| seat.is_drained(watch, self.now_ns)) {
-                self.dealer.step(self.now_ns, Event::Drained(*id), &mut self.out);
+                self.dealer.step(self.now_ns, Event::Drained { worker: *id, looked_ns }, &mut self.out);
             }
         }
     }

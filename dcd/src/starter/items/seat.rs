@@ -152,7 +152,7 @@ impl Seat {
             Err(_) => format!("killed by signal {code}"),
         };
         let status = if is_signal { exit::SIGNAL_BASE.saturating_add(code) } else { code };
-        Some(End { status, is_signal, text, unread_bytes })
+        Some(End { status, is_signal, is_of_rank: report.is_none(), text, unread_bytes })
     }
 
     /// Whether the worker has read everything and wants more.

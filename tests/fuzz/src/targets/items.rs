@@ -86,7 +86,8 @@ pub fn frames(data: &[u8]) {
         let mut job = Job::new(format);
         data.chunks(9).for_each(|bytes| job.tell_dealer(dealer::Event::Output(0, bytes)));
         let status = data.len() as u8 % 2;
-        let end = End { status, is_signal: false, text: "end".to_owned(), unread_bytes: 0 };
+        let end =
+            End { status, is_signal: false, is_of_rank: false, text: "end".to_owned(), unread_bytes: 0 };
         job.tell_dealer(dealer::Event::Ended(0, end));
         job.exchange();
         assert!(job.hub.counts().answered <= 1, "a worker answers only its own items");
