@@ -1,16 +1,15 @@
 //! The dealer of one node: asks the hub for items, divides them among the node's workers by measured time, and finds
 //! the items that kill a worker (docs/item-states.md).
 
+use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
-use crate::run::{Run, Runs, measure};
+use crate::run::{Run, Runs};
 use crate::worker::{Process, State, Worker};
-use crate::{Format, ITEM_BYTES_MAX};
+use crate::{Format, OWN_STATUS};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A worker that is killed this often in a row before it reads anything stops the job.
 const STILLBORN_MAX: u32 = 10;
-/// The status of dc's own errors.
-const OWN_STATUS: u8 = 125;
 const MS: u64 = 1_000_000;
 
 /// How a worker's process has ended.
@@ -398,58 +397,6 @@ impl Dealer {
         if self.asked.is_none_or(is_due) {
             self.asked = Some(total);
             put(&mut out.to_hub, frame::WANT, total, &[]);
-        }
-    }
-}
-
-/// What is wrong with a worker's output.
-enum Wrong {
-    /// This many lines more than items.
-    Lines(u64),
-    /// An answer to an item that it does not owe.
-    Answer(u64),
-    Malformed(Malformed),
-}
-
-/// Passes the whole answers and notes of a worker's output on to the hub.
-fn take_answers(
-    format: Format,
-    id: u32,
-    output: &mut Buffer,
-    process: &mut Process,
-    to_hub: &mut Vec<u8>,
-) -> Result<(), Wrong> {
-    loop {
-        let (first, whole) = match format {
-            Format::Lines => (process.next_owed().unwrap_or(0), output.lines().map_err(Wrong::Malformed)?),
-            Format::Frames => match Frame::front(output.front(), ITEM_BYTES_MAX).map_err(Wrong::Malformed)? {
-                None => return Ok(()),
-                Some(frame) if frame.kind == frame::ANSWER => (frame.number, output.front().len()),
-                Some(frame) if frame.kind == frame::NOTE => {
-                    put(to_hub, frame::NOTE, id.into(), frame.bytes);
-                    output.take(frame.size());
-                    continue;
-                }
-                Some(frame) => return Err(Wrong::Malformed(Malformed::Kind(frame.kind))),
-            },
-        };
-        let (mut left, _) = measure(format, &output.front()[..whole], frame::ANSWER, first, u64::MAX);
-        if left == 0 {
-            return Ok(());
-        }
-        if format == Format::Lines && left > process.owes() {
-            return Err(Wrong::Lines(left));
-        }
-        let mut next = first;
-        while left > 0 {
-            let first = process.next_owed().filter(|_| format == Format::Lines).unwrap_or(next);
-            let count = process.settle(first, left);
-            if count == 0 {
-                return Err(Wrong::Answer(first));
-            }
-            let (_, length) = measure(format, output.front(), frame::ANSWER, first, count);
-            put(to_hub, frame::ANSWERS, first, output.take(length));
-            (left, next) = (left - count, first + count);
         }
     }
 }

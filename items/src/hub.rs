@@ -3,24 +3,19 @@
 
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
 use crate::input::Piece;
+use crate::reorder::Reorder;
 use crate::run::{Run, Runs};
-use crate::{Format, log};
+use crate::{Format, OWN_STATUS, log};
 use std::collections::BTreeMap;
 
 /// Input is read when less than this waits to be dealt.
 const QUEUED_BYTES: usize = 256 << 10;
 /// Dealing pauses when this much output is not written yet.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
-/// For each worker this much may wait for an earlier answer, or this many large answers.
-const WAITING_BYTES: usize = 1 << 20;
-const WAITING_RUNS: usize = 16;
-/// What keeping a run costs beside its bytes.
-const RUN_BYTES: usize = 96;
 /// A job stops when this many items are set aside before the first answer.
 const HOPELESS: u64 = 10;
-/// Also when a node is lost this often in a row without an answer.
+/// A job stops when a node is lost this often in a row without an answer.
 const LOSSES_MAX: u32 = 10;
-const OWN_STATUS: u8 = 125;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -45,7 +40,7 @@ pub enum Event<'a> {
     Lost(u32),
     /// This many bytes of output and log are written.
     Written(usize),
-    /// The job is being stopped: nothing more is dealt, and deaths are nobody's fault.
+    /// The job is being stopped: nothing more is dealt, and no item is set aside.
     Stop,
     /// All output is durable: ranks may end.
     Release,
@@ -136,10 +131,7 @@ pub struct Hub {
     /// How often each node was lost with items since its last answer.
     losses: BTreeMap<u32, u32>,
     queue: Runs,
-    /// Answers that wait for earlier ones, by their first numbers, with their counts.
-    waiting: BTreeMap<u64, (u64, Vec<u8>)>,
-    waiting_bytes: usize,
-    next_output: u64,
+    reorder: Reorder,
     unwritten_bytes: usize,
     counts: Counts,
     status: u8,
@@ -157,9 +149,7 @@ impl Hub {
             last_process: 0,
             losses: BTreeMap::new(),
             queue: Runs::default(),
-            waiting: BTreeMap::new(),
-            waiting_bytes: 0,
-            next_output: 0,
+            reorder: Reorder::default(),
             unwritten_bytes: 0,
             counts: Counts::default(),
             status: 0,
@@ -194,10 +184,7 @@ impl Hub {
 
     /// Whether too many answers wait for an earlier one: then only the items that they wait for are dealt.
     fn is_held_up(&self) -> bool {
-        let workers = self.counts.workers.max(1) as usize;
-        let share_bytes = WAITING_BYTES * workers;
-        self.waiting_bytes >= share_bytes && self.waiting.len() >= WAITING_RUNS * workers
-            || self.waiting_bytes >= self.settings.held_bytes_max
+        self.reorder.is_full(self.counts.workers.max(1) as usize, self.settings.held_bytes_max)
     }
 
     pub fn step(&mut self, event: Event<'_>, out: &mut Actions) {
@@ -370,17 +357,9 @@ impl Hub {
     }
 
     fn emit(&mut self, first: u64, count: u64, answers: &[u8], out: &mut Actions) {
-        if !self.settings.is_unordered && first != self.next_output {
-            self.waiting_bytes += RUN_BYTES + answers.len();
-            self.waiting.insert(first, (count, answers.to_vec()));
-            return;
-        }
-        out.output.extend_from_slice(answers);
-        self.next_output += count;
-        while let Some((count, answers)) = self.waiting.remove(&self.next_output) {
-            out.output.extend_from_slice(&answers);
-            self.waiting_bytes -= RUN_BYTES + answers.len();
-            self.next_output += count;
+        match self.settings.is_unordered {
+            true => out.output.extend_from_slice(answers),
+            false => self.reorder.put(first, count, answers, &mut out.output),
         }
     }
 
@@ -403,7 +382,7 @@ impl Hub {
                 self.deal(out);
                 match self.queue.count {
                     0 if has_input_ended || self.is_full() => (frame::FLUSH, frame::ALL),
-                    _ if self.is_held_up() => (frame::FLUSH, self.next_output),
+                    _ if self.is_held_up() => (frame::FLUSH, self.reorder.next),
                     _ => return,
                 }
             }
@@ -420,7 +399,7 @@ impl Hub {
 
     fn deal(&mut self, out: &mut Actions) {
         let is_held_up = self.is_held_up();
-        let is_due = !is_held_up || self.queue.first() == Some(self.next_output);
+        let is_due = !is_held_up || self.queue.first() == Some(self.reorder.next);
         if self.queue.count == 0 || !is_due || self.is_backlogged() {
             return;
         }

@@ -2,11 +2,13 @@
 //! the answers in order. The [`dealer`] on each node divides them among its workers. Both are state machines
 //! (docs/item-states.md) that work on whole buffers: nothing is allocated for a single item.
 
+mod answers;
 pub mod dealer;
 pub mod frame;
 pub mod hub;
 pub mod input;
 pub mod log;
+mod reorder;
 pub mod run;
 mod worker;
 
@@ -15,6 +17,9 @@ mod tests;
 
 /// The longest item, answer or note, in bytes.
 pub const ITEM_BYTES_MAX: usize = 64 << 20;
+
+/// The exit status of dc's own errors.
+const OWN_STATUS: u8 = 125;
 
 /// How items and answers are delimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -514,7 +514,7 @@ fn check_typed(from: &str, text: &str) -> usize {
                     let args: Vec<_> = command.into_iter().filter(|word| !word.starts_with('-')).collect();
                     let known = options_in_help(name, &args);
                     let own = words.take_while(|word| *word != "--" && !word.starts_with("./"));
-                    for option in own.filter(|word| word.starts_with('-')) {
+                    for option in own.filter(|word| word.starts_with('-') && *word != "-") {
                         let option = option.split('=').next().unwrap_or_default();
                         assert!(known.contains(option), "{from}: {line}: {name} has no {option}");
                     }

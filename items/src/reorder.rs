@@ -1,0 +1,41 @@
+//! Puts answers in the order of their items.
+
+use std::collections::BTreeMap;
+
+/// For each worker this much may wait for an earlier answer, or this many runs of large answers.
+const SHARE_BYTES: usize = 1 << 20;
+const SHARE_RUNS: usize = 16;
+/// What keeping a run costs beside its bytes.
+const RUN_BYTES: usize = 96;
+
+#[derive(Default, Debug)]
+pub(crate) struct Reorder {
+    /// The item whose answer is due.
+    pub next: u64,
+    /// Later answers by their first numbers, with their counts.
+    waiting: BTreeMap<u64, (u64, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Reorder {
+    /// Appends to `output` the answers that are due now.
+    pub fn put(&mut self, first: u64, count: u64, answers: &[u8], output: &mut Vec<u8>) {
+        if first != self.next {
+            self.bytes += RUN_BYTES + answers.len();
+            self.waiting.insert(first, (count, answers.to_vec()));
+            return;
+        }
+        output.extend_from_slice(answers);
+        self.next += count;
+        while let Some((count, answers)) = self.waiting.remove(&self.next) {
+            output.extend_from_slice(&answers);
+            self.bytes -= RUN_BYTES + answers.len();
+            self.next += count;
+        }
+    }
+
+    pub fn is_full(&self, workers: usize, bytes_max: usize) -> bool {
+        self.bytes >= bytes_max
+            || (self.bytes >= SHARE_BYTES * workers && self.waiting.len() >= SHARE_RUNS * workers)
+    }
+}
