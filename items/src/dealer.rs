@@ -4,7 +4,7 @@
 use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
 use crate::run::{Run, Runs};
-use crate::worker::{Process, State, Worker};
+use crate::worker::{Process, QUICK_NS, State, Worker};
 use crate::{Format, OWN_STATUS};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -179,6 +179,12 @@ impl Dealer {
         Some(Watch { since_ns, due_ns: from_ns + pause_ns.min(1000 * MS), is_eager })
     }
 
+    /// The longest time until the next [`Event::Turn`].
+    #[must_use]
+    pub fn patience_ns(&self) -> u64 {
+        if self.queue.count > 0 { QUICK_NS } else { 1000 * MS }
+    }
+
     fn fail(&mut self, kind: u8, status: u8, text: &str, out: &mut Actions) {
         self.phase = Phase::Failed;
         put(&mut out.to_hub, kind, status.into(), text.as_bytes());
@@ -266,7 +272,7 @@ impl Dealer {
         let was_closed = std::mem::replace(&mut worker.state, State::Stopped) == State::Closed;
         let process = std::mem::take(&mut worker.process);
         let has_read = process.written_bytes > end.unread_bytes;
-        let is_stillborn = !has_read && !process.has_written && !(was_closed && process.owes() == 0);
+        let is_stillborn = !(has_read || process.has_written || was_closed && process.owes() == 0);
         worker.stillborn = if is_stillborn { worker.stillborn + 1 } else { 0 };
         if is_stillborn && (!end.is_signal || worker.stillborn >= STILLBORN_MAX) {
             let text = format!("worker {id} ended before it read an item: {}", end.text);
@@ -397,6 +403,10 @@ impl Dealer {
         if self.asked.is_none_or(is_due) {
             self.asked = Some(total);
             put(&mut out.to_hub, frame::WANT, total, &[]);
+        }
+        // All workers have met slow items: another node may be idle.
+        while let Some(run) = self.queue.take(if demand == 0 { u64::MAX } else { 0 }) {
+            put(&mut out.to_hub, frame::RETURN, run.first, &run.count.to_le_bytes());
         }
     }
 }

@@ -29,6 +29,7 @@ pub(crate) const STARTED: u8 = 0x93;
 pub(crate) const FAULT: u8 = 0x94;
 pub(crate) const MISCOUNT: u8 = 0x95;
 pub(crate) const ENDED: u8 = 0x96;
+pub(crate) const RETURN: u8 = 0x97;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {

@@ -306,6 +306,9 @@ impl Hub {
                 let status = u8::try_from(number).ok().filter(|status| *status != 0)?;
                 self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT, out);
             }
+            frame::RETURN => {
+                self.queue.insert(node.owed.take_at(number, u64::from_le_bytes(bytes.try_into().ok()?))?)
+            }
             frame::ENDED => node.has_ended = true,
             _ => return None,
         }

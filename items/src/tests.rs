@@ -302,6 +302,14 @@ fn a_filter_that_buffers_slow_answers_is_made_to_write_them() {
 }
 
 #[test]
+fn a_node_gives_back_the_items_that_wait_behind_a_slow_one() {
+    // The slow items are too far apart for one worker's window, but not for its node's stock.
+    let item_ns = |item| if [1000, 1006].contains(&item) { 2_000_000_000 } else { 1_000_000 };
+    let took_ns = simulate(&Case { items: 1100, workers: 1, item_ns, ..PLAIN }, 1).took_ns;
+    assert!(took_ns < 3_000_000_000, "{took_ns}");
+}
+
+#[test]
 fn quick_items_keep_workers_busy_in_few_messages() {
     for buffer_bytes in [0, 4096] {
         let case = Case { items: 100_000, item_ns: |_| 4000, buffer_bytes, ..PLAIN };

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 const AHEAD_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
 /// Items that take longer are not kept in stock for a worker that is still busy.
-const QUICK_NS: u64 = 50_000_000;
+pub(crate) const QUICK_NS: u64 = 50_000_000;
 /// A filter may hold its answers back this long, or for [`HOLD_STARTS`] times its start-up if that is longer.
 const HOLD_NS: u64 = 2_000_000_000;
 const HOLD_STARTS: u64 = 20;
@@ -148,6 +148,7 @@ impl Worker {
 
     /// How many items its node should have for it: its room, and the next filling.
     pub fn demand(&self, now_ns: u64) -> u64 {
-        self.room(now_ns) + if self.is_quick() { self.window } else { 0 }
+        let is_stuck = self.process.load > 0 && now_ns.saturating_sub(self.process.since_ns) > QUICK_NS;
+        self.room(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }
     }
 }

@@ -19,7 +19,6 @@ use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 const READ_BYTES: usize = 64 << 10;
-const WAIT_NS_MAX: u64 = 1_000_000_000;
 
 struct Table {
     dealer: Dealer,
@@ -104,8 +103,9 @@ impl Table {
     /// Returns which are ready: of `own`, and then three for each seat and arrival.
     fn wait(&mut self, own: [PollFd<'_>; 2]) -> Vec<bool> {
         let watches = self.seats.iter().filter_map(|(id, seat)| self.dealer.watch(*id, seat.looked_ns));
-        let wait_ns =
-            watches.map(|watch| watch.due_ns.saturating_sub(self.now_ns)).fold(WAIT_NS_MAX, u64::min);
+        let wait_ns = watches
+            .map(|watch| watch.due_ns.saturating_sub(self.now_ns))
+            .fold(self.dealer.patience_ns(), u64::min);
         let seats = self.seats.values().chain(&self.arrivals).flat_map(Seat::interest);
         let all: Vec<_> = own.map(Some).into_iter().chain(seats).collect();
         let is_polled: Vec<bool> = all.iter().map(Option::is_some).collect();
