@@ -42,7 +42,8 @@ impl Warnings {
     /// The run of a task has ended; `None`: that of the job with all its tasks.
     pub fn on_ended(&mut self, job: JobId, task: Option<SubtaskId>) {
         let last = (job, task.or(Some(SubtaskId(u32::MAX))), Kind::Mail(u64::MAX));
-        for (key, due) in self.planned.extract_if((job, task, Kind::Signal)..=last, |_, _| true) {
+        while let Some((&key, &due)) = self.planned.range((job, task, Kind::Signal)..=last).next() {
+            self.planned.remove(&key);
             due.map(|due| self.due.remove(&(due, key)));
         }
     }

@@ -167,8 +167,13 @@ impl Cluster {
 
     /// A job has ended: others may wait for that.
     pub(super) fn note_other_ended(&mut self, id: JobId) {
-        self.waiting.by_task.extract_if((id, 0, 0)..(id + 1, 0, 0), |_| true).for_each(drop);
-        self.waiting.task_begins.extract_if((id, 0, 0)..(id + 1, 0, 0), |_, _| true).for_each(drop);
+        let Waiting { by_task, task_begins, .. } = &mut self.waiting;
+        while let Some(key) = by_task.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
+            by_task.remove(&key);
+        }
+        while let Some((&key, _)) = task_begins.range((id, 0, 0)..(id + 1, 0, 0)).next() {
+            task_begins.remove(&key);
+        }
         self.waiting.again.extend(self.waiting.by_other.remove(&id).into_iter().flatten());
         self.forget_name(id);
         self.note_counterpart_ended(id);
