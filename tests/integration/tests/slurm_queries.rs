@@ -174,10 +174,12 @@ fn lost_nodes_and_lack_of_memory_have_their_states() {
     site.is("scontrol reconfigure", "");
     site.0.spawn("dcd", &["--name", "n1"]);
     site.becomes("sinfo -ho %t", "idle\n");
-    site.submit("--no-requeue --wrap \"touch a; $WAITS\"", 1);
-    site.submit("--no-requeue -a 7 --wrap \"touch b; $WAITS\"", 2);
-    site.becomes("ls a b", "a\nb\n");
+    site.submit("--no-requeue --wrap \"echo \\$PPID >a; $WAITS\"", 1);
+    site.submit("--no-requeue -a 7 --wrap \"echo \\$PPID >b; $WAITS\"", 2);
+    site.becomes("cat a b | wc -l", "2\n");
     site.0.kill("dcd");
+    // The starters, which would wait for their dcd.
+    site.is("kill -9 $(cat a b)", "");
     site.becomes(
         "sacct -nXPj 1,2 -o jobid,state; sinfo -ho %t,%E",
         "1|NODE_FAIL\n2_7|NODE_FAIL\ndown*,Not responding\n",
