@@ -40,10 +40,12 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         cells: number("cells", 1).into(),
         mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
+        ranks_min: number("least", 0),
         is_array: keys.contains_key("array"),
         saving: Saving {
             every_ns: keys.get("every").copied().map(ns),
             asked_ns: keys.get("saves").copied().map(ns),
+            is_stubborn: keys.contains_key("stubborn"),
             ..Saving::default()
         },
         ..Work::of(ns(keys["takes"]))
@@ -352,6 +354,64 @@ fn check_site_rules(site: &Site, seed: u64) {
         && few.iter().all(|it| *it <= 2)
         && gpus.iter().all(|it| *it <= 4);
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
+}
+
+/// Random jobs of all kinds in three queues. Each preemption is for a job of a higher queue, which starts within the grace.
+#[test]
+fn no_victim_stops_in_vain_and_all_end_well() {
+    const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
+        { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";
+    let kinds = [
+        "dcrun n=9",
+        "dcrun n=5 array gib=3",
+        "dcrun n=3 c=3",
+        "dcrun n=3 array c=2 gpus=1",
+        "dcrun n=7 mpi",
+        "dcrun n=3 mpi gpus=1 gib=6",
+        "dcrun n=3 exclusive",
+        "dcrun n=4 t=3h",
+        "dcbatch",
+        "dcbatch N=2 c=3 t=3h",
+        "dcbatch c=0",
+        "dcbatch N=2 gpus=1",
+    ];
+    let (mut preemptions, seeds) = (0, std::env::var("DC_SEEDS").map_or(6, |it| it.parse().unwrap()));
+    for seed in 0..seeds {
+        let (mut site, mut random, mut queues) =
+            (Site::default(), dc_kit::random::Random::of(seed), Vec::new());
+        let mut pick = |count: usize| random.below(count as u64) as usize;
+        site.step(rules(RULES));
+        site.add_nodes(4, 4, &gpus(2));
+        for _ in 0..60 {
+            queues.push(["a", "a", "b", "c"][pick(4)]);
+            let (kind, saving) =
+                (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
+            let line = format!(
+                "{kind} {saving} p={} user={} takes={}s",
+                queues[queues.len() - 1],
+                pick(3),
+                1 + pick(900)
+            );
+            let words: Vec<_> = line.split_whitespace().collect();
+            assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+            site.run_until(site.now + pick(400) as u64 * SECOND);
+        }
+        site.run_until(ns("3d"));
+        assert_eq!(
+            site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(),
+            60,
+            "seed {seed}"
+        );
+        for (index, (at, seen)) in site.seen.iter().enumerate() {
+            let Seen::Preempted(job, by) = *seen else { continue };
+            let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
+            let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+            assert!(starts, "seed {seed}, {} s: job {job} stops for job {by} in vain", at / SECOND);
+            assert!(queues[job as usize - 1] < queues[by as usize - 1], "seed {seed}: job {job} by {by}");
+            preemptions += 1;
+        }
+    }
+    assert!(preemptions > 20 * seeds, "{preemptions}");
 }
 
 /// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.

@@ -29,6 +29,7 @@ impl Starter {
         let (is_first, count) = (sharers.first() == Some(&key), sharers.len() as u64);
         let saving = self.progress_of(key).filter(|it| is_first && (it.is_asking || it.checkpoints > 0));
         let until = Instant::now().checked_add(Duration::from_millis(within_ms));
+        self.table.get_mut(key).into_iter().for_each(|entry| entry.grace_end = until);
         let (Some(progress), Some(until), Some(entry)) = (saving, until, self.table.get(key)) else {
             return self.control.tell(&FromStarter::Saved { subtask, attempt, has_checkpoint: false });
         };

@@ -85,7 +85,8 @@ impl Starter {
             Act::StartGrace => {
                 if let Some(job) = &self.job {
                     let now = Instant::now();
-                    self.timers.set(now + job.grace, Timer::Grace(key));
+                    let granted = self.table.get(key).and_then(|entry| entry.grace_end);
+                    self.timers.set(granted.unwrap_or(now).max(now + job.grace), Timer::Grace(key));
                     self.timers.set(now + job.grace / 2, Timer::HalfGrace(key));
                 }
             }

@@ -87,6 +87,8 @@ pub struct Entry {
     pub signal: u8,
     /// Whether it is stopped because its time limit has passed.
     pub is_late: bool,
+    /// The end of its queue's grace, if it is preempted: the job's own grace does not end before.
+    pub grace_end: Option<Instant>,
     /// The offset at which it waits for more standard input.
     pub wants_input_at: Option<u64>,
     /// Why its streams failed, if they did: then the attempt has failed, however it ends.
@@ -186,6 +188,7 @@ impl Table {
             told_started: false,
             signal: 0,
             is_late: false,
+            grace_end: None,
             wants_input_at: None,
             verdict: None,
             own_files: Vec::new(),

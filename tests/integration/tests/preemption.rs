@@ -114,6 +114,25 @@ fn scripts_steps_tasks_and_subtasks_go_on_from_the_checkpoints_that_they_were_as
         site.clear();
     }
 
+    // A script that knows nothing of dc has the queue's grace for its own files, and an attached dcrun gets a line.
+    let saves = "trap 'sleep 1; touch own; exit' TERM; touch ready; until [ -e go ]; do sleep 0.1; done";
+    let job = site.sh(&format!("DC_GRACE=0.1 dcbatch --parsable -w n1 --wrap \"{saves}\""));
+    let dcrun = site
+        .0
+        .ask(0, "dcrun")
+        .words("-w n1 -n 1 ./kernel")
+        .env("NOTES", site.0.net.shared().join("notes"))
+        .start();
+    site.notes("start", 1);
+    site.until(|| site.0.net.shared().join("ready").exists().then_some(()));
+    let urgent = site.urgent("-w n1 -c 2");
+    dcrun.says(&format!("is preempted by job {urgent}; it starts again"));
+    site.explains(&urgent, "cores of 1 nodes");
+    assert!(site.0.net.shared().join("own").exists());
+    assert_eq!(site.finish(&job, "state,restarts"), "completed|1");
+    let _ = dcrun.finish().ends_with(0);
+    site.clear();
+
     // A kernel that has saved once and never answers: the scheduler dies while it waits, and asks again.
     let waits = "echo | dcspool save --step 1; touch saved; until [ -e go ]; do sleep 0.1; done";
     let job = site.sh(&format!("dcbatch --parsable --no-requeue -w n1 -c 2 --wrap '{waits}'"));

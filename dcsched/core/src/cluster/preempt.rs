@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
-/// Time after the queue's grace at which a victim is killed, whatever grace its user has set.
-const KILL_AFTER_NS: u64 = 30 * super::policy::SECOND_NS;
+/// The least time between SIGTERM and SIGKILL.
+const KILL_AFTER_NS: u64 = 10 * super::policy::SECOND_NS;
 
 /// A whole job, or one subtask of a job that goes on.
 pub(super) type Key = (JobId, Option<SubtaskId>);
@@ -177,16 +177,16 @@ impl Cluster {
         let mut attempts = self.attempts_of(key);
         let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
         let stage = if self.is_leaving(id) { Stage::Stopping } else { Stage::Saving };
-        attempts.retain(|(job, _)| {
-            stage == Stage::Saving && grace_ns > 0 && (*job == id || self.is_continued(*job))
-        });
+        attempts.retain(|_| stage == Stage::Saving && grace_ns > 0);
         let mut asked = BTreeMap::new();
         for (job, Running { subtask, attempt, placement, .. }) in attempts {
             let Some(uuid) = self.job(job).map(|view| view.uuid()) else { continue };
             out.push(Action::Save { node: placement.node, job: uuid, subtask, attempt, within_ns: grace_ns });
-            asked.insert((job, subtask), attempt);
+            // The checkpoints of other steps would not be used; the request gives them the grace for their own files.
+            asked.extend((job == id || self.is_continued(job)).then_some(((job, subtask), attempt)));
         }
-        let grace_end = now.saturating_add(grace_ns);
+        let grace_end =
+            now.saturating_add(if stage == Stage::Saving { grace_ns } else { grace_ns.max(KILL_AFTER_NS) });
         self.preemption.victims.insert(key, Victim { by, stage, grace_end, nodes, attempt, asked });
         self.is_dirty = true;
     }
@@ -245,6 +245,7 @@ impl Cluster {
             victim.asked.retain(|(job, subtask), attempt| self.is_running(*job, *subtask, *attempt));
             if victim.asked.is_empty() || now >= victim.grace_end || self.is_leaving(key.0) {
                 victim.stage = Stage::Stopping;
+                victim.grace_end = victim.grace_end.max(now + KILL_AFTER_NS);
                 self.stop_victim(now, key, victim.by, out);
             }
         }
@@ -254,10 +255,9 @@ impl Cluster {
             }
             return false;
         }
-        let kill_due = victim.grace_end.saturating_add(KILL_AFTER_NS);
         match victim.stage {
             Stage::Saving => self.preemption.wake_at(victim.grace_end),
-            Stage::Stopping if now < kill_due => self.preemption.wake_at(kill_due),
+            Stage::Stopping if now < victim.grace_end => self.preemption.wake_at(victim.grace_end),
             Stage::Stopping => {
                 victim.stage = Stage::Killing;
                 self.signal_victim(now, key, SIGKILL, out);
@@ -330,13 +330,13 @@ impl Cluster {
         }
     }
 
-    /// Whether a script was preempted in its present run.
+    /// Whether a script is being stopped by its preemption.
     pub(super) fn is_preempted_script(&self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|kept| {
             let preempted = &kept.incidents().preemptions;
             preempted.count > 0
                 && kept.wants.holds.is_some()
                 && kept.began.is_some_and(|began| began <= preempted.at)
-        })
+        }) && self.is_leaving(id)
     }
 }

@@ -17,6 +17,8 @@ pub struct Saving {
     pub restore_ns: u64,
     /// The scheduler learns nothing of its checkpoints.
     pub is_hidden: bool,
+    /// Only SIGKILL ends it.
+    pub is_stubborn: bool,
 }
 
 /// The work of an attempt, in ns of computing.
@@ -53,6 +55,10 @@ pub struct Kernels {
 impl Kernels {
     pub(super) fn add(&mut self, job: JobUuid, saving: Saving) {
         self.saving.extend((saving != Saving::default()).then_some((job, saving)));
+    }
+
+    pub(super) fn ignores(&self, job: JobUuid, signal: u8) -> bool {
+        i32::from(signal) != nix::libc::SIGKILL && self.saving.get(&job).is_some_and(|it| it.is_stubborn)
     }
 
     pub(super) fn due(&self) -> Option<Tick> {

@@ -31,6 +31,8 @@ pub struct Work {
     pub mem_bytes: u64,
     pub gpus: u32,
     pub is_mpi: bool,
+    /// The fewest ranks of an MPI job; 0: one for each subtask.
+    pub ranks_min: u32,
     pub is_array: bool,
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
@@ -50,6 +52,7 @@ impl Work {
             mem_bytes: 0,
             gpus: 0,
             is_mpi: false,
+            ranks_min: 0,
             is_array: false,
             takes_ns,
             fails: false,
@@ -63,7 +66,7 @@ impl Work {
         [self.subtasks, self.cores].into_iter().for_each(|value| w.u32(value));
         [self.cells, self.takes_ns].into_iter().for_each(|value| w.u64(value));
         w.u64(self.mem_bytes);
-        w.u32(self.gpus);
+        [self.gpus, self.ranks_min].into_iter().for_each(|value| w.u32(value));
         [self.is_mpi, self.is_array, self.fails].into_iter().for_each(|value| w.u8(value.into()));
         w.bytes
     }
@@ -78,6 +81,7 @@ impl Work {
             takes_ns,
             mem_bytes: r.u64().ok()?,
             gpus: r.u32().ok()?,
+            ranks_min: r.u32().ok()?,
             is_mpi: r.bool().ok()?,
             is_array: r.bool().ok()?,
             fails: r.bool().ok()?,
@@ -91,6 +95,7 @@ impl Work {
         let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
         JobSpec { topology, releases: true, ..plain }
             .with(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
+            .with(|it| it.ranks_min = (self.ranks_min > 0).then_some(self.ranks_min))
             .with(|it| {
                 it.array = self.is_array.then(|| Array::parse(&format!("1-{}", self.subtasks)).ok()).flatten()
             })
@@ -253,6 +258,7 @@ impl Site {
                     .flat_map(|it| &it.subtasks)
                     .for_each(|subtask| self.launch(node, job, *subtask, attempt));
             }
+            Action::Stop { job, signal, .. } if self.kernels.ignores(job, signal) => {}
             Action::Stop { job, subtask, signal, .. } => {
                 let Some((_, running)) = self.take_running(job, subtask) else { return };
                 let stopped = Running { outcome: Outcome::Signalled(signal), ..running };

@@ -41,11 +41,12 @@ fn is_among(number: u64, percent: u64) -> bool {
 
 pub fn losses(trace: &Trace, victims: Victims, assumed: Assumed, policy: &Policy) -> Result<Losses, String> {
     let Assumed { urgent_percent, saving_percent, checkpoint_every, checkpoint_time } = assumed;
-    let (every_ns, restore_ns) = (Some(checkpoint_every * SECOND), checkpoint_time * SECOND);
+    let restore_ns = checkpoint_time * SECOND;
+    let periodic = Saving { every_ns: Some(checkpoint_every * SECOND), restore_ns, ..Saving::default() };
     let saving = match victims {
         Victims::FromStart => Saving::default(),
-        Victims::FromLastCheckpoint => Saving { every_ns, asked_ns: None, restore_ns, is_hidden: true },
-        Victims::AskedToSave => Saving { every_ns, asked_ns: Some(restore_ns), restore_ns, is_hidden: false },
+        Victims::FromLastCheckpoint => Saving { is_hidden: true, ..periodic },
+        Victims::AskedToSave => Saving { asked_ns: Some(restore_ns), ..periodic },
     };
     let queues = vec![
         Queue { name: "main".to_owned(), preempt_grace_ns: 2 * restore_ns, ..Queue::default() },
