@@ -380,9 +380,10 @@ fn no_victim_stops_in_vain_and_all_end_well() {
         let (mut site, mut random, mut queues) =
             (Site::default(), dc_kit::random::Random::of(seed), Vec::new());
         let mut pick = |count: usize| random.below(count as u64) as usize;
+        let mut lines = Vec::new();
         site.step(rules(RULES));
         site.add_nodes(4, 4, &gpus(2));
-        for _ in 0..60 {
+        for job in 1..=60 {
             queues.push(["a", "a", "b", "c"][pick(4)]);
             let (kind, saving) =
                 (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
@@ -394,6 +395,7 @@ fn no_victim_stops_in_vain_and_all_end_well() {
             );
             let words: Vec<_> = line.split_whitespace().collect();
             assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+            lines.push(format!("{} s: job {job}: {line}", site.now / SECOND));
             site.run_until(site.now + pick(400) as u64 * SECOND);
         }
         site.run_until(ns("3d"));
@@ -406,7 +408,13 @@ fn no_victim_stops_in_vain_and_all_end_well() {
             let Seen::Preempted(job, by) = *seen else { continue };
             let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
             let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
-            assert!(starts, "seed {seed}, {} s: job {job} stops for job {by} in vain", at / SECOND);
+            let story =
+                site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("5m")).map(|it| (it.0 / SECOND, &it.1));
+            assert!(
+                starts,
+                "seed {seed}: job {job} stops for {by} in vain: {:?}\n{lines:#?}",
+                story.collect::<Vec<_>>()
+            );
             assert!(queues[job as usize - 1] < queues[by as usize - 1], "seed {seed}: job {job} by {by}");
             preemptions += 1;
         }

@@ -150,8 +150,10 @@ impl Cluster {
         for rank in
             claims.into_iter().chain(shrunk.into_iter().filter_map(|id| self.rank(id))).collect::<Vec<_>>()
         {
+            let had = self.cores_on_seats(rank.id);
             let may_start = self.still_waits(rank)
                 && self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out).is_ok();
+            self.reduce_claim(rank.id, &had);
             self.order.reservations.retain(|it| it.by != rank.id);
             let is_pending = self.preemption.claim_of(rank.id).is_some_and(|claim| self.is_pending(claim));
             if may_start && is_pending && self.still_waits(rank) {

@@ -137,6 +137,25 @@ impl Cluster {
         Some(left)
     }
 
+    /// The cores that a job has on each node of its claim.
+    pub(super) fn cores_on_seats(&self, id: JobId) -> Vec<(NodeId, u32)> {
+        let nodes = self.preemption.claim_of(id).into_iter().flat_map(|claim| claim.seats.keys());
+        nodes.map(|node| (*node, self.cores_on(id, *node))).collect()
+    }
+
+    /// Takes the cores that a job has got since it `had` these off its claim.
+    pub(super) fn reduce_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
+        let has = self.cores_on_seats(id);
+        let Some(claim) = self.preemption.claims.iter_mut().find(|claim| claim.rank.id == id) else { return };
+        for ((node, had), (_, has)) in had.iter().zip(has) {
+            claim
+                .seats
+                .entry(*node)
+                .and_modify(|it| it.cores = it.cores.saturating_sub(has.saturating_sub(*had)));
+        }
+        claim.seats.retain(|_, seat| seat.cores > 0);
+    }
+
     /// Whether a claim's nodes are in use, and a victim has yet to leave one of them.
     pub(super) fn is_pending(&self, claim: &Claim) -> bool {
         let is_there = |victim: &Victim| victim.nodes.iter().any(|node| claim.seats.contains_key(node));
@@ -239,7 +258,8 @@ impl Cluster {
     /// Returns whether it is still a victim.
     fn move_on(&mut self, now: Tick, key: Key, victim: &mut Victim, out: &mut Vec<Action>) -> bool {
         if victim.stage == Stage::Saving && self.is_there(key, victim) {
-            if !self.preemption.claim_of(victim.by).is_some_and(|claim| self.still_waits(claim.rank)) {
+            let claim = self.preemption.claim_of(victim.by).filter(|claim| self.still_waits(claim.rank));
+            if !claim.is_some_and(|claim| victim.nodes.iter().any(|node| claim.seats.contains_key(node))) {
                 return false;
             }
             victim.asked.retain(|(job, subtask), attempt| self.is_running(*job, *subtask, *attempt));
