@@ -73,6 +73,7 @@ install:
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
+	tools/slurm-links ../../../bin/dcrun $(LIBEXECDIR)/slurm
 	for mpi in mpich openmpi; do \
 		[ ! -e $(RELEASE)/dcgather-$$mpi ] || install -m 755 $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \
 	done

@@ -111,6 +111,11 @@ impl Environment {
         Ok(Self { host: hello.host.clone(), selection, shared, here, allowed, openmp, compat })
     }
 
+    /// The CPUs that an unbound rank may use.
+    pub fn allowed(&self) -> &CpuSet {
+        &self.allowed
+    }
+
     /// The CPUs that a rank may use.
     pub fn cpus<'a>(&'a self, launch: &'a Launch) -> &'a CpuSet {
         if launch.cpus.is_empty() { &self.allowed } else { &launch.cpus }

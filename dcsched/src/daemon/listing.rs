@@ -28,8 +28,11 @@ impl Daemon {
         }
         let held = self.core.held(allocation);
         let row = |(node, cores)| Some(NodeRow { cores, ..self.node_row(node)? });
-        let nodes: Vec<NodeRow> = held.filter_map(row).collect();
-        if nodes.is_empty() && self.core.holds(allocation).is_none() {
+        let mut nodes: Vec<NodeRow> = held.filter_map(row).collect();
+        if self.core.job(allocation).is_some_and(|view| view.wants().holds.is_none()) {
+            // The steps of an array's tasks may be on any node.
+            nodes = self.node_rows();
+        } else if nodes.is_empty() && self.core.holds(allocation).is_none() {
             self.refuse(link, request, &format!("there is no allocation {allocation} any more"));
             return;
         }

@@ -402,8 +402,8 @@ fn a_script_for_slurm_gets_its_variables_or_a_warning() {
     let (status, _, err) = small.said("dcbatch", &["-W", "job"]);
     let warnings = ["line 4 is ignored", "#PBS"];
     assert!(status == 0 && warnings.iter().all(|part| err.contains(part)), "{err}");
-    has_text(&small, "out1", "ac 200 job 0\n");
+    has_text(&small, "out1", "ac 200 job 1 0\n");
     assert_eq!(small.said("dcbatch", &["--export=ALL,A=x=", "--mem=90M", "job"]).0, 0);
-    has_text(&small, "out2", "x=b 90 job 0\n");
+    has_text(&small, "out2", "x=b 90 job 2 0\n");
     assert_eq!(small.said("dcbatch", &["--export=A=1,2", "job"]).0, 125);
 }

@@ -30,6 +30,7 @@ const LAST_BARRIER: Duration = Duration::from_millis(250);
 /// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
 const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
 const LIBFABRIC_INTERFACE: [&str; 2] = ["FI_TCP_IFACE", "FI_SOCKETS_IFACE"];
+const ORTED_DIRECTORIES: [&str; 2] = ["OMPI_MCA_orte_tmpdir_base", "OMPI_MCA_btl_vader_backing_directory"];
 const READ_BYTES: usize = 4096;
 
 /// An `MPI_COMM_WORLD`: that of the job's ranks, or a spawned one.
@@ -231,7 +232,16 @@ impl Starter {
             .chain([CHECKPOINT_BUDGET])
             .filter(|(name, _)| is_mpi && !command::is_set(job.env.shared(), name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
-        let own = native.variables(&native.worlds[&world], seat, gang.what.family);
+        let mut own = native.variables(&native.worlds[&world], seat, gang.what.family);
+        // Open MPI names its files by the host, which several nodes may share.
+        if !is_mpi && job.program.to_bytes().ends_with(b"/orted") && gang.directory.is_none() {
+            gang.directory = command::private_directory(job.uuid, native.node, job.env.allowed().len()).ok();
+            let unset = ORTED_DIRECTORIES.into_iter().filter(|name| !command::is_set(job.env.shared(), name));
+            own.extend(
+                unset
+                    .filter_map(|name| Some(format!("{name}={}", gang.directory.as_ref()?.display()).into())),
+            );
+        }
         Ok((theirs, strings(own.into_iter().chain(defaults))))
     }
 

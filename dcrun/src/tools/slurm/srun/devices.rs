@@ -8,6 +8,35 @@ use dc_model::Counts;
 use dc_model::cluster::StepWants;
 use dc_model::resources::GPU;
 
+/// Masks repeat for further tasks of a node.
+const TASKS_BOUND_MAX: u32 = 4096;
+
+/// Turns `--ntasks-per-gpu` into `-n` and `--cpus-per-gpu` into `-c`, where the step names its GPUs but not these.
+pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
+    let options = &cli.options;
+    if options.ntasks_per_gpu.or(options.cpus_per_gpu).is_none() {
+        return Ok(());
+    }
+    let gpus = |cli: &Cli| {
+        let plan = Plan::of(&Cli { overcommit: true, ..cli.clone() }, job)?;
+        let on_node = resources(&cli.options, plan.nodes.nodes_min, plan.most_on_a_node())?.get(GPU);
+        Ok::<_, String>((on_node, plan))
+    };
+    if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
+        && let (Some(on_node), plan) = gpus(cli)?
+    {
+        let tasks = u64::from(on_node) * u64::from(plan.nodes.nodes_min);
+        cli.options.ntasks = Some(tasks.saturating_mul(each.into()).to_string());
+    }
+    if let (Some(each), None) = (cli.options.cpus_per_gpu, &cli.options.cpus_per_task) {
+        let (on_node, plan) = gpus(cli)?;
+        let on_node = on_node.or(job.gpus_on_node).ok_or("--cpus-per-gpu needs GPUs")?;
+        cli.options.cpus_per_task =
+            Some(on_node.saturating_mul(each).div_ceil(plan.most_on_a_node()).to_string());
+    }
+    Ok(())
+}
+
 /// Completes a step's request; gives the devices that each task has to itself. An error is one line.
 pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Result<Counts, String> {
     let (mut options, tasks) = (cli.options.clone(), plan.most_on_a_node());
@@ -36,8 +65,6 @@ pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Resu
     }
     Ok(Counts::NONE)
 }
-
-const TASKS_BOUND_MAX: u32 = 4096;
 
 /// The limit on each node; 0: the job's.
 fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
@@ -108,6 +135,13 @@ mod tests {
         let own = request(&cli, &job, &Plan::of(&cli, &job)?, &mut wants)?;
         let shared = wants.resources.map(|all| all.get(GPU).unwrap_or(0));
         Ok(format!("{:?} {shared:?} {:?}", own.get(GPU), wants.gpu_masks))
+    }
+
+    #[test]
+    fn tasks_and_cores_follow_the_gpus() {
+        let mut cli = cli("-N1 --gres gpu:2 --ntasks-per-gpu 1 --cpus-per-gpu 2");
+        count_by_gpus(&mut cli, &job()).unwrap();
+        assert_eq!([cli.options.ntasks.unwrap(), cli.options.cpus_per_task.unwrap()], ["2", "2"]);
     }
 
     #[test]

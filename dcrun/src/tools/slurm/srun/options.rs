@@ -61,9 +61,9 @@ pub struct Cli {
     pub external_launcher: bool,
     /// The digit of `-K0`.
     #[arg(short = '0', hide = true)]
-    zero: bool,
+    pub zero: bool,
     #[arg(short = '1', hide = true)]
-    one: bool,
+    pub one: bool,
     #[arg(skip)]
     pub overcommit: bool,
     #[arg(skip)]

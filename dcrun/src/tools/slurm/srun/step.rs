@@ -46,6 +46,7 @@ pub fn make(
         (cli.whole, cli.overlap, cli.label, cli.cpu_bind) = (true, true, false, None);
     }
     let job = Job::read(at, rows).map_err(Failed::own)?;
+    devices::count_by_gpus(&mut cli, &job).map_err(Failed::own)?;
     let plan = Plan::of(&cli, &job)
         .map_err(|why| if why.starts_with("Only") { error(why) } else { Failed::own(why) })?;
     plan.warning.iter().filter(|_| !cli.quiet).for_each(|text| words::say(&format!("Warning: {text}")));
