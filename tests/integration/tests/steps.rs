@@ -1,0 +1,129 @@
+//! srun, salloc and the environment of scripts, on two nodes with two cores each. `from_slurm` compares more with a real Slurm.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+use dc_integration::small::Small;
+use dc_integration::{built, root, until};
+use std::fs;
+use std::process::Command;
+
+/// `after FILE` waits for a file; `got COMMAND` prints sorted output, and the status.
+const FUNCTIONS: &str = r#"
+after() { until [ -e "$1" ]; do sleep 0.05; done; }
+got() { "$@" 2>&1 | sort; echo "[${PIPESTATUS[0]}]"; }
+export -f after got
+exec 2>&1
+"#;
+
+/// Runs bash commands with Slurm's commands on PATH, and gives their output. `job` is written into the file of this name.
+fn login(small: &Small, job: &str, commands: &str) -> String {
+    let mut links = Command::new(root().join("tools/slurm-links"));
+    assert!(links.arg(built("dcrun")).arg(small.path("bin")).status().unwrap().success());
+    fs::write(small.path("job"), format!("#!/bin/bash\n{job}")).unwrap();
+    let path = format!(
+        "{}:{}:/usr/bin:/bin",
+        small.path("bin").display(),
+        built("dcrun").parent().unwrap().display()
+    );
+    let mut bash = Command::new("timeout");
+    bash.args(["120", "bash", "-c", &format!("{FUNCTIONS}{commands}")])
+        .current_dir(small.path(""))
+        .env_clear();
+    bash.env("PATH", path).env("DC_CONFIG", small.path("dc.toml")).env("HOME", small.path(""));
+    String::from_utf8(bash.output().unwrap().stdout).unwrap()
+}
+
+#[track_caller]
+fn assert_lines(found: &str, wanted: &str) {
+    assert_eq!(found.lines().collect::<Vec<_>>(), wanted.split('|').map(str::trim).collect::<Vec<_>>());
+}
+
+#[test]
+fn steps_have_slurms_layouts_and_statuses() {
+    let job = r#"
+        got srun -m cyclic sh -c 'echo $SLURM_PROCID $SLURM_NODEID $SLURM_LOCALID $SLURM_GTIDS $SLURM_STEP_ID'
+        got srun -N1 -n2 sh -c '[ $SLURM_PROCID = 0 ] && exit 3; echo goes on' | sed 's/error: [^:]*:/error:/'
+        srun -K sh -c '[ $SLURM_PROCID = 0 ] && exit 3; exec sleep 600' 2>/dev/null; echo $?
+        srun -N1 -n1 sh -c 'echo once; kill -SEGV $$' 2>/dev/null; echo $?
+        srun -N1 -n1 absent 2>/dev/null; echo $?
+        got srun -n5 true
+        got srun --task-prolog=x true
+        srun bash -c 'trap "exit 9" USR1; touch up.$SLURM_PROCID; after never' 2>/dev/null &
+        for task in 0 1 2 3; do after up.$task; done
+        got srun -I -Q true
+        got srun --overlap -N1 -n1 echo beside
+        kill -USR1 $!; wait $!; echo $?
+    "#;
+    assert_lines(
+        &login(&Small::start(), job, "sbatch -Q -W -N2 -n4 -o out job; cat out"),
+        "0 0 0 0,2 0 | 1 1 0 1,3 0 | 2 0 1 0,2 0 | 3 1 1 1,3 0 | [0]
+         | goes on | srun: error: task 0: Exited with exit code 3 | [3] | 143 | once | 139 | 2
+         | srun: error: Unable to create step for job 1: More processors requested than permitted | [1]
+         | srun: error: --task-prolog is not supported by dc: see dc-srun(1) | [1]
+         | srun: error: Unable to create step: Requested nodes are busy | [1] | beside | [0] | 9",
+    );
+}
+
+#[test]
+fn scripts_get_the_whole_environment_and_no_stale_variables() {
+    let small = Small::start();
+    let job = r#"
+        export OMP_NUM_THREADS=7 OMP_PLACES=cores OMP_PROC_BIND=true
+        got srun -N1 -n1 bash -c 'got printenv a.b OMP_NUM_THREADS'
+        got dcrun -q printenv OMP_NUM_THREADS
+        scontrol show hostnames $DC_JOB_NODELIST | wc -l
+        (unset DC_ALLOCATION; dcrun -q echo no daemons of a Slurm allocation)
+        srun -N1 -n1 -J step sbatch -Q -W -o inner --wrap 'echo $SLURM_NNODES ${SLURM_NTASKS-no} ${SLURM_STEP_ID-no} ${SLURM_CPUS_PER_TASK-no}'
+        cat inner
+    "#;
+    // dcbatch finds no srun on its PATH.
+    let commands = "PATH=${PATH#*:} env a.b=c dcbatch -W -N2 -c1 -o out job >/dev/null; cat out";
+    assert_lines(
+        &login(&small, job, commands),
+        "7 | [0] | c | [0] | 7 | [0] | 2 | no daemons of a Slurm allocation | 1 no no no",
+    );
+    let real = "mkdir real; printf '#!/bin/sh\\necho real $*' >real/srun; chmod +x real/srun";
+    let in_real_job = format!("{real}; SLURM_JOB_ID=5 PATH=$PWD/bin:$PWD/real srun -n2 x");
+    assert_lines(&login(&small, "", &in_real_job), "real -n2 x");
+}
+
+#[test]
+fn the_steps_of_a_task_share_its_cores_outlast_the_scheduler_and_end_with_it() {
+    let mut small = Small::start();
+    let job = r#"
+        hold() { srun -Q "$@" bash -c 'touch up.$SLURM_STEP_ID; after go; echo $SLURM_JOB_ID' & }
+        hold -n2 -o 'step.%A_%a.%s'; after up.0
+        hold -n1 --overlap -o 'step.%j'; after up.1
+        after restarted; srun -Q -I true 2>/dev/null; echo $?
+        touch go; wait
+        srun -n1 sh -c 'echo $$ >pid.new; mv pid.new pid; trap "" TERM; exec sleep 600' & after pid
+        kill -9 $!
+    "#;
+    login(&small, job, "sbatch -a 7 -n2 -o 'out.%j' job; after up.1");
+    small.kill_dcsched();
+    small.start_dcsched();
+    let commands = "touch restarted; after pid; while kill -0 $(cat pid) 2>/dev/null; do sleep 0.05; done
+                    cat step.1_7.0 step.10000006188; grep -v ^srun: out.10000006188 | head -1";
+    assert_lines(&login(&small, "", commands), "10000006188 | 10000006188 | 10000006188 | 1");
+}
+
+#[test]
+fn salloc_and_srun_hold_cores_while_their_commands_run() {
+    let small = Small::start();
+    let commands = r#"
+        salloc -N2 sh -c 'srun -l printenv SLURM_NODEID | sort; dcrun -q -n $DC_NTASKS echo rank; exit 3'; echo $?
+        echo in | got srun -n3 cat
+        salloc -Q --no-shell -J held -N2 --exclusive; held=$(squeue -h -n held -o %i)
+        got srun --jobid $held -n4 printenv SLURM_JOB_NAME | uniq
+        got srun -Q -I true
+        got srun --jobid 99 true
+        scancel $held; sacct -X -n -P -j 1,4 -o state
+    "#;
+    assert_lines(
+        &login(&small, "", commands),
+        "salloc: Granted job allocation 1 | 0: 0 | 1: 1 | rank | rank | salloc: Relinquishing job allocation 1 | 3
+         | in | in | in | [0] | held | [0] | srun: error: Unable to allocate resources: Requested nodes are busy | [1]
+         | srun: error: Unable to confirm allocation for job 99: Invalid job id specified | [1] | FAILED | COMPLETED",
+    );
+    until("the end of all jobs", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));
+}
