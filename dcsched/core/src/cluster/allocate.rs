@@ -69,7 +69,11 @@ impl Cluster {
     }
 
     pub(super) fn serve(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
-        if self.durable.jobs.get(&id).is_none_or(|kept| kept.wants.policy.is_none()) {
+        let policy = self.durable.jobs.get(&id).and_then(|kept| kept.wants.policy.clone());
+        if policy.is_some() || !self.order.policy.reserved.is_empty() {
+            self.close_gate_without_room(policy.as_deref());
+        }
+        if policy.is_none() {
             return self.place(now, id, looks, out);
         }
         let (gate, was_undecided) = (self.order.gate, self.is_undecided(id));

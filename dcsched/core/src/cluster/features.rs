@@ -1,5 +1,6 @@
 //! Features of nodes, and the nodes that a job's constraint and reservation leave it.
 
+use super::gate::Gate;
 use super::policy::Policy;
 use super::{Cluster, JobId, NodeId};
 use dc_model::cluster::{Constraint, PolicyWants};
@@ -12,6 +13,14 @@ pub struct Features {
     /// Of all other nodes.
     usual: Vec<String>,
     all: BTreeSet<String>,
+}
+
+/// A set of nodes in which a pass has found no free core.
+#[derive(Debug)]
+pub(super) struct Crowded {
+    queue: usize,
+    reservation: Option<usize>,
+    constraint: Constraint,
 }
 
 impl Features {
@@ -87,6 +96,27 @@ impl Cluster {
         let agrees =
             |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
         (0..constraint.choices()).filter(agrees).collect()
+    }
+
+    /// Spares the job being served the search for nodes if constraints and reservations leave it no free core. A
+    /// backlog for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
+    pub(super) fn close_gate_without_room(&mut self, wants: Option<&PolicyWants>) {
+        let Some(gate) = self.order.gate else { return };
+        let none = Constraint::NONE;
+        let constraint = wants.map_or(&none, |wants| &wants.constraint);
+        let is_same = |it: &Crowded| (it.queue, it.reservation) == (gate.queue, gate.reservation) && it.constraint == *constraint;
+        if !self.order.crowded.iter().any(is_same) {
+            let is_open = |node: NodeId| {
+                self.line_has(&self.order.lines[gate.rank.line], node)
+                    && constraint.is_met_somehow(self.features_of(node))
+                    && (gate.reservation.is_some() || !self.is_reserved_now(node))
+            };
+            if self.rooms.iter().any(|room| is_open(room.2)) {
+                return;
+            }
+            self.order.crowded.push(Crowded { queue: gate.queue, reservation: gate.reservation, constraint: constraint.clone() });
+        }
+        self.order.gate = Some(Gate { is_open: false, ..gate });
     }
 
     pub(super) fn meets_constraint(&self, id: JobId, node: NodeId) -> bool {

@@ -20,6 +20,7 @@ pub(super) struct Gate {
     pub queue: usize,
     /// The operator's reservation that it names.
     pub reservation: Option<usize>,
+    /// Whether it may take cores now. If not, nodes can still be kept for it.
     pub is_open: bool,
     /// What its limits and licenses leave.
     pub cores_left: u64,
@@ -184,7 +185,7 @@ impl Cluster {
     }
 
     /// Whether a node is in the queue and the reservation of a line.
-    fn line_has(&self, line: &Line, node: NodeId) -> bool {
+    pub(super) fn line_has(&self, line: &Line, node: NodeId) -> bool {
         self.queue_has(line.queue, node)
             && line
                 .class
@@ -199,6 +200,11 @@ impl Cluster {
             None => self.order.lines_of(id).map(|line| self.line_has(line, node)).max().unwrap_or(true),
         };
         is_allowed || self.is_inside(id)
+    }
+
+    pub(super) fn is_reserved_now(&self, node: NodeId) -> bool {
+        let mut all = self.order.calendar.maintenance.iter();
+        all.any(|it| it.reservation.is_some() && it.during.contains(&self.order.now) && self.is_among(&it.nodes, node))
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.

@@ -5,6 +5,7 @@
 //! The index is derived state: other code marks a job as touched, and [`Cluster::settle`] reads it again.
 
 use super::extent::Extent;
+use super::features::Crowded;
 use super::gate::Gate;
 use super::keep::Reservation;
 use super::licenses::Licensing;
@@ -106,8 +107,8 @@ pub(super) struct Member {
     /// When it last got cores or ceased to be held back; 0: never.
     pub since: Tick,
     is_step: bool,
-    /// It stands in the lines of several queues.
-    is_undecided: bool,
+    /// Whether it stands in the lines of several queues; `None`: it names only one.
+    is_undecided: Option<bool>,
     place: Place,
 }
 
@@ -143,6 +144,8 @@ pub(super) struct Order {
     /// The term of its `[a|b]` that is being tried.
     pub choice: Option<(JobId, usize)>,
     pub licensing: Licensing,
+    /// Of the last pass.
+    pub crowded: Vec<Crowded>,
     /// Operators' reservations, and the jobs that run in them.
     pub in_reservations: BTreeSet<(usize, JobId)>,
     pub reservations: Vec<Reservation>,
@@ -330,7 +333,7 @@ impl Cluster {
 
     fn settle_job(&mut self, id: JobId, out: &mut Vec<Action>) {
         let mut known = self.order.members.get(&id).copied();
-        if let Some(old) = known.filter(|old| old.is_undecided != self.is_undecided(id)) {
+        if let Some(old) = known.filter(|old| old.is_undecided.is_some_and(|was| was != self.is_undecided(id))) {
             self.update_member(id, old, Load::default(), Place::Nowhere, out);
             known = self.new_member(id).map(|new| Member { since: old.since, ..new });
         }
@@ -390,9 +393,11 @@ impl Cluster {
     }
 
     fn new_member(&mut self, id: JobId) -> Option<Member> {
+        let mut is_undecided = None;
         let (line, is_step) = match self.durable.jobs.get(&id) {
             Some(kept) => {
-                let queues = self.open_queues(id).into_iter();
+                is_undecided = (!kept.wants.policy().queues.is_empty()).then(|| self.is_undecided(id));
+                let queues = is_undecided.map(|_| self.open_queues(id)).unwrap_or_default().into_iter();
                 let mut lines = queues.map(|queue| self.order.line_in(queue, kept.uid, &kept.wants));
                 let (first, others) = (lines.next(), lines.collect::<Vec<_>>());
                 self.order.other_lines.extend((!others.is_empty()).then_some((id, others)));
@@ -401,7 +406,6 @@ impl Cluster {
             }
             None => (self.order.line(self.durable.allocations.get(&id)?.uid, &Wants::default()), false),
         };
-        let is_undecided = self.is_undecided(id);
         Some(Member { line, load: Load::default(), since: 0, is_step, is_undecided, place: Place::Nowhere })
     }
 

@@ -72,6 +72,7 @@ impl Cluster {
     fn serve_lines(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.order.reserved_before = std::mem::take(&mut self.order.reservations);
         self.order.licensing.claims.clear();
+        self.order.crowded.clear();
         let (mut walk, mut awaited) = (Walk::default(), BTreeSet::new());
         let (mut passed_over, mut looks) = (0, LOOKS_MAX);
         self.serve_claims(now, out);

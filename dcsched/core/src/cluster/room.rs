@@ -47,6 +47,9 @@ impl Cluster {
         offer: Offer,
         looks: &mut u32,
     ) -> Vec<NodeId> {
+        if self.order.gate.is_some_and(|gate| !gate.is_open) {
+            return Vec::new();
+        }
         let piece = appetite.piece.max(1);
         let mut fits = |node: NodeId| {
             *looks = looks.saturating_sub(1);
