@@ -132,14 +132,19 @@ impl Cli {
         if let Err(error) = enrol_for(&nodes, &mut connection, &target) {
             said.complain(&format!("a dcrun in a job may not reach the scheduler: {error}"))?;
         }
-        connection.close();
         let entries = lines.into_iter().map(|line| {
-            let made = batch::of_script(line.script, &line.options, line.vars, &nodes, &target);
+            let batch::options::Options { queue, account, policy, .. } = &line.options;
+            let own = match policy.read(queue.as_deref(), account.as_deref()) {
+                Ok((ticket, Some(policy))) => Some(connection.queue_nodes(&ticket, Some(&policy), &[], &())?),
+                _ => None,
+            };
+            let made = batch::of_script(line.script, &line.options, line.vars, own.as_ref().unwrap_or(&nodes), &target);
             let (wants, record) =
                 made.map_err(|why| Failed::own(format!("line {}: {why}", line.entry.line)))?;
             Ok(Entry { wants, record, ..line.entry })
         });
         let table = Table { entries: entries.collect::<Result<_, Failed>>()?, text };
+        connection.close();
         let mut w = Writer::new();
         table.encode(&mut w);
         if w.bytes.len() > TABLE_BYTES_MAX {
