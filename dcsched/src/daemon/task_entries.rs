@@ -30,6 +30,10 @@ fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
         kernel: array.kernel.clone(),
         comment: array.comment.clone(),
         wckey: array.wckey.clone(),
+        qos: array.qos.clone(),
+        reservation: array.reservation.clone(),
+        licenses: array.licenses.clone(),
+        features: array.features.clone(),
         ..Entry::default()
     }
 }
@@ -98,7 +102,13 @@ impl Daemon {
         let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
         let uncounted_ms =
             self.books.reported.age_ns.saturating_add(self.books.reported.paused_ns) / 1_000_000;
+        let gpus = match view.wants().holds {
+            Some(_) => array.gpus / u64::from(options.ranks.max(1)),
+            None => options.resources.get(dc_model::resources::GPU).unwrap_or(0).into(),
+        };
         Some(Entry {
+            gpus,
+            gpu_ms: elapsed_ms.saturating_mul(gpus),
             state: "running".to_owned(),
             started_ms: clock::unix_ms()
                 .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))

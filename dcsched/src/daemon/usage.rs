@@ -3,8 +3,9 @@
 use super::{Daemon, Failed, clock, rows};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::books::{Entry, TEXT_BYTES_MAX};
+use dc_model::resources::GPU;
 use dc_model::wire::Usage;
-use dc_model::{Outcome, Record, SubtaskId, exit};
+use dc_model::{Counts, Outcome, Record, SubtaskId, exit};
 use dcsched_books::note::{Clock, Note, Used};
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::Durable;
@@ -122,7 +123,8 @@ impl Daemon {
         let (view, record) = (self.core.job(job)?, &described.record);
         let wants = view.wants();
         let parent = wants.allocation.and_then(|id| self.core.job(id));
-        let ticket = &parent.unwrap_or(view).wants().ticket;
+        let (ticket, policy) =
+            (&parent.unwrap_or(view).wants().ticket, parent.unwrap_or(view).wants().policy());
         let used = self.noted.ledger.entry(
             job,
             wants.allocation.unwrap_or(0),
@@ -140,7 +142,14 @@ impl Daemon {
             }
             nodelist.push(name);
         }
+        let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
         Some(Entry {
+            gpus,
+            gpu_ms,
+            qos: policy.qos.clone(),
+            reservation: policy.reservation.clone(),
+            licenses: wants.policy().licenses.to_string(),
+            features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
             restarts: if view.is_script() { view.reruns() } else { used.restarts },
             preemptions: view.preemptions().count,
@@ -166,6 +175,20 @@ impl Daemon {
             }),
             ..used
         })
+    }
+
+    /// The most GPUs that a job has had at once, and their time. Outside allocations they come and go with cores.
+    fn gpu_usage(&self, view: &JobView<'_>, used: &Entry) -> (u64, u64) {
+        let gpus_in = |request: &Counts| u64::from(request.get(GPU).unwrap_or(0));
+        if let Some(holds) = view.wants().holds.as_ref().filter(|_| used.started_ms > 0) {
+            let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
+            let gpus = self.core.gpus_held(view.id).max(asked);
+            return (gpus, gpus.saturating_mul(used.elapsed_ms));
+        }
+        let Some(job) = view.job() else { return (0, 0) };
+        let (each, cores) = (gpus_in(&job.spec().options.resources), u64::from(job.most().cores.max(1)));
+        let gpus = each * used.cores.div_ceil(cores).min(job.spec().options.ranks.into());
+        (gpus, (used.core_ms / cores).saturating_mul(each).min(gpus.saturating_mul(used.elapsed_ms)))
     }
 
     fn final_entry(&mut self, job: JobId, status: u8) -> Option<Entry> {

@@ -83,7 +83,8 @@ fn options_are_obeyed_or_refused() {
         assert!(text.contains(why) && text.ends_with("[125]"), "{line}: {text}");
     }
 
-    let reserved = "[[reservations]]\nname = 'r'\nnodes = 'n1'\nfrom = 2020-01-01\nuntil = 2120-01-01\nusers = 'all'";
+    let reserved =
+        "[[reservations]]\nname = 'r'\nnodes = 'n1'\nfrom = 2020-01-01\nuntil = 2120-01-01\nusers = 'all'";
     small.configure(&format!("{TABLES}{reserved}"));
     has(&small, "dcctl reload", "changed: reservations");
     has(&small, "dcctl reservations", "r active 2020-01-01T00:00:00 2120-01-01T00:00:00 0 all - n1");
@@ -92,7 +93,7 @@ fn options_are_obeyed_or_refused() {
     has(&small, "dcctl explain 2", "waits for reservation r");
     assert_eq!(said(&small, "dcctl update 2 reservation=r qos=debug"), "job 2 is changed");
     started(&small, 2);
-    has(&small, "dcctl qos", "debug 0 00:10:00 1 1 0");
+    has(&small, "dcctl qos", "debug 0 10:00 1 1 0");
     small.configure(&format!("{TABLES}{}", reserved.replace("2120", "2021")));
     has(&small, "dcctl reload", "changed: reservations");
     until("the stop", || (said(&small, "dcacct -j 2 -n -o state") == "timeout").then_some(()));

@@ -135,10 +135,18 @@ impl Cli {
         let entries = lines.into_iter().map(|line| {
             let batch::options::Options { queue, account, policy, .. } = &line.options;
             let own = match policy.read(queue.as_deref(), account.as_deref()) {
-                Ok((ticket, Some(policy))) => Some(connection.queue_nodes(&ticket, Some(&policy), &[], &())?),
+                Ok((ticket, Some(policy))) => {
+                    Some(connection.queue_nodes(&ticket, Some(&policy), &[], &())?)
+                }
                 _ => None,
             };
-            let made = batch::of_script(line.script, &line.options, line.vars, own.as_ref().unwrap_or(&nodes), &target);
+            let made = batch::of_script(
+                line.script,
+                &line.options,
+                line.vars,
+                own.as_ref().unwrap_or(&nodes),
+                &target,
+            );
             let (wants, record) =
                 made.map_err(|why| Failed::own(format!("line {}: {why}", line.entry.line)))?;
             Ok(Entry { wants, record, ..line.entry })

@@ -104,7 +104,9 @@ impl Cluster {
         let Some(gate) = self.order.gate else { return };
         let none = Constraint::NONE;
         let constraint = wants.map_or(&none, |wants| &wants.constraint);
-        let is_same = |it: &Crowded| (it.queue, it.reservation) == (gate.queue, gate.reservation) && it.constraint == *constraint;
+        let is_same = |it: &Crowded| {
+            (it.queue, it.reservation) == (gate.queue, gate.reservation) && it.constraint == *constraint
+        };
         if !self.order.crowded.iter().any(is_same) {
             let is_open = |node: NodeId| {
                 self.line_has(&self.order.lines[gate.rank.line], node)
@@ -114,7 +116,11 @@ impl Cluster {
             if self.rooms.iter().any(|room| is_open(room.2)) {
                 return;
             }
-            self.order.crowded.push(Crowded { queue: gate.queue, reservation: gate.reservation, constraint: constraint.clone() });
+            self.order.crowded.push(Crowded {
+                queue: gate.queue,
+                reservation: gate.reservation,
+                constraint: constraint.clone(),
+            });
         }
         self.order.gate = Some(Gate { is_open: false, ..gate });
     }

@@ -204,7 +204,9 @@ impl Cluster {
 
     pub(super) fn is_reserved_now(&self, node: NodeId) -> bool {
         let mut all = self.order.calendar.maintenance.iter();
-        all.any(|it| it.reservation.is_some() && it.during.contains(&self.order.now) && self.is_among(&it.nodes, node))
+        all.any(|it| {
+            it.reservation.is_some() && it.during.contains(&self.order.now) && self.is_among(&it.nodes, node)
+        })
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.

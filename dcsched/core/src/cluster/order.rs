@@ -333,7 +333,9 @@ impl Cluster {
 
     fn settle_job(&mut self, id: JobId, out: &mut Vec<Action>) {
         let mut known = self.order.members.get(&id).copied();
-        if let Some(old) = known.filter(|old| old.is_undecided.is_some_and(|was| was != self.is_undecided(id))) {
+        if let Some(old) =
+            known.filter(|old| old.is_undecided.is_some_and(|was| was != self.is_undecided(id)))
+        {
             self.update_member(id, old, Load::default(), Place::Nowhere, out);
             known = self.new_member(id).map(|new| Member { since: old.since, ..new });
         }

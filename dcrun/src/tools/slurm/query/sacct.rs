@@ -157,7 +157,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             && accepts(cli.qos.as_deref(), &values::or(&entry.qos, PolicyWants::DEFAULT_QOS))
             && accepts(cli.wckeys.as_deref(), &entry.wckey)
             && accepts(cli.accounts.as_deref(), &entry.account)
-            && accepts(cli.partition.as_deref(), partition(&entry.queue))
+            && partition(&entry.queue).split(',').any(|queue| accepts(cli.partition.as_deref(), queue))
         {
             let row = Row { entry, id, tasks, step: None, state, job, cluster: cluster.clone(), unit };
             match &row.tasks {
