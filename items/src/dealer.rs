@@ -283,14 +283,15 @@ impl Dealer {
                 out,
             );
         }
-        if end.status == 0 && process.owes() > 0 {
+        // A caller's worker runs the code of others, and Fortran's STOP exits with 0: that is a death like any other.
+        if end.status == 0 && process.owes() > 0 && !self.has_caller {
             return self.miscount(id, process.answered, process.given, out);
         }
         if was_closed && process.owes() == 0 && has_read && end.status != 0 && !end.is_signal {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death = end.status != 0 && !end.is_of_rank && !(was_closed && process.given == 0);
+        let is_death = !end.is_of_rank && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
         put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
         self.suspect(process, end, out);
     }

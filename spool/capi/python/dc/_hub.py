@@ -51,7 +51,7 @@ class Hub(Backend):
         self._backlog = Backlog()
         self._joined: Dict[int, int] = {}  # Ranks of workers.
         self._ready: Set[int] = set()
-        self._failed_starts: Counter[Optional[int]] = Counter()
+        self._failed_starts: Counter[int] = Counter()
         self._scopes = Scopes(self._tell, self._start)
         self._actors = Actors(self._tell, self._joined, self._blobs.find)
         self._reserved: Set[Call] = set()
@@ -295,13 +295,11 @@ class Hub(Backend):
             call.fail(WorkerDied(f"{call.name or 'the call'}: {why}"))
 
     def _on_gone(self, worker: int, why: str) -> None:
-        # None if Python itself has died, before it could say hello.
         rank = self._joined.pop(worker, None)
-        if worker not in self._ready and (rank is not None or not self._joined) and not self._is_closed_down():
+        if rank is not None and worker not in self._ready and not self._is_closed_down():
             self._failed_starts[rank] += 1
             if self._failed_starts[rank] >= DEATHS:
-                where = "at its start" if rank is None else "in the initializer"
-                self._break(BrokenProcessPool(f"a worker died {DEATHS} times {where}: {why}"))
+                self._break(BrokenProcessPool(f"a worker died {DEATHS} times in the initializer: {why}"))
         self._ready.discard(worker)
         self.workers = len(self._ready)
         self._large = {key: entry for key, entry in self._large.items() if entry[0] != worker}
@@ -335,7 +333,6 @@ class Hub(Backend):
 
     def on_hello(self, worker: int, request: int, rank: int) -> None:
         self._joined[worker] = rank
-        self._failed_starts.pop(None, None)
         # Before the reply, so that an actor is restored before the worker starts on items.
         self._actors.on_joined()
         self._tell(worker, "reply", request, (self.token, _job.search_path(), sys.argv, self._initializer.data))

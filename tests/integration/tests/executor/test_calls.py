@@ -123,10 +123,10 @@ class Submit(Case):
 
     def test_a_call_that_kills_its_worker(self) -> None:
         pool = pool_of(2)
-        once, always = pool.submit(die_once, self.place / "mark"), pool.submit(die)
+        once, always = pool.submit(die_once, self.place / "mark"), pool.submit(os._exit, 0)
         others = [pool.submit(abs, -x) for x in range(100)]
         self.assertIsNone(once.result(DEADLINE))
-        self.assertRaisesRegex(WorkerDied, "^die: ", always.result, DEADLINE)
+        self.assertRaisesRegex(WorkerDied, "^_exit: ", always.result, DEADLINE)
         self.assertEqual([other.result(DEADLINE) for other in others], list(range(100)))
 
     def test_output_comes_before_the_result(self) -> None:
