@@ -375,16 +375,24 @@ impl Dealer {
         }
     }
 
-    /// The least loaded workers come first, and a short queue is shared evenly.
     fn deal(&mut self, now_ns: u64, out: &mut Actions) {
+        self.share(now_ns, |worker| worker.room(now_ns), out);
+        // An item that waited here for a long one could not move to an idle node. A caller's worker can give it back.
+        if self.has_caller && self.suspects.is_empty() {
+            self.share(now_ns, |worker| if worker.process.is_on_trial { 0 } else { u64::MAX }, out);
+        }
+    }
+
+    /// The least loaded workers come first, and a short queue is shared evenly.
+    fn share(&mut self, now_ns: u64, room: impl Fn(&Worker) -> u64, out: &mut Actions) {
         if self.queue.count == 0 {
             return;
         }
-        let takes = |worker: &Worker| worker.state == State::Open && worker.room(now_ns) > 0;
+        let takes = |worker: &Worker| worker.state == State::Open && room(worker) > 0;
         let mut takers: Vec<_> = self.workers.iter_mut().filter(|(_, worker)| takes(worker)).collect();
         takers.sort_by_key(|(_, worker)| worker.process.load);
         for (left, (id, worker)) in (1..=takers.len() as u64).rev().zip(takers) {
-            let mut share = worker.room(now_ns).min(self.queue.count.div_ceil(left));
+            let mut share = room(worker).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
                 share -= run.count;
                 worker.process.give(now_ns, run.clone());
