@@ -291,7 +291,8 @@ impl Dealer {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death = !end.is_of_rank && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
+        let is_death =
+            !end.is_of_rank && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
         put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
         self.suspect(process, end, out);
     }

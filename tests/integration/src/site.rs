@@ -24,7 +24,7 @@ features = ["cpu", "skylake"]
 [[nodes]]
 name = "n4"
 features = ["gpu", "a100"]
-gres = "gpu:2"
+resources = "gpu:2"
 
 [[queues]]
 name = "all"
@@ -45,7 +45,7 @@ count = 1
 const MAIL: &str = "#!/bin/sh\necho \"$*\" >>\"${0%/*}/../mailbox\"\n";
 
 pub enum Site {
-    Slurm(Slurm),
+    Slurm(Box<Slurm>),
     Dc(Box<Cluster>),
 }
 
@@ -54,7 +54,7 @@ impl Site {
     #[must_use]
     pub fn slurm(what: &str) -> Option<Self> {
         let files = [("gres.conf", GRES_CONF), ("mail", MAIL)];
-        Slurm::start_with(what, By::Parents, 3, SLURM_CONF, &files).map(Self::Slurm)
+        Slurm::start_with(what, By::Parents, 3, SLURM_CONF, &files).map(|slurm| Self::Slurm(Box::new(slurm)))
     }
 
     /// Prints why, if there can be none.
