@@ -444,7 +444,7 @@ impl Node {
 
     pub fn take(&mut self, kind: u8, body: &[u8]) -> Vec<Told> {
         match ToNode::decode(kind, body).unwrap() {
-            ToNode::Terms(_) | ToNode::Position(_) => Vec::new(),
+            ToNode::Terms(_) | ToNode::Position(_) | ToNode::Fetch { .. } => Vec::new(),
             ToNode::Welcome { node, lease_ms, .. } => {
                 (self.number, self.lease_ms) = (node, lease_ms);
                 vec![Told::Welcome]
