@@ -8,8 +8,9 @@
 use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
 use dc_model::{Counts, TimeSpec, timespec};
 use dcsched::rules::Rules;
+use dcsched::sim::site::preempt::{Assumed, Victims, losses};
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
-use dcsched::sim::site::{SECOND, Seen, Site, Work, gpus, model, script, swf};
+use dcsched::sim::site::{SECOND, Saving, Seen, Site, Work, gpus, model, script, swf};
 use dcsched_core::cluster::{Event, Policy};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,8 @@ fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
     PolicyTexts { queue, account, constraint, qos, reservation, licenses }
 }
 
-/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. The other
+/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
+/// `every` so often, and one on request in the time `saves`. The other
 /// keys are named after the options of dcrun and dcbatch.
 fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
@@ -38,7 +40,14 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         cells: number("cells", 1).into(),
         mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
+        ranks_min: number("least", 0),
         is_array: keys.contains_key("array"),
+        saving: Saving {
+            every_ns: keys.get("every").copied().map(ns),
+            asked_ns: keys.get("saves").copied().map(ns),
+            is_stubborn: keys.contains_key("stubborn"),
+            ..Saving::default()
+        },
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
@@ -56,6 +65,7 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
         wants.nodes.exclusive = keys.contains_key("exclusive");
     }
     (wants.ticket, wants.policy) = texts(|key| keys.get(key).copied()).read().unwrap();
+    wants.no_requeue = keys.contains_key("no-requeue");
     wants.ticket.kernel = number("kernel", 0).into();
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
@@ -157,6 +167,8 @@ fn play(transcript: &str) -> String {
             let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
             out += &match same[0].1 {
                 Seen::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
+                Seen::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
+                Seen::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
                 Seen::Ended(_, 0) => continue,
                 Seen::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
             };
@@ -342,6 +354,86 @@ fn check_site_rules(site: &Site, seed: u64) {
         && few.iter().all(|it| *it <= 2)
         && gpus.iter().all(|it| *it <= 4);
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
+}
+
+/// Random jobs of all kinds in three queues. Each preemption is for a job of a higher queue, which starts within the grace.
+#[test]
+fn no_victim_stops_in_vain_and_all_end_well() {
+    const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
+        { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";
+    let kinds = [
+        "dcrun n=9",
+        "dcrun n=5 array gib=3",
+        "dcrun n=3 c=3",
+        "dcrun n=3 array c=2 gpus=1",
+        "dcrun n=7 mpi",
+        "dcrun n=3 mpi gpus=1 gib=6",
+        "dcrun n=3 exclusive",
+        "dcrun n=4 t=3h",
+        "dcbatch",
+        "dcbatch N=2 c=3 t=3h",
+        "dcbatch c=0",
+        "dcbatch N=2 gpus=1",
+    ];
+    let (mut preemptions, seeds) = (0, std::env::var("DC_SEEDS").map_or(6, |it| it.parse().unwrap()));
+    for seed in 0..seeds {
+        let (mut site, mut random, mut queues) =
+            (Site::default(), dc_kit::random::Random::of(seed), Vec::new());
+        let mut pick = |count: usize| random.below(count as u64) as usize;
+        let mut lines = Vec::new();
+        site.step(rules(RULES));
+        site.add_nodes(4, 4, &gpus(2));
+        for job in 1..=60 {
+            queues.push(["a", "a", "b", "c"][pick(4)]);
+            let (kind, saving) =
+                (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
+            let line = format!(
+                "{kind} {saving} p={} user={} takes={}s",
+                queues[queues.len() - 1],
+                pick(3),
+                1 + pick(900)
+            );
+            let words: Vec<_> = line.split_whitespace().collect();
+            assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+            lines.push(format!("{} s: job {job}: {line}", site.now / SECOND));
+            site.run_until(site.now + pick(400) as u64 * SECOND);
+        }
+        site.run_until(ns("3d"));
+        assert_eq!(
+            site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(),
+            60,
+            "seed {seed}"
+        );
+        for (index, (at, seen)) in site.seen.iter().enumerate() {
+            let Seen::Preempted(job, by) = *seen else { continue };
+            let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
+            let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+            let story =
+                site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("5m")).map(|it| (it.0 / SECOND, &it.1));
+            assert!(
+                starts,
+                "seed {seed}: job {job} stops for {by} in vain: {:?}\n{lines:#?}",
+                story.collect::<Vec<_>>()
+            );
+            assert!(queues[job as usize - 1] < queues[by as usize - 1], "seed {seed}: job {job} by {by}");
+            preemptions += 1;
+        }
+    }
+    assert!(preemptions > 20 * seeds, "{preemptions}");
+}
+
+/// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.
+#[test]
+fn the_losses_of_a_worked_example() {
+    let jobs = [[0, 20_000, 30_000, 1], [600, 20_000, 30_000, 1], [6000, 100, 100, 1]];
+    let trace = swf::parse(&trace(2, &jobs)).unwrap();
+    let assumed =
+        Assumed { urgent_percent: 34, saving_percent: 100, checkpoint_every: 3600, checkpoint_time: 60 };
+    let found = [Victims::FromStart, Victims::FromLastCheckpoint, Victims::AskedToSave].map(|victims| {
+        let it = losses(&trace, victims, assumed, &Policy::default()).unwrap();
+        format!("{} {:.0} min {:.0} s", it.preemptions, it.core_hours * 60.0, it.urgent_wait)
+    });
+    assert_eq!(found, ["1 90 min 0 s", "1 31 min 0 s", "1 2 min 60 s"]);
 }
 
 /// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.

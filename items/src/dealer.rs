@@ -1,16 +1,15 @@
 //! The dealer of one node: asks the hub for items, divides them among the node's workers by measured time, and finds
 //! the items that kill a worker (docs/item-states.md).
 
+use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
-use crate::run::{Run, Runs, measure};
-use crate::worker::{Process, State, Worker};
-use crate::{Format, ITEM_BYTES_MAX};
+use crate::run::{Run, Runs};
+use crate::worker::{Process, QUICK_NS, State, Worker};
+use crate::{Format, OWN_STATUS};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A worker that is killed this often in a row before it reads anything stops the job.
 const STILLBORN_MAX: u32 = 10;
-/// The status of dc's own errors.
-const OWN_STATUS: u8 = 125;
 const MS: u64 = 1_000_000;
 
 /// How a worker's process has ended.
@@ -19,6 +18,8 @@ pub struct End {
     /// As a shell shows it.
     pub status: u8,
     pub is_signal: bool,
+    /// Whether its rank has ended too: the job itself reports that.
+    pub is_of_rank: bool,
     /// Such as "killed by SIGSEGV".
     pub text: String,
     /// Bytes left in its input.
@@ -32,8 +33,11 @@ pub enum Event<'a> {
     /// A rank is ready to run this worker.
     Joined(u32),
     Output(u32, &'a [u8]),
-    /// A filter has read all its input, and has not answered all of it.
-    Drained(u32),
+    /// A filter has read all its input, and has not answered all of it. It was not so at `looked_ns`.
+    Drained {
+        worker: u32,
+        looked_ns: u64,
+    },
     /// Comes after all of the process's output.
     Ended(u32, End),
     /// The rank is gone; comes after the end of its process.
@@ -95,8 +99,8 @@ pub struct Dealer {
     received: u64,
     /// The total that the hub was last asked for.
     asked: Option<u64>,
-    /// The hub sends nothing more before it has answers.
-    is_flushing: bool,
+    /// The hub sends nothing more before it has the answer to this item, or to [`frame::ALL`].
+    awaited: Option<u64>,
     /// Whether a filter was found idle while it owed answers.
     buffers: bool,
     /// Workers may wait for notes: they are never taken to buffer.
@@ -118,7 +122,7 @@ impl Dealer {
             deaths: BTreeMap::new(),
             received: 0,
             asked: None,
-            is_flushing: false,
+            awaited: None,
             buffers: false,
             has_caller: false,
         }
@@ -144,9 +148,9 @@ impl Dealer {
                 }
             }
             Event::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
-            Event::Drained(id) => {
+            Event::Drained { worker, looked_ns } => {
                 self.buffers = true;
-                self.workers.entry(id).and_modify(|worker| worker.relieve(now_ns, 0));
+                self.workers.entry(worker).and_modify(|worker| worker.drain(now_ns, looked_ns));
             }
             Event::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
             Event::Left(id) => drop(self.workers.remove(&id)),
@@ -173,6 +177,12 @@ impl Dealer {
             _ => (silent_ns / 16).max(2 * MS),
         };
         Some(Watch { since_ns, due_ns: from_ns + pause_ns.min(1000 * MS), is_eager })
+    }
+
+    /// The longest time until the next [`Event::Turn`].
+    #[must_use]
+    pub fn patience_ns(&self) -> u64 {
+        if self.queue.count > 0 { QUICK_NS } else { 1000 * MS }
     }
 
     fn fail(&mut self, kind: u8, status: u8, text: &str, out: &mut Actions) {
@@ -202,7 +212,7 @@ impl Dealer {
             match frame.kind {
                 frame::RUN => {
                     let run = Run::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
-                    (self.received, self.is_flushing) = (self.received + run.count, false);
+                    (self.received, self.awaited) = (self.received + run.count, None);
                     self.queue.insert(run);
                 }
                 frame::NOTE => {
@@ -213,7 +223,7 @@ impl Dealer {
                     }
                 }
                 frame::OPEN => self.has_caller = true,
-                frame::FLUSH => self.is_flushing = true,
+                frame::FLUSH => self.awaited = Some(frame.number),
                 frame::END => self.phase = Phase::Ending,
                 frame::RELEASE => {
                     self.phase = Phase::Released;
@@ -262,7 +272,7 @@ impl Dealer {
         let was_closed = std::mem::replace(&mut worker.state, State::Stopped) == State::Closed;
         let process = std::mem::take(&mut worker.process);
         let has_read = process.written_bytes > end.unread_bytes;
-        let is_stillborn = !has_read && !process.has_written && !(was_closed && process.owes() == 0);
+        let is_stillborn = !(has_read || process.has_written || was_closed && process.owes() == 0);
         worker.stillborn = if is_stillborn { worker.stillborn + 1 } else { 0 };
         if is_stillborn && (!end.is_signal || worker.stillborn >= STILLBORN_MAX) {
             let text = format!("worker {id} ended before it read an item: {}", end.text);
@@ -273,15 +283,17 @@ impl Dealer {
                 out,
             );
         }
-        if end.status == 0 && process.owes() > 0 {
+        // A caller's worker runs the code of others, and Fortran's STOP exits with 0: that is a death like any other.
+        if end.status == 0 && process.owes() > 0 && !self.has_caller {
             return self.miscount(id, process.answered, process.given, out);
         }
         if was_closed && process.owes() == 0 && has_read && end.status != 0 && !end.is_signal {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death = end.status != 0 && !(was_closed && process.given == 0);
-        put(&mut out.to_hub, frame::GONE, id.into(), if is_death { end.text.as_bytes() } else { &[] });
+        let is_death =
+            !end.is_of_rank && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
+        put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
         self.suspect(process, end, out);
     }
 
@@ -318,8 +330,8 @@ impl Dealer {
             self.restart(out);
             self.try_suspects(now_ns, out);
             self.deal(now_ns, out);
-            if self.is_flushing && self.queue.count == 0 {
-                self.close(holds, out);
+            if let Some(item) = self.awaited.filter(|_| self.queue.count == 0) {
+                self.close(|it| holds(it) && (item == frame::ALL || it.owes_item(item)), out);
             }
             self.ask(now_ns, out);
         }
@@ -364,16 +376,24 @@ impl Dealer {
         }
     }
 
-    /// The least loaded workers come first, and a short queue is shared evenly.
     fn deal(&mut self, now_ns: u64, out: &mut Actions) {
+        self.share(now_ns, |worker| worker.room(now_ns), out);
+        // An item that waited here for a long one could not move to an idle node. A caller's worker can give it back.
+        if self.has_caller && self.suspects.is_empty() {
+            self.share(now_ns, |worker| if worker.process.is_on_trial { 0 } else { u64::MAX }, out);
+        }
+    }
+
+    /// The least loaded workers come first, and a short queue is shared evenly.
+    fn share(&mut self, now_ns: u64, room: impl Fn(&Worker) -> u64, out: &mut Actions) {
         if self.queue.count == 0 {
             return;
         }
-        let takes = |worker: &Worker| worker.state == State::Open && worker.room(now_ns) > 0;
+        let takes = |worker: &Worker| worker.state == State::Open && room(worker) > 0;
         let mut takers: Vec<_> = self.workers.iter_mut().filter(|(_, worker)| takes(worker)).collect();
         takers.sort_by_key(|(_, worker)| worker.process.load);
         for (left, (id, worker)) in (1..=takers.len() as u64).rev().zip(takers) {
-            let mut share = worker.room(now_ns).min(self.queue.count.div_ceil(left));
+            let mut share = room(worker).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
                 share -= run.count;
                 worker.process.give(now_ns, run.clone());
@@ -394,57 +414,9 @@ impl Dealer {
             self.asked = Some(total);
             put(&mut out.to_hub, frame::WANT, total, &[]);
         }
-    }
-}
-
-/// What is wrong with a worker's output.
-enum Wrong {
-    /// This many lines more than items.
-    Lines(u64),
-    /// An answer to an item that it does not owe.
-    Answer(u64),
-    Malformed(Malformed),
-}
-
-/// Passes the whole answers and notes of a worker's output on to the hub.
-fn take_answers(
-    format: Format,
-    id: u32,
-    output: &mut Buffer,
-    process: &mut Process,
-    to_hub: &mut Vec<u8>,
-) -> Result<(), Wrong> {
-    loop {
-        let (first, whole) = match format {
-            Format::Lines => (process.next_owed().unwrap_or(0), output.lines().map_err(Wrong::Malformed)?),
-            Format::Frames => match Frame::front(output.front(), ITEM_BYTES_MAX).map_err(Wrong::Malformed)? {
-                None => return Ok(()),
-                Some(frame) if frame.kind == frame::ANSWER => (frame.number, output.front().len()),
-                Some(frame) if frame.kind == frame::NOTE => {
-                    put(to_hub, frame::NOTE, id.into(), frame.bytes);
-                    output.take(frame.size());
-                    continue;
-                }
-                Some(frame) => return Err(Wrong::Malformed(Malformed::Kind(frame.kind))),
-            },
-        };
-        let (mut left, _) = measure(format, &output.front()[..whole], frame::ANSWER, first, u64::MAX);
-        if left == 0 {
-            return Ok(());
-        }
-        if format == Format::Lines && left > process.owes() {
-            return Err(Wrong::Lines(left));
-        }
-        let mut next = first;
-        while left > 0 {
-            let first = process.next_owed().filter(|_| format == Format::Lines).unwrap_or(next);
-            let count = process.settle(first, left);
-            if count == 0 {
-                return Err(Wrong::Answer(first));
-            }
-            let (_, length) = measure(format, output.front(), frame::ANSWER, first, count);
-            put(to_hub, frame::ANSWERS, first, output.take(length));
-            (left, next) = (left - count, first + count);
+        // All workers have met slow items: another node may be idle.
+        while let Some(run) = self.queue.take(if demand == 0 { u64::MAX } else { 0 }) {
+            put(&mut out.to_hub, frame::RETURN, run.first, &run.count.to_le_bytes());
         }
     }
 }

@@ -19,6 +19,8 @@ pub(crate) const RUN: u8 = 0x80;
 pub(crate) const FLUSH: u8 = 0x81;
 pub(crate) const END: u8 = 0x82;
 pub(crate) const RELEASE: u8 = 0x83;
+/// The number of a `FLUSH` that waits for all items.
+pub(crate) const ALL: u64 = u64::MAX;
 // Only from a dealer to the hub.
 pub(crate) const WANT: u8 = 0x90;
 pub(crate) const ANSWERS: u8 = 0x91;
@@ -27,6 +29,7 @@ pub(crate) const STARTED: u8 = 0x93;
 pub(crate) const FAULT: u8 = 0x94;
 pub(crate) const MISCOUNT: u8 = 0x95;
 pub(crate) const ENDED: u8 = 0x96;
+pub(crate) const RETURN: u8 = 0x97;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {

@@ -3,21 +3,19 @@
 
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
 use crate::input::Piece;
+use crate::reorder::Reorder;
 use crate::run::{Run, Runs};
-use crate::{Format, log};
+use crate::{Format, OWN_STATUS, log};
 use std::collections::BTreeMap;
 
 /// Input is read when less than this waits to be dealt.
 const QUEUED_BYTES: usize = 256 << 10;
 /// Dealing pauses when this much output is not written yet.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
-/// What keeping a run costs beside its bytes.
-const RUN_BYTES: usize = 96;
 /// A job stops when this many items are set aside before the first answer.
 const HOPELESS: u64 = 10;
-/// Also when a node is lost this often in a row without an answer.
+/// A job stops when a node is lost this often in a row without an answer.
 const LOSSES_MAX: u32 = 10;
-const OWN_STATUS: u8 = 125;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -42,7 +40,7 @@ pub enum Event<'a> {
     Lost(u32),
     /// This many bytes of output and log are written.
     Written(usize),
-    /// The job is being stopped: nothing more is dealt, and deaths are nobody's fault.
+    /// The job is being stopped: nothing more is dealt, and no item is set aside.
     Stop,
     /// All output is durable: ranks may end.
     Release,
@@ -115,7 +113,7 @@ struct Node {
     /// For each worker that has a process, the number by which the caller knows that process.
     workers: BTreeMap<u64, u64>,
     /// The last of `FLUSH`, `END` and `RELEASE` that it was sent since its last items.
-    told: u8,
+    told: Option<(u8, u64)>,
     knows_caller: bool,
     has_ended: bool,
 }
@@ -133,10 +131,7 @@ pub struct Hub {
     /// How often each node was lost with items since its last answer.
     losses: BTreeMap<u32, u32>,
     queue: Runs,
-    /// Answers that wait for earlier ones, by their first numbers, with their counts.
-    waiting: BTreeMap<u64, (u64, Vec<u8>)>,
-    waiting_bytes: usize,
-    next_output: u64,
+    reorder: Reorder,
     unwritten_bytes: usize,
     counts: Counts,
     status: u8,
@@ -154,9 +149,7 @@ impl Hub {
             last_process: 0,
             losses: BTreeMap::new(),
             queue: Runs::default(),
-            waiting: BTreeMap::new(),
-            waiting_bytes: 0,
-            next_output: 0,
+            reorder: Reorder::default(),
             unwritten_bytes: 0,
             counts: Counts::default(),
             status: 0,
@@ -170,7 +163,9 @@ impl Hub {
 
     #[must_use]
     pub fn wants_input(&self) -> bool {
-        let has_room = || self.queue.bytes < QUEUED_BYTES && !self.is_backlogged() && !self.is_full();
+        let has_room = || {
+            self.queue.bytes < QUEUED_BYTES && !(self.is_backlogged() || self.is_full() || self.is_held_up())
+        };
         self.phase == Phase::Dealing && !self.counts.has_input_ended && (self.has_caller || has_room())
     }
 
@@ -184,8 +179,12 @@ impl Hub {
     fn is_full(&self) -> bool {
         let sum = |(count, bytes), node: &Node| (count + node.owed.count, bytes + node.owed.bytes);
         let (count, bytes) = self.nodes.values().fold((0, 0), sum);
-        let max = self.settings.held_bytes_max;
-        self.waiting_bytes >= max || (bytes >= max && count > self.counts.workers)
+        bytes >= self.settings.held_bytes_max && count > self.counts.workers
+    }
+
+    /// Whether too many answers wait for an earlier one: then only the items that they wait for are dealt.
+    fn is_held_up(&self) -> bool {
+        self.reorder.is_full(self.counts.workers.max(1) as usize, self.settings.held_bytes_max)
     }
 
     pub fn step(&mut self, event: Event<'_>, out: &mut Actions) {
@@ -292,9 +291,9 @@ impl Hub {
                 self.counts.workers = self.counts.workers.max(self.processes.len() as u64);
             }
             frame::GONE => {
-                let why = on_node(if bytes.is_empty() { b"exit status 0" } else { bytes });
+                let (is_death, why) = bytes.split_first().map(|(flag, why)| (*flag != 0, on_node(why)))?;
                 self.gone(node.workers.remove(&number)?, &why, out);
-                if !bytes.is_empty() && self.phase == Phase::Dealing {
+                if is_death && self.phase == Phase::Dealing {
                     self.counts.deaths += 1;
                     out.told.extend((!self.has_caller).then_some(Told::Died { worker: number, why }));
                 }
@@ -306,6 +305,9 @@ impl Hub {
             frame::FAULT | frame::MISCOUNT => {
                 let status = u8::try_from(number).ok().filter(|status| *status != 0)?;
                 self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT, out);
+            }
+            frame::RETURN => {
+                self.queue.insert(node.owed.take_at(number, u64::from_le_bytes(bytes.try_into().ok()?))?)
             }
             frame::ENDED => node.has_ended = true,
             _ => return None,
@@ -358,17 +360,9 @@ impl Hub {
     }
 
     fn emit(&mut self, first: u64, count: u64, answers: &[u8], out: &mut Actions) {
-        if !self.settings.is_unordered && first != self.next_output {
-            self.waiting_bytes += RUN_BYTES + answers.len();
-            self.waiting.insert(first, (count, answers.to_vec()));
-            return;
-        }
-        out.output.extend_from_slice(answers);
-        self.next_output += count;
-        while let Some((count, answers)) = self.waiting.remove(&self.next_output) {
-            out.output.extend_from_slice(&answers);
-            self.waiting_bytes -= RUN_BYTES + answers.len();
-            self.next_output += count;
+        match self.settings.is_unordered {
+            true => out.output.extend_from_slice(answers),
+            false => self.reorder.put(first, count, answers, &mut out.output),
         }
     }
 
@@ -388,28 +382,29 @@ impl Hub {
         }
         let word = match self.phase {
             Phase::Dealing => {
-                let is_held_up = self.deal(out);
-                if !is_held_up && !(self.queue.count == 0 && (has_input_ended || self.is_full())) {
-                    return;
+                self.deal(out);
+                match self.queue.count {
+                    0 if has_input_ended || self.is_full() => (frame::FLUSH, frame::ALL),
+                    _ if self.is_held_up() => (frame::FLUSH, self.reorder.next),
+                    _ => return,
                 }
-                frame::FLUSH
             }
-            Phase::Ending | Phase::Finished => frame::END,
-            Phase::Released => frame::RELEASE,
+            Phase::Ending | Phase::Finished => (frame::END, 0),
+            Phase::Released => (frame::RELEASE, 0),
             Phase::Stopped => return,
         };
-        for (id, node) in self.nodes.iter_mut().filter(|(_, it)| it.wanted.is_some() && it.told != word) {
-            node.told = word;
-            put(out.to_nodes.entry(*id).or_default(), word, 0, &[]);
+        for (id, node) in self.nodes.iter_mut().filter(|(_, it)| it.wanted.is_some() && it.told != Some(word))
+        {
+            node.told = Some(word);
+            put(out.to_nodes.entry(*id).or_default(), word.0, word.1, &[]);
         }
     }
 
-    /// Returns whether too many answers wait: then only the items that they wait for are dealt.
-    fn deal(&mut self, out: &mut Actions) -> bool {
-        let is_held_up = self.waiting_bytes >= self.settings.held_bytes_max;
-        let is_due = !is_held_up || self.queue.first() == Some(self.next_output);
+    fn deal(&mut self, out: &mut Actions) {
+        let is_held_up = self.is_held_up();
+        let is_due = !is_held_up || self.queue.first() == Some(self.reorder.next);
         if self.queue.count == 0 || !is_due || self.is_backlogged() {
-            return is_held_up;
+            return;
         }
         let credit = |node: &Node| node.wanted.unwrap_or(0).saturating_sub(node.sent);
         let mut takers: Vec<_> = self.nodes.iter_mut().filter(|(_, node)| credit(node) > 0).collect();
@@ -418,13 +413,12 @@ impl Hub {
             let mut share = credit(node).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
                 put(out.to_nodes.entry(*id).or_default(), frame::RUN, run.first, run.bytes());
-                (share, node.sent, node.told) = (share - run.count, node.sent + run.count, 0);
+                (share, node.sent, node.told) = (share - run.count, node.sent + run.count, None);
                 node.owed.insert(run);
                 if is_held_up {
-                    return true;
+                    return;
                 }
             }
         }
-        is_held_up
     }
 }

@@ -119,14 +119,20 @@ impl Node {
             written.chunks(1 + random.below(500) as usize).for_each(|it| step(dealer::Event::Output(id, it)));
             let unread_bytes = process.pipe.front().len() as u64;
             if let Some(status) = status {
-                let end = End { status, is_signal: status != 0, text: status.to_string(), unread_bytes };
+                let end = End {
+                    status,
+                    is_signal: status != 0,
+                    is_of_rank: false,
+                    text: status.to_string(),
+                    unread_bytes,
+                };
                 step(dealer::Event::Ended(id, end));
                 continue;
             }
             if let Some(watch) = self.dealer.watch(id, process.looked_ns).filter(|it| it.due_ns <= now_ns) {
-                process.looked_ns = now_ns;
+                let looked_ns = std::mem::replace(&mut process.looked_ns, now_ns);
                 if unread_bytes == 0 && (watch.is_eager || process.work.is_none()) {
-                    self.dealer.step(now_ns, dealer::Event::Drained(id), &mut self.out);
+                    self.dealer.step(now_ns, dealer::Event::Drained { worker: id, looked_ns }, &mut self.out);
                 }
             }
             self.processes.insert(id, process);
@@ -293,6 +299,14 @@ fn a_filter_that_buffers_slow_answers_is_made_to_write_them() {
         Case { items: 30, nodes: 1, workers: 1, item_ns: |_| 200_000_000, buffer_bytes: 4096, ..PLAIN };
     let seen = simulate(&case, 1);
     assert!(seen.first_output_ns.unwrap() < 2_500_000_000 && seen.took_ns < 6_500_000_000);
+}
+
+#[test]
+fn a_node_gives_back_the_items_that_wait_behind_a_slow_one() {
+    // The slow items are too far apart for one worker's window, but not for its node's stock.
+    let item_ns = |item| if [1000, 1006].contains(&item) { 2_000_000_000 } else { 1_000_000 };
+    let took_ns = simulate(&Case { items: 1100, workers: 1, item_ns, ..PLAIN }, 1).took_ns;
+    assert!(took_ns < 3_000_000_000, "{took_ns}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 const AHEAD_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
 /// Items that take longer are not kept in stock for a worker that is still busy.
-const QUICK_NS: u64 = 50_000_000;
+pub(crate) const QUICK_NS: u64 = 50_000_000;
 /// A filter may hold its answers back this long, or for [`HOLD_STARTS`] times its start-up if that is longer.
 const HOLD_NS: u64 = 2_000_000_000;
 const HOLD_STARTS: u64 = 20;
@@ -79,6 +79,10 @@ impl Process {
         self.owed.front().map(|run| run.first)
     }
 
+    pub fn owes_item(&self, item: u64) -> bool {
+        self.owed.iter().any(|run| (run.first..run.end()).contains(&item))
+    }
+
     /// Marks items from `first` on as answered, as far as one run has them; returns how many.
     pub fn settle(&mut self, first: u64, count_max: u64) -> u64 {
         let found = self.owed.iter().position(|run| (run.first..run.end()).contains(&first));
@@ -124,6 +128,12 @@ impl Worker {
         (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
     }
 
+    /// It has been found to want more. It is taken to have finished soon after the look before: a late look says
+    /// nothing about the items.
+    pub fn drain(&mut self, now_ns: u64, looked_ns: u64) {
+        self.relieve(now_ns.min(looked_ns.max(self.process.since_ns) + AHEAD_NS / 4), 0);
+    }
+
     pub fn is_quick(&self) -> bool {
         self.item_ns.is_some_and(|item_ns| item_ns < QUICK_NS)
     }
@@ -138,6 +148,7 @@ impl Worker {
 
     /// How many items its node should have for it: its room, and the next filling.
     pub fn demand(&self, now_ns: u64) -> u64 {
-        self.room(now_ns) + if self.is_quick() { self.window } else { 0 }
+        let is_stuck = self.process.load > 0 && now_ns.saturating_sub(self.process.since_ns) > QUICK_NS;
+        self.room(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }
     }
 }

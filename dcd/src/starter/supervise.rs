@@ -85,7 +85,8 @@ impl Starter {
             Act::StartGrace => {
                 if let Some(job) = &self.job {
                     let now = Instant::now();
-                    self.timers.set(now + job.grace, Timer::Grace(key));
+                    let granted = self.table.get(key).and_then(|entry| entry.grace_end);
+                    self.timers.set(granted.unwrap_or(now).max(now + job.grace), Timer::Grace(key));
                     self.timers.set(now + job.grace / 2, Timer::HalfGrace(key));
                 }
             }
@@ -477,6 +478,7 @@ impl Starter {
             Timer::Late(key) => self.on_late(key),
             Timer::Unanswered(key) => self.dismiss(key),
             Timer::Group => self.enter_group(),
+            Timer::Save(asked) => self.on_look_for_save(asked, now),
             Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             Timer::Look(key) => self.on_look(key, now),

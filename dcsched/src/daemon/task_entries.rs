@@ -28,13 +28,20 @@ fn entry_of(array: &Entry, first: u32, tasks: String) -> Entry {
         account: array.account.clone(),
         queue: array.queue.clone(),
         kernel: array.kernel.clone(),
+        comment: array.comment.clone(),
+        wckey: array.wckey.clone(),
+        qos: array.qos.clone(),
+        reservation: array.reservation.clone(),
+        licenses: array.licenses.clone(),
+        features: array.features.clone(),
         ..Entry::default()
     }
 }
 
 fn ended(task: Entry, outcome: Outcome, ended_ms: u64) -> Entry {
     let state = EndState::of_outcome(outcome, true).word().to_owned();
-    Entry { status: outcome.status().into(), state, ended_ms, ..task }
+    let signal = if let Outcome::Signalled(signal) = outcome { signal.into() } else { 0 };
+    Entry { status: outcome.status().into(), signal, state, ended_ms, ..task }
 }
 
 fn lists(array: &Entry, indices: Vec<u32>) -> Vec<Entry> {
@@ -62,6 +69,12 @@ impl Daemon {
         let mut task = self
             .entry(job)
             .and_then(|array| Some(ended(self.running_task(&array, subtask)?, outcome?, ended_ms)));
+        if let Some(task) =
+            task.as_mut().filter(|it| it.preemptions > 0 && it.status == u64::from(exit::CANCELLED))
+            && self.core.job(job).is_some_and(|view| view.wants().no_requeue)
+        {
+            EndState::Preempted.word().clone_into(&mut task.state);
+        }
         if self.core.job(job).and_then(|view| view.job()?.running(subtask)).is_some() {
             self.books.cancelled.extend(task.take().map(|task| ((job, subtask), task)));
         }
@@ -89,7 +102,13 @@ impl Daemon {
         let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
         let uncounted_ms =
             self.books.reported.age_ns.saturating_add(self.books.reported.paused_ns) / 1_000_000;
+        let gpus = match view.wants().holds {
+            Some(_) => array.gpus / u64::from(options.ranks.max(1)),
+            None => options.resources.get(dc_model::resources::GPU).unwrap_or(0).into(),
+        };
         Some(Entry {
+            gpus,
+            gpu_ms: elapsed_ms.saturating_mul(gpus),
             state: "running".to_owned(),
             started_ms: clock::unix_ms()
                 .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))
@@ -101,6 +120,7 @@ impl Daemon {
             nodelist: if node == 0 { String::new() } else { self.node_name(node) },
             subtasks: 1,
             restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
+            preemptions: view.preemptions().subtasks.get(&subtask).map_or(0, |count| (*count).into()),
             cpu_ms: used.cpu_us / 1000,
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),

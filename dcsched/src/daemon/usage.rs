@@ -3,10 +3,12 @@
 use super::{Daemon, Failed, clock, rows};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::books::{Entry, TEXT_BYTES_MAX};
+use dc_model::resources::GPU;
 use dc_model::wire::Usage;
-use dc_model::{Record, SubtaskId, exit};
+use dc_model::{Counts, Outcome, Record, SubtaskId, exit};
 use dcsched_books::note::{Clock, Note, Used};
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::job::Durable;
 
 /// Resolution of the ledger's clock: it bounds the number of clock records.
 const CLOCK_NS: u64 = 10_000_000;
@@ -121,7 +123,8 @@ impl Daemon {
         let (view, record) = (self.core.job(job)?, &described.record);
         let wants = view.wants();
         let parent = wants.allocation.and_then(|id| self.core.job(id));
-        let ticket = &parent.unwrap_or(view).wants().ticket;
+        let (ticket, policy) =
+            (&parent.unwrap_or(view).wants().ticket, parent.unwrap_or(view).wants().policy());
         let used = self.noted.ledger.entry(
             job,
             wants.allocation.unwrap_or(0),
@@ -139,9 +142,18 @@ impl Daemon {
             }
             nodelist.push(name);
         }
+        let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
         Some(Entry {
+            gpus,
+            gpu_ms,
+            qos: policy.qos.clone(),
+            reservation: policy.reservation.clone(),
+            licenses: wants.policy().licenses.to_string(),
+            features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
             restarts: if view.is_script() { view.reruns() } else { used.restarts },
+            preemptions: view.preemptions().count,
+            preempted_by: view.preemptions().by,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
             subtasks: record.subtasks.len().into(),
             asked_bytes: view.job().map_or(0, |job| job.most().mem_bytes),
@@ -155,8 +167,28 @@ impl Daemon {
             },
             state: rows::state(&view).to_owned(),
             nodelist: nodelist.join(","),
+            comment: wants.notes.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
+            wckey: wants.notes.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
+            step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {
+                Some(task) => format!("{task}.{}", step.number),
+                None => step.number.to_string(),
+            }),
             ..used
         })
+    }
+
+    /// The most GPUs that a job has had at once, and their time. Outside allocations they come and go with cores.
+    fn gpu_usage(&self, view: &JobView<'_>, used: &Entry) -> (u64, u64) {
+        let gpus_in = |request: &Counts| u64::from(request.get(GPU).unwrap_or(0));
+        if let Some(holds) = view.wants().holds.as_ref().filter(|_| used.started_ms > 0) {
+            let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
+            let gpus = self.core.gpus_held(view.id).max(asked);
+            return (gpus, gpus.saturating_mul(used.elapsed_ms));
+        }
+        let Some(job) = view.job() else { return (0, 0) };
+        let (each, cores) = (gpus_in(&job.spec().options.resources), u64::from(job.most().cores.max(1)));
+        let gpus = each * used.cores.div_ceil(cores).min(job.spec().options.ranks.into());
+        (gpus, (used.core_ms / cores).saturating_mul(each).min(gpus.saturating_mul(used.elapsed_ms)))
     }
 
     fn final_entry(&mut self, job: JobId, status: u8) -> Option<Entry> {
@@ -174,12 +206,21 @@ impl Daemon {
         let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
         Some(Entry {
             status: status.into(),
-
+            signal: signal_of(&view, status).into(),
+            cause: super::details::cause_of_end(&view).to_owned(),
             balance_permille: (most * count * 1000).checked_div(sum).unwrap_or(0) as u64,
             saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
             ..entry
         })
     }
+}
+
+/// The signal that a failed job has its status from; 0 if a process exited with that status.
+fn signal_of(view: &JobView<'_>, status: u8) -> u8 {
+    let Some(signal) = Outcome::Exited(status).signal() else { return 0 };
+    let has = |state: &Durable| state.entries.iter().any(|it| it.last == Some(Outcome::Signalled(signal)));
+    let archived = || view.past().and_then(|past| past.durable().ok()).is_some_and(|state| has(&state));
+    if view.job().map_or_else(archived, |job| has(job.durable())) { signal } else { 0 }
 }
 
 /// Corrects the entry of a script that was given up with its node, and turned out to have ended in time.

@@ -42,7 +42,8 @@ impl Warnings {
     /// The run of a task has ended; `None`: that of the job with all its tasks.
     pub fn on_ended(&mut self, job: JobId, task: Option<SubtaskId>) {
         let last = (job, task.or(Some(SubtaskId(u32::MAX))), Kind::Mail(u64::MAX));
-        for (key, due) in self.planned.extract_if((job, task, Kind::Signal)..=last, |_, _| true) {
+        while let Some((&key, &due)) = self.planned.range((job, task, Kind::Signal)..=last).next() {
+            self.planned.remove(&key);
             due.map(|due| self.due.remove(&(due, key)));
         }
     }
@@ -61,13 +62,20 @@ impl Warnings {
 }
 
 impl Daemon {
+    fn has_warnings(&self, job: JobId) -> bool {
+        let machine = self.core.job(job).and_then(|view| view.job());
+        machine.is_some_and(|it| {
+            it.spec().options.failure.warning.is_some() || self.mail_on(job) != MailOn::NONE
+        })
+    }
+
     /// Plans the warnings that belong to a running attempt.
     pub(super) fn plan_warnings(&mut self, job: JobId, subtask: SubtaskId) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;
         };
         let (options, mail_on) = (&machine.spec().options, self.mail_on(job));
-        if options.failure.warning.is_none() && mail_on == MailOn::NONE {
+        if !self.has_warnings(job) {
             return;
         }
         let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
@@ -99,7 +107,10 @@ impl Daemon {
 
     /// Plans the warnings of a job that ran before this scheduler started, or whose deadline has moved.
     pub(super) fn plan_warnings_again(&mut self, job: JobId) {
-        let Some(machine) = self.core.job(job).and_then(|view| view.job()) else { return };
+        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.has_warnings(job))
+        else {
+            return;
+        };
         let running = match machine.spec().options.array {
             Some(_) => machine.all_running().iter().map(|running| running.subtask).collect(),
             None => vec![SubtaskId(0)],
@@ -116,9 +127,7 @@ impl Daemon {
             self.warnings.planned.insert(key, None);
             match kind {
                 Kind::Signal => self.signal_before_limit(job, task),
-                Kind::Mail(percent) => {
-                    self.mail(job, task, &format!("has used {percent} % of its time limit"))
-                }
+                Kind::Mail(percent) => self.mail(job, task, &format!("Reached {percent}% of time limit")),
             }
         }
     }

@@ -58,7 +58,7 @@ impl Site {
 #[test]
 fn squeue_lists_and_scancel_selects() {
     let site = Site::of(Small::start());
-    site.submit("-H -J longer-name -t 5 --mem 10 -w n1 --wrap \"dcrun sh -c '$WAITS'\"", 1);
+    site.submit("-H -J longer-name -t 5 --mem 10 -w n1 --wrap \"srun sh -c '$WAITS'\"", 1);
     site.submit("-J array -a 1-9:2%1 -w n2 --wrap \"$WAITS\"", 2);
     site.submit("-J held -H -N2 -A sea --wrap true", 3);
     site.submit("-J after -d afterok:1 --wrap true", 4);
@@ -81,7 +81,7 @@ fn squeue_lists_and_scancel_selects() {
     for (options, wanted) in [
         ("-o %t", "PD PD PD R R"),
         ("-rj 2 -o %i", "2_3 2_5 2_7 2_9 2_1"),
-        ("-j 2_5,2_7 -o %i", "2_[5,7%1]"),
+        ("-j 2_5,2_7 -o %i", "2_[5,7]"),
         ("-j $(squeue -hj 2_5 -o %A) -o %i,%F,%K", "2_5,2,5"),
         ("--states=R,S,CG,RS,SI,SO,ST --me -S -i -o %i", "2_1 1"),
         ("-t PD,CF,RF,RH,RQ,SE -n held,after -o %i,%E", "4,afterok:1(unfulfilled) 3,(null)"),
@@ -129,7 +129,7 @@ fn signals_reach_the_steps_or_the_script() {
         format!("for s in HUP USR1 USR2; do trap \"echo {who} $s >>seen\" $s; done; echo {who} >>ready")
     };
     std::fs::write(site.0.path("step"), format!("{}\n{WAITS}\n", traps("step"))).unwrap();
-    let script = format!("#!/bin/sh\nsetsid dcrun sh step &\n{}\n{WAITS}\n", traps("script"));
+    let script = format!("#!/bin/sh\nsetsid srun sh step &\n{}\n{WAITS}\n", traps("script"));
     std::fs::write(site.0.path("script"), script).unwrap();
     site.submit("script", 1);
     site.becomes("sort ready", "script\nstep\n");
@@ -143,6 +143,61 @@ fn signals_reach_the_steps_or_the_script() {
     site.becomes("sacct -nPbj 1", "1|RUNNING|0:0\n1.batch|RUNNING|0:0\n1.0|CANCELLED|0:15\n");
     site.is("scancel -s KILL 1", "");
     site.becomes("sacct -nPbXj 1", "1|CANCELLED|0:0\n");
+}
+
+#[test]
+fn single_tasks_are_signalled_and_requeued() {
+    let site = Site::of(Small::start());
+    let step =
+        format!("trap 'echo $SLURM_ARRAY_TASK_ID >>seen' USR1; echo $SLURM_ARRAY_TASK_ID >>ready; {WAITS}");
+    std::fs::write(site.0.path("step"), step).unwrap();
+    site.is("sbatch --parsable -a 4,5 --comment 'a b' --wckey key -o %j.out --wrap 'srun sh step'", "1\n");
+    site.becomes("sort ready | xargs", "4 5\n");
+    site.is("squeue -hso %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
+    site.is("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
+    site.becomes("cat seen", "5\n");
+    site.is("scontrol requeue 1_4", "");
+    site.becomes("sort ready | xargs", "4 4 5\n");
+    site.is("squeue -hO ArrayTaskID:/,RestartCnt:; cat seen", "4/1\n5/0\n5\n");
+    site.is("scontrol hold 1_4 2>/dev/null", "[1]");
+    site.is("scancel $(squeue -hj 1_4 -o %A)", "");
+    site.becomes("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
+    site.is("touch go", "");
+    let task = "1_5|COMPLETED|a b|key\n1_5.batch|COMPLETED||\n1_5.0|COMPLETED||\n";
+    site.becomes("sacct -nPj 1_5 -W key -o jobid,state,comment,wckey", task);
+}
+
+#[test]
+fn lost_nodes_and_lack_of_memory_have_their_states() {
+    let mut site = Site::of(Small::without_nodes());
+    site.0.configure("lease = \"3s\"");
+    site.is("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n1"]);
+    site.becomes("sinfo -ho %t", "idle\n");
+    site.submit("--no-requeue --wrap \"echo \\$PPID >a; $WAITS\"", 1);
+    site.submit("--no-requeue -a 7 --wrap \"echo \\$PPID >b; $WAITS\"", 2);
+    site.becomes("cat a b | wc -l", "2\n");
+    site.0.kill("dcd");
+    // The starters, which would wait for their dcd.
+    site.is("kill -9 $(cat a b)", "");
+    site.becomes(
+        "sacct -nXPj 1,2 -o jobid,state; sinfo -ho %t,%E",
+        "1|NODE_FAIL\n2_7|NODE_FAIL\ndown*,Not responding\n",
+    );
+    site.becomes("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
+
+    if !dc_host::cgroup::homes::of_node(dc_model::wire::Enforced::ALL, false).scripts {
+        dc_kit::skip!("no control groups with limits can be made here");
+        return;
+    }
+    site.0.configure("lease = \"60s\"");
+    site.is("scontrol reconfigure", "");
+    site.0.spawn("dcd", &["--name", "n2"]);
+    site.becomes("sinfo -hn n2 -o %t", "idle\n");
+    let hog = "--mem 60M --wrap 'dd if=/dev/zero of=/dev/null bs=200M count=1; true'";
+    site.submit(hog, 3);
+    site.submit(&format!("-a 7 {hog}"), 4);
+    site.becomes("sacct -nXPbj 3,4", "3|OUT_OF_MEMORY|0:125\n4_7|OUT_OF_MEMORY|0:125\n");
 }
 
 #[test]
@@ -187,6 +242,15 @@ fn sacct_has_states_by_their_causes() {
             .filter(|it| !["PENDING\n", "RUNNING\n"].contains(&&**it))
     };
     assert_eq!(within(DEADLINE, look).unwrap(), "COMPLETED\n");
+
+    site.submit("--wrap 'kill -9 $$'", 4);
+    site.submit("-a 0,1 --wrap '[ $DC_ARRAY_TASK_ID = 0 ] && kill -9 $$; exit 137'", 5);
+    site.submit("-d afterok:4 --wrap true", 6);
+    site.becomes("sacct -nPbXj 4,5,6", "4|FAILED|0:9\n5_0|FAILED|0:9\n5_1|FAILED|137:0\n6|CANCELLED|0:0\n");
+    site.is(
+        "squeue -hj 6 -t CA -o %r; sacct -nPj 6 -o reason,start",
+        "DependencyNeverSatisfied\nDependencyNeverSatisfied|None\n",
+    );
 }
 
 #[test]

@@ -20,6 +20,7 @@ pub(super) struct Gate {
     pub queue: usize,
     /// The operator's reservation that it names.
     pub reservation: Option<usize>,
+    /// Whether it may take cores now. If not, nodes can still be kept for it.
     pub is_open: bool,
     /// What its limits and licenses leave.
     pub cores_left: u64,
@@ -184,7 +185,7 @@ impl Cluster {
     }
 
     /// Whether a node is in the queue and the reservation of a line.
-    fn line_has(&self, line: &Line, node: NodeId) -> bool {
+    pub(super) fn line_has(&self, line: &Line, node: NodeId) -> bool {
         self.queue_has(line.queue, node)
             && line
                 .class
@@ -199,6 +200,13 @@ impl Cluster {
             None => self.order.lines_of(id).map(|line| self.line_has(line, node)).max().unwrap_or(true),
         };
         is_allowed || self.is_inside(id)
+    }
+
+    pub(super) fn is_reserved_now(&self, node: NodeId) -> bool {
+        let mut all = self.order.calendar.maintenance.iter();
+        all.any(|it| {
+            it.reservation.is_some() && it.during.contains(&self.order.now) && self.is_among(&it.nodes, node)
+        })
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.
@@ -217,6 +225,7 @@ impl Cluster {
             return 0;
         }
         let free = self.nodes.get(&node).map_or(0, |node| node.cores.free());
+        let free = self.unclaimed(id, node).map_or(free, |left| left.cores);
         let spare = self.spares(node).fold(free, |least, spare| least.min(spare.cores));
         u64::from(spare).min(gate.cores_left) as u32
     }
@@ -240,7 +249,9 @@ impl Cluster {
 
     /// How many times the reservations of a node and the limits on GPUs leave room for [`Cluster::need`].
     pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+        let unclaimed = self.order.gate.and_then(|_| self.unclaimed(id, node));
         self.spares(node)
+            .chain(&unclaimed)
             .map(|spare| self.need(id, mem_bytes, ranks).times_surely_in(spare))
             .fold(self.times_within_gpu_limit(id, ranks), u32::min)
     }

@@ -2,9 +2,13 @@
 //! syncs at once. It shows the order of jobs: in transcripts, in replays of workloads, and in benchmarks.
 
 mod baseline;
+mod checkpoints;
 pub mod model;
+pub mod preempt;
 pub mod replay;
 pub mod swf;
+
+pub use checkpoints::Saving;
 
 use dc_model::cluster::node::Incarnation;
 use dc_model::cluster::{AllocationWants, ClusterRecord, NodeWants, Wants};
@@ -27,10 +31,14 @@ pub struct Work {
     pub mem_bytes: u64,
     pub gpus: u32,
     pub is_mpi: bool,
+    /// The fewest ranks of an MPI job; 0: one for each subtask.
+    pub ranks_min: u32,
     pub is_array: bool,
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
     pub fails: bool,
+    /// Not in the job record.
+    pub saving: Saving,
 }
 
 impl Work {
@@ -44,9 +52,11 @@ impl Work {
             mem_bytes: 0,
             gpus: 0,
             is_mpi: false,
+            ranks_min: 0,
             is_array: false,
             takes_ns,
             fails: false,
+            saving: Saving::default(),
         }
     }
 
@@ -56,7 +66,7 @@ impl Work {
         [self.subtasks, self.cores].into_iter().for_each(|value| w.u32(value));
         [self.cells, self.takes_ns].into_iter().for_each(|value| w.u64(value));
         w.u64(self.mem_bytes);
-        w.u32(self.gpus);
+        [self.gpus, self.ranks_min].into_iter().for_each(|value| w.u32(value));
         [self.is_mpi, self.is_array, self.fails].into_iter().for_each(|value| w.u8(value.into()));
         w.bytes
     }
@@ -71,9 +81,11 @@ impl Work {
             takes_ns,
             mem_bytes: r.u64().ok()?,
             gpus: r.u32().ok()?,
+            ranks_min: r.u32().ok()?,
             is_mpi: r.bool().ok()?,
             is_array: r.bool().ok()?,
             fails: r.bool().ok()?,
+            saving: Saving::default(),
         })
     }
 
@@ -83,6 +95,7 @@ impl Work {
         let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
         JobSpec { topology, releases: true, ..plain }
             .with(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
+            .with(|it| it.ranks_min = (self.ranks_min > 0).then_some(self.ranks_min))
             .with(|it| {
                 it.array = self.is_array.then(|| Array::parse(&format!("1-{}", self.subtasks)).ok()).flatten()
             })
@@ -114,6 +127,9 @@ pub fn script(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> Wants {
 pub enum Seen {
     Launched(JobId, NodeId),
     Ended(JobId, u8),
+    Asked(JobId),
+    /// The job, and the one that it is stopped for.
+    Preempted(JobId, JobId),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +138,7 @@ struct Running {
     attempt: Attempt,
     began: Tick,
     outcome: Outcome,
+    progress: checkpoints::Progress,
 }
 
 #[derive(Debug)]
@@ -133,6 +150,7 @@ pub struct Site {
     pub journal: Option<Vec<ClusterRecord>>,
     /// By the time of their end.
     running: BTreeMap<(Tick, JobUuid, SubtaskId), Running>,
+    pub kernels: checkpoints::Kernels,
     submissions: u64,
     refusal: String,
 }
@@ -157,6 +175,7 @@ impl Default for Site {
             seen: Vec::new(),
             journal: None,
             running: BTreeMap::new(),
+            kernels: Default::default(),
             submissions: 0,
             refusal,
         };
@@ -201,6 +220,7 @@ impl Site {
         self.submissions += 1;
         let key = u128::from(self.submissions).to_be_bytes();
         let (uuid, wants) = (JobUuid(key), Box::new(Wants { detached: true, ..wants }));
+        self.kernels.add(uuid, work.saving);
         let job =
             Submission { uuid, key, uid, wants, record: work.encode().into(), told: Told::of(work.spec()) };
         self.step(Event::Submit { request: 0, job: Box::new(job) });
@@ -224,6 +244,9 @@ impl Site {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Append { record, .. } => {
+                if let ClusterRecord::Preempted { job, by, .. } = record {
+                    self.seen.push((self.now, Seen::Preempted(job, by)));
+                }
                 if let Some(journal) = &mut self.journal {
                     journal.push(record);
                 }
@@ -235,15 +258,13 @@ impl Site {
                     .flat_map(|it| &it.subtasks)
                     .for_each(|subtask| self.launch(node, job, *subtask, attempt));
             }
+            Action::Stop { job, signal, .. } if self.kernels.ignores(job, signal) => {}
             Action::Stop { job, subtask, signal, .. } => {
-                let key = self.running.keys().find(|key| (key.1, key.2) == (job, subtask)).copied();
-                if let Some(running) = key.and_then(|key| self.running.remove(&key)) {
-                    self.running.insert(
-                        (self.now, job, subtask),
-                        Running { outcome: Outcome::Signalled(signal), ..running },
-                    );
-                }
+                let Some((_, running)) = self.take_running(job, subtask) else { return };
+                let stopped = Running { outcome: Outcome::Signalled(signal), ..running };
+                self.running.insert((self.now, job, subtask), stopped);
             }
+            Action::Save { job, subtask, .. } => self.on_save(job, subtask),
             Action::Ended { job, status } => self.seen.push((self.now, Seen::Ended(job, status))),
             Action::Refused { text, .. } => self.refusal = text,
             _ => {}
@@ -253,9 +274,18 @@ impl Site {
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
         let Some(view) = self.core.job(job) else { return };
         let Some(work) = Work::decode(&view.record()) else { return };
-        let running = Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()) };
-        self.running.insert((self.now.saturating_add(work.takes_ns), view.uuid(), subtask), running);
+        let (takes_ns, progress) =
+            self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.takes_ns);
+        let running =
+            Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()), progress };
+        self.running.insert((self.now.saturating_add(takes_ns), view.uuid(), subtask), running);
         self.seen.push((self.now, Seen::Launched(job, node)));
+    }
+
+    /// Removes a running attempt; gives the time of its end too.
+    fn take_running(&mut self, job: JobUuid, subtask: SubtaskId) -> Option<(Tick, Running)> {
+        let key = *self.running.keys().find(|key| (key.1, key.2) == (job, subtask))?;
+        Some((key.0, self.running.remove(&key)?))
     }
 
     /// When the next subtask ends.
@@ -265,15 +295,21 @@ impl Site {
     }
 
     pub fn run_until(&mut self, until: Tick) {
-        while let Some(next) =
-            self.next_end().into_iter().chain(self.core.due()).min().filter(|at| *at <= until)
+        while let Some(next) = [self.next_end(), self.kernels.due(), self.core.due()]
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|at| *at <= until)
         {
             self.now = self.now.max(next);
             let Some(ended) = self.running.first_entry().filter(|it| it.key().0 == next) else {
-                self.step(Event::Due);
+                let event = self.next_checkpoint();
+                self.step(event.unwrap_or(Event::Due));
                 continue;
             };
-            let ((_, job, subtask), Running { node, attempt, began, outcome }) = ended.remove_entry();
+            let ((_, job, subtask), running @ Running { node, attempt, began, outcome, .. }) =
+                ended.remove_entry();
+            self.kernels.on_ended(self.now, (job, subtask), &running);
             let report = Box::new(FromStarter::Ended {
                 subtask,
                 attempt,
