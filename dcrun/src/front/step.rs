@@ -128,7 +128,8 @@ impl Front {
         let job = view.job;
         match (record, ended) {
             (Record::Launched { .. }, _) => {
-                if !std::mem::replace(&mut self.step.has_launched, true) && self.step.has_told_waits {
+                let is_first = !std::mem::replace(&mut self.step.has_launched, true);
+                if is_first && self.step.has_told_waits {
                     self.say(format!("Step created for job {job}"));
                 }
             }

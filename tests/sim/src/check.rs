@@ -100,6 +100,8 @@ impl Checker {
             |(other, run): (&Key, &Run)| other.2 == earlier.2 && (run.is_excused || !run.has_begun);
         let may_repeat = match job.work.kind {
             Kind::Gang => self.of_job(key.0).any(is_broken),
+            // A script that fails while a user requeues it runs again.
+            kind if kind.is_script() && run.is_requeued && run.exit.is_some_and(|it| it != 0) => true,
             _ => run.is_excused && run.reported.is_none(),
         };
         let is_forbidden = job.wants.no_requeue && !run.is_requeued;
