@@ -73,7 +73,7 @@ impl Cores {
     }
 
     pub fn topology(&self) -> Option<&Topology> {
-        self.topology.as_ref()
+        self.topology.as_deref()
     }
 
     /// The topology reduced to these cores.
