@@ -207,6 +207,7 @@ fn a_dump_says_what_records_mean() {
         "paused",
         "interrupted",
         "rerun",
+        "preempted",
         "restored",
         "allocation-drops",
         "job-over",

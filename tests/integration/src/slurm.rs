@@ -73,7 +73,7 @@ impl Slurm {
              PartitionName=all Nodes=ALL Default=YES State=UP\n\
              SchedulerParameters=batch_sched_delay=0,sched_min_interval=0\nDefMemPerCPU=500\n{more}\n"
         );
-        for host in net.hosts()[1..].iter().filter(|_| !more.contains("NodeName=")) {
+        for host in net.hosts()[1..].iter().filter(|_| !more.contains("NodeName=n")) {
             conf += &format!("NodeName={} CPUs=2 RealMemory=1000 State=UNKNOWN\n", host.name());
         }
         let file = dir.join("slurm.conf");

@@ -91,7 +91,10 @@ fn the_package_in_a_clean_root() {
     }
     assert!(done.out().lines().any(|line| line.starts_with("Depends") && !line.contains("mpi")), "{done}");
     assert!(done.out().contains("completes drain\n"), "{done}");
-    assert!(done.out().contains("completes --reservation --restart-on --restarts --result --resume\n"), "{done}");
+    assert!(
+        done.out().contains("completes --reservation --restart-on --restarts --result --resume\n"),
+        "{done}"
+    );
 }
 
 /// As `make build` runs tools/gather, with only these programs on PATH.

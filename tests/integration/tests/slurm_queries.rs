@@ -153,7 +153,7 @@ fn single_tasks_are_signalled_and_requeued() {
     std::fs::write(site.0.path("step"), step).unwrap();
     site.is("sbatch --parsable -a 4,5 --comment 'a b' --wckey key -o %j.out --wrap 'srun sh step'", "1\n");
     site.becomes("sort ready | xargs", "4 5\n");
-    site.is("squeue -hso %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
+    site.is("squeue -hs -o %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
     site.is("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
     site.becomes("cat seen", "5\n");
     site.is("scontrol requeue 1_4", "");

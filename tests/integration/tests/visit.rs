@@ -113,7 +113,8 @@ fn a_batch_script_is_visited_with_its_step_on_two_nodes() {
     let shared = cluster.net.shared();
     let script = format!("#!/bin/sh\ndcrun -n 4 {}\n", fixture("stuck").display());
     fs::write(shared.join("script"), script).unwrap();
-    let run = |program, words: &str| cluster.ask(1, program).words(words).run();
+    // The variable hides the private schedulers of other tests, which have a job 1 too.
+    let run = |program, words: &str| cluster.ask(1, program).env("SLURM_JOB_ID", "0").words(words).run();
     let _ = run("dcctl", "stacks 1").ends_with(1);
     let _ = run("dcbatch", "-n 4 -o out script").ends_with(0);
     until_hung(4, || fs::read_to_string(shared.join("out")).unwrap_or_default());

@@ -40,9 +40,10 @@ fn nodes_vouch_for_the_users_of_scripts() {
         assert_eq!(out, wanted + "waits\n", "{}", site.said());
         assert!(keys().contains(&format!("_job.{id}.")), "{}", keys());
 
-        // The job's variables give no key to another user, nor on a node that does not run the script.
+        // The job's variables give no key to another user, nor does the number of a step that has ended.
         let vouch = format!("DC_VOUCH={}", written(user, "vouch", "\n").1.trim());
-        for (index, user) in [(node, other), (node % 3 + 1, user)] {
+        let step = (id.parse::<u64>().unwrap() + 1).to_string();
+        for (index, user, id) in [(node, other, &id), (node % 3 + 1, user, &step)] {
             let words = format!("DC_JOB_ID={id} DC_SPOOL=/home/{user} dcqueue");
             let refused = site.as_user_on(index, user, "env").arg(&vouch).words(&words).run().ends_with(125);
             assert!(refused.err.contains("has no running job"), "{refused:?}");

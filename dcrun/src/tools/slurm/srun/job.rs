@@ -5,6 +5,8 @@ use dc_model::cluster::NodeRow;
 use dc_model::{hostlist, slurm};
 
 const NODES_MAX: usize = 1 << 16;
+/// The variables with the job's nodes and their cores.
+pub const NEEDED: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
 #[derive(Clone, Default, Debug)]
 pub struct Job {
@@ -26,8 +28,9 @@ impl Job {
     pub fn read(at: &Surroundings, rows: &[NodeRow]) -> Result<Self, String> {
         let text = |name: &str| at.var(name).and_then(|it| it.to_str());
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
-        let names = text("DC_JOB_NODELIST").and_then(|list| hostlist::parse(list, NODES_MAX).ok());
-        let cpus = text("SLURM_JOB_CPUS_PER_NODE").and_then(|list| slurm::parse_counts(list, NODES_MAX));
+        let [names, cpus] = NEEDED.map(text);
+        let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
+        let cpus = cpus.and_then(|list| slurm::parse_counts(list, NODES_MAX));
         let (names, cpus) =
             names.zip(cpus).ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
         // A job holds whole nodes, or equally many cores on each.

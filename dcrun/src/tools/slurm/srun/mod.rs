@@ -80,11 +80,18 @@ fn run() -> Result<u8, Failed> {
     if options.dependency.is_some() || options.begin.is_some() || options.hold {
         return Err(unsupported("-d, --begin or --hold for a step"));
     }
-    if Some(id) != own {
+    // Programs such as Snakemake remove most of Slurm's variables before they call srun.
+    let is_described = job::NEEDED.iter().all(|name| at.var(name).is_some());
+    if Some(id) != own || !is_described {
         let variables = holder::variables(&mut Connection::dial(&holder::target(&at, None)?)?, id);
         let variables =
             variables.map_err(|why| error(format!("Unable to confirm allocation for job {id}: {why}")))?;
-        holder::enter(&mut at, &variables);
+        if Some(id) == own {
+            at.vars.retain(|(name, _)| !job::NEEDED.iter().any(|it| name == it));
+            at.vars.extend(variables.into_iter().filter(|(name, _)| job::NEEDED.iter().any(|it| name == it)));
+        } else {
+            holder::enter(&mut at, &variables);
+        }
     }
     run_step(cli, id, &at, signals)
 }
