@@ -247,7 +247,7 @@ impl Job {
     }
 
     pub fn first_node(&self) -> &str {
-        self.run.nodes.first().map_or("", String::as_str)
+        self.run.nodes.iter().min_by_key(|name| dc_model::hostlist::order(name)).map_or("", String::as_str)
     }
 
     /// When it started, or may start; 0: unknown.
