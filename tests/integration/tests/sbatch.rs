@@ -255,6 +255,6 @@ fn mails_go_to_the_sites_command() {
         "7 Name=wrap Reached 90% of time limit|a",
         "7 Name=wrap Failed, TIMEOUT, ExitCode 124|a",
     ];
-    until("all mails", || (text(&small, "sent").lines().count() >= wanted.len()).then_some(()));
+    until("all mails", || (text(&small, "sent").matches('\n').count() >= wanted.len()).then_some(()));
     assert_eq!(text(&small, "sent"), wanted.map(|mail| format!("-s|dc Job_id={mail}|0\n")).concat());
 }
