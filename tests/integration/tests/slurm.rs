@@ -107,7 +107,7 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
 
     slurm.script("card", "echo card $(hostname) $SLINGSHOT_SVC_IDS $CUDA_VISIBLE_DEVICES");
     for (header, cards) in [("-n3 --gpus-per-task=1", 3), ("--gpus=4 --ntasks-per-gpu=1", 4)] {
-        let (out, _) = said(&format!("-N2 {header}"), "dcrun -N 2 ./card");
+        let (out, _) = said(&format!("-N2 -w n2,n3 {header}"), "dcrun -N 2 ./card");
         let cards_seen = out.lines().map(|line| line.split(',').count()).sum::<usize>();
         assert!(
             cards_seen == cards && out.contains("card n3 of-n3 0") && !out.contains("dcrun"),
