@@ -22,7 +22,7 @@ pub mod strace;
 pub mod stream;
 pub mod terminal;
 
-pub use cluster::{Cluster, Job, Plan};
+pub use cluster::{Cluster, Heads, Job, Plan};
 pub use commands::{built, root};
 pub use dc_kit::{commands, process, random, wait};
 pub use events::{Events, only};

@@ -148,18 +148,26 @@ fn what_is_cut_one_way_arrives_the_other() {
 }
 
 #[test]
-#[ignore = "needs a kernel with netem, which tools/deps cannot install; a part of tools/trust"]
-fn a_delay_where_the_kernel_has_it() {
+fn a_delayed_wire_slows_each_answer() {
     let Some(net) = Net::of_hosts("a delayed wire", 2) else { return };
-    if let Err(why) = net.try_delay(0, 30, 0) {
-        dc_kit::skip!("a delayed wire: this kernel has no netem: {why}");
-        return;
-    }
-    let (_listener, talker) = talk(&net);
+    net.delay_between(&[&[0], &[1]], 30);
     let start = std::time::Instant::now();
+    let (_listener, talker) = talk(&net);
     goes_on(&talker);
-    assert!(start.elapsed() > Duration::from_millis(5 * 30));
-    net.undelay(0);
+    let answers = count(&talker) as u32;
+    assert!(start.elapsed() > answers * Duration::from_millis(2 * 30));
+}
+
+#[test]
+fn packets_are_dropped_inside_of_a_host() {
+    let Some(mut net) = Net::of_hosts("drops inside of a host", 2) else { return };
+    let (_listener, talker) = talk(&net);
+    goes_on(&talker);
+    net.drop_inside(0, "ipproto tcp");
+    // One answer may be on its way.
+    let counted = count(&talker) + 1;
+    assert_eq!(within(Duration::from_millis(400), || (count(&talker) > counted).then_some(())), None);
+    net.heal(0);
     goes_on(&talker);
 }
 

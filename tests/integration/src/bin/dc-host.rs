@@ -1,5 +1,5 @@
-//! The programs of the tests' hosts: the holder, process 1, two that talk over TCP, and two
-//! that run commands in another host.
+//! The programs of the tests' hosts: the holder, process 1, two that talk over TCP, two
+//! that run commands in another host, and two that disturb traffic.
 
 use dc_integration::hosts;
 
@@ -13,8 +13,11 @@ fn main() {
         ["talk", to] => hosts::talk::talk(to),
         ["serve"] => hosts::reach::serve(),
         ["reach", host, ref command @ ..] => hosts::reach::reach(host, command),
+        ["delay", device, ms] => hosts::delay::serve(device, ms),
+        ["mute", port, target, bytes] => hosts::mute::serve(port, target, bytes),
         _ => panic!(
-            "dc-host hold KIT | init KIT | listen PORT | talk ADDRESS:PORT | serve | reach HOST COMMAND..."
+            "dc-host hold KIT | init KIT | listen PORT | talk ADDRESS:PORT | serve | reach HOST COMMAND... | \
+             delay DEVICE MS | mute PORT ADDRESS:PORT BYTES"
         ),
     }
 }

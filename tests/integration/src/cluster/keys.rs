@@ -15,6 +15,6 @@ pub(super) fn join(cluster: &Cluster) {
 }
 
 fn join_one(cluster: &Cluster, index: usize, token: &str, join: &str) {
-    let token = cluster.ask(0, "dcsched").words(token).run().ends_with(0).out;
+    let token = cluster.ask(cluster.plan.heads[0], "dcsched").words(token).run().ends_with(0).out;
     let _ = cluster.ask(index, "dcd").words(join).arg(token.trim()).run().ends_with(0);
 }

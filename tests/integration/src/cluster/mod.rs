@@ -1,11 +1,15 @@
 //! A cluster of hosts on one machine: dcsched on the first, a dcd on each, configured with dc.toml and the
 //! commands. Failures are injected through the hosts and their net.
 
+mod etcd;
+mod heads;
 mod keys;
 mod plan;
 mod query;
 mod runs;
 
+pub use etcd::Etcd;
+pub use heads::{HEADS, Heads};
 pub use plan::Plan;
 pub use query::{field, rows};
 pub use runs::Job;
@@ -46,21 +50,32 @@ impl Cluster {
     pub fn start_daemons(what: &str, plan: Plan) -> Option<Self> {
         let mut cluster = Self::make(what, plan)?;
         cluster.start_dcsched();
-        keys::join(&cluster);
-        let nodes = cluster.plan.first_node..cluster.len();
+        cluster.start_nodes();
+        Some(cluster)
+    }
+
+    /// Joins all hosts, starts the dcds, and waits until the journal has them.
+    fn start_nodes(&mut self) {
+        keys::join(self);
+        let nodes = self.plan.first_node..self.len();
         for index in nodes.clone() {
-            cluster.start_dcd(index);
+            self.start_dcd(index);
         }
         for index in nodes {
-            cluster.until_journaled(index, "node-up");
+            self.until_journaled(index, "node-up");
         }
-        Some(cluster)
     }
 
     /// The journal's records from the newest snapshot on, as `dcsched dump` prints them.
     #[must_use]
     pub fn journal(&self) -> Vec<Value> {
-        let ended = self.ask(0, "dcsched").words("dump --json").arg(self.plan.state(&self.net)).run();
+        self.journal_on(*self.plan.heads.iter().find(|head| self.host(**head).is_on()).expect("a head"))
+    }
+
+    /// As [`Cluster::journal`], of the state directory on this host.
+    #[must_use]
+    pub fn journal_on(&self, index: usize) -> Vec<Value> {
+        let ended = self.ask(index, "dcsched").words("dump --json").arg(self.plan.state(&self.net)).run();
         rows(&ended.out, "").into_iter().filter(|row| row["name"].is_string()).collect()
     }
 
@@ -105,7 +120,7 @@ impl Cluster {
             }
         }
         let state = cluster.plan.state(&cluster.net);
-        let _ = cluster.ask(0, "dcsched").arg("init").arg(&state).run().ends_with(0);
+        let _ = cluster.ask(cluster.plan.heads[0], "dcsched").arg("init").arg(&state).run().ends_with(0);
         Some(cluster)
     }
 
@@ -267,7 +282,7 @@ impl Cluster {
     #[track_caller]
     pub fn nothing_runs(&self) {
         for host in self.net.hosts() {
-            let left = host.remaining(&["dcsched", "dcd"]);
+            let left = host.remaining(&["dcsched", "dcd", "etcd"]);
             let spools = left.iter().filter_map(|one| process::variable(one.pid, "DC_SPOOL"));
             let of: Vec<_> = spools.map(|spool| spool.display().to_string()).collect();
             let jobs = self.jobs().unwrap_or_default().into_iter();

@@ -26,6 +26,8 @@ pub struct Plan {
     pub release: Option<PathBuf>,
     /// The first host that runs a dcd; earlier ones are login hosts.
     pub first_node: usize,
+    /// The hosts that may run dcsched.
+    pub heads: Vec<usize>,
 }
 
 impl Plan {
@@ -45,7 +47,15 @@ impl Plan {
             dcd_words: "",
             release: None,
             first_node: 0,
+            heads: vec![0],
         }
+    }
+
+    /// For [`Heads`](super::Heads): the login host 0, the heads 1 to 3, and then `nodes` nodes of `cores`
+    /// cores. The lease is long enough for a fail-over on a busy machine.
+    #[must_use]
+    pub fn with_heads(nodes: usize, cores: usize) -> Self {
+        Self { first_node: 4, heads: vec![1, 2, 3], lease_ms: 60_000, ..Self::new(4 + nodes, cores) }
     }
 
     #[must_use]
@@ -98,9 +108,14 @@ impl Plan {
             "shared" => format!("shared_dir = {:?}\n", net.shared().join("checkpoints")),
             _ => String::new(),
         };
+        let addresses: Vec<_> = self.heads.iter().map(|head| format!("n{}:{port}", head + 1)).collect();
+        let address = match &addresses[..] {
+            [one] => format!("{one:?}"),
+            several => format!("{several:?}"),
+        };
         format!(
             "[cluster]\nname = \"test\"\n\n\
-             [scheduler]\nlisten = \"*:{port}\"\naddress = \"n1:{port}\"\nsocket = \"/run/dc/socket\"\n\
+             [scheduler]\nlisten = \"*:{port}\"\naddress = {address}\nsocket = \"/run/dc/socket\"\n\
              state = {:?}\nlease = \"{lease_ms}ms\"\n{scheduler}\n\
              [node]\nlisten = \"*:7200\"\naddress = \"%h:7200\"\nstate = {:?}\nretry_max = \"500ms\"\n\
              {topology}{node}\n\

@@ -6,6 +6,7 @@
 //! inside; and the test's commands, started by init. The holder ends the host when the test is gone, however
 //! it ended.
 
+pub mod delay;
 mod groups;
 mod hold;
 mod host;
@@ -14,6 +15,7 @@ mod inside;
 mod kit;
 mod look;
 mod mounts;
+pub mod mute;
 mod net;
 pub mod reach;
 mod reports;

@@ -5,7 +5,8 @@ use super::groups;
 use super::host::{Host, Options};
 use super::kit::Kit;
 use super::what_is_missing;
-use std::collections::BTreeMap;
+use crate::commands::beside_this_test;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,6 +15,9 @@ use tempfile::TempDir;
 /// Hosts have the addresses 10.77.0.1 and up; this is the switch's.
 const SWITCH: &str = "10.77.0.254";
 const HOSTS_MAX: usize = 250;
+/// Numbers of routing tables.
+const SINK: u32 = 9;
+const DELAY: u32 = 10;
 
 /// A net and its hosts.
 pub struct Net {
@@ -22,6 +26,9 @@ pub struct Net {
     /// The switch's rules in force, by their numbers.
     cuts: BTreeMap<u32, Vec<String>>,
     next_rule: u32,
+    /// Hosts that are prepared for [`Net::drop_inside`], and the host of each such rule in force.
+    sinks: BTreeSet<usize>,
+    drops: Vec<usize>,
     // Dropped last: the hosts use it.
     base: TempDir,
 }
@@ -40,7 +47,8 @@ impl Net {
         fs::write(path.join("names"), "127.0.0.1\tlocalhost\n").unwrap();
         let kit = Kit { name: "switch".into(), base: path, is_switch: true, ..Kit::default() };
         let switch = Host::new(kit, SWITCH, None).unwrap_or_else(|why| panic!("{why}"));
-        let net = Self { hosts: Vec::new(), switch, cuts: BTreeMap::new(), next_rule: 1, base };
+        let (cuts, sinks, drops) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let net = Self { hosts: Vec::new(), switch, cuts, next_rule: 1, sinks, drops, base };
         // Packets to a host that is off are dropped: the switch must not answer for it.
         net.switched(&["link set lo up", "route add blackhole 10.77.0.0/24"]);
         net.set("net/ipv4/ip_forward", "1");
@@ -115,6 +123,8 @@ impl Net {
     /// Switches a host on again: nothing runs in it, its disk is as it was.
     pub fn power_on(&mut self, index: usize) {
         self.hosts[index].power_on().unwrap_or_else(|why| panic!("{why}"));
+        self.sinks.remove(&index);
+        self.drops.retain(|host| *host != index);
         self.wire(index);
     }
 
@@ -142,7 +152,20 @@ impl Net {
         self.rule(vec!["from".into(), from, "to".into(), to]);
     }
 
-    /// Undoes all cuts that name the host.
+    /// Drops the packets that match a selector of ip-rule(8) inside of a host, also those between its own
+    /// processes. Example: `ipproto tcp sport 2379`.
+    pub fn drop_inside(&mut self, index: usize, selector: &str) {
+        let init = self.hosts[index].init();
+        if self.sinks.insert(index) {
+            // A blackhole would give local senders an error. A device without a reader drops in silence.
+            let (to_sink, later) = (format!("route add default dev sink table {SINK}"), "rule add pref 9 lookup local");
+            ip(init, &["tuntap add sink mode tun", "link set sink up", &to_sink, later, "rule del pref 0"]);
+        }
+        ip(init, &[&format!("rule add pref 1 {selector} lookup {SINK}")]);
+        self.drops.push(index);
+    }
+
+    /// Undoes all cuts that name the host, and the drops inside of it.
     pub fn heal(&mut self, index: usize) {
         let address = self.hosts[index].address().to_owned();
         let ours: Vec<u32> = self
@@ -155,29 +178,26 @@ impl Net {
             self.cuts.remove(&number);
             self.switched(&[&format!("rule del pref {number}")]);
         }
-    }
-
-    /// Delays packets to the host, and drops some of them. The kernel must have netem.
-    ///
-    /// # Errors
-    /// The message of tc(8).
-    pub fn try_delay(&self, index: usize, delay_ms: u32, loss_percent: u32) -> Result<(), String> {
-        let rule = format!(
-            "qdisc replace dev {} root netem delay {delay_ms}ms loss {loss_percent}%",
-            self.hosts[index].name()
-        );
-        let mut tc = in_network(self.switch.init(), "tc");
-        let output =
-            tc.args(rule.split(' ')).output().map_err(|e| format!("tc (Debian package iproute2): {e}"))?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ")),
+        for _ in self.drops.extract_if(.., |host| *host == index) {
+            ip(self.hosts[index].init(), &["rule del pref 1"]);
         }
     }
 
-    pub fn undelay(&self, index: usize) {
-        let mut tc = in_network(self.switch.init(), "tc");
-        tc.args(["qdisc", "del", "dev", self.hosts[index].name(), "root"]).output().ok();
+    /// Delays packets between hosts of different groups by this time in each direction. Once for a net.
+    pub fn delay_between(&self, groups: &[&[usize]], delay_ms: u32) {
+        let line = self.switch.ask(beside_this_test().join("dc-host")).words(&format!("delay line {delay_ms}"));
+        line.start().prints("ready");
+        let mut lines =
+            vec!["link set line up txqueuelen 10000".to_owned(), format!("route add default dev line table {DELAY}")];
+        for group in groups {
+            let others = groups.iter().filter(|other| *other != group).flat_map(|other| other.iter());
+            for (from, to) in others.flat_map(|to| group.iter().map(move |from| (*from, *to))) {
+                let (from, to) = (self.hosts[from].name(), self.hosts[to].address());
+                // After all cuts.
+                lines.push(format!("rule add pref 30000 iif {from} to {to} lookup {DELAY}"));
+            }
+        }
+        self.switched(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
     fn rule(&mut self, words: Vec<String>) {

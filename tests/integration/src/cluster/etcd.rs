@@ -1,0 +1,154 @@
+//! A real etcd on hosts of a net, which accepts only clients with certificates.
+
+use crate::hosts::{Inside, Net, Order};
+use crate::wait::{DEADLINE, within};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+pub struct Etcd {
+    /// The hosts of its members.
+    hosts: Vec<usize>,
+    running: BTreeMap<usize, Inside>,
+}
+
+impl Etcd {
+    pub const PORT: u16 = 2379;
+
+    /// Whether etcd is installed; if not, prints that `what` is not tested.
+    #[must_use]
+    pub fn is_installed(what: &str) -> bool {
+        let missing = ["etcd", "etcdctl", "openssl"].into_iter().find(|it| !Path::new("/usr/bin").join(it).exists());
+        if let Some(missing) = missing {
+            dc_kit::skip!("{what}: {missing} is not installed (etcd-server, etcd-client, openssl)");
+        }
+        missing.is_none()
+    }
+
+    /// Makes the certificates for members on these hosts, and starts none.
+    #[must_use]
+    pub fn new(net: &Net, hosts: &[usize]) -> Self {
+        let etcd = Self { hosts: hosts.to_vec(), running: BTreeMap::new() };
+        etcd.make_certificates(net, &Self::certificates(net));
+        etcd
+    }
+
+    /// The directory of `ca.pem`, `client.pem` and `client.key`, which all hosts see.
+    #[must_use]
+    pub fn certificates(net: &Net) -> PathBuf {
+        net.shared().join("etcd")
+    }
+
+    /// Makes a new authority and its certificates in this directory.
+    pub fn make_certificates(&self, net: &Net, dir: &Path) {
+        let names: Vec<_> = self.hosts.iter().map(|host| format!("DNS:{}", net.host(*host).name())).collect();
+        let script = format!(
+            "set -e; new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 2'
+             $new -subj /CN=authority -keyout ca.key -out ca.pem
+             for name in member client; do
+                 $new -CA ca.pem -CAkey ca.key -subj /CN=$name -keyout $name.key -out $name.pem \
+                     -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth \
+                     -addext subjectAltName={}
+             done",
+            names.join(",")
+        );
+        fs::create_dir_all(dir).unwrap();
+        net.host(0).sh(&script).dir(dir).run().ends_with(0);
+    }
+
+    /// The table `[failover]` of dc.toml.
+    #[must_use]
+    pub fn table(&self, net: &Net) -> String {
+        let dir = Self::certificates(net);
+        let addresses: Vec<_> =
+            self.hosts.iter().map(|host| format!("{}:{}", net.host(*host).name(), Self::PORT)).collect();
+        let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.join(name));
+        format!("[failover]\netcd = {addresses:?}\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
+    }
+
+    /// A member's data directory, on its host.
+    #[must_use]
+    pub fn data(net: &Net) -> PathBuf {
+        net.host(0).own().join("etcd")
+    }
+
+    /// Starts all members that do not run, and waits for a quorum.
+    pub fn start_all(&mut self, net: &Net) {
+        for host in self.hosts.clone() {
+            if self.running.get(&host).is_none_or(|member| member.status().is_some()) {
+                self.start(net, host);
+            }
+        }
+        self.until_done(net, self.hosts[0], "endpoint health");
+    }
+
+    /// Starts a member on its data; without data as one of a new cluster.
+    pub fn start(&mut self, net: &Net, host: usize) {
+        self.start_as(net, host, "new");
+    }
+
+    fn start_as(&mut self, net: &Net, host: usize, state: &str) {
+        let peer = |host: &usize| format!("{0}=https://{0}:2380", net.host(*host).name());
+        let cluster = self.hosts.iter().map(peer).collect::<Vec<_>>().join(",");
+        let (name, port) = (net.host(host).name(), Self::PORT);
+        let mut words = format!(
+            "--name {name} --initial-cluster {cluster} --initial-cluster-state {state} \
+             --listen-peer-urls https://0.0.0.0:2380 --initial-advertise-peer-urls https://{name}:2380 \
+             --listen-client-urls https://0.0.0.0:{port} --advertise-client-urls https://{name}:{port}"
+        );
+        for side in ["--", "--peer-"] {
+            words += &format!(
+                " {side}client-cert-auth {side}trusted-ca-file ca.pem {side}cert-file member.pem \
+                 {side}key-file member.key"
+            );
+        }
+        let etcd = net.host(host).ask("etcd").dir(Self::certificates(net)).words(&words);
+        self.running.insert(host, etcd.arg("--data-dir").arg(Self::data(net)).start());
+    }
+
+    /// Kills a member with SIGKILL.
+    pub fn kill(&mut self, host: usize) {
+        self.running.remove(&host).expect("a member of etcd").kill();
+    }
+
+    /// Replaces a member whose data is lost by a new one on the same host.
+    pub fn replace(&mut self, net: &Net, host: usize) {
+        let (other, name) = (*self.hosts.iter().find(|it| **it != host).unwrap(), net.host(host).name());
+        let url = format!("https://{name}:2380");
+        // A request that has timed out may have been applied, so each attempt begins with the list.
+        let mut said = String::new();
+        let added = within(DEADLINE, || {
+            let list = Self::etcdctl(net, other).words("member list").run();
+            let change = match list.out.lines().find(|line| line.contains(&url)) {
+                Some(line) if line.contains("unstarted") => return Some(()),
+                Some(line) => format!("member remove {}", line.split(',').next().unwrap()),
+                None => format!("member add {name} --peer-urls {url}"),
+            };
+            said = Self::etcdctl(net, other).words(&change).run().err;
+            None
+        });
+        assert!(added.is_some(), "etcd does not replace {name}: {said}");
+        self.start_as(net, host, "existing");
+        self.until_done(net, host, "endpoint health");
+    }
+
+    /// The log of each host's newest member.
+    pub fn logs(&self) -> impl Iterator<Item = (usize, String)> {
+        self.running.iter().map(|(host, member)| (*host, member.err()))
+    }
+
+    /// etcdctl on a host, for that host's member.
+    pub fn etcdctl(net: &Net, host: usize) -> Order<'_> {
+        let (name, port) = (net.host(host).name(), Self::PORT);
+        let words = format!("--cacert ca.pem --cert client.pem --key client.key --endpoints https://{name}:{port}");
+        net.host(host).ask("etcdctl").dir(Self::certificates(net)).env("ETCDCTL_API", "3").words(&words)
+    }
+
+    /// Repeats etcdctl until it succeeds; returns its output.
+    #[track_caller]
+    pub fn until_done(&self, net: &Net, host: usize, words: &str) -> String {
+        let done = within(DEADLINE, || Some(Self::etcdctl(net, host).words(words).run()).filter(|it| it.code == 0));
+        let logs = || self.running.values().map(Inside::said).collect::<String>();
+        done.unwrap_or_else(|| panic!("etcdctl {words} keeps failing\n{}", logs())).out
+    }
+}

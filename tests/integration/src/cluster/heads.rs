@@ -1,0 +1,301 @@
+//! A cluster with fail-over: a login host, three heads with etcd and dcsched, and nodes.
+
+use super::{Cluster, Etcd, Plan, field, rows};
+use crate::hosts::Inside;
+use crate::wait::{DEADLINE, within};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::{Deref, DerefMut, Range};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The indices of the heads; their names are n2, n3 and n4.
+pub const HEADS: [usize; 3] = [1, 2, 3];
+
+/// It has all methods of a [`Cluster`], whose commands run on the login host 0. Those about dcsched take a head.
+pub struct Heads {
+    cluster: Cluster,
+    pub etcd: Etcd,
+    /// All dcscheds that were started on each head, the newest last.
+    dcscheds: BTreeMap<usize, Vec<Inside>>,
+}
+
+impl Deref for Heads {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
+}
+
+impl DerefMut for Heads {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+}
+
+impl Heads {
+    /// Starts a cluster of [`Plan::with_heads`], and waits for a leader, two standbys and all nodes. If that is
+    /// impossible, prints in one line that `what` is not tested, and why.
+    #[must_use]
+    pub fn start(what: &str, plan: Plan) -> Option<Self> {
+        let mut heads = Self::make(what, plan)?;
+        heads.start_etcd();
+        heads.configure(true);
+        heads.found();
+        heads.add_standbys();
+        Some(heads)
+    }
+
+    /// The same hosts with a single scheduler on head 1, without `[failover]` and without etcd.
+    #[must_use]
+    pub fn start_single(what: &str, plan: Plan) -> Option<Self> {
+        let mut heads = Self::make(what, plan)?;
+        heads.configure(false);
+        heads.found();
+        Some(heads)
+    }
+
+    fn make(what: &str, plan: Plan) -> Option<Self> {
+        assert_eq!(plan.heads, HEADS);
+        Etcd::is_installed(what).then_some(())?;
+        // `dcsched init` needs no list of addresses.
+        let cluster = Cluster::make(what, Plan { heads: vec![HEADS[0]], ..plan })?;
+        let etcd = Etcd::new(&cluster.net, &HEADS);
+        Some(Self { cluster, etcd, dcscheds: BTreeMap::new() })
+    }
+
+    fn found(&mut self) {
+        self.start_dcsched(HEADS[0]);
+        self.until_listening(HEADS[0]);
+        self.cluster.start_nodes();
+        self.until_up(&self.node_hosts().collect::<Vec<_>>());
+    }
+
+    /// Makes members of heads 2 and 3 from a backup of head 1, and waits until both follow.
+    pub fn add_standbys(&mut self) {
+        for head in &HEADS[1..] {
+            self.add_member(*head, HEADS[0]);
+        }
+        self.until_settled();
+    }
+
+    /// Starts the members of etcd that do not run, and waits for its quorum.
+    pub fn start_etcd(&mut self) {
+        self.etcd.start_all(&self.cluster.net);
+    }
+
+    /// Writes dc.toml: with `[failover]` and all heads' addresses, or for a single scheduler on head 1.
+    pub fn configure(&mut self, has_failover: bool) {
+        self.cluster.plan.heads = if has_failover { HEADS.to_vec() } else { vec![HEADS[0]] };
+        let table = if has_failover { self.etcd.table(&self.net) } else { String::new() };
+        let new = self.config().with_extension("new");
+        fs::write(&new, format!("{}\n{table}", self.plan.config(&self.net))).unwrap();
+        fs::rename(new, self.config()).unwrap();
+    }
+
+    /// The indices of the hosts that run a dcd.
+    #[must_use]
+    pub fn node_hosts(&self) -> Range<usize> {
+        self.plan.first_node..self.len()
+    }
+
+    /// `HOST:PORT` of a head's dcsched.
+    #[must_use]
+    pub fn address(&self, head: usize) -> String {
+        format!("{}:{}", self.host(head).name(), self.plan.port)
+    }
+
+    /// The state directory, a path on each head.
+    #[must_use]
+    pub fn state(&self) -> PathBuf {
+        self.plan.state(&self.net)
+    }
+
+    /// Starts dcsched on a head, and does not wait.
+    pub fn start_dcsched(&mut self, head: usize) {
+        let dcsched = self.ask(head, "dcsched").words(self.plan.dcsched_words).start();
+        self.dcscheds.entry(head).or_default().push(dcsched);
+    }
+
+    /// The dcsched that was last started on a head.
+    #[must_use]
+    pub fn dcsched(&self, head: usize) -> &Inside {
+        self.dcscheds.get(&head).and_then(|all| all.last()).expect("a dcsched")
+    }
+
+    /// Stops a head's dcsched with SIGTERM.
+    #[track_caller]
+    pub fn stop_dcsched(&self, head: usize) {
+        super::stop(self.dcsched(head));
+    }
+
+    /// Waits until a head's dcsched accepts connections at its port.
+    #[track_caller]
+    pub fn until_listening(&self, head: usize) {
+        self.until("the scheduler's port", || {
+            assert_eq!(self.dcsched(head).status(), None, "dcsched has ended\n{}", self.said());
+            let runs = self.dcsched(head).err().contains("listens at");
+            (runs && self.host(head).is_listening(self.plan.port)).then_some(())
+        });
+    }
+
+    /// Kills a head's dcsched with SIGKILL, and removes its state directory.
+    pub fn erase(&self, head: usize) {
+        self.dcsched(head).kill();
+        fs::remove_dir_all(self.host(head).outside(self.state())).unwrap();
+    }
+
+    /// Switches a head on again without the data of dcsched and etcd, and replaces both members.
+    pub fn replace_host(&mut self, head: usize, from: usize) {
+        self.net.power_on(head);
+        for dir in [self.state(), Etcd::data(&self.net)] {
+            fs::remove_dir_all(self.host(head).outside(dir)).unwrap();
+        }
+        self.etcd.replace(&self.cluster.net, head);
+        self.add_member(head, from);
+    }
+
+    /// Restores a backup of the member `from` as a standby on a head without state, and starts its dcsched.
+    pub fn add_member(&mut self, head: usize, from: usize) {
+        let backup = self.ask(from, "dcsched").words("backup -").start();
+        let archive = backup.out_path().to_owned();
+        let code = backup.ends_within(DEADLINE);
+        assert_eq!(code, Some(0), "backup: {}", backup.err());
+        self.ask(head, "dcsched").words("restore --standby -").stdin(&archive).run().ends_with(0);
+        fs::remove_file(archive).unwrap();
+        self.start_dcsched(head);
+    }
+
+    /// Drops all traffic between a head's dcsched and etcd. The head's member of etcd is not disturbed.
+    pub fn cut_from_etcd(&mut self, head: usize) {
+        let requests = format!("iif lo to 10.77.0.0/24 ipproto tcp dport {}", Etcd::PORT);
+        self.net.drop_inside(head, &requests);
+        HEADS.into_iter().for_each(|member| self.lose_replies(head, member));
+    }
+
+    /// Drops what this member of etcd sends to a head's dcsched. Requests on open connections still arrive.
+    pub fn lose_replies(&mut self, head: usize, member: usize) {
+        let (from, to) = (self.host(member).address().to_owned(), self.host(head).address().to_owned());
+        self.net.drop_inside(head, &format!("from {from} to {to} ipproto tcp sport {}", Etcd::PORT));
+    }
+
+    /// Cuts a head from all nodes and from the login host.
+    pub fn cut_from_nodes(&mut self, head: usize) {
+        for other in self.node_hosts().chain([0]) {
+            self.net.cut_between(head, other);
+            self.net.cut_between(other, head);
+        }
+    }
+
+    /// The rows of `dcctl members`; `None` if no leader answers.
+    #[must_use]
+    pub fn members(&self) -> Option<Vec<Value>> {
+        let ended = self.ask(0, "dcctl").words("members --json").start().finish_within(2 * DEADLINE);
+        (ended.code == 0).then(|| rows(&ended.out, "members"))
+    }
+
+    fn with_role(&self, members: &[Value], role: &str) -> Vec<usize> {
+        let has = |name: &str| members.iter().any(|row| row["name"] == name && field(row, "role") == role);
+        HEADS.into_iter().filter(|head| has(self.host(*head).name())).collect()
+    }
+
+    /// Waits for a leader, and returns its host.
+    #[track_caller]
+    pub fn leader(&self) -> usize {
+        self.until("a leader", || self.with_role(&self.members()?, "leader").pop())
+    }
+
+    /// Waits until another head than `old` leads, and returns it.
+    #[track_caller]
+    pub fn until_leader_is_not(&self, old: usize) -> usize {
+        self.until("another leader", || self.with_role(&self.members()?, "leader").pop().filter(|it| *it != old))
+    }
+
+    /// Waits until the leader lists two standbys whose logs say that they follow. Returns the leader's host.
+    #[track_caller]
+    pub fn until_settled(&self) -> usize {
+        self.until("a leader and two standbys", || {
+            for head in HEADS {
+                assert_eq!(self.dcsched(head).status(), None, "dcsched has ended on head {head}\n{}", self.said());
+            }
+            (HEADS.into_iter().filter(|head| self.follows(*head)).count() == 2).then_some(())?;
+            let members = self.members()?;
+            let standbys = self.with_role(&members, "standby");
+            (standbys.len() == 2 && standbys.iter().all(|head| self.follows(*head))).then_some(())?;
+            self.with_role(&members, "leader").pop()
+        })
+    }
+
+    /// Whether the last change of role in a head's log is to a standby that has caught up.
+    #[must_use]
+    pub fn follows(&self, head: usize) -> bool {
+        let log = self.dcsched(head).err();
+        log.rfind("follows as a standby") > log.rfind("takes over").max(log.rfind("steps down"))
+    }
+
+    /// Polls until `look` returns something; at the deadline it panics with all logs.
+    #[track_caller]
+    pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+        let found = within(DEADLINE, || {
+            // Most looks start a command.
+            look().or_else(|| {
+                std::thread::sleep(Duration::from_millis(50));
+                None
+            })
+        });
+        let Some(found) = found else { panic!("waited in vain for {what}\n{}", self.said()) };
+        found
+    }
+
+    /// The log of all dcscheds that have run on a head.
+    #[must_use]
+    pub fn log(&self, head: usize) -> String {
+        self.dcscheds.get(&head).into_iter().flatten().map(Inside::err).collect()
+    }
+
+    /// The ends of the daemons' logs, for failure messages.
+    #[must_use]
+    pub fn said(&self) -> String {
+        let of_head = |(head, all): (&usize, &Vec<Inside>)| {
+            format!("=== dcsched on {}\n{}\n", self.host(*head).name(), all[all.len() - 1].said())
+        };
+        format!("{}=== dcds\n{}", self.dcscheds.iter().map(of_head).collect::<String>(), self.cluster.said())
+    }
+
+    /// Checks that no process of a job is left, and that all of dc's daemons stop with status 0.
+    #[track_caller]
+    pub fn ends_clean(self) {
+        self.nothing_runs();
+        let dcscheds = self.dcscheds.values().flatten().filter(|dcsched| dcsched.status().is_none());
+        let daemons: Vec<_> = self.dcds.iter().flatten().filter(|dcd| dcd.status().is_none()).chain(dcscheds).collect();
+        daemons.iter().for_each(|daemon| daemon.signal(Signal::SIGTERM));
+        for daemon in daemons {
+            assert_eq!(daemon.ends_within(DEADLINE), Some(0), "{}", daemon.said());
+        }
+    }
+}
+
+impl Drop for Heads {
+    /// The messages of a failed test show only the ends of the logs, so all of them are copied.
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Ok(dir) = tempfile::Builder::new().prefix("dc-heads-").tempdir()
+        {
+            let dir = dir.keep();
+            for (head, all) in &self.dcscheds {
+                let log: String = all.iter().map(Inside::err).collect();
+                fs::write(dir.join(format!("dcsched.{}", self.host(*head).name())), log).ok();
+            }
+            for (index, dcd) in self.dcds.iter().enumerate() {
+                dcd.as_ref().map(|dcd| fs::write(dir.join(format!("dcd.n{}", index + 1)), dcd.err()));
+            }
+            for (head, log) in self.etcd.logs() {
+                fs::write(dir.join(format!("etcd.n{}", head + 1)), log).ok();
+            }
+            eprintln!("the daemons' logs are in {}", dir.display());
+        }
+    }
+}
