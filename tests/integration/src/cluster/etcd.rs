@@ -1,6 +1,7 @@
 //! A real etcd on hosts of a net, which accepts only clients with certificates.
 
 use crate::hosts::{Inside, Net, Order};
+use crate::root;
 use crate::wait::{DEADLINE, within};
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,12 +14,13 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    pub const PORT: u16 = 2379;
+    pub const PORT: u16 = 7702;
 
     /// Whether etcd is installed; if not, prints that `what` is not tested.
     #[must_use]
     pub fn is_installed(what: &str) -> bool {
-        let missing = ["etcd", "etcdctl", "openssl"].into_iter().find(|it| !Path::new("/usr/bin").join(it).exists());
+        let missing =
+            ["etcd", "etcdctl", "openssl"].into_iter().find(|it| !Path::new("/usr/bin").join(it).exists());
         if let Some(missing) = missing {
             dc_kit::skip!("{what}: {missing} is not installed (etcd-server, etcd-client, openssl)");
         }
@@ -33,7 +35,7 @@ impl Etcd {
         etcd
     }
 
-    /// The directory of `ca.pem`, `client.pem` and `client.key`, which all hosts see.
+    /// The directory of `ca.pem`, `member.pem` and `member.key`, which all hosts see.
     #[must_use]
     pub fn certificates(net: &Net) -> PathBuf {
         net.shared().join("etcd")
@@ -41,19 +43,9 @@ impl Etcd {
 
     /// Makes a new authority and its certificates in this directory.
     pub fn make_certificates(&self, net: &Net, dir: &Path) {
-        let names: Vec<_> = self.hosts.iter().map(|host| format!("DNS:{}", net.host(*host).name())).collect();
-        let script = format!(
-            "set -e; new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 2'
-             $new -subj /CN=authority -keyout ca.key -out ca.pem
-             for name in member client; do
-                 $new -CA ca.pem -CAkey ca.key -subj /CN=$name -keyout $name.key -out $name.pem \
-                     -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth \
-                     -addext subjectAltName={}
-             done",
-            names.join(",")
-        );
         fs::create_dir_all(dir).unwrap();
-        net.host(0).sh(&script).dir(dir).run().ends_with(0);
+        let script = net.host(0).ask(root().join("contrib/systemd/dc-certificates")).arg(dir);
+        self.hosts.iter().fold(script, |script, host| script.arg(net.host(*host).name())).run().ends_with(0);
     }
 
     /// The table `[failover]` of dc.toml.
@@ -62,8 +54,10 @@ impl Etcd {
         let dir = Self::certificates(net);
         let addresses: Vec<_> =
             self.hosts.iter().map(|host| format!("{}:{}", net.host(*host).name(), Self::PORT)).collect();
-        let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.join(name));
-        format!("[failover]\netcd = {addresses:?}\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
+        let [ca, certificate, key] = ["ca.pem", "member.pem", "member.key"].map(|name| dir.join(name));
+        format!(
+            "[failover]\netcd = {addresses:?}\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n"
+        )
     }
 
     /// A member's data directory, on its host.
@@ -88,12 +82,13 @@ impl Etcd {
     }
 
     fn start_as(&mut self, net: &Net, host: usize, state: &str) {
-        let peer = |host: &usize| format!("{0}=https://{0}:2380", net.host(*host).name());
+        let peer = |host: &usize| format!("{0}=https://{0}:7703", net.host(*host).name());
         let cluster = self.hosts.iter().map(peer).collect::<Vec<_>>().join(",");
         let (name, port) = (net.host(host).name(), Self::PORT);
         let mut words = format!(
             "--name {name} --initial-cluster {cluster} --initial-cluster-state {state} \
-             --listen-peer-urls https://0.0.0.0:2380 --initial-advertise-peer-urls https://{name}:2380 \
+             --pre-vote --snapshot-count 10000 \
+             --listen-peer-urls https://0.0.0.0:7703 --initial-advertise-peer-urls https://{name}:7703 \
              --listen-client-urls https://0.0.0.0:{port} --advertise-client-urls https://{name}:{port}"
         );
         for side in ["--", "--peer-"] {
@@ -114,7 +109,7 @@ impl Etcd {
     /// Replaces a member whose data is lost by a new one on the same host.
     pub fn replace(&mut self, net: &Net, host: usize) {
         let (other, name) = (*self.hosts.iter().find(|it| **it != host).unwrap(), net.host(host).name());
-        let url = format!("https://{name}:2380");
+        let url = format!("https://{name}:7703");
         // A request that has timed out may have been applied, so each attempt begins with the list.
         let mut said = String::new();
         let added = within(DEADLINE, || {
@@ -140,14 +135,16 @@ impl Etcd {
     /// etcdctl on a host, for that host's member.
     pub fn etcdctl(net: &Net, host: usize) -> Order<'_> {
         let (name, port) = (net.host(host).name(), Self::PORT);
-        let words = format!("--cacert ca.pem --cert client.pem --key client.key --endpoints https://{name}:{port}");
+        let words =
+            format!("--cacert ca.pem --cert member.pem --key member.key --endpoints https://{name}:{port}");
         net.host(host).ask("etcdctl").dir(Self::certificates(net)).env("ETCDCTL_API", "3").words(&words)
     }
 
     /// Repeats etcdctl until it succeeds; returns its output.
     #[track_caller]
     pub fn until_done(&self, net: &Net, host: usize, words: &str) -> String {
-        let done = within(DEADLINE, || Some(Self::etcdctl(net, host).words(words).run()).filter(|it| it.code == 0));
+        let done =
+            within(DEADLINE, || Some(Self::etcdctl(net, host).words(words).run()).filter(|it| it.code == 0));
         let logs = || self.running.values().map(Inside::said).collect::<String>();
         done.unwrap_or_else(|| panic!("etcdctl {words} keeps failing\n{}", logs())).out
     }

@@ -211,7 +211,9 @@ impl Heads {
     /// Waits until another head than `old` leads, and returns it.
     #[track_caller]
     pub fn until_leader_is_not(&self, old: usize) -> usize {
-        self.until("another leader", || self.with_role(&self.members()?, "leader").pop().filter(|it| *it != old))
+        self.until("another leader", || {
+            self.with_role(&self.members()?, "leader").pop().filter(|it| *it != old)
+        })
     }
 
     /// Waits until the leader lists two standbys whose logs say that they follow. Returns the leader's host.
@@ -219,7 +221,12 @@ impl Heads {
     pub fn until_settled(&self) -> usize {
         self.until("a leader and two standbys", || {
             for head in HEADS {
-                assert_eq!(self.dcsched(head).status(), None, "dcsched has ended on head {head}\n{}", self.said());
+                assert_eq!(
+                    self.dcsched(head).status(),
+                    None,
+                    "dcsched has ended on head {head}\n{}",
+                    self.said()
+                );
             }
             (HEADS.into_iter().filter(|head| self.follows(*head)).count() == 2).then_some(())?;
             let members = self.members()?;
@@ -270,7 +277,8 @@ impl Heads {
     pub fn ends_clean(self) {
         self.nothing_runs();
         let dcscheds = self.dcscheds.values().flatten().filter(|dcsched| dcsched.status().is_none());
-        let daemons: Vec<_> = self.dcds.iter().flatten().filter(|dcd| dcd.status().is_none()).chain(dcscheds).collect();
+        let daemons: Vec<_> =
+            self.dcds.iter().flatten().filter(|dcd| dcd.status().is_none()).chain(dcscheds).collect();
         daemons.iter().for_each(|daemon| daemon.signal(Signal::SIGTERM));
         for daemon in daemons {
             assert_eq!(daemon.ends_within(DEADLINE), Some(0), "{}", daemon.said());

@@ -15,7 +15,8 @@ pub fn serve(port: &str, target: &str, bytes: &str) {
     for client in listener.incoming().flatten() {
         let Ok(server) = TcpStream::connect(target) else { continue };
         let (is_used, is_muted) = (is_used.clone(), Arc::new(AtomicBool::new(false)));
-        let (requests, sent) = ((client.try_clone().unwrap(), server.try_clone().unwrap()), AtomicUsize::new(0));
+        let (requests, sent) =
+            ((client.try_clone().unwrap(), server.try_clone().unwrap()), AtomicUsize::new(0));
         let mutes = is_muted.clone();
         std::thread::spawn(move || {
             copy(requests.0, requests.1, |count| {

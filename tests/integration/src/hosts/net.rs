@@ -153,12 +153,13 @@ impl Net {
     }
 
     /// Drops the packets that match a selector of ip-rule(8) inside of a host, also those between its own
-    /// processes. Example: `ipproto tcp sport 2379`.
+    /// processes. Example: `ipproto tcp sport 7702`.
     pub fn drop_inside(&mut self, index: usize, selector: &str) {
         let init = self.hosts[index].init();
         if self.sinks.insert(index) {
             // A blackhole would give local senders an error. A device without a reader drops in silence.
-            let (to_sink, later) = (format!("route add default dev sink table {SINK}"), "rule add pref 9 lookup local");
+            let (to_sink, later) =
+                (format!("route add default dev sink table {SINK}"), "rule add pref 9 lookup local");
             ip(init, &["tuntap add sink mode tun", "link set sink up", &to_sink, later, "rule del pref 0"]);
         }
         ip(init, &[&format!("rule add pref 1 {selector} lookup {SINK}")]);
@@ -185,10 +186,13 @@ impl Net {
 
     /// Delays packets between hosts of different groups by this time in each direction. Once for a net.
     pub fn delay_between(&self, groups: &[&[usize]], delay_ms: u32) {
-        let line = self.switch.ask(beside_this_test().join("dc-host")).words(&format!("delay line {delay_ms}"));
+        let line =
+            self.switch.ask(beside_this_test().join("dc-host")).words(&format!("delay line {delay_ms}"));
         line.start().prints("ready");
-        let mut lines =
-            vec!["link set line up txqueuelen 10000".to_owned(), format!("route add default dev line table {DELAY}")];
+        let mut lines = vec![
+            "link set line up txqueuelen 10000".to_owned(),
+            format!("route add default dev line table {DELAY}"),
+        ];
         for group in groups {
             let others = groups.iter().filter(|other| *other != group).flat_map(|other| other.iter());
             for (from, to) in others.flat_map(|to| group.iter().map(move |from| (*from, *to))) {
