@@ -173,13 +173,16 @@ impl Heads {
     pub fn cut_from_etcd(&mut self, head: usize) {
         let requests = format!("iif lo to 10.77.0.0/24 ipproto tcp dport {}", Etcd::PORT);
         self.net.drop_inside(head, &requests);
-        HEADS.into_iter().for_each(|member| self.lose_replies(head, member));
+        self.lose_replies(head, &HEADS);
     }
 
-    /// Drops what this member of etcd sends to a head's dcsched. Requests on open connections still arrive.
-    pub fn lose_replies(&mut self, head: usize, member: usize) {
-        let (from, to) = (self.host(member).address().to_owned(), self.host(head).address().to_owned());
-        self.net.drop_inside(head, &format!("from {from} to {to} ipproto tcp sport {}", Etcd::PORT));
+    /// Drops what these members of etcd send to a head's dcsched. Requests on open connections still arrive.
+    pub fn lose_replies(&mut self, head: usize, members: &[usize]) {
+        let to = self.host(head).address().to_owned();
+        for member in members {
+            let from = self.host(*member).address().to_owned();
+            self.net.drop_inside(head, &format!("from {from} to {to} ipproto tcp sport {}", Etcd::PORT));
+        }
     }
 
     /// Cuts a head from all nodes and from the login host.
