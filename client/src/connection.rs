@@ -1,98 +1,111 @@
 //! A connection to the scheduler: dialled and authenticated first, then non-blocking messages both ways.
 
-use crate::{ClusterError, Target};
-use dc_config::{HostPort, Place};
-use dc_link::{
-    Admission, Conn, Endpoint, Event, LocalPolicy, Parties, Party, Role, Rule, Rules, Session, Settings,
-    Socket, UnixSeconds, connect_tcp, dial_local,
-};
-use dc_model::cluster::client::{ALLOCATIONS_SINCE, TO_CLIENT};
-use dc_model::cluster::{FromClient, SUBMIT_BYTES_MAX, ToClient};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::User;
-use std::io;
-use std::net::ToSocketAddrs;
+use crate::leader::{self, Lookout};
+use crate::{ClusterError, Interrupt, Target};
+use dc_config::Place;
+use dc_leader::{Found, SILENCE, now_ns};
+use dc_link::{Conn, Event};
+use dc_model::cluster::client::ALLOCATIONS_SINCE;
+use dc_model::cluster::{FromClient, ToClient};
+use nix::poll::PollFlags;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How much may be queued: a submission, and the messages beside it.
-const OUTBOX_BYTES_MAX: usize = SUBMIT_BYTES_MAX + (1 << 20);
-/// The user that a system's daemons run as.
-const DAEMON_USER: &str = "dc";
+/// The time between two looks at the search for a new leader.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// An established connection.
 pub struct Connection {
     conn: Conn,
+    at: Place,
     place: String,
-    is_local: bool,
     /// The allocation whose nodes are asked for.
     pub(super) allocation: Option<u64>,
-    began: Instant,
+    /// Set if there are several schedulers, so that another may take over.
+    pub(super) several: Option<Arc<Target>>,
+    /// Whether it has asked to follow a job, which a new connection would not do.
+    pub(super) is_following: bool,
+    /// Since when an answer is awaited, and nothing has come.
+    awaited: Option<Instant>,
+    lookout: Option<Lookout>,
     last_request: u64,
     /// Messages that came while an answer was waited for.
     pub(super) early: Vec<ToClient>,
 }
 
 impl Connection {
-    /// Connects, and waits until the scheduler is authenticated and has greeted.
-    ///
-    /// # Errors
-    /// When none of its addresses is reached: the error of the last one.
+    /// Connects, and waits until the scheduler is authenticated and has greeted. With several schedulers it waits up to
+    /// [`dc_leader::PATIENCE`] for one to lead.
     pub fn dial(target: &Target) -> Result<Self, ClusterError> {
-        let mut last = None;
-        for place in &target.places {
-            match Self::dial_one(target, place) {
-                Ok(connection) => return Ok(connection),
-                Err(error) => last = Some(error),
-            }
-        }
-        Err(last.unwrap_or(ClusterError::Silent { place: String::new() }))
+        Self::dial_unless(target, &())
     }
 
-    pub(super) fn dial_one(target: &Target, place: &Place) -> Result<Self, ClusterError> {
-        let settings = settings()?;
-        let began = Instant::now();
-        let conn = match place {
-            Place::Unix(path) => {
-                let (stream, credentials) = dial_local(path, &policy())?;
-                Conn::new(Socket::Unix(stream), Session::local(credentials, settings, 0))
-            }
-            Place::Tcp(at) => dial_tcp(target, at, settings)?,
-        };
-        let is_local = matches!(place, Place::Unix(_));
-        let allocation = target.allocation;
-        let mut connection = Self {
-            conn,
-            place: place.to_string(),
-            is_local,
-            allocation,
-            began,
-            last_request: 0,
-            early: Vec::new(),
-        };
-        connection.wait_up(target.timeout)?;
+    pub(super) fn dial_unless(target: &Target, signals: &impl Interrupt) -> Result<Self, ClusterError> {
+        let mut connection = Self::of(target, leader::find(target, &target.places, || signals.interrupted())?);
+        if target.has_several() {
+            super::enrol::for_other_leaders(&mut connection, target);
+            connection.several = Some(Arc::new(target.clone()));
+        }
         Ok(connection)
     }
 
-    fn wait_up(&mut self, timeout: Duration) -> Result<(), ClusterError> {
-        while !self.conn.session().is_up() {
-            if self.began.elapsed() >= timeout {
-                return Err(ClusterError::Silent { place: self.place.clone() });
-            }
-            self.wait(timeout.saturating_sub(self.began.elapsed()));
-            let now_ns = self.now_ns();
-            let turned = self.conn.on_writable(now_ns).and_then(|()| self.conn.on_readable(now_ns));
-            turned.and_then(|()| self.conn.on_tick(now_ns)).map_err(|source| self.lost(source))?;
+    pub(super) fn dial_one(target: &Target, place: Place) -> Result<Self, ClusterError> {
+        Ok(Self::of(target, leader::find(target, &[place], || None)?))
+    }
+
+    fn of(target: &Target, Found { conn, place }: Found) -> Self {
+        Self {
+            conn,
+            place: place.to_string(),
+            at: place,
+            allocation: target.allocation,
+            several: None,
+            is_following: false,
+            awaited: None,
+            lookout: None,
+            last_request: 0,
+            early: Vec::new(),
+        }
+    }
+
+    /// Continues on a new connection to the leader.
+    pub(super) fn redial(&mut self, target: &Target, signals: &impl Interrupt) -> Result<(), ClusterError> {
+        *self = Self { last_request: self.last_request, ..Self::dial_unless(target, signals)? };
+        Ok(())
+    }
+
+    /// Notes that an answer is due. If nothing comes and another scheduler leads, [`Connection::turn`] fails.
+    pub(super) fn await_answer(&mut self) {
+        if self.several.is_some() {
+            self.awaited.get_or_insert_with(Instant::now);
+        }
+    }
+
+    pub(super) fn on_answered(&mut self) {
+        (self.awaited, self.lookout) = (None, None);
+    }
+
+    /// The longest time until the next [`Connection::turn`].
+    pub(super) fn timeout(&self) -> Duration {
+        let left = |since: Instant| SILENCE.saturating_sub(since.elapsed()).max(LOOK_AGAIN);
+        self.awaited.map_or(Duration::MAX, left).min(Duration::from_secs(1))
+    }
+
+    fn check_leader(&mut self) -> Result<(), ClusterError> {
+        if self.lookout.as_ref().is_some_and(Lookout::has_found) {
+            return Err(ClusterError::Silent { place: self.place.clone() });
+        }
+        if self.lookout.is_none() && self.awaited.is_some_and(|since| since.elapsed() >= SILENCE) {
+            let epoch = self.epoch();
+            self.lookout = self.several.clone().and_then(|target| Lookout::start(target, self.at.clone(), epoch));
         }
         Ok(())
     }
 
-    /// Waits until there is something to read, or queued messages can be sent; at most for `timeout`.
-    pub fn wait(&self, timeout: Duration) {
-        let timeout = PollTimeout::try_from(timeout.min(Duration::from_secs(1))).unwrap_or(PollTimeout::ZERO);
-        // Errors such as EINTR are ignored: the caller checks what has come.
-        let _ = poll(&mut [PollFd::new(self.conn.as_fd(), self.flags())], timeout);
+    /// Rises with each start of a scheduler, and each change of the leader.
+    pub(super) fn epoch(&mut self) -> u32 {
+        self.conn.session().their_epoch()
     }
 
     /// The events to poll the connection for.
@@ -133,11 +146,7 @@ impl Connection {
     /// Whether it is a Unix socket of this host.
     #[must_use]
     pub fn is_local(&self) -> bool {
-        self.is_local
-    }
-
-    fn now_ns(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
+        self.at.tcp().is_none()
     }
 
     /// Queues a message.
@@ -155,18 +164,19 @@ impl Connection {
     /// When nothing more will come; earlier messages are in `messages`.
     pub fn turn(&mut self, messages: &mut Vec<ToClient>) -> Result<(), ClusterError> {
         messages.append(&mut self.early);
-        let now_ns = self.now_ns();
+        let now_ns = now_ns();
         let read = self.conn.on_readable(now_ns);
         let taken = self.take(messages);
         read.map_err(|source| self.lost(source))?;
         taken?;
         let written = self.conn.on_writable(now_ns).and_then(|()| self.conn.on_tick(now_ns));
-        written.map_err(|source| self.lost(source))
+        written.map_err(|source| self.lost(source))?;
+        self.check_leader()
     }
 
     /// Sends as much as possible without blocking.
     pub fn flush(&mut self) -> Result<(), ClusterError> {
-        let now_ns = self.now_ns();
+        let now_ns = now_ns();
         self.conn.on_writable(now_ns).map_err(|source| self.lost(source))
     }
 
@@ -178,6 +188,7 @@ impl Connection {
                     let message = ToClient::decode(kind, body)
                         .map_err(|source| ClusterError::Foreign { place: self.place.clone(), source })?;
                     messages.push(message);
+                    self.on_answered();
                 }
                 Ok(Some(Event::Ended { text })) => {
                     return Err(ClusterError::Ended { place: self.place.clone(), text });
@@ -191,7 +202,7 @@ impl Connection {
     /// Says goodbye, and sends queued messages as far as possible.
     pub fn close(mut self) {
         self.conn.session().close("");
-        let now_ns = self.now_ns();
+        let now_ns = now_ns();
         let _ = self.conn.on_writable(now_ns); // It goes either way.
     }
 
@@ -206,56 +217,3 @@ impl AsFd for Connection {
     }
 }
 
-/// On this host, the scheduler must run as this user, as root, or as the system's own user for it.
-fn policy() -> LocalPolicy {
-    match User::from_name(DAEMON_USER) {
-        Ok(Some(user)) => LocalPolicy::Listed(vec![user.uid.as_raw()]),
-        _ => LocalPolicy::Own,
-    }
-}
-
-fn settings() -> Result<Settings, ClusterError> {
-    let from = Parties::of(&[Party::Scheduler, Party::Local]);
-    let rules: Vec<Rule> =
-        TO_CLIENT.iter().map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes }).collect();
-    let rules = Rules::new(&rules).map_err(|bad| ClusterError::System {
-        what: "set the table of messages up",
-        source: io::Error::other(bad),
-    })?;
-    Ok(Settings { outbox_bytes_max: OUTBOX_BYTES_MAX, ..Settings::new(dc_model::VERSIONS, Arc::new(rules)) })
-}
-
-fn dial_tcp(target: &Target, at: &HostPort, settings: Settings) -> Result<Conn, ClusterError> {
-    let failed = |source| ClusterError::Dial { place: at.to_string(), source };
-    let (pair, peers) = super::enrol::files(target)?;
-    let peers = peers.peers();
-    let link = |source| ClusterError::Link { place: at.to_string(), source };
-    let endpoint = Endpoint::new(&pair).map_err(|error| link(dc_link::LinkError::Tls(error.to_string())))?;
-    let addresses = (at.host.as_str(), at.port).to_socket_addrs().map_err(failed)?;
-    let mut last = io::Error::from(io::ErrorKind::NotFound);
-    for address in addresses {
-        match connect(address, target.timeout) {
-            Ok(stream) => {
-                let admission = Admission::of(peers, &[Role::Scheduler]);
-                let session =
-                    Session::dial(&endpoint, admission, settings, 0, UnixSeconds::now()).map_err(link)?;
-                return Ok(Conn::new(Socket::Tcp(stream), session));
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(failed(last))
-}
-
-/// Connects, and waits for that: a name may have several addresses, and one of them may not answer.
-fn connect(address: std::net::SocketAddr, timeout: Duration) -> io::Result<std::net::TcpStream> {
-    let stream = connect_tcp(address)?;
-    let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
-    if poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], timeout)? == 0 {
-        return Err(io::ErrorKind::TimedOut.into());
-    }
-    match stream.take_error()? {
-        Some(error) => Err(error),
-        None => Ok(stream),
-    }
-}

@@ -27,6 +27,16 @@ pub fn enrol_for(
     if connection.is_local() && nodes.iter().any(wants_key) { enrol(connection, target) } else { Ok(()) }
 }
 
+/// On the leader's host, gets a key for a user who has none, so that the next leader can be reached too.
+pub(super) fn for_other_leaders(connection: &mut Connection, target: &Target) {
+    let has_key = || target.key.exists() && target.peers.exists();
+    let has_addresses = target.places.iter().any(|place| place.tcp().is_some());
+    if connection.is_local() && has_addresses && target.key_of_job.is_none() && !has_key() {
+        // This leader needs no key; a command that does need one tells why there is none.
+        let _ = enrol(connection, target);
+    }
+}
+
 /// The key and the peers file for TLS. Where one is missing, the submit host's service is asked.
 pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterError> {
     let read = || Ok::<_, ClusterError>((KeyPair::read(&target.key)?, PeersFile::open(&target.peers)?));
@@ -38,7 +48,7 @@ pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterErro
         }
         other => return other,
     };
-    match Connection::dial_one(target, &Place::Unix(target.vouches.clone())) {
+    match Connection::dial_one(target, Place::Unix(target.vouches.clone())) {
         Ok(mut connection) => {
             enrol(&mut connection, target)?;
             connection.close();

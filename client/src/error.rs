@@ -51,6 +51,15 @@ pub enum ClusterError {
     /// The scheduler did not answer in time.
     #[error("the scheduler at {place} does not answer")]
     Silent { place: String },
+    /// None of several schedulers has greeted; with the most telling reason.
+    #[error("no scheduler leads, after {} s: {why}", dc_leader::PATIENCE.as_secs())]
+    NoLeader { why: String },
+    /// The scheduler of this host does not lead, as its text says, and this side cannot use TLS.
+    #[error("{here}; other hosts cannot be asked: {source}")]
+    LeadsElsewhere { here: String, source: Box<ClusterError> },
+    /// A request was sent and not answered, and it is not repeated.
+    #[error("{0}; the outcome is unknown: check whether the request took effect before repeating it")]
+    Unknown(Box<ClusterError>),
     #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
     TooOld { place: String },
     #[error(
@@ -156,16 +165,10 @@ impl ClusterError {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Local(error) => matches!(error, LocalError::Nobody(_) | LocalError::Os { .. }),
-            Self::Dial { .. } | Self::Ended { .. } | Self::Silent { .. } => true,
-            Self::Link { source, .. } => matches!(
-                source,
-                LinkError::Lost { .. }
-                    | LinkError::Io(_)
-                    | LinkError::HandshakeTimeout
-                    | LinkError::Idle(_)
-                    | LinkError::Stalled(_)
-            ),
+            Self::Local(error) => error.is_transient(),
+            Self::Link { source, .. } => source.is_transient(),
+            Self::LeadsElsewhere { source, .. } => source.is_transient(),
+            Self::Dial { .. } | Self::Ended { .. } | Self::Silent { .. } | Self::NoLeader { .. } | Self::Unknown(_) => true,
             _ => false,
         }
     }

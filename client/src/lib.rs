@@ -22,6 +22,7 @@ pub mod fetch;
 pub mod follow;
 pub mod history;
 mod job;
+mod leader;
 mod list;
 pub mod mailbox;
 pub mod nodes;

@@ -107,17 +107,19 @@ impl Connection {
         ended: bool,
         signals: &impl Interrupt,
     ) -> Result<Vec<JobRow>, ClusterError> {
-        let (request, mut all) = (self.next_request(), Vec::new());
-        self.send(&FromClient::ListJobs { request, ids, ended })?;
-        loop {
-            let ToClient::Jobs { jobs, last, .. } = self.answer(request, signals)? else {
-                return self.unexpected();
-            };
-            all.extend(jobs);
-            if last {
-                return Ok(all);
+        let read = |connection: &mut Self, request| {
+            let mut all = Vec::new();
+            loop {
+                let ToClient::Jobs { jobs, last, .. } = connection.answer(request, signals)? else {
+                    return connection.unexpected();
+                };
+                all.extend(jobs);
+                if last {
+                    return Ok(all);
+                }
             }
-        }
+        };
+        self.exchange(|request| FromClient::ListJobs { request, ids, ended }, signals, read)
     }
 
     /// All subtasks of a job.
@@ -144,10 +146,15 @@ impl Connection {
         jobs: Vec<u64>,
         states: Vec<String>,
     ) -> Result<(u32, Vec<(u64, Cancelled)>), ClusterError> {
-        match self.ask(|request| FromClient::Cancel { request, jobs, states }, &())? {
-            ToClient::Cancelled { uid, jobs, .. } => Ok((uid, jobs)),
-            _ => self.unexpected(),
+        let epoch = self.epoch();
+        let answer = self.ask(|request| FromClient::Cancel { request, jobs, states }, &())?;
+        let ToClient::Cancelled { uid, mut jobs, .. } = answer else { return self.unexpected() };
+        if self.epoch() != epoch {
+            // The request was repeated, and the previous leader may have carried it out.
+            let done = jobs.iter_mut().filter(|(_, outcome)| *outcome == Cancelled::Ended(dc_model::exit::CANCELLED));
+            done.for_each(|(_, outcome)| *outcome = Cancelled::Stopping);
         }
+        Ok((uid, jobs))
     }
 
     /// Sends a signal to a job's ranks, or to one subtask's; gives the scheduler's answer.
@@ -200,15 +207,16 @@ impl Connection {
         question: impl FnOnce(u64) -> FromClient,
         rows: fn(ToClient) -> Option<Vec<R>>,
     ) -> Result<Vec<R>, ClusterError> {
-        let (request, mut all) = (self.next_request(), Vec::new());
-        self.send(&question(request))?;
-        loop {
-            match rows(self.answer(request, &())?) {
-                Some(part) if part.is_empty() => return Ok(all),
-                Some(part) => all.extend(part),
-                None => return self.unexpected(),
+        self.exchange(question, &(), |connection, request| {
+            let mut all = Vec::new();
+            loop {
+                match rows(connection.answer(request, &())?) {
+                    Some(part) if part.is_empty() => return Ok(all),
+                    Some(part) => all.extend(part),
+                    None => return connection.unexpected(),
+                }
             }
-        }
+        })
     }
 
     /// Sends a request that is answered by a text.

@@ -1,7 +1,7 @@
 //! Requests that wait for their answer, and their repetition after a lost connection.
 
 use crate::{ClusterError, Connection, Target};
-use dc_model::cluster::{FromClient, ToClient};
+use dc_model::cluster::{FromClient, ToClient, cron};
 use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,6 +12,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// The time between two tries to reach the scheduler.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// The most leaders that a request is repeated for.
+const REPEATS_MAX: u32 = 3;
 
 /// How long a request is repeated whose answer was lost.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -50,9 +53,36 @@ impl Connection {
         question: impl FnOnce(u64) -> FromClient,
         signals: &impl Interrupt,
     ) -> Result<ToClient, ClusterError> {
-        let request = self.next_request();
-        self.send(&question(request))?;
-        self.answer(request, signals)
+        self.exchange(question, signals, |connection, request| connection.answer(request, signals))
+    }
+
+    /// Sends a request with a new number; `read` takes its answers. If one of several schedulers is lost meanwhile, a
+    /// request that is safe to repeat goes to the next leader.
+    pub(crate) fn exchange<T>(
+        &mut self,
+        question: impl FnOnce(u64) -> FromClient,
+        signals: &impl Interrupt,
+        read: impl Fn(&mut Self, u64) -> Result<T, ClusterError>,
+    ) -> Result<T, ClusterError> {
+        let (request, mut repeats) = (self.next_request(), 0);
+        let question = question(request);
+        loop {
+            let answer = self.send(&question).and_then(|()| read(self, request));
+            match (answer, self.several.clone()) {
+                (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
+                    return Err(ClusterError::Unknown(Box::new(error)));
+                }
+                (Err(error), Some(target)) if error.is_transient() && !self.is_following && repeats < REPEATS_MAX => {
+                    self.redial(&target, signals)?;
+                    repeats += 1;
+                }
+                (answer, _) => {
+                    self.is_following |=
+                        answer.is_ok() && matches!(question, FromClient::Attach { .. } | FromClient::Watch { .. });
+                    return answer;
+                }
+            }
+        }
     }
 
     /// The error for an answer of the wrong kind.
@@ -75,8 +105,10 @@ impl Connection {
         let mut began = Instant::now();
         let mut messages = Vec::new();
         loop {
+            self.await_answer();
             let turned = self.turn(&mut messages);
             if let Some(at) = messages.iter().position(|message| number(message) == Some(request)) {
+                self.on_answered();
                 let answer = messages.remove(at);
                 self.early = messages;
                 return match answer {
@@ -98,7 +130,7 @@ impl Connection {
             let mut fds = vec![PollFd::new(self.as_fd(), self.flags())];
             fds.extend(signals.bell().map(|bell| PollFd::new(bell, PollFlags::POLLIN)));
             // Errors such as EINTR are ignored: the loop checks what has come.
-            let _ = poll(&mut fds, PollTimeout::from(1000u16));
+            let _ = poll(&mut fds, PollTimeout::try_from(self.timeout()).unwrap_or(PollTimeout::MAX));
         }
     }
 
@@ -114,12 +146,13 @@ impl Connection {
         let mut first = None;
         let patience = if target.is_in_job && !target.is_private { Duration::MAX } else { patience };
         loop {
-            let dialled = connection.take().map_or_else(|| Self::dial(target), Ok);
+            let dialled = connection.take().map_or_else(|| Self::dial_unless(target, signals), Ok);
             match dialled.and_then(|mut connection| ask(&mut connection).map(|answer| (connection, answer))) {
                 Ok(all) => return Ok(all),
                 Err(error) if error.is_transient() && began.elapsed() < patience => {
                     first = first.or(Some(error))
                 }
+                Err(error @ ClusterError::NoLeader { .. }) => return Err(error),
                 // The first error says more.
                 Err(error) => return Err(first.filter(|_| error.is_transient()).unwrap_or(error)),
             }
@@ -131,8 +164,32 @@ impl Connection {
     }
 }
 
+/// Whether sending a request twice has the effect of sending it once.
+fn is_repeatable(question: &FromClient) -> bool {
+    use FromClient as It;
+    matches!(
+        question,
+        It::Attach { .. }
+            | It::Watch { .. }
+            | It::ListNodes { .. }
+            | It::ListHeld { .. }
+            | It::ListJobs { .. }
+            | It::ListSubtasks { .. }
+            | It::Inquire { .. }
+            | It::Explain { .. }
+            | It::Books { .. }
+            | It::Cron { ask: cron::Ask::Show { .. } | cron::Ask::Runs { .. }, .. }
+            | It::Stop { .. }
+            | It::Cancel { .. }
+            | It::CancelTasks { .. }
+            | It::Drain { .. }
+            | It::Reload { .. }
+            | It::Enrol(_)
+    )
+}
+
 /// The number of the request that a message answers.
-fn number(message: &ToClient) -> Option<u64> {
+pub(crate) fn number(message: &ToClient) -> Option<u64> {
     match message {
         ToClient::Accepted { request, .. }
         | ToClient::Refused { request, .. }

@@ -51,7 +51,7 @@ impl Submission {
         target: &Target,
         signals: &impl Interrupt,
     ) -> Result<(Connection, Accepted), ClusterError> {
-        Connection::until_answered(Some(connection), target, PATIENCE, signals, |connection| {
+        until_accepted(connection, target, signals, |connection| {
             let request = self.put(connection)?;
             connection.accepted(request, signals)
         })
@@ -72,7 +72,7 @@ impl Submission {
             Ok((accepted, connection.answer(request, signals).ok().and_then(Attached::of)))
         };
         let (connection, (accepted, attached)) =
-            Connection::until_answered(Some(connection), target, PATIENCE, signals, both)?;
+            until_accepted(connection, target, signals, both)?;
         if let Some(attached) = attached.filter(|attached| attached.id == accepted.id) {
             return Ok((connection, accepted, attached));
         }
@@ -91,6 +91,24 @@ impl Submission {
             .send(&FromClient::Submit { request, key, wants: Box::new(wants), record })
             .map(|()| request)
     }
+}
+
+/// Repeats a submission. Among several schedulers, the error says if the job may exist all the same.
+fn until_accepted<T>(
+    connection: Connection,
+    target: &Target,
+    signals: &impl Interrupt,
+    submit: impl Fn(&mut Connection) -> Result<T, ClusterError>,
+) -> Result<(Connection, T), ClusterError> {
+    let was_lost = std::cell::Cell::new(false);
+    let submit = |connection: &mut Connection| {
+        submit(connection).inspect_err(|error| was_lost.set(was_lost.get() || error.is_transient()))
+    };
+    Connection::until_answered(Some(connection), target, PATIENCE, signals, submit).map_err(|error| match error {
+        ClusterError::Refused { .. } | ClusterError::Signal(_) => error,
+        error if was_lost.get() && target.has_several() => ClusterError::Unknown(Box::new(error)),
+        error => error,
+    })
 }
 
 impl Connection {

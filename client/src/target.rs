@@ -1,7 +1,7 @@
 //! Which scheduler is used: the one of an option, else of `DC_SCHED`, else of dc.toml.
 
 use crate::ClusterError;
-use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings};
+use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings, are_several};
 use dc_spool::files::TMP_PREFIX;
 use dc_vouch::VOUCH_VARIABLE;
 use std::ffi::OsString;
@@ -22,7 +22,7 @@ pub enum Named<'a> {
 /// A scheduler, and how it is reached.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Its possible addresses, to be tried in this order; never empty.
+    /// Its possible addresses, or those of several schedulers; never empty.
     pub places: Vec<Place>,
     /// This side's key file, for TLS.
     pub key: PathBuf,
@@ -50,7 +50,7 @@ pub struct Target {
 struct InJob {
     id: u64,
     directory: PathBuf,
-    scheduler: Place,
+    schedulers: Vec<Place>,
     socket: PathBuf,
 }
 
@@ -61,16 +61,19 @@ impl InJob {
         Some(Self {
             id: var("DC_JOB_ID")?.to_str()?.parse().ok()?,
             directory: var("DC_SPOOL")?.into(),
-            scheduler: Place::parse(scheduler, Path::new("/")).ok()?,
+            schedulers: Place::parse_list(scheduler, Path::new("/")).ok()?,
             socket: socket.into(),
         })
     }
 
-    fn apply(self, target: &mut Target) {
+    fn apply(self, target: &mut Target, named: Named<'_>) {
         // A socket that dcbatch has used is not on this host.
         let is_absent = |place: &Place| matches!(place, Place::Unix(path) if !path.exists());
-        if target.allocation.is_some() && target.places.iter().all(is_absent) {
-            target.places.push(self.scheduler);
+        // It may also have named only the scheduler that led then.
+        let may_have_moved = named == Named::Elsewhere && are_several(&self.schedulers);
+        if target.allocation.is_some() && (may_have_moved || target.places.iter().all(is_absent)) {
+            let others: Vec<_> = self.schedulers.into_iter().filter(|it| !target.places.contains(it)).collect();
+            target.places.extend(others);
         }
         if !target.key.exists() || !target.peers.exists() {
             // With this prefix the files are removed with the job.
@@ -90,14 +93,14 @@ impl Target {
         cwd: &Path,
     ) -> Result<Option<Self>, ClusterError> {
         let at = |what, given: &str| {
-            let place = Place::parse(given, cwd).map_err(|why| ClusterError::Address {
+            let places = Place::parse_list(given, cwd).map_err(|why| ClusterError::Address {
                 what,
                 given: given.to_owned(),
                 why,
             })?;
             // dc.toml may name the key; an invalid file is an error in any case.
             let config = dc_config::load(surroundings)?;
-            Ok(Some(Self::of(config, Some(place))))
+            Ok(Some(Self::of(config, Some(places))))
         };
         let job = InJob::find(&var);
         let found: Result<Option<Self>, ClusterError> = match named {
@@ -108,7 +111,7 @@ impl Target {
                     let config =
                         dc_config::find(surroundings)?.map(|file| dc_config::read(&file, surroundings));
                     let of_node = |job: &InJob| {
-                        Self::of(Config::default_for(surroundings), Some(job.scheduler.clone()))
+                        Self::of(Config::default_for(surroundings), Some(job.schedulers.clone()))
                     };
                     Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
                         Some(config) => Some(Self::of(config, None)),
@@ -127,20 +130,20 @@ impl Target {
         target.is_in_job =
             var("DC_JOB_ID").is_some() && (target.allocation.is_some() || var("DC_ARRAY_TASK_ID").is_some());
         if let Some(job) = job {
-            job.apply(&mut target);
+            job.apply(&mut target, named);
         }
         Ok(Some(target))
     }
 
-    fn of(config: Config, place: Option<Place>) -> Self {
-        let is_named = place.is_some();
+    fn of(config: Config, named: Option<Vec<Place>>) -> Self {
+        let is_named = named.is_some();
         let client = config.client;
         let relay = match config.streams.relay {
             Relay::At(at) => Some(at),
             Relay::None => None,
         };
         Self {
-            places: place.map_or(client.schedulers, |place| vec![place]),
+            places: named.unwrap_or(client.schedulers),
             key: client.key,
             peers: client.peers,
             vouches: config.submit.socket,
@@ -154,8 +157,15 @@ impl Target {
         }
     }
 
+    /// Whether there are several schedulers, of which one leads.
+    #[must_use]
+    pub fn has_several(&self) -> bool {
+        are_several(&self.places)
+    }
+
+    /// In the syntax of `--sched`.
     #[must_use]
     pub fn shown(&self) -> String {
-        self.places.first().map(Place::to_string).unwrap_or_default()
+        dc_config::joined(if self.has_several() { &self.places } else { self.places.get(..1).unwrap_or_default() })
     }
 }

@@ -55,8 +55,8 @@ pub struct Cluster {
 pub struct Scheduler {
     /// Address at which it accepts TLS connections, if any.
     pub listen: Option<HostPort>,
-    /// Address for nodes, and for clients on other hosts.
-    pub address: Place,
+    /// Addresses for nodes, and for clients on other hosts: one for each scheduler; never empty.
+    pub addresses: Vec<Place>,
     pub socket: PathBuf,
     /// Who may connect to `socket`.
     pub users: Users,
@@ -115,7 +115,7 @@ pub struct Streams {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Client {
-    /// Possible addresses of the scheduler, tried in this order; never empty.
+    /// Possible addresses of the scheduler; never empty.
     pub schedulers: Vec<Place>,
     /// The key file, for TLS.
     pub key: PathBuf,
@@ -251,7 +251,7 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         Some(listen) => Place::Tcp(listen.clone()),
     };
     let is_said = section.has(&keys::ADDRESS);
-    let address = section.value_or(&keys::ADDRESS, Some(default.clone())).unwrap_or(default);
+    let addresses = section.value_or(&keys::ADDRESS, vec![default]);
     if let Some(listen) = listen.as_ref().filter(|listen| listen.is_any() && !is_said) {
         section.mistake(
             listen_at,
@@ -285,7 +285,7 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         ended_jobs_bytes_max: section.value(&keys::ENDED_JOBS_BYTES_MAX),
         ended_jobs_keep: ms(section.value(&keys::ENDED_JOBS_KEEP)),
         listen,
-        address,
+        addresses,
         socket,
         state,
     };
@@ -384,14 +384,13 @@ fn streams(reader: &mut Reader<'_>) -> Streams {
 fn client(reader: &mut Reader<'_>, scheduler: &Scheduler, home: &Path) -> (Client, bool) {
     let mut section = reader.section("client");
     let said = section.value(&keys::CLIENT_SCHEDULER);
-    let mut schedulers = vec![Place::Unix(scheduler.socket.clone())];
-    if !schedulers.contains(&scheduler.address) {
-        schedulers.push(scheduler.address.clone());
-    }
-    let names_scheduler = said.is_some();
+    let socket = Place::Unix(scheduler.socket.clone());
+    let mut schedulers = vec![socket.clone()];
+    schedulers.extend(scheduler.addresses.iter().filter(|place| **place != socket).cloned());
+    let names_scheduler = !said.is_empty();
     let dir = home.join("client");
     let client = Client {
-        schedulers: said.map_or(schedulers, |place| vec![place]),
+        schedulers: if names_scheduler { said } else { schedulers },
         key: section.path(&keys::CLIENT_KEY, dir.join("key")),
         peers: section.path(&keys::CLIENT_PEERS, dir.join("peers")),
         connect_timeout: Duration::from_millis(section.value(&keys::CLIENT_CONNECT_TIMEOUT)),

@@ -85,7 +85,7 @@ pub static ADDRESS: Key<SchedulerPlace> = Key {
     table: "scheduler",
     name: "address",
     kind: SchedulerPlace,
-    initial: None,
+    initial: Vec::new(),
     follows: Some("what listen says, where its HOST is not *; without listen the socket"),
     is_live: true,
 };
@@ -135,7 +135,7 @@ pub static NODE_SCHEDULER: Key<SchedulerPlace> = Key {
     table: "node",
     name: "scheduler",
     kind: SchedulerPlace,
-    initial: None,
+    initial: Vec::new(),
     follows: Some("address of [scheduler]"),
     is_live: false,
 };
@@ -190,7 +190,7 @@ pub static CLIENT_SCHEDULER: Key<SchedulerPlace> = Key {
     table: "client",
     name: "scheduler",
     kind: SchedulerPlace,
-    initial: None,
+    initial: Vec::new(),
     follows: Some("socket of [scheduler], and if there is no such socket, address of [scheduler]"),
     is_live: true,
 };

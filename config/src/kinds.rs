@@ -421,32 +421,54 @@ impl Kind for LocalPlace {
     }
 
     fn show(&self, value: &Option<Place>) -> String {
-        SchedulerPlace.show(value)
+        value.as_ref().map_or_else(String::new, place_text)
     }
 }
 
-/// The address of the scheduler; must not be empty.
+fn place_text(place: &Place) -> String {
+    match place {
+        Place::Tcp(place) => written(&place.to_string()),
+        Place::Unix(path) => written(&path.to_string_lossy()),
+    }
+}
+
+/// The address of the scheduler, or those of several; empty only as a default.
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerPlace;
 
+/// The most addresses of schedulers: each is dialled at every search.
+const SCHEDULERS_MAX: usize = 16;
+
 impl Kind for SchedulerPlace {
-    type Value = Option<Place>;
+    type Value = Vec<Place>;
 
     fn says(&self) -> String {
-        "\"HOST:PORT\", or the path of a socket that begins with / or ./".to_owned()
+        "\"HOST:PORT\", the path of a socket that begins with / or ./, or a list of those".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<Place>, String> {
-        let found = text(self, value)?;
-        Place::parse(found, base).map(Some).map_err(|_| not(self, found))
-    }
-
-    fn show(&self, value: &Option<Place>) -> String {
-        match value {
-            None => String::new(),
-            Some(Place::Tcp(place)) => written(&place.to_string()),
-            Some(Place::Unix(path)) => written(&path.to_string_lossy()),
+    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Vec<Place>, String> {
+        let items = match value {
+            DeValue::Array(items) => items.iter().map(|item| item.get_ref()).collect(),
+            one => vec![one],
+        };
+        if !(1..=SCHEDULERS_MAX).contains(&items.len()) {
+            return Err(format!("the list has {} addresses: wanted 1 to {SCHEDULERS_MAX}", items.len()));
         }
+        let mut places = Vec::new();
+        for item in items {
+            let found = text(self, item)?;
+            let place = Place::parse(found, base).map_err(|_| not(self, found))?;
+            if places.contains(&place) {
+                return Err(format!("{} is in the list twice", quoted(found)));
+            }
+            places.push(place);
+        }
+        Ok(places)
+    }
+
+    fn show(&self, places: &Vec<Place>) -> String {
+        let list = places.iter().map(place_text).collect::<Vec<_>>().join(", ");
+        if places.len() > 1 { format!("[{list}]") } else { list }
     }
 }
 

@@ -34,7 +34,7 @@ pub use error::{ConfigError, Mistake};
 pub use find::{CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_FILE, find, load, read};
 pub use key::{AnyKey, Key};
 pub use node::{Hooks, NODES_MAX, Node};
-pub use place::{BadPlace, HostPort, Place, SCHEDULER_VARIABLE};
+pub use place::{BadPlace, HostPort, Place, SCHEDULER_VARIABLE, are_several, joined};
 pub use provider::Provider;
 pub use surroundings::Surroundings;
 

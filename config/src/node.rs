@@ -25,7 +25,7 @@ const ANY_PORT: u16 = 0;
 /// The settings of one table, without defaults.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Part {
-    scheduler: Option<Option<Place>>,
+    scheduler: Option<Vec<Place>>,
     listen: Option<Option<HostPort>>,
     address: Option<String>,
     state: Option<Option<PathBuf>>,
@@ -134,7 +134,8 @@ pub struct Hooks {
 pub struct Node {
     /// Its name in the cluster.
     pub name: Name,
-    pub scheduler: Place,
+    /// The addresses of the schedulers; never empty.
+    pub schedulers: Vec<Place>,
     /// Address of its peer port; port 0 means any free one.
     pub listen: HostPort,
     /// The host at which others reach it.
@@ -200,7 +201,7 @@ impl Config {
             None => (bound.to_owned(), None),
         };
         let node = Node {
-            scheduler: said!(scheduler).flatten().unwrap_or_else(|| self.scheduler.address.clone()),
+            schedulers: said!(scheduler).unwrap_or_else(|| self.scheduler.addresses.clone()),
             told_host: told.0,
             told_port: told.1,
             spool: path(said!(spool).flatten(), state.join("jobs")),
@@ -251,7 +252,7 @@ fn entries(node: &Node) -> Vec<Entry> {
         None => node.told_host.clone(),
     };
     let part = Part {
-        scheduler: Some(Some(node.scheduler.clone())),
+        scheduler: Some(node.schedulers.clone()),
         listen: Some(Some(node.listen.clone())),
         address: Some(told),
         state: Some(Some(node.state.clone())),

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// The variable that names the scheduler for clients, and overrides every file; it has the syntax of a
-/// [`Place`].
+/// The variable that names the scheduler for clients, and overrides every file; it has the syntax of
+/// [`Place::parse_list`].
 pub const SCHEDULER_VARIABLE: &str = "DC_SCHED";
 
 /// The longest host name, in bytes (RFC 1035).
@@ -99,6 +99,31 @@ impl Place {
             place => Ok(Self::Tcp(place)),
         }
     }
+
+    /// Parses one place, or several with commas between them. A single path may have commas too.
+    pub fn parse_list(text: &str, base: &Path) -> Result<Vec<Self>, BadPlace> {
+        let each: Result<Vec<_>, _> = text.split(',').map(|one| Self::parse(one, base)).collect();
+        each.or_else(|_| Ok(vec![Self::parse(text, base)?]))
+    }
+
+    /// Its host and port, unless it is a socket.
+    #[must_use]
+    pub fn tcp(&self) -> Option<&HostPort> {
+        if let Self::Tcp(at) = self { Some(at) } else { None }
+    }
+}
+
+/// Whether these are the places of several schedulers. A socket and an address together are those of one.
+#[must_use]
+pub fn are_several(places: &[Place]) -> bool {
+    let addresses = places.iter().filter_map(Place::tcp).count();
+    addresses > 1 || places.len() - addresses > 1
+}
+
+/// Places in the syntax of [`Place::parse_list`].
+#[must_use]
+pub fn joined(places: &[Place]) -> String {
+    places.iter().map(Place::to_string).collect::<Vec<_>>().join(",")
 }
 
 impl fmt::Display for Place {
@@ -144,6 +169,15 @@ mod tests {
         ] {
             assert_eq!(at(bad), Err(BadPlace), "{bad}");
         }
+    }
+
+    #[test]
+    fn lists_of_places() {
+        let of = |text: &str| Place::parse_list(text, Path::new("/b")).map(|it| (it.len(), are_several(&it), joined(&it)));
+        assert_eq!(of("a:1,[::1]:2,./s"), Ok((3, true, "a:1,[::1]:2,/b/s".to_owned())));
+        assert_eq!(of("/s,a:1"), Ok((2, false, "/s,a:1".to_owned())));
+        assert_eq!(of("/a,b/socket"), Ok((1, false, "/a,b/socket".to_owned())));
+        assert_eq!([of("a:1,"), of("a:1,b"), of(",")], [Err(BadPlace), Err(BadPlace), Err(BadPlace)]);
     }
 
     #[test]

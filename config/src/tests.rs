@@ -59,7 +59,7 @@ fn without_a_file_all_has_a_default() {
     let node = config.node(&name("n1"), "host").unwrap();
     assert_eq!(node.state, Path::new("/home/ann/.local/state/dc/node-n1"));
     assert_eq!(node.spool, Path::new("/home/ann/.local/state/dc/node-n1/jobs"));
-    assert_eq!((node.scheduler, node.told_host), (config.client.schedulers[0].clone(), "host".to_owned()));
+    assert_eq!((node.schedulers, node.told_host), (config.client.schedulers.clone(), "host".to_owned()));
     assert!(config.entries.iter().all(|entry| entry.line.is_none()));
     // Defaults also exist for a process without a home directory.
     let homeless = Config::default_for(&Surroundings::default());
@@ -131,11 +131,11 @@ fn a_full_file() {
     assert_eq!(n1.state, Path::new("/scratch/dc/n1"));
     assert_eq!(n1.key, Path::new("/scratch/dc/n1/key"));
     assert_eq!(n1.cpus.as_ref().map(ToString::to_string).as_deref(), Some("0-3"));
-    assert_eq!(n1.scheduler.to_string(), "head:7700");
+    assert_eq!(crate::joined(&n1.schedulers), "head:7700");
     let n3 = config.node(&name("n3"), "host3").unwrap();
     assert_eq!(n3.topology, Topology::Synthetic("pack:2 core:4 pu:1".to_owned()));
     assert_eq!((n3.told_host.as_str(), n3.told_port), ("fd00::3", Some(9)));
-    assert_eq!(n3.scheduler, Place::Unix("/p/s".into()));
+    assert_eq!(n3.schedulers, [Place::Unix("/p/s".into())]);
     assert_eq!((n3.kill, n3.memory_bytes), (Kill::Cgroup2, Some(8 << 30)));
     // A node that is not listed in the file has the defaults.
     let other = config.node(&name("x"), "hx").unwrap();

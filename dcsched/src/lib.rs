@@ -2,6 +2,7 @@
 
 mod cron;
 pub mod daemon;
+pub mod failover;
 pub mod relay;
 pub mod rules;
 pub mod sim;

@@ -44,16 +44,17 @@ fn scheduler(config: &Config) -> Result<Asking, Failed> {
             "dc.toml has a cluster of one user (users = \"own\" in [scheduler]), which needs no dcsched vouch",
         ));
     }
-    let Place::Tcp(at) = &config.scheduler.address else {
+    let places = config.scheduler.addresses.clone();
+    if !places.iter().all(|place| matches!(place, Place::Tcp(_))) {
         return Err(failed(
             "dc.toml does not say where the scheduler is reached from other hosts: listen in [scheduler]",
         ));
-    };
+    }
     let (key, peers) = (config.submit.key.clone(), config.submit.peers.clone());
     let how = "; first run dcd keygen --submit, and follow its instructions";
     KeyPair::read(&key).map_err(|error| Failed(format!("{error}{how}")))?;
     PeersFile::open(&peers).map_err(|error| Failed(format!("{error}{how}")))?;
-    Ok(Asking { places: vec![Place::Tcp(at.clone())], key, peers })
+    Ok(Asking { places, key, peers })
 }
 
 impl Server {

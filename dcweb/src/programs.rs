@@ -88,8 +88,8 @@ pub fn join_command(cluster: &Cluster) -> Result<String> {
         command.arg("--state").args(socket.parent());
         configured = None;
     }
-    let address = match configured.map(|it| it.address) {
-        Some(Place::Tcp(address)) => address.to_string(),
+    let address = match configured.map(|it| it.addresses) {
+        Some(places) if places.iter().all(|place| place.tcp().is_some()) => dc_config::joined(&places),
         _ => "HOST:PORT".to_owned(),
     };
     Ok(format!("dcd join {} --scheduler {address}", run(command, String::new())?.trim()))

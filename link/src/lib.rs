@@ -60,7 +60,7 @@ pub use keys::{KeyError, KeyPair};
 pub use local::{Credentials, LocalError, LocalListener, LocalPolicy, PATH_BYTES_MAX, dial_local};
 pub use names::{BadName, ClusterId, NAME_BYTES_MAX, Name, NoRandom, Role};
 pub use peers::{PEERS_BYTES_MAX, Peer, Peers, PeersError, PeersFile, Refused};
-pub use session::{Event, Identity, LinkError, SendError, Session, Settings};
+pub use session::{Away, Event, Identity, LinkError, SendError, Session, Settings};
 pub use text::TextError;
 pub use tls::{Admission, Endpoint};
 pub use told::PeersChange;

@@ -96,6 +96,14 @@ pub enum LocalError {
     Os { path: PathBuf, errno: Errno },
 }
 
+impl LocalError {
+    /// Whether another try a moment later may succeed.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Nobody(_) | Self::Os { .. })
+    }
+}
+
 /// A listening socket. Its file is removed when it is dropped.
 #[derive(Debug)]
 pub struct LocalListener {

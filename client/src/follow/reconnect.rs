@@ -3,7 +3,9 @@
 
 use super::{FollowError, Update};
 use crate::mailbox::{LOOK_AGAIN, Mailbox};
+use crate::request::number;
 use crate::{ClusterError, Connection, PATIENCE, Target};
+use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, ToClient};
 use nix::poll::{PollFd, PollFlags};
 use std::collections::VecDeque;
@@ -16,6 +18,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Shorter losses are not reported: the scheduler may just be restarting.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
+/// One of several schedulers is asked for a sign of life after this time without a message.
+const QUIET_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Outage {
@@ -24,6 +28,8 @@ struct Outage {
     /// When the scheduler is dialled next; `None` while it is being dialled.
     next_dial: Option<Instant>,
     pause: Duration,
+    /// When it is to be reported; `None` until a search among several schedulers has found the reason.
+    report_at: Option<Instant>,
     is_reported: bool,
 }
 
@@ -36,8 +42,18 @@ pub(super) struct Link {
     outage: Option<Outage>,
     dialled: Mailbox<Result<Connection, ClusterError>>,
     unsent: VecDeque<FromClient>,
+    /// Stops and signals that were sent and not answered, with their numbers.
+    unanswered: Vec<(u64, FromClient)>,
+    /// The last horizon that was sent: its job and its time.
+    horizon: Option<(JobUuid, Instant)>,
+    /// When to ask for a sign of life; `None` with one scheduler, and while the answer is awaited.
+    ping_at: Option<Instant>,
     /// Counts over all connections, because queued messages outlive theirs.
     last_request: u64,
+}
+
+fn next_ping(target: &Target) -> Option<Instant> {
+    target.has_several().then(|| Instant::now() + QUIET_MAX)
 }
 
 impl Link {
@@ -45,6 +61,9 @@ impl Link {
         let system = |source| ClusterError::System { what: "create an event queue", source };
         Ok(Self {
             gives_up: target.is_private,
+            ping_at: next_ping(&target),
+            unanswered: Vec::new(),
+            horizon: None,
             target,
             last_request: connection.next_request(),
             connection: Some(connection),
@@ -78,7 +97,15 @@ impl Link {
     fn fill_outbox(&mut self) -> Option<&mut Connection> {
         let connection = self.connection.as_mut()?;
         while self.unsent.front().is_some_and(|message| connection.send(message).is_ok()) {
-            self.unsent.pop_front();
+            match self.unsent.pop_front() {
+                Some(order @ (FromClient::Stop { request, .. } | FromClient::Signal { request, .. })) => {
+                    self.unanswered.push((request, order));
+                }
+                Some(FromClient::Horizon { job, left_ns }) => {
+                    self.horizon = Instant::now().checked_add(Duration::from_nanos(left_ns)).map(|at| (job, at));
+                }
+                _ => {}
+            }
         }
         Some(connection)
     }
@@ -89,8 +116,36 @@ impl Link {
     }
 
     pub fn receive(&mut self, messages: &mut Vec<ToClient>) -> Option<FollowError> {
-        let error = self.fill_outbox()?.turn(messages).err()?;
-        self.on_lost(error)
+        let turned = self.fill_outbox()?.turn(messages);
+        if !messages.is_empty() {
+            self.ping_at = next_ping(&self.target);
+            self.unanswered.retain(|(request, _)| messages.iter().all(|it| number(it) != Some(*request)));
+        }
+        if let Err(error) = turned {
+            return self.on_lost(error);
+        }
+        self.ping_at.take_if(|due| *due <= Instant::now())?;
+        // No job has this number, so the answer is empty.
+        self.send(|request| FromClient::ListJobs { request, ids: vec![u64::MAX], ended: false });
+        self.connection.as_mut()?.await_answer();
+        self.flush()
+    }
+
+    /// Queues again what the lost scheduler may not have got, if that is safe.
+    fn repeat_orders(&mut self, updates: &mut Vec<Update>) {
+        if let Some((job, at)) = self.horizon.take() {
+            let left_ns = u64::try_from(at.saturating_duration_since(Instant::now()).as_nanos()).unwrap_or(u64::MAX);
+            self.unsent.push_front(FromClient::Horizon { job, left_ns });
+        }
+        for (_, order) in std::mem::take(&mut self.unanswered).into_iter().rev() {
+            match order {
+                FromClient::Signal { signal, .. } if i32::from(signal) != nix::libc::SIGKILL => {
+                    let text = format!("the scheduler was lost: it is unknown whether the ranks got signal {signal}");
+                    updates.push(Update::Refused(text));
+                }
+                order => self.unsent.push_front(order),
+            }
+        }
     }
 
     fn on_lost(&mut self, error: ClusterError) -> Option<FollowError> {
@@ -99,8 +154,9 @@ impl Link {
             return Some(FollowError::Connection(error));
         }
         let (since, why) = (Instant::now(), error.to_string());
+        let report_at = (!self.target.has_several()).then(|| since + REPORT_AFTER);
         self.outage =
-            Some(Outage { since, why, next_dial: Some(since), pause: PAUSE_MIN, is_reported: false });
+            Some(Outage { since, why, next_dial: Some(since), pause: PAUSE_MIN, report_at, is_reported: false });
         None
     }
 
@@ -111,7 +167,8 @@ impl Link {
         let Some(mut outage) = self.outage.take() else { return false };
         let failure = match dialled.pop() {
             Some(Ok(connection)) => {
-                self.connection = Some(connection);
+                (self.connection, self.ping_at) = (Some(connection), next_ping(&self.target));
+                self.repeat_orders(updates);
                 updates.push(Update::Reconnected { was_reported: outage.is_reported });
                 return true;
             }
@@ -122,7 +179,10 @@ impl Link {
             Some(Err(error)) if !error.is_transient() => Some(FollowError::Connection(error)),
             Some(Err(error)) => {
                 (outage.why, outage.next_dial) = (error.to_string(), Some(Instant::now() + outage.pause));
-                outage.pause = (outage.pause * 2).min(PAUSE_MAX);
+                outage.report_at.get_or_insert_with(Instant::now);
+                if !self.target.has_several() {
+                    outage.pause = (outage.pause * 2).min(PAUSE_MAX);
+                }
                 None
             }
             None => None,
@@ -135,7 +195,7 @@ impl Link {
             updates.push(Update::Failed(failure));
             return false;
         }
-        if lasted >= REPORT_AFTER && !std::mem::replace(&mut outage.is_reported, true) {
+        if outage.report_at.is_some_and(|due| due <= Instant::now()) && !std::mem::replace(&mut outage.is_reported, true) {
             updates.push(Update::Disconnected(outage.why.clone()));
         }
         if outage.next_dial.is_some_and(|due| due <= Instant::now()) {
@@ -158,10 +218,12 @@ impl Link {
     /// Time until the next deadline.
     pub fn timeout(&self) -> Duration {
         let dues = self.outage.iter().flat_map(|outage| {
-            [outage.next_dial, (!outage.is_reported).then_some(outage.since + REPORT_AFTER)]
+            [outage.next_dial, outage.report_at.filter(|_| !outage.is_reported)]
         });
-        dues.flatten()
+        dues.chain([self.ping_at.filter(|_| self.is_connected())])
+            .flatten()
             .map(|due| due.saturating_duration_since(Instant::now()))
+            .chain(self.connection.as_ref().map(Connection::timeout))
             .fold(LOOK_AGAIN, Duration::min)
     }
 

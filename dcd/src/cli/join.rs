@@ -2,19 +2,19 @@
 
 use super::member::{Member, MemberArgs};
 use super::{Failed, say};
-use dc_config::{HostPort, Place};
+use dc_config::{HostPort, Place, are_several};
+use dc_leader::{Failure, Found, Missed, Search, now_ns};
 use dc_link::{
     ClusterWord, Conn, Endpoint, Event, Fingerprint, JoinRefused, Joined, LinkError, Refused, Rules, Session,
-    Settings, Socket, Token, UnixSeconds, connect_tcp, key_or_make, know_scheduler, may_know,
+    Settings, Token, UnixSeconds, key_or_make, know_scheduler, may_know,
 };
 use dc_model::exit;
 use dc_spool::files::shown;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::convert::Infallible;
 use std::io::{BufRead, Write};
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Length limit of a token, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
@@ -23,7 +23,7 @@ const TOKEN_BYTES_MAX: u64 = 1024;
 pub struct Args {
     #[command(flatten)]
     member: MemberArgs,
-    /// Where the scheduler is [default: as dc.toml says]
+    /// Where the scheduler is; several with commas between them [default: as dc.toml says]
     #[arg(long, value_name = "HOST:PORT")]
     scheduler: Option<String>,
     /// The token, as dcsched token has printed it, or the word of dcsched trust; - reads it from standard input, where no
@@ -42,7 +42,7 @@ struct Given {
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let given = read_token(&args.token)?;
     let member = args.member.member()?;
-    let address = address(args, &member)?;
+    let places = places(args, &member)?;
     let key = key_or_make(&member.key)?;
     let endpoint =
         Endpoint::new(&key).map_err(|error| Failed::own(format!("the key cannot be used: {error}")))?;
@@ -52,22 +52,32 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     // the right token.
     may_know(&member.peers, cluster)?;
 
-    let ask = || {
-        dial(&address, |today| {
-            // A session consumes its token, but there may be several addresses to try.
-            let token = Token::parse(&token.reveal())?;
-            Session::join(&endpoint, token, member.name.clone(), settings()?, 0, today).map_err(Ended::Link)
-        })
+    let session = |settings, now_ns| {
+        // A session consumes its token, but there may be several addresses to try.
+        let token = Token::parse(&token.reveal()).map_err(|_| LinkError::NoJoin)?;
+        Session::join(&endpoint, token, member.name.clone(), settings, now_ns, UnixSeconds::now())
+    };
+    let settings = settings(are_several(&places))?;
+    let ask = || match Search::new(&places, settings.clone()).run(|| Ok::<_, Infallible>(&session)) {
+        Ok(Found { conn, place }) => serve(conn).map_err(|error| (place.to_string(), Ended::Link(error))),
+        Err(Missed::At(place, Failure::Link(error))) if !error.is_transient() => {
+            Err((place.to_string(), Ended::Link(error)))
+        }
+        Err(Missed::At(place, failure)) => Err((place.to_string(), Ended::Own(failure.to_string()))),
+        Err(missed) => Err((dc_config::joined(&places), Ended::Own(missed.to_string()))),
     };
     let mut joined = ask();
-    if matches!(&joined, Err(Ended::Link(LinkError::Lost { .. }))) {
+    let is_lost = |error: &LinkError| {
+        matches!(error, LinkError::Lost { .. }) || are_several(&places) && error.is_transient()
+    };
+    if matches!(&joined, Err((_, Ended::Link(error))) if is_lost(error)) {
         // Perhaps only the answer was lost: the same key may ask again.
         joined = ask();
     }
     let joined = match joined {
         Ok(joined) => Some(joined),
-        Err(Ended::Link(LinkError::JoinRefused(JoinRefused::KeyTaken))) => None,
-        Err(error) => {
+        Err((_, Ended::Link(LinkError::JoinRefused(JoinRefused::KeyTaken)))) => None,
+        Err((address, error)) => {
             let by_hand = given.is_word.then(|| member.trusted_by(key.fingerprint()));
             return Err(Failed::own(format!("{address}: {}", error.told(by_hand))));
         }
@@ -94,17 +104,16 @@ fn wrong_role(joined: &Joined, member: &Member, key: Fingerprint) -> String {
     )
 }
 
-fn address(args: &Args, member: &Member) -> Result<HostPort, Failed> {
+fn places(args: &Args, member: &Member) -> Result<Vec<Place>, Failed> {
     if let Some(text) = &args.scheduler {
-        return HostPort::parse(text)
-            .map_err(|_| Failed::own(format!("--scheduler {}: wanted HOST:PORT", shown(text))));
+        let places: Result<_, _> = text.split(',').map(|one| HostPort::parse(one).map(Place::Tcp)).collect();
+        return places.map_err(|_| Failed::own(format!("--scheduler {}: wanted HOST:PORT", shown(text))));
     }
-    match &member.scheduler {
-        Some(Place::Tcp(address)) => Ok(address.clone()),
-        _ => Err(Failed::own(
-            "the scheduler's network address is not configured: give --scheduler HOST:PORT".to_owned(),
-        )),
+    let places: Vec<_> = member.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
+    if places.is_empty() {
+        return Err(Failed::own("the scheduler's network address is not configured: give --scheduler HOST:PORT"));
     }
+    Ok(places)
 }
 
 fn read_token(text: &str) -> Result<Given, Failed> {
@@ -146,48 +155,14 @@ impl Ended {
     }
 }
 
-impl From<dc_link::BadToken> for Ended {
-    fn from(error: dc_link::BadToken) -> Self {
-        Self::Own(error.to_string())
-    }
-}
-
-fn settings() -> Result<Settings, Ended> {
-    let rules = Rules::new(&[]).map_err(|error| Ended::Own(error.to_string()))?;
-    Ok(Settings::new(dc_model::VERSIONS, Arc::new(rules)))
-}
-
-/// Connects to the addresses of a host, one after another, until one answers.
-fn dial(
-    address: &HostPort,
-    session: impl Fn(UnixSeconds) -> Result<Session, Ended>,
-) -> Result<Joined, Ended> {
-    let found = (address.host.as_str(), address.port).to_socket_addrs();
-    let found: Vec<SocketAddr> =
-        found.map_err(|error| Ended::Own(format!("no such host: {error}")))?.collect();
-    let mut last = Ended::Own("the host has no address".to_owned());
-    for to in found {
-        let stream = match connect_tcp(to) {
-            Ok(stream) => stream,
-            Err(error) => {
-                last = Ended::Own(error.to_string());
-                continue;
-            }
-        };
-        let conn = Conn::new(Socket::Tcp(stream), session(UnixSeconds::now())?);
-        match serve(conn) {
-            // Nothing answers at this address; try the next one.
-            Err(error @ (LinkError::Io(_) | LinkError::HandshakeTimeout)) => last = Ended::Link(error),
-            Err(error) => return Err(Ended::Link(error)),
-            Ok(joined) => return Ok(joined),
-        }
-    }
-    Err(last)
+fn settings(has_successor: bool) -> Result<Settings, Failed> {
+    let rules = Rules::new(&[]).map_err(|error| Failed::own(error.to_string()))?;
+    let usual = Settings::new(dc_model::VERSIONS, Arc::new(rules));
+    // A leader that falls silent after its greeting is soon replaced.
+    Ok(if has_successor { Settings { idle_ns: usual.handshake_ns, ..usual } } else { usual })
 }
 
 fn serve(mut conn: Conn) -> Result<Joined, LinkError> {
-    let begun = Instant::now();
-    let now_ns = || u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     loop {
         while let Some(event) = conn.next_event()? {
             match event {

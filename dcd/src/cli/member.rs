@@ -27,8 +27,8 @@ pub struct Member {
     pub name: Name,
     pub key: PathBuf,
     pub peers: PathBuf,
-    /// The scheduler's address, if dc.toml has one.
-    pub scheduler: Option<Place>,
+    /// The schedulers' addresses in dc.toml.
+    pub schedulers: Vec<Place>,
 }
 
 impl MemberArgs {
@@ -40,14 +40,14 @@ impl MemberArgs {
             (_, true) => Member {
                 role: Role::Submit,
                 name: self.node.name_of_node()?,
-                scheduler: Some(config.scheduler.address),
+                schedulers: config.scheduler.addresses,
                 key: config.submit.key,
                 peers: config.submit.peers,
             },
             _ => {
                 let node = config.node(&self.node.name_of_node()?, &host())?;
-                let scheduler = Some(node.scheduler);
-                Member { role: Role::Node, name: node.name, key: node.key, peers: node.peers, scheduler }
+                let schedulers = node.schedulers;
+                Member { role: Role::Node, name: node.name, key: node.key, peers: node.peers, schedulers }
             }
         };
         dc_link::become_owner(&member.key)?;
@@ -60,8 +60,7 @@ impl MemberArgs {
         let name = Name::parse(self.node.name.as_deref().unwrap_or(&user))
             .map_err(|error| Failed::own(format!("{} is {error}; give --name NAME", shown(&user))))?;
         let client = config.client;
-        let scheduler = client.schedulers.into_iter().find(|place| matches!(place, Place::Tcp(_)));
-        Ok(Member { role: Role::Client, name, key: client.key, peers: client.peers, scheduler })
+        Ok(Member { role: Role::Client, name, key: client.key, peers: client.peers, schedulers: client.schedulers })
     }
 }
 

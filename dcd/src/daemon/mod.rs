@@ -25,7 +25,7 @@ mod vouch;
 mod workers;
 
 pub use error::DaemonError;
-pub use settings::{PeerPort, SchedulerAt, Settings};
+pub use settings::{PeerPort, Settings};
 pub use state_dir::{StateDir, StateError};
 pub use turn::Ending;
 
@@ -41,7 +41,6 @@ use dc_model::JobUuid;
 use facts::Facts;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use streams::Streams;
@@ -77,7 +76,8 @@ enum Answer {
         job: JobUuid,
         number: u64,
     },
-    LookedUp(Result<Vec<SocketAddr>, String>),
+    /// A search for the scheduler has ended.
+    Searched(Box<uplink::Searched>),
     /// The loop of an ephemeral node has an event of its own.
     Woken,
 }
@@ -135,7 +135,7 @@ impl Daemon {
         };
         let exec = exec_of(&settings)?;
         let state = StateDir::take(&settings.state_dir, &settings.jobs_dir)?;
-        let is_local = matches!(settings.scheduler, SchedulerAt::Local { .. });
+        let is_local = settings.schedulers.iter().all(|place| place.tcp().is_none());
         let identities = match is_local && settings.peer.is_none() {
             true => None,
             false => Some(Identities::read(&settings.key, &settings.peers)?),

@@ -1,24 +1,11 @@
 //! dcd's settings, from the node part of dc.toml.
 
-use dc_config::{Checkpoints, Hooks, HostPort, Keep, Kill, Node, Partner, Place};
+use dc_config::{Checkpoints, Hooks, Keep, Kill, Node, Partner, Place};
 use dc_model::Counts;
 use dc_model::wire::Enforced;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SchedulerAt {
-    /// A Unix socket on this host; the scheduler may run as this process's user, as root or as one of
-    /// `users`.
-    Local { path: PathBuf, users: Vec<u32> },
-    /// TLS; both sides are authenticated by the node's key and the peers file.
-    Tcp {
-        /// Host name or address.
-        host: String,
-        port: u16,
-    },
-}
 
 /// The port on which other nodes and commands reach this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +28,8 @@ pub struct Settings {
     pub jobs_dir: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
-    pub scheduler: SchedulerAt,
+    /// The schedulers' addresses. One at a Unix socket must run as this process's user, or as root.
+    pub schedulers: Vec<Place>,
     /// The peer port; `None`: remote commands cannot attach to streams on this node.
     pub peer: Option<PeerPort>,
     /// The topology is a described machine, not this one: bindings are recorded but not applied.
@@ -75,14 +63,14 @@ pub struct Settings {
 impl Settings {
     /// Settings with defaults for everything optional.
     #[must_use]
-    pub fn new(name: &str, state_dir: PathBuf, scheduler: SchedulerAt) -> Self {
+    pub fn new(name: &str, state_dir: PathBuf, schedulers: Vec<Place>) -> Self {
         Self {
             name: name.to_owned(),
             jobs_dir: state_dir.join("jobs"),
             key: state_dir.join("key"),
             peers: state_dir.join("peers"),
             state_dir,
-            scheduler,
+            schedulers,
             peer: None,
             synthetic: false,
             speed_permille: 0,
@@ -105,10 +93,6 @@ impl Settings {
     /// Settings from a node's part of dc.toml.
     #[must_use]
     pub fn of_node(node: &Node, is_synthetic: bool) -> Self {
-        let scheduler = match &node.scheduler {
-            Place::Tcp(HostPort { host, port }) => SchedulerAt::Tcp { host: host.clone(), port: *port },
-            Place::Unix(path) => SchedulerAt::Local { path: path.clone(), users: Vec::new() },
-        };
         let peer = PeerPort {
             listen: node.listen.addresses(),
             told_host: node.told_host.clone(),
@@ -130,7 +114,7 @@ impl Settings {
             exec: node.exec.clone(),
             retry_max: node.retry_max,
             hooks: node.hooks.clone(),
-            ..Self::new(node.name.as_str(), node.state.clone(), scheduler)
+            ..Self::new(node.name.as_str(), node.state.clone(), node.schedulers.clone())
         }
     }
 

@@ -1,13 +1,12 @@
 //! The event loop: what it waits for, and how it handles each event.
 
-use super::uplink::{UpEvent, WantDial};
-use super::{Answer, Daemon, blocking, clock, system};
+use super::uplink::UpEvent;
+use super::{Answer, Daemon, System, blocking, clock, system};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
-use std::net::ToSocketAddrs;
 use tracing::{debug, error, info, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,14 +148,9 @@ impl Daemon {
 
     fn on_time(&mut self, now: u64) {
         let mut events = Vec::new();
-        if let Some(WantDial::LookUp(host, port)) =
-            self.system.uplink.on_time(self.system.identities.as_ref(), now, &mut events)
-        {
-            self.system.workers.start(move || {
-                let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
-                let name = host.escape_debug();
-                Answer::LookedUp(found.map_err(|error| format!("cannot resolve {name}: {error}")))
-            });
+        let System { uplink, identities, state, workers, .. } = &mut self.system;
+        if let Some(search) = uplink.on_time(identities.as_ref(), state.epoch_seen(), now, &mut events) {
+            workers.start_long(move || Answer::Searched(Box::new(search.run())));
         }
         self.on_up_events(events, now);
         self.system.maybe_check_health(now);
@@ -193,9 +187,9 @@ impl Daemon {
                 Answer::Woken => {}
                 Answer::Peer(ask) => self.on_peer(ask),
                 Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
-                Answer::LookedUp(found) => {
+                Answer::Searched(searched) => {
                     let mut events = Vec::new();
-                    self.system.uplink.on_looked_up(found, self.system.identities.as_ref(), now, &mut events);
+                    self.system.uplink.on_searched(*searched, self.system.identities.as_ref(), now, &mut events);
                     self.on_up_events(events, now);
                 }
             }

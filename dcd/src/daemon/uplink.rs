@@ -1,26 +1,33 @@
-//! The connection to dcsched: dials, keeps and redials it. Messages are decoded here and handled by the
-//! daemon.
+//! The connection to dcsched: dials, keeps and redials it, and leaves a silent scheduler for another that leads.
+//! Messages are decoded here and handled by the daemon.
 
 use super::backoff::Backoff;
-use super::settings::{SchedulerAt, Settings};
+use super::clock;
+use super::settings::Settings;
 use crate::data::Trust;
+use dc_config::{Place, are_several};
+use dc_leader::{Found, SILENCE, as_member};
 use dc_link::{
-    Admission, Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, PeersError,
-    PeersFile, Role, Rule, Rules, Session, Socket, UnixSeconds, connect_tcp, dial_local,
+    Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, Peers, PeersError,
+    PeersFile, Rule, Rules, UnixSeconds,
 };
 use dc_model::cluster::node::{FromNode, TO_NODE, ToNode};
 use nix::poll::PollFlags;
-use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use thiserror::Error;
 
 /// Limit of the send queue, in bytes: twice the longest message.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// Idle timeout until dcsched has announced the length of a lease, in ns.
 const IDLE_NS: u64 = 60_000_000_000;
+/// With several schedulers: how long one search lasts, after which its reason is logged.
+const SEARCH: Duration = Duration::from_secs(6);
+/// With several schedulers: the longest delay before the next search.
+const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// Why dcd cannot begin to dial.
 #[derive(Debug, Error)]
@@ -59,22 +66,17 @@ impl Identities {
     }
 }
 
-enum State {
-    Waiting {
-        again_ns: u64,
-    },
-    /// Resolving the host name.
-    Looking,
-    /// Connected; `is_up`: the handshake is complete.
-    Connected {
-        conn: Box<Conn>,
-        is_up: bool,
-    },
+/// A scheduler that has greeted.
+struct Connected {
+    conn: Conn,
+    place: Place,
+    /// When the oldest unanswered registration or heartbeat was sent.
+    asked_ns: Option<u64>,
 }
 
 impl std::fmt::Debug for Uplink {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Uplink").field("at", &self.at).finish_non_exhaustive()
+        f.debug_struct("Uplink").field("places", &self.places).finish_non_exhaustive()
     }
 }
 
@@ -88,19 +90,58 @@ pub enum UpEvent {
 }
 
 pub struct Uplink {
-    at: SchedulerAt,
-    state: State,
+    places: Vec<Place>,
+    connected: Option<Connected>,
+    /// Stops the search that is under way.
+    search: Option<Arc<AtomicBool>>,
+    /// The earliest time for the next search.
+    again_ns: u64,
     backoff: Backoff,
     rules: Arc<Rules>,
     idle_ns: u64,
-    addresses: VecDeque<SocketAddr>,
 }
 
-/// What the caller has to do before the uplink can dial.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum WantDial {
-    /// Resolve this host name outside the loop, then call [`Uplink::on_looked_up`].
-    LookUp(String, u16),
+/// A search for the scheduler, to be run outside the loop.
+pub struct Search {
+    places: Vec<Place>,
+    settings: dc_link::Settings,
+    keys: Option<(Endpoint, Arc<Peers>)>,
+    except: Option<Place>,
+    epoch_min: u32,
+    stop: Arc<AtomicBool>,
+}
+
+/// The outcome of a search, for [`Uplink::on_searched`].
+pub struct Searched {
+    found: Result<Found, String>,
+    stop: Arc<AtomicBool>,
+}
+
+impl std::fmt::Debug for Searched {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Searched").finish_non_exhaustive()
+    }
+}
+
+impl Search {
+    pub fn run(self) -> Searched {
+        let Self { places, settings, keys, except, epoch_min, stop } = self;
+        let search = dc_leader::Search {
+            policy: || LocalPolicy::Own,
+            clock: clock::boottime_ns,
+            patience: SEARCH,
+            except: except.as_ref(),
+            epoch_min,
+            is_stopped: &|| stop.load(Ordering::Relaxed),
+            ..dc_leader::Search::new(&places, settings)
+        };
+        let keys = || keys.map(|(endpoint, peers)| as_member(endpoint, peers)).ok_or("this node has no key");
+        Searched { found: search.run(keys).map_err(|missed| missed.to_string()), stop }
+    }
+}
+
+fn ns(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Uplink {
@@ -110,14 +151,17 @@ impl Uplink {
             .iter()
             .map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
-        Ok(Self {
-            at: settings.scheduler.clone(),
-            state: State::Waiting { again_ns: 0 },
-            backoff: Backoff::new(seed, u64::try_from(settings.retry_max.as_nanos()).unwrap_or(u64::MAX)),
+        let mut uplink = Self {
+            places: settings.schedulers.clone(),
+            connected: None,
+            search: None,
+            again_ns: 0,
+            backoff: Backoff::new(seed, u64::MAX),
             rules: Arc::new(Rules::new(&rules)?),
             idle_ns: IDLE_NS,
-            addresses: VecDeque::new(),
-        })
+        };
+        uplink.set_retry_max(settings.retry_max);
+        Ok(uplink)
     }
 
     /// Sets the idle timeout of the next connections.
@@ -127,8 +171,8 @@ impl Uplink {
     }
 
     /// Sets the longest delay before redialling.
-    pub fn set_retry_max(&mut self, longest: std::time::Duration) {
-        self.backoff.set_longest_ns(u64::try_from(longest.as_nanos()).unwrap_or(u64::MAX));
+    pub fn set_retry_max(&mut self, longest: Duration) {
+        self.backoff.set_longest_ns(ns(if are_several(&self.places) { longest.min(RETRY_MAX) } else { longest }));
     }
 
     /// dcsched has accepted this node: resets the redial delay.
@@ -138,7 +182,7 @@ impl Uplink {
 
     #[must_use]
     pub fn wants(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
-        let State::Connected { conn, .. } = &self.state else { return None };
+        let Connected { conn, .. } = self.connected.as_ref()?;
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, conn.want_read());
         flags.set(PollFlags::POLLOUT, conn.want_write());
@@ -148,112 +192,73 @@ impl Uplink {
     /// Latest time to call [`Uplink::on_time`], in ns.
     #[must_use]
     pub fn deadline_ns(&self) -> Option<u64> {
-        match &self.state {
-            State::Waiting { again_ns } => Some(*again_ns),
-            State::Looking => None,
-            State::Connected { conn, .. } => conn.deadline_ns(),
+        let of_connection = self.connected.as_ref().and_then(|it| it.conn.deadline_ns());
+        of_connection.into_iter().chain(self.search_due_ns()).min()
+    }
+
+    /// When a search is due: without a connection, or beside a silent one if there are other schedulers.
+    fn search_due_ns(&self) -> Option<u64> {
+        match &self.connected {
+            _ if self.search.is_some() => None,
+            None => Some(self.again_ns),
+            Some(it) if are_several(&self.places) => Some((it.asked_ns? + ns(SILENCE)).max(self.again_ns)),
+            Some(_) => None,
         }
     }
 
     /// Whether messages that can wait should be held back.
     #[must_use]
     pub fn is_congested(&mut self) -> bool {
-        match &mut self.state {
-            State::Connected { conn, .. } => conn.session().is_congested(),
-            _ => false,
-        }
+        self.connected.as_mut().is_some_and(|it| it.conn.session().is_congested())
     }
 
-    /// Dials when it is time; closes a connection that has timed out.
+    /// Closes a connection that has timed out; gives a search when one is due.
     pub fn on_time(
         &mut self,
         identities: Option<&Identities>,
+        epoch_seen: u32,
         now_ns: u64,
         events: &mut Vec<UpEvent>,
-    ) -> Option<WantDial> {
-        match &mut self.state {
-            State::Waiting { again_ns } if *again_ns <= now_ns => self.dial(identities, now_ns, events),
-            State::Connected { conn, .. } => {
-                if let Err(error) = conn.on_tick(now_ns) {
-                    self.lose(error.to_string(), now_ns, events);
-                }
-                None
-            }
-            _ => None,
+    ) -> Option<Search> {
+        if let Some(Err(error)) = self.connected.as_mut().map(|it| it.conn.on_tick(now_ns)) {
+            self.lose(error.to_string(), now_ns, events);
         }
+        self.search_due_ns().filter(|due| *due <= now_ns)?;
+        // Another address may lead to the silent scheduler too.
+        let newer = self.connected.as_mut().map_or(0, |it| it.conn.session().their_epoch().saturating_add(1));
+        Some(Search {
+            places: self.places.clone(),
+            settings: self.settings(),
+            keys: identities.map(|own| (own.endpoint.clone(), own.peers.peers())),
+            except: self.connected.as_ref().map(|it| it.place.clone()),
+            epoch_min: epoch_seen.max(newer),
+            stop: Arc::clone(self.search.insert(Arc::default())),
+        })
     }
 
-    fn dial(
+    pub fn on_searched(
         &mut self,
-        identities: Option<&Identities>,
-        now_ns: u64,
-        events: &mut Vec<UpEvent>,
-    ) -> Option<WantDial> {
-        match self.at.clone() {
-            SchedulerAt::Local { path, users } => {
-                match dial_local(&path, &LocalPolicy::Listed(users)) {
-                    Ok((stream, credentials)) => {
-                        let session = Session::local(credentials, self.settings(), now_ns);
-                        self.connected(Conn::new(Socket::Unix(stream), session));
-                    }
-                    Err(error) => self.lose(error.to_string(), now_ns, events),
-                }
-                None
-            }
-            SchedulerAt::Tcp { host, port } => {
-                if let Some(address) = self.addresses.pop_front() {
-                    self.dial_tcp(address, identities, now_ns, events);
-                    return None;
-                }
-                match host.parse() {
-                    Ok(ip) => {
-                        self.dial_tcp(SocketAddr::new(ip, port), identities, now_ns, events);
-                        None
-                    }
-                    Err(_) => {
-                        self.state = State::Looking;
-                        Some(WantDial::LookUp(host, port))
-                    }
-                }
-            }
-        }
-    }
-
-    pub fn on_looked_up(
-        &mut self,
-        found: Result<Vec<SocketAddr>, String>,
+        searched: Searched,
         identities: Option<&Identities>,
         now_ns: u64,
         events: &mut Vec<UpEvent>,
     ) {
-        match found {
-            Ok(addresses) => {
-                self.addresses = addresses.into();
-                match self.addresses.pop_front() {
-                    Some(address) => self.dial_tcp(address, identities, now_ns, events),
-                    None => self.lose("its host has no address".to_owned(), now_ns, events),
+        if searched.stop.load(Ordering::Relaxed) {
+            return;
+        }
+        self.search = None;
+        match searched.found {
+            Ok(Found { conn, place }) => {
+                if let Some(old) = &self.connected {
+                    events.push(UpEvent::Lost(format!("{} does not answer, and {place} leads", old.place)));
                 }
+                self.connected = Some(Connected { conn, place, asked_ns: None });
+                // The peers file may have changed during the search.
+                identities.into_iter().for_each(|identities| self.recheck(identities, now_ns, events));
+                self.on_ready(PollFlags::empty(), now_ns, events);
             }
+            Err(_) if self.connected.is_some() => self.again_ns = now_ns + self.backoff.wait_ns(),
             Err(why) => self.lose(why, now_ns, events),
-        }
-    }
-
-    fn dial_tcp(
-        &mut self,
-        to: SocketAddr,
-        identities: Option<&Identities>,
-        now_ns: u64,
-        events: &mut Vec<UpEvent>,
-    ) {
-        let Some(ids) = identities else {
-            return self.lose("this node has no key".to_owned(), now_ns, events);
-        };
-        let admission = Admission::of(ids.peers.peers(), &[Role::Scheduler]);
-        let session = Session::dial(&ids.endpoint, admission, self.settings(), now_ns, UnixSeconds::now());
-        match (connect_tcp(to), session) {
-            (Ok(stream), Ok(session)) => self.connected(Conn::new(Socket::Tcp(stream), session)),
-            (Err(error), _) => self.lose(format!("{to}: {error}"), now_ns, events),
-            (_, Err(error)) => self.lose(format!("{to}: {error}"), now_ns, events),
         }
     }
 
@@ -264,14 +269,11 @@ impl Uplink {
         settings
     }
 
-    fn connected(&mut self, conn: Conn) {
-        self.state = State::Connected { conn: Box::new(conn), is_up: false };
-    }
-
-    /// Drops the connection; redials after a delay, or at once if the host has another address.
+    /// Drops the connection; redials after a delay.
     pub fn close(&mut self, now_ns: u64) {
-        let wait_ns = if self.addresses.is_empty() { self.backoff.wait_ns() } else { 0 };
-        self.state = State::Waiting { again_ns: now_ns.saturating_add(wait_ns) };
+        stop(&mut self.search);
+        self.connected = None;
+        self.again_ns = now_ns.saturating_add(self.backoff.wait_ns());
     }
 
     fn lose(&mut self, why: String, now_ns: u64, events: &mut Vec<UpEvent>) {
@@ -281,7 +283,7 @@ impl Uplink {
 
     /// Tells dcsched why the connection is about to be closed.
     pub fn tell_why(&mut self, why: &str, now_ns: u64) {
-        if let State::Connected { conn, .. } = &mut self.state {
+        if let Some(Connected { conn, .. }) = &mut self.connected {
             conn.session().close(why);
             let _ = conn.on_writable(now_ns);
         }
@@ -294,7 +296,7 @@ impl Uplink {
     }
 
     fn try_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UpEvent>) -> Result<(), String> {
-        let State::Connected { conn, is_up } = &mut self.state else { return Ok(()) };
+        let Some(Connected { conn, asked_ns, .. }) = &mut self.connected else { return Ok(()) };
         let said = |error: dc_link::LinkError| error.to_string();
         if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
             conn.on_writable(now_ns).map_err(said)?;
@@ -305,12 +307,10 @@ impl Uplink {
         loop {
             match conn.next_event().map_err(said)? {
                 None => return Ok(()),
-                Some(Event::Up(identity)) => {
-                    *is_up = true;
-                    self.addresses.clear();
-                    events.push(UpEvent::Up(shown(identity)));
-                }
+                Some(Event::Up(identity)) => events.push(UpEvent::Up(shown(identity))),
                 Some(Event::Frame { kind, body }) => {
+                    *asked_ns = None;
+                    stop(&mut self.search);
                     let message = ToNode::decode(kind, body)
                         .map_err(|error| format!("it sent a message that {error}"))?;
                     events.push(UpEvent::Message(message));
@@ -326,13 +326,16 @@ impl Uplink {
     /// Whether messages can be sent.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        matches!(self.state, State::Connected { is_up: true, .. })
+        self.connected.is_some()
     }
 
     /// Queues a message and sends what the socket takes. Dropped when the connection is down: the next
     /// connection reports everything anew.
     pub fn send(&mut self, message: &FromNode, now_ns: u64) -> Result<(), String> {
-        let State::Connected { conn, is_up: true } = &mut self.state else { return Ok(()) };
+        let Some(Connected { conn, asked_ns, .. }) = &mut self.connected else { return Ok(()) };
+        if matches!(message, FromNode::Register(_) | FromNode::Heartbeat { .. }) {
+            asked_ns.get_or_insert(now_ns);
+        }
         let sent = conn.send(message.kind(), &message.body()).map_err(|error| error.to_string());
         let sent = sent.and_then(|()| conn.on_writable(now_ns).map_err(|error| error.to_string()));
         sent.inspect_err(|_| self.close(now_ns))
@@ -340,12 +343,18 @@ impl Uplink {
 
     /// After a change of the peers file: closes the connection if the scheduler's key is no longer accepted.
     pub fn recheck(&mut self, identities: &Identities, now_ns: u64, events: &mut Vec<UpEvent>) {
-        let State::Connected { conn, .. } = &mut self.state else { return };
+        let Some(Connected { conn, .. }) = &mut self.connected else { return };
         if let Err(error) = conn.session().recheck(&identities.peers.peers(), UnixSeconds::now()) {
             // Try to send the reason.
             let _ = conn.on_writable(now_ns);
             self.lose(error.to_string(), now_ns, events);
         }
+    }
+}
+
+fn stop(search: &mut Option<Arc<AtomicBool>>) {
+    if let Some(stop) = search.take() {
+        stop.store(true, Ordering::Relaxed);
     }
 }
 

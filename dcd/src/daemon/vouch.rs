@@ -1,7 +1,6 @@
 //! The node vouches for the users of its jobs: a command in a batch script gets a key that lasts as long as the job.
 
-use super::{SchedulerAt, Settings};
-use dc_config::{HostPort, Place};
+use super::Settings;
 use dc_link::LocalPolicy;
 use dc_vouch::{Asking, Service, VOUCH_VARIABLE};
 use std::path::Path;
@@ -14,10 +13,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Starts the service, and returns the variable for jobs. The scheduler's own host needs none.
 pub(super) fn start(settings: &Settings, state: &Path) -> Option<String> {
-    let SchedulerAt::Tcp { host, port } = settings.scheduler.clone() else { return None };
-    let place = Place::Tcp(HostPort { host, port });
-    let asking =
-        Asking { places: vec![place.clone()], key: settings.key.clone(), peers: settings.peers.clone() };
+    let places: Vec<_> = settings.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
+    if places.is_empty() {
+        return None;
+    }
+    let place = dc_config::joined(&places);
+    let asking = Asking { places, key: settings.key.clone(), peers: settings.peers.clone() };
     let policy = if settings.exec.is_some() { LocalPolicy::Everyone } else { LocalPolicy::Own };
     let started = Service::open(&state.join(SOCKET), policy, asking).and_then(|service| {
         let variable = format!("{VOUCH_VARIABLE}={place} {}", service.path().display());

@@ -73,7 +73,7 @@ impl Place {
             tokens: it.tokens,
             books: it.books,
             config: config.file.clone(),
-            addresses: vec![dc_config::Place::Unix(it.socket), it.address],
+            addresses: [vec![dc_config::Place::Unix(it.socket)], it.addresses].concat(),
             says,
         }
     }

@@ -159,6 +159,7 @@ impl Daemon {
     }
 
     pub(super) fn accept_local(&mut self) {
+        self.listeners.session.epoch = self.journal.epoch();
         for _ in 0..ACCEPTS_MAX {
             let (stream, credentials) = match self.listeners.local.accept() {
                 Ok(Some(taken)) => taken,
@@ -194,6 +195,7 @@ impl Daemon {
     }
 
     pub(super) fn accept_tls(&mut self, port: usize) {
+        self.listeners.session.epoch = self.journal.epoch();
         let now = clock::now();
         for _ in 0..ACCEPTS_MAX {
             // A key trusted a moment ago must count already.

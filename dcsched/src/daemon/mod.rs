@@ -24,7 +24,7 @@ mod inbox;
 mod journal;
 mod known;
 mod links;
-mod listeners;
+pub(crate) mod listeners;
 mod listing;
 mod long_answers;
 mod mail;

@@ -6,6 +6,7 @@ use dc_model::cluster::{FromClient, ToClient};
 use dc_vouch::Asking;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 use tracing::warn;
 
 /// Age at which the list is refreshed, in ns: a node that has left is forgotten after that.
@@ -58,7 +59,8 @@ impl Nodes {
     }
 
     fn ask(&self) -> Result<BTreeSet<String>, String> {
-        match self.scheduler.ask(&FromClient::ListNodes { request: 1 })? {
+        // Commands wait meanwhile, and the last list serves until there is a leader.
+        match self.scheduler.ask_within(&FromClient::ListNodes { request: 1 }, Duration::ZERO)? {
             ToClient::Nodes { nodes, .. } => {
                 // A path is a Unix socket on the node's own host.
                 let tcp = nodes.into_iter().map(|node| node.address);

@@ -54,12 +54,36 @@ pub enum LinkError {
     /// Nothing could be sent for too long.
     #[error("the other side read nothing for {} s", .0 / 1_000_000_000)]
     Stalled(u64),
+    /// The other side is a scheduler that does not lead; its text is already escaped.
+    #[error("{text}")]
+    NotLeader { why: Away, text: String },
     /// This side ended it on purpose.
     #[error("this side ended the connection")]
     Closed,
 }
 
+/// Why a scheduler turns connections away; the number is that in its greeting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Away {
+    Standby = 1,
+    NoQuorum = 2,
+}
+
 impl LinkError {
+    /// Whether another connection a moment later may succeed.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::Lost { .. }
+                | Self::Io(_)
+                | Self::HandshakeTimeout
+                | Self::Idle(_)
+                | Self::Stalled(_)
+                | Self::NotLeader { .. }
+        )
+    }
+
     /// The other side does not accept this side's key. It says so by this frame after the handshake, and by a
     /// TLS alert before.
     pub(super) fn not_accepted(own: Option<Fingerprint>) -> Self {

@@ -8,7 +8,7 @@ mod own;
 mod wire;
 
 pub(crate) use error::plain;
-pub use error::{LinkError, SendError};
+pub use error::{Away, LinkError, SendError};
 
 use crate::fingerprint::Fingerprint;
 use crate::frames::{FRAME_BYTES_MAX, FrameReader, HEAD_BYTES, Head, OWN_KINDS_FROM, Party, Rules};
@@ -20,6 +20,7 @@ use crate::peers::{Peer, Peers, Refused};
 use crate::tls::{Admission, Endpoint, Proved};
 use dc_model::Versions;
 use outbox::Outbox;
+use own::Hello;
 use rustls::Connection;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub struct Settings {
     pub outbox_bytes_max: usize,
     /// Which frames are accepted.
     pub rules: Arc<Rules>,
+    /// A leading scheduler's epoch, for its greeting; else 0.
+    pub epoch: u32,
 }
 
 impl Settings {
@@ -57,6 +60,7 @@ impl Settings {
             idle_ns: 60_000_000_000,
             outbox_bytes_max: 4 << 20,
             rules,
+            epoch: 0,
         }
     }
 }
@@ -136,7 +140,7 @@ pub struct Session {
     identity: Option<Identity>,
     joining: Option<Joining>,
     own: Option<Fingerprint>,
-    theirs: Option<Versions>,
+    theirs: Option<Hello>,
     inbox: FrameReader,
     outbox: Outbox,
     closing: Closing,
@@ -226,7 +230,8 @@ impl Session {
     ) -> Self {
         let mut outbox = Outbox::new(settings.outbox_bytes_max.max(1 << 10));
         // The queue is empty, so it has room.
-        let _ = outbox.put(own::HELLO, |out| own::hello(settings.versions, out));
+        let hello = Hello { versions: settings.versions, epoch: settings.epoch, away: None };
+        let _ = outbox.put(own::HELLO, |out| hello.write(out));
         Self {
             stage: if identity.is_some() { Stage::Greeting } else { Stage::Proving },
             wire,
@@ -258,7 +263,22 @@ impl Session {
     /// The versions of the other side's messages; `None` before it has greeted.
     #[must_use]
     pub fn theirs(&self) -> Option<Versions> {
-        self.theirs
+        self.theirs.map(|hello| hello.versions)
+    }
+
+    /// The epoch in a scheduler's greeting; 0 if it has told none.
+    #[must_use]
+    pub fn their_epoch(&self) -> u32 {
+        self.theirs.map_or(0, |hello| hello.epoch)
+    }
+
+    /// Makes a new session say that this scheduler does not lead, with this text, and nothing else.
+    pub fn turn_away(&mut self, why: Away, text: &str) {
+        self.outbox = Outbox::new(1 << 10);
+        let hello = Hello { versions: self.settings.versions, epoch: 0, away: Some(why) };
+        // The queue is empty, so it has room.
+        let _ = self.outbox.put(own::HELLO, |out| hello.write(out));
+        self.say_goodbye(text);
     }
 
     /// Whether the other side is authenticated and has greeted, and the session has not ended.
@@ -382,13 +402,25 @@ impl Session {
 
     fn on_greeting(&mut self) -> Result<(), LinkError> {
         let Some(head) = self.checked_head()? else { return Ok(()) };
+        if let Some(why) = self.theirs.and_then(|hello| hello.away) {
+            return match head.kind {
+                own::BYE if !head.is_whole => Ok(()),
+                own::BYE => Err(LinkError::NotLeader { why, text: plain(self.inbox.take(head)) }),
+                _ => Err(LinkError::Hello),
+            };
+        }
         if head.kind != own::HELLO {
             return Err(LinkError::Hello);
         }
         if !head.is_whole {
             return Ok(());
         }
-        self.theirs = Some(own::read_hello(self.inbox.take(head), self.settings.versions)?);
+        let hello = Hello::read(self.inbox.take(head), self.settings.versions)?;
+        self.theirs = Some(hello);
+        if hello.away.is_some() {
+            // Its text follows.
+            return self.on_greeting();
+        }
         self.heard();
         self.stage = Stage::Greeted;
         if let Some(joining) = &self.joining {
@@ -563,6 +595,10 @@ impl Session {
             self.stage = Stage::Failed(LinkError::Closed);
             return;
         }
+        self.say_goodbye(text);
+    }
+
+    fn say_goodbye(&mut self, text: &str) {
         self.closing = Closing::Queued;
         let mut end = text.len().min(own::BYE_BYTES_MAX);
         while !text.is_char_boundary(end) {

@@ -1,6 +1,6 @@
 //! The link's own frames: greeting, joining, goodbye.
 
-use super::LinkError;
+use super::{Away, LinkError};
 use crate::frames::{FrameError, Head, Party, cap};
 use crate::join::{ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
 use dc_model::Versions;
@@ -38,20 +38,37 @@ pub(super) fn check(head: Head, party: Party, joins: bool) -> Result<(), FrameEr
     cap(head.kind, head.body_bytes, bytes_max)
 }
 
-pub(super) fn hello(versions: Versions, out: &mut Vec<u8>) {
-    out.extend_from_slice(MAGIC);
-    out.extend_from_slice(&versions.newest.to_le_bytes());
-    out.extend_from_slice(&versions.oldest.to_le_bytes());
+/// What a side says in its greeting.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hello {
+    pub versions: Versions,
+    /// A leading scheduler's epoch; else 0.
+    pub epoch: u32,
+    pub away: Option<Away>,
 }
 
-/// Reads a greeting. Later versions may append fields; the first release has no `oldest`.
-pub(super) fn read_hello(body: &[u8], ours: Versions) -> Result<Versions, LinkError> {
-    let rest = body.strip_prefix(MAGIC).ok_or(LinkError::Hello)?;
-    let (newest, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;
-    let oldest = rest.first_chunk::<2>().unwrap_or(newest);
-    let theirs = Versions { newest: u16::from_le_bytes(*newest), oldest: u16::from_le_bytes(*oldest) };
-    if ours.can_talk_to(theirs) {
-        return Ok(theirs);
+impl Hello {
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(MAGIC);
+        out.extend_from_slice(&self.versions.newest.to_le_bytes());
+        out.extend_from_slice(&self.versions.oldest.to_le_bytes());
+        if self.epoch > 0 || self.away.is_some() {
+            out.extend_from_slice(&self.epoch.to_le_bytes());
+            out.push(self.away.map_or(0, |why| why as u8));
+        }
     }
-    Err(LinkError::Version { ours: ours.newest, theirs: theirs.newest })
+
+    /// Later versions may append fields; the first release has no `oldest`.
+    pub(super) fn read(body: &[u8], ours: Versions) -> Result<Self, LinkError> {
+        let rest = body.strip_prefix(MAGIC).ok_or(LinkError::Hello)?;
+        let (newest, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;
+        let (oldest, rest) = rest.split_first_chunk::<2>().unwrap_or((newest, &[]));
+        let versions = Versions { newest: u16::from_le_bytes(*newest), oldest: u16::from_le_bytes(*oldest) };
+        if !ours.can_talk_to(versions) {
+            return Err(LinkError::Version { ours: ours.newest, theirs: versions.newest });
+        }
+        let (epoch, rest) = rest.split_first_chunk::<4>().unwrap_or((&[0; 4], &[]));
+        let away = [Away::Standby, Away::NoQuorum].into_iter().find(|why| rest.first() == Some(&(*why as u8)));
+        Ok(Self { versions, epoch: u32::from_le_bytes(*epoch), away })
+    }
 }

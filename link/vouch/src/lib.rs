@@ -7,6 +7,7 @@ mod asking;
 
 pub use asking::Asking;
 
+use dc_leader::now_ns as now;
 use dc_link::{
     Conn, Credentials, Event, LinkError, LocalError, LocalListener, LocalPolicy, Parties, Party, Rule, Rules,
     Session, Settings, Socket,
@@ -19,11 +20,10 @@ use nix::unistd::{Uid, User};
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{debug, warn};
 
-/// Tells a job's commands the scheduler's address and, after a blank, the path of the service's socket.
+/// Tells a job's commands the schedulers' addresses with commas between them and, after a blank, the path of the service's socket.
 pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
 /// The most connections at once: each has a thread, for some seconds.
 const ALL_MAX: usize = 64;
@@ -33,12 +33,6 @@ const ANSWER_NS: u64 = 5_000_000_000;
 /// A request is 200 bytes long.
 const BODY_BYTES_MAX: usize = 256;
 const STACK_BYTES: usize = 512 << 10;
-
-/// A monotonic clock, in ns.
-fn now() -> u64 {
-    static ZERO: LazyLock<Instant> = LazyLock::new(Instant::now);
-    u64::try_from(ZERO.elapsed().as_nanos()).unwrap_or(u64::MAX)
-}
 
 pub struct Service {
     listener: LocalListener,

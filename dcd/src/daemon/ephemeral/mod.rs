@@ -7,7 +7,7 @@ mod slurm;
 
 pub(super) use guest::Guest;
 
-use super::{Daemon, PeerPort, SchedulerAt, Settings};
+use super::{Daemon, PeerPort, Settings};
 use dc_config::{Config, HostPort, Surroundings};
 use dc_host::topology::{Found, discover, prepare_environment};
 use dc_link::Name;
@@ -196,7 +196,7 @@ fn settings(
         state_dir,
         key,
         peers,
-        scheduler: SchedulerAt::Tcp { host: at.host, port: at.port },
+        schedulers: if node.schedulers.len() > 1 { node.schedulers.clone() } else { vec![dc_config::Place::Tcp(at)] },
         peer: Some(PeerPort { listen: node.listen.addresses(), told_host: own_host, told_port: None }),
         ..Settings::of_node(&node, false).with_checkpoints(&config.checkpoints)
     })

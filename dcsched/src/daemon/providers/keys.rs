@@ -14,11 +14,14 @@ impl Daemon {
         index: usize,
         nodes: u32,
     ) -> Result<(String, Vec<Fingerprint>), String> {
-        let (Some(_), Place::Tcp(at)) = (&self.listeners.tls, &self.config.scheduler.address) else {
+        let addresses = &self.config.scheduler.addresses;
+        let (Some(_), Some(Place::Tcp(at))) = (&self.listeners.tls, addresses.first()) else {
             return Err("the scheduler has no address for other hosts".to_owned());
         };
-        let is_for_nodes =
-            |entry: &&dc_config::Entry| entry.key.table() == "checkpoints" && entry.line.is_some();
+        let is_for_nodes = |entry: &&dc_config::Entry| {
+            entry.key.table() == "checkpoints" && entry.line.is_some()
+                || entry.name() == "scheduler.address" && addresses.len() > 1
+        };
         let lines = self.config.entries.iter().filter(is_for_nodes);
         let toml = lines.map(|entry| format!("{} = {}\n", entry.name(), entry.value)).collect();
         let pairs = (0..nodes).map(|_| KeyPair::generate().map_err(|error| error.to_string()));

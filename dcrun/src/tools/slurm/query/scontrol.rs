@@ -206,8 +206,11 @@ impl Cli {
     }
 
     fn ping(&self, said: &mut Said<'_>) -> Result<u8, Failed> {
-        let place = self.common.sched.target().map(|target| target.shown());
         let answer = self.common.dial();
+        let place = self.common.sched.target().map(|target| match &answer {
+            Ok((leader, _)) if target.has_several() => leader.place().to_owned(),
+            _ => target.shown(),
+        });
         let state = if answer.is_ok() { "UP" } else { "DOWN" };
         said.line(&format!("Slurmctld(primary) at {} is {state}", place.as_deref().unwrap_or("localhost")))?;
         answer.map(|_| 0)

@@ -1,0 +1,117 @@
+//! Turns connections away while this member does not lead. The greeting says so, which sends a command or a node on to
+//! the next address before its first request; a text follows, which older releases show too.
+
+use crate::daemon::Settings;
+use crate::daemon::listeners::Listeners;
+use dc_link::{AcceptError, Away, ClusterId, Conn, LocalError, Session, Socket};
+use dc_leader::now_ns;
+use nix::poll::{PollFd, PollFlags, poll};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::thread::JoinHandle;
+
+/// The most connections at once; further ones wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 256;
+/// How long a connection is kept for the other side to read the text, in ns.
+const KEPT_NS: u64 = 5_000_000_000;
+/// The longest wait, in ms; also the pause in accepting after an error.
+const LOOK_AGAIN_MS: u16 = 100;
+
+/// Dropping it closes its sockets.
+#[derive(Debug)]
+pub struct Doorman {
+    /// The thread ends when this socket is closed.
+    running: Option<(UnixStream, JoinHandle<()>)>,
+}
+
+impl Doorman {
+    /// Listens at the Unix socket. `at_ports`: this member has no quorum, and listens at the TLS ports too.
+    pub fn start(settings: &Settings, cluster: ClusterId, at_ports: bool, text: String) -> Result<Self, String> {
+        let listen = if at_ports { settings.listen.clone() } else { Vec::new() };
+        let listeners = Listeners::open(&Settings { listen, ..settings.clone() }, cluster)?;
+        let why = if at_ports { Away::NoQuorum } else { Away::Standby };
+        let failed = |error: std::io::Error| format!("cannot start to turn connections away: {error}");
+        let (end, ended) = UnixStream::pair().map_err(failed)?;
+        let door = Door { listeners, why, text, visitors: Vec::new() };
+        let thread = dc_leader::spawn_without_signals("doorman", move || door.serve(&ended)).map_err(failed)?;
+        Ok(Self { running: Some((end, thread)) })
+    }
+}
+
+impl Drop for Doorman {
+    fn drop(&mut self) {
+        if let Some((end, thread)) = self.running.take() {
+            // A child process may have a copy of the descriptor between its fork and its exec.
+            let _ = end.shutdown(std::net::Shutdown::Both);
+            // A panic has closed the sockets too.
+            let _ = thread.join();
+        }
+    }
+}
+
+struct Door {
+    listeners: Listeners,
+    why: Away,
+    text: String,
+    /// Connections, with the time at which each is closed.
+    visitors: Vec<(Conn, u64)>,
+}
+
+impl Door {
+    fn serve(mut self, ended: &UnixStream) {
+        loop {
+            let accepts = self.accept();
+            let now = now_ns();
+            self.visitors.retain_mut(|(conn, until)| now < *until && is_staying(conn, now));
+            let mut fds = vec![PollFd::new(ended.as_fd(), PollFlags::POLLIN)];
+            if accepts {
+                let ports = self.listeners.tls.iter().flat_map(|tls| &tls.acceptors);
+                let ports = ports.filter(|port| port.want_accept(now)).map(AsFd::as_fd);
+                fds.extend(ports.chain([self.listeners.local.as_fd()]).map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
+            }
+            for (conn, _) in &self.visitors {
+                let write = if conn.want_write() { PollFlags::POLLOUT } else { PollFlags::empty() };
+                fds.push(PollFd::new(conn.as_fd(), PollFlags::POLLIN | write));
+            }
+            // An interrupted wait is no error: whatever is ready is handled.
+            let _ = poll(&mut fds, LOOK_AGAIN_MS);
+            if fds[0].any() == Some(true) {
+                return;
+            }
+        }
+    }
+
+    /// Takes one connection at each listener; gives whether more can be taken at once.
+    fn accept(&mut self) -> bool {
+        if self.visitors.len() >= CONNECTIONS_MAX {
+            return false;
+        }
+        let Listeners { local, tls, session, .. } = &mut self.listeners;
+        let (now, mut new, mut is_well) = (now_ns(), Vec::new(), true);
+        match local.accept() {
+            Ok(Some((stream, who))) => {
+                new.push(Conn::new(Socket::Unix(stream), Session::local(who, session.clone(), now)));
+            }
+            Ok(None) | Err(LocalError::User { .. }) => {}
+            Err(_) => is_well = false,
+        }
+        for tls in tls.iter_mut() {
+            for port in 0..tls.acceptors.len() {
+                match tls.accept(port, session, now) {
+                    Ok(taken) => new.extend(taken.map(|(conn, _)| conn)),
+                    Err(error) => is_well &= matches!(error, AcceptError::TurnedAway { .. }),
+                }
+            }
+        }
+        for mut conn in new {
+            conn.session().turn_away(self.why, &self.text);
+            self.visitors.push((conn, now + KEPT_NS));
+        }
+        is_well
+    }
+}
+
+/// Sends and reads; false once the other side has closed. Closing first could destroy the text on its way.
+fn is_staying(conn: &mut Conn, now: u64) -> bool {
+    conn.on_readable(now).and_then(|()| conn.on_writable(now)).is_ok() && conn.want_read()
+}

@@ -1,0 +1,3 @@
+//! Several schedulers of one cluster, of which one leads.
+
+pub mod doorman;

@@ -1,0 +1,155 @@
+//! Nodes and commands find the scheduler among several addresses. There is no etcd here: a second dcsched is started by
+//! hand on the first one's state.
+
+use dc_integration::cluster::{Cluster, Job, Plan};
+use dc_integration::small::Small;
+use dc_integration::until;
+use dc_kit::process;
+use dc_link::{Away, Conn, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_model::cluster::client::FROM_CLIENT;
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::signal::Signal;
+use std::fs;
+use std::io::{Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::process::{Child, Stdio};
+
+const LIST: &str = "address = [\"n1:7100\", \"n2:7100\"]";
+
+#[test]
+fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
+    let plan = Plan { first_node: 2, ..Plan::new(3, 4).lease_ms(60_000) };
+    let Some(mut cluster) = Cluster::start("the search for a leader", plan) else { return };
+    let config = fs::read_to_string(cluster.config()).unwrap().replace("address = \"n1:7100\"", LIST);
+    fs::write(cluster.config(), config).unwrap();
+    cluster.restart_dcd(2);
+    cluster.dcd(2).says("registered");
+
+    // The script has no key but its job's, and knows only the first address.
+    let shared = cluster.net.shared();
+    let wait = "touch began; until [ -e go ]; do sleep 0.05; done; echo first";
+    let script = format!("#!/bin/sh\nexport XDG_STATE_HOME=/nonexistent\nsrun sh -c '{wait}' && srun echo second\n");
+    fs::write(shared.join("script"), script).unwrap();
+    let batch = cluster.ask(1, "sbatch").env("DC_SCHED", "n1:7100").words("-W -o steps script").start();
+    until("the first step", || shared.join("began").exists().then_some(()));
+    let job = Job::new("attached", 2, 1000);
+    let dcrun = job.start(&cluster, 0, "-n 2");
+    let ranks = || Some(cluster.host(2).called("ledger")).filter(|ranks| ranks.len() == 2);
+    let ranks = until("two ranks", ranks);
+    ranks.iter().for_each(|rank| assert!(process::signal(rank.pid, Signal::SIGSTOP)));
+
+    // Its port and its socket still accept connections.
+    let first = cluster.dcsched_pid();
+    assert!(process::signal(first, Signal::SIGSTOP));
+    let typed = [0, 1].map(|host| cluster.ask(host, "sbatch").words("-J typed -o /dev/null --wrap true").start());
+    let [from, to] = [0, 1].map(|host| cluster.host(host).outside(cluster.host(host).own().join("scheduler")));
+    assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    let second = cluster.ask(1, "dcsched").start();
+    typed.into_iter().for_each(|sbatch| drop(sbatch.finish().ends_with(0)));
+    cluster.dcd(2).says("n1:7100 does not answer, and n2:7100 leads");
+    second.says("registered");
+    ranks.iter().for_each(|rank| assert!(process::signal(rank.pid, Signal::SIGCONT), "a rank has gone"));
+    fs::write(shared.join("go"), "").unwrap();
+    job.is_done(&cluster, dcrun);
+    let _ = batch.finish().ends_with(0);
+    assert_eq!(fs::read_to_string(shared.join("steps")).unwrap(), "first\nsecond\n");
+    let typed = cluster.ask(0, "dcqueue").words("-a -h -n typed").run().ends_with(0).out;
+    assert_eq!(typed.lines().count(), 2, "{typed}");
+
+    // A join with a list, of which the first address is still frozen.
+    let token = cluster.ask(1, "dcsched").words("token --role client").run().ends_with(0).out;
+    let join = cluster.ask(2, "dcd").env("XDG_STATE_HOME", cluster.host(2).own().join("other"));
+    let _ = join.words("join --client --name other --scheduler n1:7100,n2:7100").arg(token.trim()).run().ends_with(0);
+
+    second.kill();
+    assert!(process::signal(first, Signal::SIGCONT));
+    cluster.dcd(2).says("n1:7100: its epoch is 1, and epoch 2 was seen already");
+}
+
+/// Starts a command whose first scheduler takes the request that has this word, but whose answer is lost. A second
+/// address is given; nothing answers there until [`take_over`].
+fn with_lost_answer(small: &Small, name: &str, args: &[&str], word: &str) -> (Child, UnixStream) {
+    let [first, second] = ["first", "second"].map(|name| small.path(name));
+    [&first, &second].into_iter().for_each(|path| drop(fs::remove_file(path)));
+    let listener = UnixListener::bind(&first).unwrap();
+    let mut command = small.command(name, args);
+    command.env("DC_SCHED", format!("{},{}", first.display(), second.display()));
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let ends = [listener.accept().unwrap().0, UnixStream::connect(small.path("socket")).unwrap()];
+    let (mut bytes, mut has_asked) = (vec![0; 1 << 16], false);
+    loop {
+        let mut fds = [0, 1].map(|end| PollFd::new(ends[end].as_fd(), PollFlags::POLLIN));
+        assert!(poll(&mut fds, 60_000u16).unwrap() > 0, "{name} has not asked");
+        let from = usize::from(fds[0].any() != Some(true));
+        let count = (&ends[from]).read(&mut bytes).unwrap();
+        assert!(count > 0, "{name} has not asked");
+        if from == 1 && has_asked {
+            let [of_command, _] = ends;
+            return (child, of_command);
+        }
+        has_asked |= from == 0 && bytes[..count].windows(word.len()).any(|it| it == word.as_bytes());
+        (&ends[1 - from]).write_all(&bytes[..count]).unwrap();
+    }
+}
+
+fn take_over(small: &mut Small) {
+    small.kill_dcsched();
+    small.start_dcsched();
+    std::os::unix::fs::symlink(small.path("socket"), small.path("second")).unwrap();
+}
+
+fn ended(child: Child) -> (i32, String, String) {
+    let output = child.wait_with_output().unwrap();
+    (output.status.code().unwrap(), dc_kit::text(&output.stdout), dc_kit::text(&output.stderr))
+}
+
+#[test]
+fn a_request_whose_answer_is_lost_is_repeated_only_if_that_is_safe() {
+    let mut small = Small::start();
+    let args = ["--parsable", "-o", "/dev/null", "--wrap", "echo once >>ran"];
+    let (sbatch, _silent) = with_lost_answer(&small, "sbatch", &args, "echo once");
+    until("the job's end", || small.rows("dcqueue", &["-a", "-t", "completed"], "jobs").pop());
+    take_over(&mut small);
+    assert_eq!(ended(sbatch), (0, "1\n".to_owned(), String::new()));
+    assert_eq!(small.rows("dcqueue", &["-a"], "jobs").len(), 1);
+    assert_eq!(fs::read_to_string(small.path("ran")).unwrap(), "once\n");
+
+    let (drain, lost) = with_lost_answer(&small, "dcctl", &["drain", "n1", "--reason", "repair"], "repair");
+    take_over(&mut small);
+    drop(lost);
+    assert_eq!(ended(drain).0, 0);
+
+    let (forget, lost) = with_lost_answer(&small, "dcctl", &["forget", "other"], "other");
+    take_over(&mut small);
+    drop(lost);
+    let (status, _, err) = ended(forget);
+    assert!(status == 125 && err.lines().count() == 1 && err.contains("the outcome is unknown"), "{err}");
+}
+
+#[test]
+fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
+    let small = Small::without_nodes();
+    let members = [("standby", Away::Standby), ("cut-off", Away::NoQuorum)]
+        .map(|(name, why)| (LocalListener::bind(&small.path(name), LocalPolicy::Own).unwrap(), name, why));
+    let run = |list: &str| {
+        let mut command = small.command("squeue", &[]);
+        let mut child = command.env("DC_SCHED", list).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        until("the command's end", || {
+            for (listener, name, why) in &members {
+                let Some((stream, who)) = listener.accept().unwrap() else { continue };
+                let mut session = Session::local(who, dc_kit::link::settings(&[Party::Local], &[FROM_CLIENT]), 0);
+                session.turn_away(*why, &format!("this is {name}"));
+                Conn::new(Socket::Unix(stream), session).on_writable(0).unwrap();
+            }
+            child.try_wait().unwrap()
+        });
+        ended(child)
+    };
+    assert_eq!(run("./absent,./standby,./cut-off,./socket").0, 0);
+    let (_, _, err) = run("./standby");
+    assert!(err.ends_with("standby: this is standby\n"), "{err}");
+    let (status, _, err) = run("./absent,./standby,./cut-off");
+    let reason = format!("no scheduler leads, after 15 s: {}: this is cut-off\n", small.path("cut-off").display());
+    assert!(status != 0 && err.ends_with(&reason) && err.lines().count() == 1, "{err}");
+}
