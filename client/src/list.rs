@@ -86,6 +86,18 @@ impl Connection {
         }
     }
 
+    /// The alarms that have begun and not ended.
+    pub fn alarms(&mut self) -> Result<Vec<dc_model::cluster::alarms::AlarmRow>, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            let text = "the scheduler is of a release without alarms: it must be upgraded first".to_owned();
+            return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text });
+        }
+        match self.ask(|request| FromClient::Inquire { request, inquiry: Inquiry::Alarms }, &())? {
+            ToClient::Alarms { alarms, .. } => Ok(alarms),
+            _ => self.unexpected(),
+        }
+    }
+
     /// Queue and account of each job; empty names from a scheduler that has none.
     pub fn labels(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
         let (mut all, has_labels) = (Vec::new(), self.version() >= ALLOCATIONS_SINCE);

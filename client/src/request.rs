@@ -198,6 +198,7 @@ pub(crate) fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Labels { request, .. }
         | ToClient::Standing { request, .. }
         | ToClient::Site { request, .. }
+        | ToClient::Alarms { request, .. }
         | ToClient::Details { request, .. }
         | ToClient::Cores { request, .. }
         | ToClient::Setup { request, .. }

@@ -145,6 +145,9 @@ pub struct Config {
     pub order: Order,
     pub checkpoints: Checkpoints,
     pub streams: Streams,
+    /// `None`: alarms are off.
+    pub alarms: Option<crate::Alarms>,
+    pub backup: Option<crate::Destination>,
     pub client: Client,
     /// Files of a submit host's service.
     pub submit: Submit,
@@ -196,6 +199,8 @@ impl Config {
         let providers = crate::provider::read(&mut reader, &scheduler);
         let checkpoints = checkpoints(&mut reader);
         let streams = streams(&mut reader);
+        let alarms = crate::operation::alarms(&mut reader);
+        let backup = crate::operation::destination(&mut reader);
         let home = surroundings.state_home.clone().map_or(base.clone(), |home| home.join("dc"));
         let (client, names_scheduler) = client(&mut reader, &scheduler, &home);
         let submit = Submit {
@@ -214,6 +219,8 @@ impl Config {
             order,
             checkpoints,
             streams,
+            alarms,
+            backup,
             client,
             submit,
             entries,

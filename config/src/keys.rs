@@ -6,6 +6,7 @@ use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
     RelayOf, Resources, SchedulerPlace, Size, Time, Told, TopologyOf,
 };
+use crate::operation::{RemoteDir, ShellLine};
 use crate::order::keys as order;
 use crate::provider::{Arguments, ProviderKind};
 use dc_model::Counts;
@@ -186,6 +187,24 @@ pub static STREAM_BUFFER: Key<Size> =
     live("streams", "buffer", Size { min_bytes: 64 * KIB, max_bytes: GIB }, 4 * MIB);
 pub static STREAM_RELAY: Key<RelayOf> = live("streams", "relay", RelayOf, Relay::None);
 
+/// A key that may be missing; a reload applies changes.
+const fn optional<T, K: Kind<Value = Option<T>>>(table: &'static str, name: &'static str, kind: K) -> Key<K> {
+    Key { table, name, kind, initial: None, follows: Some("none"), is_live: true }
+}
+
+pub static ALARM_COMMAND: Key<ShellLine> = optional("alarms", "command", ShellLine);
+pub static ALARM_HOLD: Key<Time> = live("alarms", "hold", Time { min_ms: 0, max_ms: D }, M);
+pub static ALARM_DISK_PERCENT: Key<Count> = live("alarms", "disk_percent", Count { min: 10, max: 100 }, 90);
+pub static ALARM_STANDBY_LAG: Key<Time> =
+    live("alarms", "standby_lag", Time { min_ms: S, max_ms: D }, 30 * S);
+pub static ALARM_BACKUP_AGE: Key<Time> =
+    live("alarms", "backup_age", Time { min_ms: 0, max_ms: 365 * D }, 3 * H);
+pub static ALARM_IDLE_WAIT: Key<Time> =
+    live("alarms", "idle_wait", Time { min_ms: 0, max_ms: 365 * D }, 15 * M);
+
+pub static BACKUP_SSH: Key<RemoteDir> = optional("backup", "ssh", RemoteDir);
+pub static BACKUP_COMMAND: Key<ShellLine> = optional("backup", "command", ShellLine);
+
 pub static CLIENT_SCHEDULER: Key<SchedulerPlace> = Key {
     table: "client",
     name: "scheduler",
@@ -306,6 +325,14 @@ pub static ALL: &[&dyn AnyKey] = &[
     &SHARED_DIR,
     &STREAM_BUFFER,
     &STREAM_RELAY,
+    &ALARM_COMMAND,
+    &ALARM_HOLD,
+    &ALARM_DISK_PERCENT,
+    &ALARM_STANDBY_LAG,
+    &ALARM_BACKUP_AGE,
+    &ALARM_IDLE_WAIT,
+    &BACKUP_SSH,
+    &BACKUP_COMMAND,
     &CLIENT_SCHEDULER,
     &CLIENT_KEY,
     &CLIENT_PEERS,
@@ -313,7 +340,7 @@ pub static ALL: &[&dyn AnyKey] = &[
 ];
 
 /// The tables; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 16] = [
+pub const TABLES: [&str; 18] = [
     "cluster",
     "scheduler",
     "priority",
@@ -329,6 +356,8 @@ pub const TABLES: [&str; 16] = [
     "provider",
     "checkpoints",
     "streams",
+    "alarms",
+    "backup",
     "client",
 ];
 

@@ -173,7 +173,9 @@ mod tests {
 
     #[test]
     fn lists_of_places() {
-        let of = |text: &str| Place::parse_list(text, Path::new("/b")).map(|it| (it.len(), are_several(&it), joined(&it)));
+        let of = |text: &str| {
+            Place::parse_list(text, Path::new("/b")).map(|it| (it.len(), are_several(&it), joined(&it)))
+        };
         assert_eq!(of("a:1,[::1]:2,./s"), Ok((3, true, "a:1,[::1]:2,/b/s".to_owned())));
         assert_eq!(of("/s,a:1"), Ok((2, false, "/s,a:1".to_owned())));
         assert_eq!(of("/a,b/socket"), Ok((1, false, "/a,b/socket".to_owned())));

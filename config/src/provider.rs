@@ -100,7 +100,9 @@ fn check(name: &str, before: &[Provider], scheduler: &Scheduler) -> Result<(), S
     } else if scheduler.users != Users::Own {
         "a provider's nodes run all jobs as the scheduler's user: it needs users = \"own\" in [scheduler]"
             .to_owned()
-    } else if scheduler.listen.is_none() || !scheduler.addresses.iter().all(|it| matches!(it, Place::Tcp(at) if at.port > 0)) {
+    } else if scheduler.listen.is_none()
+        || !scheduler.addresses.iter().all(|it| matches!(it, Place::Tcp(at) if at.port > 0))
+    {
         "a provider's nodes must reach the scheduler: set `listen = \"HOST:PORT\"` in [scheduler]".to_owned()
     } else {
         return Ok(());

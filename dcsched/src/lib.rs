@@ -3,6 +3,7 @@
 mod cron;
 pub mod daemon;
 pub mod failover;
+pub mod own_host;
 pub mod relay;
 pub mod rules;
 pub mod sim;

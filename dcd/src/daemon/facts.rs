@@ -137,6 +137,12 @@ fn parse_available(text: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
+/// How full a directory's disk is, in percent.
+pub fn watch_disk(dir: std::path::PathBuf) -> dc_spool::files::Sampler<u8> {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+    dc_spool::files::Sampler::start(INTERVAL, move || dc_spool::files::used_percent(&dir))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -111,6 +111,7 @@ struct System {
     address: String,
     /// The variable that leads jobs to the service of `vouch.rs`.
     vouch: Option<String>,
+    spool_percent: dc_spool::files::Sampler<u8>,
     /// Set on an ephemeral node.
     guest: Option<ephemeral::Guest>,
 }
@@ -162,6 +163,7 @@ impl Daemon {
         let vouch = vouch::start(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = Agent::new(state.start(), facts.allowed(), close_wait_ns);
+        let spool_percent = facts::watch_disk(state.jobs().to_owned());
         let mut system = System {
             settings,
             state,
@@ -177,6 +179,7 @@ impl Daemon {
             waiting: copies::Waiting::default(),
             address: String::new(),
             vouch,
+            spool_percent,
             guest: None,
         };
         system.address = system.open_port()?;

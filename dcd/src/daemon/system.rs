@@ -177,6 +177,10 @@ impl Host for System {
         (facts::load_centi(), facts::memory_free_bytes())
     }
 
+    fn spool_percent(&self) -> u8 {
+        self.spool_percent.get().unwrap_or(0)
+    }
+
     fn store(&mut self, message: ToNode) -> Result<(), String> {
         match (message, &self.identities) {
             (ToNode::Position(position), _) => {

@@ -112,6 +112,12 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// List the alarms that have begun and not ended
+    Alarms {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
     /// Have the scheduler read dc.toml and its peers file again
     Reload,
     /// Ask whether the scheduler answers, and how soon
@@ -138,6 +144,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Qos { json } => site::qos(&cli.sched, said, json),
         Command::Licenses { json } => site::licenses(&cli.sched, said, json),
         Command::Reservations { json } => site::reservations(&cli.sched, said, json),
+        Command::Alarms { json } => super::alarms::run(&cli.sched, said, json),
         Command::Reload => {
             let answer = cli.sched.dial()?.order(|request| FromClient::Reload { request });
             tell(said, answer)

@@ -1,6 +1,7 @@
 //! The small commands of a cluster: what they share, such as how they begin, end and fail.
 
 pub mod acct;
+mod alarms;
 pub mod batch;
 mod begin;
 pub mod cancel;

@@ -44,7 +44,7 @@ fn instant(unix_ms: u64) -> Timestamp {
     i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX)
 }
 
-fn date(unix_ms: u64) -> String {
+pub(super) fn date(unix_ms: u64) -> String {
     instant(unix_ms).to_zoned(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string()
 }
 

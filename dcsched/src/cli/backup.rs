@@ -19,6 +19,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub struct Args {
     #[command(flatten)]
     place: PlaceArgs,
+    /// Then send the archive where [backup] of dc.toml says, if it names a destination
+    #[arg(long, conflicts_with = "state")]
+    send: bool,
     /// The archive to write; - is standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -29,6 +32,9 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     // Root stays root: the archive may go where the scheduler's user cannot write.
     let place = args.place.find()?;
     let target = target(&args.file, &place)?;
+    if args.send && target.is_none() {
+        return Err(Failed::own("--send needs a file for the archive, not standard output"));
+    }
     let stage = tempfile::Builder::new().prefix("dcsched-backup-").tempdir();
     let stage = stage.map_err(|error| Failed::own(format!("no temporary directory: {error}; set TMPDIR")))?;
     let taken_s = since_1970(SystemTime::now()).as_secs();
@@ -47,6 +53,21 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
                 ))
             })?;
             file.commit_target()?;
+            let destination = place.backup.as_ref().filter(|_| args.send);
+            if let Some(destination) = destination {
+                let name =
+                    format!("{}-{}.tar", nix::unistd::gethostname()?.to_string_lossy(), store.cluster());
+                let archive =
+                    File::open(&args.file).map_err(|error| FileError::io(Op::Open, &args.file, error))?;
+                super::send::send(destination, archive, &name)?;
+                say(&format!("the archive was sent as {}", shown(&name)));
+            }
+            // Where dc.toml names a destination, only a backup that has arrived there counts.
+            if destination == place.backup.as_ref()
+                && let Err(error) = dcsched::own_host::note_backup(&place.state, taken_s)
+            {
+                say(&format!("the scheduler will not know of this backup: {error}"));
+            }
         }
     }
     say(&format!("cluster {} is backed up to job {last_job}; keep the archive secret", store.cluster()));

@@ -11,6 +11,7 @@ mod private;
 mod relay;
 mod restore;
 mod run;
+mod send;
 mod simulate;
 mod token;
 mod trust;

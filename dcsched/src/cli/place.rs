@@ -24,6 +24,8 @@ pub struct Place {
     pub books: PathBuf,
     /// The dc.toml that names these files.
     pub config: Option<PathBuf>,
+    /// Where that configuration sends backups.
+    pub backup: Option<dc_config::Destination>,
     /// Where that configuration's scheduler answers.
     pub addresses: Vec<dc_config::Place>,
     /// Known only if this is the scheduler that dc.toml names.
@@ -57,6 +59,7 @@ impl Place {
             tokens,
             books: at("books.sqlite"),
             config: None,
+            backup: None,
             addresses: Vec::new(),
             says: None,
         }
@@ -74,6 +77,7 @@ impl Place {
             books: it.books,
             config: config.file.clone(),
             addresses: [vec![dc_config::Place::Unix(it.socket)], it.addresses].concat(),
+            backup: config.backup.clone(),
             says,
         }
     }
@@ -93,7 +97,8 @@ impl PlaceArgs {
             Some(state) => {
                 // An invalid dc.toml does not matter here.
                 let config = load(None).ok().filter(|config| is_same(&config.scheduler.state, state));
-                Place { says: config.as_ref().map(Says::of), ..Place::below(state) }
+                let says = config.as_ref().map(Says::of);
+                Place { says, backup: config.and_then(|config| config.backup), ..Place::below(state) }
             }
             None => Place::of(&load(self.config.as_deref())?),
         })

@@ -4,6 +4,7 @@
 use super::inbox::{Inbox, Post};
 use dc_config::Place;
 use dc_link::{LocalListener, LocalPolicy};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -110,6 +111,17 @@ fn converse(mut stream: File, post: &Post<Request>) {
          Connection: close\r\n\r\n",
         body.len()
     );
-    // A page fits into the socket's buffer, so this does not block.
-    let _ = stream.write_all((head + if method == "HEAD" { "" } else { &body }).as_bytes());
+    write_in_time(&mut stream, (head + if method == "HEAD" { "" } else { &body }).as_bytes());
+}
+
+/// The page of a large cluster does not fit into the socket's buffer.
+fn write_in_time(stream: &mut File, mut bytes: &[u8]) -> Option<()> {
+    let began = Instant::now();
+    fcntl(&*stream, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).ok()?;
+    while !bytes.is_empty() {
+        let left: PollTimeout = PATIENCE.checked_sub(began.elapsed())?.try_into().ok()?;
+        poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], left).ok()?;
+        bytes = bytes.get(stream.write(bytes).ok()?..)?;
+    }
+    Some(())
 }

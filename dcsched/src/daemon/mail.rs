@@ -2,21 +2,15 @@
 //! on disk, and is not repeated after a restart.
 
 use super::Daemon;
+use super::site_command::{Call, Runner};
 use dc_model::cluster::{ClusterRecord, MailOn, is_mail_address};
 use dc_model::shown::plain;
-use dc_model::{EndState, Record, SubtaskId, exit, notify};
+use dc_model::{EndState, Record, SubtaskId, exit};
 use dcsched_core::cluster::{JobId, NEVER_MET};
 use nix::unistd::{Uid, User};
 use std::collections::VecDeque;
-use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::time::{Duration, Instant};
-use tracing::warn;
 
-/// The most mails that wait for the command.
-const WAITING_MAX: usize = 10_000;
 /// The most characters of a job's name in a mail.
 const NAME_CHARS_MAX: usize = 100;
 
@@ -36,44 +30,21 @@ struct Mail {
 pub struct Mails {
     /// Each with the journal's mark of its event.
     undurable: VecDeque<(u64, Mail)>,
-    /// The queue of the thread that runs the command.
-    sender: Option<SyncSender<Mail>>,
+    pub runner: Runner,
 }
 
 impl Mail {
-    fn send(&self) -> Result<(), String> {
+    /// Looks up the user's name, which may block.
+    fn call(self) -> Result<Call, String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
         if !to.split(',').all(is_mail_address) {
             return Err(format!("{} is not an address", plain(&to)));
         }
-        let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", self.command.display());
-        let mut command = Command::new(&self.command);
-        command.args(["-s", &self.subject]).args(to.split(',')).stdin(Stdio::piped()).stdout(Stdio::null());
-        let mut child = command.spawn().map_err(|error| failed(&error))?;
-        // The body fits into the pipe. A command that does not read it says so by its status.
-        let _ = child.stdin.take().map(|mut stdin| stdin.write_all(self.body.as_bytes()));
-        let due = Instant::now() + Duration::from_secs(notify::LIMIT_S);
-        loop {
-            match child.try_wait().map_err(|error| failed(&error))? {
-                Some(status) if status.success() => return Ok(()),
-                Some(status) => return Err(failed(&status)),
-                None if Instant::now() > due => drop(child.kill()),
-                None => {}
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        let words = [self.command.into(), "-s".into(), self.subject.into()];
+        let words = words.into_iter().chain(to.split(',').map(Into::into)).collect();
+        Ok(Call { words, input: self.body, ..Call::default() })
     }
-}
-
-fn start_sender() -> Option<SyncSender<Mail>> {
-    let (sender, mails) = sync_channel::<Mail>(WAITING_MAX);
-    let send_all = move || {
-        for mail in mails {
-            let _ = mail.send().inspect_err(|why| warn!(job = mail.job, "a mail was not sent: {why}"));
-        }
-    };
-    std::thread::Builder::new().name("mail".to_owned()).spawn(send_all).ok().map(|_| sender)
 }
 
 impl Daemon {
@@ -157,15 +128,11 @@ impl Daemon {
 
     /// Hands over the mails whose events are on disk.
     pub(super) fn send_mails(&mut self) {
-        let Mails { undurable, sender } = &mut self.mails;
+        let Mails { undurable, runner } = &mut self.mails;
         while undurable.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
             && let Some((_, mail)) = undurable.pop_front()
         {
-            let job = mail.job;
-            *sender = sender.take().or_else(start_sender);
-            if sender.as_ref().is_none_or(|sender| sender.try_send(mail).is_err()) {
-                warn!(job, "a mail was not sent: {WAITING_MAX} others wait for the mail command");
-            }
+            runner.push(format!("a mail was not sent for job {}", mail.job), || mail.call());
         }
     }
 }

@@ -4,10 +4,11 @@ use super::http::{self, Page, Request};
 use super::inbox::Inbox;
 use super::journal::Holds;
 use super::{Daemon, Settings, clock, rows};
+use crate::own_host::Facts;
 use dc_model::EndState;
 use dc_model::cluster::NodeState;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::os::fd::BorrowedFd;
 
 pub struct Metrics {
@@ -34,6 +35,34 @@ impl Metrics {
     pub fn on_ended(&mut self, state: EndState) {
         *self.ended.entry(state.word()).or_default() += 1;
     }
+}
+
+/// Appends a metric. Each sample has a value for `label`, or an empty text.
+pub fn family<'a, V: Display>(
+    text: &mut String,
+    name: &str,
+    help: &str,
+    label: &str,
+    samples: impl IntoIterator<Item = (&'a str, V)>,
+) {
+    let (family, kind) = name.strip_suffix("_total").map_or((name, "gauge"), |family| (family, "counter"));
+    let _ = writeln!(text, "# TYPE dc_{family} {kind}\n# HELP dc_{family} {help}.");
+    for (of, value) in samples {
+        let of = of.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let labels = if of.is_empty() { String::new() } else { format!("{{{label}=\"{of}\"}}") };
+        let _ = writeln!(text, "dc_{name}{labels} {value}");
+    }
+}
+
+/// `None` for 0 percent, which stands for unknown.
+fn ratio(percent: u8) -> Option<f64> {
+    (percent > 0).then(|| f64::from(percent) / 100.0)
+}
+
+pub fn add_disks(text: &mut String, host: Facts) {
+    let disks = [("state", host.state_percent), ("books", host.books_percent)];
+    let disks = disks.into_iter().filter_map(|(disk, percent)| Some((disk, ratio(percent)?)));
+    family(text, "disk_used_ratio", "Used share of this scheduler's disks", "disk", disks);
 }
 
 impl Daemon {
@@ -99,14 +128,36 @@ impl Daemon {
         ];
         let mut text = String::new();
         for (name, help, samples) in families {
-            let (family, kind) =
-                name.strip_suffix("_total").map_or((name, "gauge"), |family| (family, "counter"));
-            let _ = writeln!(text, "# TYPE dc_{family} {kind}\n# HELP dc_{family} {help}.");
-            for (state, value) in samples {
-                let labels = if state.is_empty() { String::new() } else { format!("{{state=\"{state}\"}}") };
-                let _ = writeln!(text, "dc_{name}{labels} {value}");
-            }
+            family(&mut text, name, help, "state", samples);
         }
+        self.add_conditions(&mut text);
         text + "# EOF\n"
+    }
+
+    /// The facts behind the conditions of dc-alarms(7).
+    fn add_conditions(&self, text: &mut String) {
+        let (mut lost, mut drained, mut spools) = (Vec::new(), Vec::new(), Vec::new());
+        for node in self.own_nodes() {
+            lost.extend(self.is_missed(&node).then_some((node.name(), 1)));
+            drained.extend(node.drained().map(|_| (node.name(), 1)));
+            spools.extend(ratio(self.spool_percent(&node)).map(|ratio| (node.name(), ratio)));
+        }
+        family(
+            text,
+            "node_lost",
+            "1 for a lost node that is neither drained nor in maintenance",
+            "node",
+            lost,
+        );
+        family(text, "node_drained", "1 for a drained node", "node", drained);
+        family(text, "node_disk_used_ratio", "Used share of the disk of a node's spool", "node", spools);
+        add_disks(text, self.own_host());
+        let help = "Start of the last good backup, since 1970; 0 if none is known";
+        family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
+        let waited_s = self.core.stuck(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);
+        let help = "Longest wait beside idle cores that no rule and no other job explains";
+        family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
+        let failures = [("alarm", self.alarms.runner.failures()), ("mail", self.mails.runner.failures())];
+        family(text, "command_failures_total", "Failed runs of the site's commands", "command", failures);
     }
 }

@@ -4,6 +4,7 @@
 //! `turn` is the loop; `nodes` and `clients` handle the messages of nodes and commands; `perform` carries out
 //! the core's actions; `journal` maps the store's numbers to the core's; `authority` says who may do what.
 
+mod alarms;
 mod arrivals;
 mod aside;
 mod attach;
@@ -50,6 +51,7 @@ mod remarks;
 mod rows;
 mod settings;
 mod signals;
+mod site_command;
 mod stop;
 mod submission;
 mod submit;
@@ -187,6 +189,7 @@ pub struct Daemon {
     /// Jobs whose ranks are to be warned before their time limit.
     warnings: Warnings,
     mails: mail::Mails,
+    alarms: alarms::Watch,
     /// Nodes that were not asked for a starter of a job, since they are too old for this option of it.
     outdated: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.

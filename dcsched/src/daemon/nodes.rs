@@ -24,6 +24,8 @@ pub struct NodeFacts {
     pub load_centi: u32,
     /// Running ranks, as it reports.
     pub ranks: u32,
+    /// How full the disk of its jobs' directories is; 0: unknown.
+    pub spool_percent: u8,
     /// Hardware threads of its allowed cores.
     pub threads: u32,
     pub enforced: Option<Enforced>,
@@ -64,9 +66,9 @@ impl Daemon {
                 self.step(Event::Settled { node })?;
                 self.repeat_holds(node);
             }
-            FromNode::Heartbeat { number, load_centi, ranks, .. } => {
+            FromNode::Heartbeat { number, load_centi, ranks, spool_percent, .. } => {
                 let facts = self.facts.entry(node).or_default();
-                (facts.load_centi, facts.ranks) = (load_centi, ranks);
+                (facts.load_centi, facts.ranks, facts.spool_percent) = (load_centi, ranks, spool_percent);
                 self.step(Event::Heard { node, number })?;
                 self.tell_position(node);
             }
@@ -246,6 +248,7 @@ impl Daemon {
             fingerprint,
             load_centi,
             ranks: 0,
+            spool_percent: 0,
             threads,
             twins: BTreeSet::new(),
             version: self.version_of(link),

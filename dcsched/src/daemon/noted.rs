@@ -1,6 +1,7 @@
-//! Durable state beside the core's: the ledger, cron tables, and notifications that are owed. Its records
-//! (notes) stand between the decisions in the journal, and its bytes follow the core's in a snapshot.
+//! Durable state beside the core's: the ledger, cron tables, notifications that are owed, and alarms. Its
+//! records (notes) stand between the decisions in the journal, and its bytes follow the core's in a snapshot.
 
+use super::alarms::notes::{self as alarms, Raised};
 use super::notify::{self, Owed};
 use crate::cron::tables::{self, Tables};
 use dc_model::Pieces;
@@ -19,6 +20,8 @@ pub fn name(kind: u16) -> Option<&'static str> {
         tables::INSTALLED => Some("cron-table"),
         tables::RAN => Some("cron-run"),
         notify::OWED => Some("notification"),
+        alarms::ALARM => Some("alarm"),
+        alarms::BACKUP => Some("backup"),
         _ => note::KINDS.contains(&kind).then_some("books"),
     }
 }
@@ -28,6 +31,7 @@ pub struct Noted {
     pub ledger: Ledger,
     pub cron: Tables,
     pub owed: Owed,
+    pub raised: Raised,
 }
 
 impl Noted {
@@ -37,6 +41,7 @@ impl Noted {
             tables::INSTALLED => self.cron.on_installed(payload),
             tables::RAN => self.cron.on_ran(payload),
             notify::OWED => self.owed.on_note(payload),
+            alarms::ALARM | alarms::BACKUP => self.raised.on_note(kind, payload),
             _ if note::KINDS.contains(&kind) => {
                 Note::decode(kind, payload).map(|note| self.ledger.on_note(note))
             }
@@ -56,6 +61,7 @@ impl Noted {
         Stored::put(&self.ledger, w);
         self.cron.encode(w);
         self.owed.encode(w);
+        self.raised.encode(w);
         w.u64(core_bytes);
         w.raw(MAGIC);
         state
@@ -67,7 +73,12 @@ impl Noted {
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Short)?;
         let r = &mut Reader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
-        let noted = Self { ledger: Stored::get(r)?, cron: Tables::decode(r)?, owed: Owed::decode(r)? };
+        let noted = Self {
+            ledger: Stored::get(r)?,
+            cron: Tables::decode(r)?,
+            owed: Owed::decode(r)?,
+            raised: Raised::decode(r)?,
+        };
         r.end()?;
         Ok((core, noted))
     }
@@ -97,6 +108,8 @@ mod tests {
             tables::installed(5, 1000, &cron::Table { text: "text".into(), entries: vec![entry] }),
             tables::ran(5, 0, &tables::Past { until_s: 2000, job: 3, note: "why".into() }),
             notify::owed(7, 5, &Wants::default(), b"record"),
+            alarms::note(alarms::BACKUP, &alarms::Backup { taken_s: 8, watched_s: 9 }),
+            (alarms::ALARM, [&[1, 2][..], &[0; 24]].concat()),
             Note::Closing(vec![Entry { id: 7, ..Entry::default() }]).encode(),
         ] {
             noted.on_record(kind, &payload).unwrap();

@@ -177,6 +177,7 @@ pub(super) fn open_with(options: Options, is_suspendable: bool) -> Result<Daemon
         progress: super::progress::Progress::default(),
         warnings: super::warnings::Warnings::default(),
         mails: super::mail::Mails::default(),
+        alarms: super::alarms::Watch::new(&settings),
         outdated: Vec::new(),
         started: BTreeMap::new(),
         continued: Default::default(),

@@ -154,6 +154,7 @@ impl Daemon {
             Inquiry::NodesFor(ticket, policy) => self.nodes_for(request, uid, &ticket, &policy),
             Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
             Inquiry::Cores { node } => Ok(ToClient::Cores { request, cores: self.cores_of(node) }),
+            Inquiry::Alarms => self.alarm_rows().map(|alarms| ToClient::Alarms { request, alarms }),
             Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),
             Inquiry::Labels(ids) => {
                 let jobs = ids.iter().take(Inquiry::JOBS_MAX).map(|id| self.labels(*id).unwrap_or_default());

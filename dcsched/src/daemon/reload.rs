@@ -39,7 +39,7 @@ impl Daemon {
             }
         };
         let is_ours = |entry: &&Entry| {
-            ["scheduler.", "cluster.", "priority.", "limits."]
+            ["scheduler.", "cluster.", "priority.", "limits.", "alarms."]
                 .iter()
                 .any(|table| entry.name().starts_with(table))
         };
@@ -63,6 +63,7 @@ impl Daemon {
         let lease = (self.settings.lease_ms(), self.settings.core.terms);
         self.settings.reload(&new);
         self.queues.calendar_due = 0;
+        self.alarms.check_soon();
         // A journal that has failed also ends the daemon when its progress is read.
         lines.extend(self.renew_rules().err().map(|error| error.to_string()));
         lines.extend(self.unadmitted_jobs());

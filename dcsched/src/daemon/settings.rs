@@ -27,6 +27,7 @@ pub struct Settings {
     pub books: PathBuf,
     pub metrics: Option<dc_config::Place>,
     pub mail_command: Option<PathBuf>,
+    pub alarms: Option<dc_config::Alarms>,
     pub job_tmp_dir: Option<PathBuf>,
     /// Times and limits of the core.
     pub core: cluster::Config,
@@ -78,6 +79,7 @@ impl Settings {
             books: it.books.clone(),
             metrics: it.metrics.clone(),
             mail_command: it.mail_command.clone(),
+            alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
             rules: Rules::of(config),
             core: cluster::Config {
@@ -134,6 +136,7 @@ impl Settings {
         self.subtasks_max = new.subtasks_max;
         self.caps = new.caps;
         self.mail_command.clone_from(&new.mail_command);
+        self.alarms.clone_from(&new.alarms);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
     }
 }

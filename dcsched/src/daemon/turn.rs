@@ -96,6 +96,7 @@ impl Daemon {
             self.links.due(),
             self.providers.due(),
             self.books.due(),
+            self.alarms_due(),
             self.own_jobs_due(),
             self.listeners.due(),
             life,
@@ -148,6 +149,7 @@ impl Daemon {
         self.serve_providers()?;
         self.submit_runs()?;
         self.submit_notifications()?;
+        self.serve_alarms()?;
         self.refuse_for_outdated()?;
         self.close_turn()?;
         Ok(flow)

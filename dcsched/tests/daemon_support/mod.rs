@@ -434,7 +434,14 @@ impl Node {
     pub fn beat(&mut self) -> Result<(), String> {
         self.beats += 1;
         let number = self.beats;
-        self.send(&FromNode::Heartbeat { number, load_centi: 1, ranks: 0, done: 0, memory_free_bytes: 0 })
+        self.send(&FromNode::Heartbeat {
+            number,
+            load_centi: 1,
+            ranks: 0,
+            done: 0,
+            memory_free_bytes: 0,
+            spool_percent: 0,
+        })
     }
 
     pub fn told(&mut self) -> Result<Vec<Told>, String> {

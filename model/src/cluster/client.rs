@@ -69,6 +69,7 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
     (0x73, "site", 15 << 20),
+    (0x74, "alarms", 15 << 20),
     (0x76, "cores", 15 << 20),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
@@ -335,6 +336,8 @@ pub enum ToClient {
     Standing { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
     /// The answer to [`Inquiry::Site`].
     Site { request: u64, site: Box<super::Site> },
+    /// The answer to [`Inquiry::Alarms`].
+    Alarms { request: u64, alarms: Vec<super::alarms::AlarmRow> },
     /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// The answer to [`Inquiry::Details`]. `next`: the first job of the next page; 0: there is none.

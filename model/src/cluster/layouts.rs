@@ -61,7 +61,7 @@ layouts! { Wire;
         0x10 => Register(register),
         0x11 => Running { job, starter, held },
         0x12 => Settled,
-        0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes },
+        0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes; spool_percent },
         0x14 => Report { job, starter, seq, frame },
         0x15 => Closed { job, asked },
         0x16 => CannotOpen { job, why: Reason, of_user },
@@ -177,6 +177,7 @@ layouts! { Wire;
         1 => Standing, 2 => Nodes(ticket), 3 => Trial { wants: Delimited<Wire>, record }, 4 => Labels(jobs),
         8 => NodesFor(ticket, policy), 9 => Site,
         30 => Variables { job, task },
+        50 => Alarms,
     }
     struct Query {
         ids, uids, positions, names: Filter, accounts: Filter, queues: Filter, states: Filter, by: Filter,
@@ -213,6 +214,7 @@ layouts! { Wire;
         0x6f => Standing { request, queues, shares },
         0x70 => Enrolled { request, cluster, scheduler },
         0x73 => Site { request, site },
+        0x74 => Alarms { request, alarms },
         0x76 => Cores { request, cores },
         0x78 => Entries { request, entries: Rows },
         0x79 => Sums { request, sums: Rows },

@@ -6,6 +6,7 @@
 //! [`peer::TO_PEER`] list the kinds each side may send, with their longest bodies. Both sides send
 //! [`crate::VERSIONS`] in dc-link's greeting. `layouts.rs` has the bytes of all bodies.
 
+pub mod alarms;
 pub mod books;
 mod cancelled;
 mod change;

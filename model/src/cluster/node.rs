@@ -145,6 +145,8 @@ pub enum FromNode {
         done: u64,
         /// Free memory, in bytes.
         memory_free_bytes: u64,
+        /// How full the disk of the jobs' directories is; 0: unknown.
+        spool_percent: u8,
     },
     /// A starter's frame: kind and body of a [`crate::wire::FromStarter`].
     Report {

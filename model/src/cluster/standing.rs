@@ -25,6 +25,8 @@ pub enum Inquiry {
     NodesFor(Ticket, Box<PolicyWants>),
     /// Features, QOS, licenses and reservations. Since version 6.
     Site,
+    /// The alarms that have begun and not ended. Since version 6.
+    Alarms,
 }
 
 /// Core-milliseconds of a user in an account, up to a time on the scheduler's axis.

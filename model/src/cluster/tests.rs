@@ -89,7 +89,14 @@ fn from_node() -> Vec<FromNode> {
         FromNode::Register(Box::new(register)),
         FromNode::Running { job: JOB, starter: 3, held: vec![held.clone(), Held { from: None, ..held }] },
         FromNode::Settled,
-        FromNode::Heartbeat { number: 4, load_centi: 5, ranks: 6, done: 7, memory_free_bytes: 8 },
+        FromNode::Heartbeat {
+            number: 4,
+            load_centi: 5,
+            ranks: 6,
+            done: 7,
+            memory_free_bytes: 8,
+            spool_percent: 0,
+        },
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
         FromNode::Closed { job: JOB, asked: true },
         FromNode::CannotOpen { job: JOB, why: "no".into(), of_user: true },
@@ -332,6 +339,7 @@ fn every_message_is_what_it_was() {
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
+        ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
         ToClient::Cores { request: 1, cores: Default::default() },
         ToClient::Setup { request: 1, setup: Default::default() },

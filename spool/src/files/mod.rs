@@ -16,6 +16,7 @@ mod error;
 mod locked;
 mod new_file;
 mod read_file;
+mod space;
 mod unfinished;
 
 pub use appended::Appended;
@@ -26,6 +27,7 @@ pub use error::{FileError, Op, Reason};
 pub use locked::Locked;
 pub use new_file::NewFile;
 pub use read_file::ReadFile;
+pub use space::{Sampler, used_percent};
 
 /// Prefix of the names of unfinished files. They are never read; a crash may leave some.
 pub const TMP_PREFIX: &str = ".tmp-";

@@ -58,6 +58,10 @@ pub trait Host {
     fn load(&self) -> (u32, u64) {
         (0, 0)
     }
+    /// How full the disk of the jobs' directories is; 0: unknown.
+    fn spool_percent(&self) -> u8 {
+        0
+    }
     /// Stores the journal's position, the peers or the keys. An error ends the connection.
     fn store(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())

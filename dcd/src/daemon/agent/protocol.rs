@@ -35,6 +35,7 @@ impl<H: Host> Agent<H> {
             ranks: u32::try_from(ranks).unwrap_or(u32::MAX),
             done: self.done,
             memory_free_bytes,
+            spool_percent: host.spool_percent(),
         };
         if let Some((reason, behind)) = &mut self.unfit {
             *behind = Some(number);

@@ -62,6 +62,7 @@ mod start_failure;
 mod state;
 mod step;
 mod stock;
+mod stuck;
 mod submit;
 mod transfer;
 mod trial;

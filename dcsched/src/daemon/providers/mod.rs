@@ -76,6 +76,10 @@ impl Providers {
         Some((source, id, source.core.loans().get(&id)))
     }
 
+    pub fn supplies(&self, node: &str) -> bool {
+        self.of_node(node).is_some()
+    }
+
     fn is_over(&self, node: &str) -> bool {
         self.of_node(node).is_some_and(|(.., loan)| loan.is_none_or(|loan| loan.is_given_back))
     }

@@ -1,0 +1,112 @@
+//! `[alarms]` and `[backup]`: when the operator is told, and where backups go.
+
+use crate::keys;
+use crate::kinds::{Kind, not, text, written};
+use crate::reader::Reader;
+use std::path::Path;
+use std::time::Duration;
+use toml::de::DeValue;
+
+/// The keys of dc.toml(5).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Alarms {
+    pub command: String,
+    pub hold: Duration,
+    pub disk_percent: u64,
+    pub standby_lag: Duration,
+    /// Zero turns the condition off.
+    pub backup_age: Duration,
+    /// Zero turns the condition off.
+    pub idle_wait: Duration,
+}
+
+/// Where `dcsched backup --send` takes the archive.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Destination {
+    Ssh { host: String, dir: String },
+    Command(String),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ShellLine;
+
+impl Kind for ShellLine {
+    type Value = Option<String>;
+
+    fn says(&self) -> String {
+        "a command line for /bin/sh".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<String>, String> {
+        let line = text(self, value)?;
+        if line.trim().is_empty() {
+            Err("the command is empty".to_owned())
+        } else {
+            Ok(Some(line.to_owned()))
+        }
+    }
+
+    fn show(&self, value: &Option<String>) -> String {
+        value.as_deref().map_or_else(String::new, written)
+    }
+}
+
+/// A host for ssh, and a directory there.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteDir;
+
+impl Kind for RemoteDir {
+    type Value = Option<(String, String)>;
+
+    fn says(&self) -> String {
+        "\"HOST:DIRECTORY\" or \"USER@HOST:DIRECTORY\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Self::Value, String> {
+        let found = text(self, value)?;
+        let is_host = |host: &str| {
+            host.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+                && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c))
+        };
+        match found.split_once(':') {
+            Some((_, dir)) if dir.starts_with('~') => {
+                Err("`~` is not expanded: a relative directory is below the home directory".to_owned())
+            }
+            Some((host, dir)) if is_host(host) && !dir.is_empty() && !dir.starts_with("//") => {
+                Ok(Some((host.to_owned(), dir.to_owned())))
+            }
+            _ => Err(not(self, found)),
+        }
+    }
+
+    fn show(&self, value: &Self::Value) -> String {
+        value.as_ref().map_or_else(String::new, |(host, dir)| written(&format!("{host}:{dir}")))
+    }
+}
+
+/// `None` without a command.
+pub(crate) fn alarms(reader: &mut Reader<'_>) -> Option<Alarms> {
+    let mut section = reader.section("alarms");
+    let command = section.value(&keys::ALARM_COMMAND);
+    let alarms = Alarms {
+        command: String::new(),
+        hold: Duration::from_millis(section.value(&keys::ALARM_HOLD)),
+        disk_percent: section.value(&keys::ALARM_DISK_PERCENT),
+        standby_lag: Duration::from_millis(section.value(&keys::ALARM_STANDBY_LAG)),
+        backup_age: Duration::from_millis(section.value(&keys::ALARM_BACKUP_AGE)),
+        idle_wait: Duration::from_millis(section.value(&keys::ALARM_IDLE_WAIT)),
+    };
+    section.finish();
+    command.map(|command| Alarms { command, ..alarms })
+}
+
+pub(crate) fn destination(reader: &mut Reader<'_>) -> Option<Destination> {
+    let mut section = reader.section("backup");
+    let ssh = section.value(&keys::BACKUP_SSH).map(|(host, dir)| Destination::Ssh { host, dir });
+    let command = section.value(&keys::BACKUP_COMMAND).map(Destination::Command);
+    if ssh.is_some() && command.is_some() {
+        section.mistake(section.last(), "[backup] has both ssh and command: keep one".to_owned());
+    }
+    section.finish();
+    ssh.or(command)
+}

@@ -1,0 +1,179 @@
+//! When alarms begin and end, and in which order they are reported. docs/alarm-states.md has the state table.
+
+use dc_model::Tick;
+use dc_model::stored::Stored;
+use std::collections::BTreeMap;
+
+/// The most alarms that one run of the command reports.
+pub const REPORT_MAX: usize = 1000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Condition {
+    NodeLost,
+    NodeDrained,
+    DiskFull,
+    NewLeader,
+    StandbyLags,
+    BackupOld,
+    IdleCores,
+}
+
+impl Condition {
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::NodeLost => "node-lost",
+            Self::NodeDrained => "node-drained",
+            Self::DiskFull => "disk-full",
+            Self::NewLeader => "new-leader",
+            Self::StandbyLags => "standby-lags",
+            Self::BackupOld => "backup-old",
+            Self::IdleCores => "idle-cores",
+        }
+    }
+}
+
+/// A condition and its subject, such as a node's name.
+pub type Key = (Condition, String);
+
+/// The result of a check. A subject without a finding is good.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// With a line for the operator.
+    Bad(String),
+    /// Not measured, or between the thresholds: no alarm begins or ends.
+    Unclear,
+}
+
+impl Finding {
+    /// Compares a value with two thresholds: it is bad from `bad_from` on, and good below `good_below`.
+    pub fn of(value: u64, good_below: u64, bad_from: u64, text: impl FnOnce() -> String) -> Option<Self> {
+        if value >= bad_from {
+            Some(Self::Bad(text()))
+        } else {
+            (value >= good_below).then_some(Self::Unclear)
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Phase {
+    Off,
+    /// The command has yet to report the begin.
+    Beginning,
+    On,
+    /// The command has yet to report the end.
+    Ending,
+}
+
+/// The durable state of one alarm. Each change is journalled as a whole new value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Alarm {
+    pub condition: Condition,
+    pub subject: String,
+    pub phase: Phase,
+    /// Its begin, and its last change of phase, in seconds since 1970.
+    pub began_s: u64,
+    pub changed_s: u64,
+    /// The finding at its begin.
+    pub text: String,
+}
+
+dc_model::layouts! { Stored;
+    struct Alarm { condition, phase, began_s, changed_s, subject, text }
+    enum Phase: u8, "phase of an alarm" { 0 => Off, 1 => Beginning, 2 => On, 3 => Ending }
+    enum Condition: u8, "condition" {
+        1 => NodeLost, 2 => NodeDrained, 3 => DiskFull, 4 => NewLeader, 5 => StandbyLags, 6 => BackupOld, 7 => IdleCores,
+    }
+}
+
+impl Alarm {
+    /// Its state after the command has reported it.
+    #[must_use]
+    pub fn reported(self, now_s: u64) -> Self {
+        let phase = if self.phase == Phase::Beginning { Phase::On } else { Phase::Off };
+        Self { phase, changed_s: now_s, ..self }
+    }
+}
+
+/// The alarms that are not off.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Alarms(BTreeMap<Key, Alarm>);
+
+impl Alarms {
+    pub fn update(&mut self, alarm: Alarm) {
+        let key = (alarm.condition, alarm.subject.clone());
+        match alarm.phase {
+            Phase::Off => self.0.remove(&key),
+            _ => self.0.insert(key, alarm),
+        };
+    }
+
+    #[must_use]
+    pub fn phase(&self, key: &Key) -> Phase {
+        self.0.get(key).map_or(Phase::Off, |alarm| alarm.phase)
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Alarm> {
+        self.0.values()
+    }
+
+    /// The alarms for the next run of the command: the oldest unreported change, and all of the same kind.
+    #[must_use]
+    pub fn next_report(&self) -> Vec<Alarm> {
+        let mut owed: Vec<_> = self.iter().filter(|alarm| alarm.phase != Phase::On).collect();
+        owed.sort_by_key(|alarm| alarm.changed_s);
+        let Some(first) = owed.first().map(|alarm| (alarm.condition, alarm.phase)) else { return Vec::new() };
+        owed.retain(|alarm| (alarm.condition, alarm.phase) == first);
+        owed.into_iter().take(REPORT_MAX).cloned().collect()
+    }
+}
+
+/// Since when findings have contradicted their alarms. Not durable: a new scheduler counts from its start.
+#[derive(Default, Debug)]
+pub struct Timers(BTreeMap<Key, Tick>);
+
+impl Timers {
+    /// Takes the findings of one check; gives the changes, which the caller journals and passes to [`Alarms::update`].
+    pub fn check(
+        &mut self,
+        (now, now_s): (Tick, u64),
+        hold_ns: u64,
+        alarms: &Alarms,
+        findings: &BTreeMap<Key, Finding>,
+    ) -> Vec<Alarm> {
+        let (before, mut changes) = (std::mem::take(&mut self.0), Vec::new());
+        let mut has_lasted = |key: &Key, ns: u64, may_change: bool| {
+            let since = before.get(key).copied().unwrap_or(now);
+            let is_due = may_change && now.saturating_sub(since) >= ns;
+            self.0.extend((!is_due).then(|| (key.clone(), since)));
+            is_due
+        };
+        for (key @ (condition, subject), finding) in findings {
+            let (Finding::Bad(text), phase @ (Phase::Off | Phase::Ending)) = (finding, alarms.phase(key))
+            else {
+                continue;
+            };
+            // A change of leader is an event: it cannot last.
+            let ns = if *condition == Condition::NewLeader { 0 } else { hold_ns };
+            if has_lasted(key, ns, phase == Phase::Off) {
+                let (condition, subject, text) = (*condition, subject.clone(), text.clone());
+                let phase = Phase::Beginning;
+                changes.push(Alarm { condition, subject, phase, began_s: now_s, changed_s: now_s, text });
+            }
+        }
+        for (key, alarm) in &alarms.0 {
+            if alarm.phase != Phase::Ending
+                && !findings.contains_key(key)
+                && has_lasted(key, hold_ns, alarm.phase == Phase::On)
+            {
+                changes.push(Alarm { phase: Phase::Ending, changed_s: now_s, ..alarm.clone() });
+            }
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+#[path = "alarm_tests.rs"]
+mod tests;

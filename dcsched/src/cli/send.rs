@@ -1,0 +1,43 @@
+//! `dcsched backup --send`: takes a finished archive to the destination of `[backup]`.
+
+use super::Failed;
+use dc_config::Destination;
+use dc_model::shell::quoted;
+use dc_spool::files::shown;
+use std::fs::File;
+use std::io;
+use std::process::Command;
+
+/// Runs on the other host, with a directory, a name and a length. A broken connection looks like the end of the
+/// input there, so only the length shows that the archive is whole. Files of a transfer that was killed go after a day.
+const RECEIVE: &str = r#"set -e; umask 077; cd -- "$1"; part=".$2.$$"; trap 'rm -f -- "$part"' EXIT; trap exit HUP PIPE TERM; find . -maxdepth 1 -name ".$2.*" -mtime +0 -delete || true; cat >"$part"; [ $(wc -c <"$part") -eq "$3" ] || { echo "the archive is incomplete" >&2; exit 1; }; sync "$part"; mv -f -- "$part" "$2"; sync ."#;
+
+/// Never asks, and gives up on a silent host.
+const SSH_OPTIONS: [&str; 4] = ["-T", "-oBatchMode=yes", "-oConnectTimeout=30", "-oServerAliveInterval=20"];
+
+/// `name` is the archive's name at the destination. The command reads the file itself, not a pipe: it cannot take
+/// the death of this process for the archive's end.
+pub fn send(destination: &Destination, archive: File, name: &str) -> Result<(), Failed> {
+    let bytes = archive.metadata()?.len().to_string();
+    let (mut command, what) = match destination {
+        Destination::Ssh { host, dir } => {
+            let words = [RECEIVE, "sh", dir, name, &bytes].map(|word| quoted(word).to_string());
+            let mut ssh = Command::new("ssh");
+            ssh.args(SSH_OPTIONS).arg(host).arg(format!("sh -c {}", words.join(" ")));
+            (ssh, format!("ssh to {host}:{}", shown(dir)))
+        }
+        Destination::Command(line) => {
+            let mut shell = Command::new("/bin/sh");
+            shell.args(["-c", line]).env("DC_BACKUP_NAME", name).env("DC_BACKUP_BYTES", bytes);
+            (shell, "the command".to_owned())
+        }
+    };
+    let why = match command.stdin(archive).stdout(io::stderr()).status() {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(Failed::own(format!(
+        "the backup is on this host only: {what} failed ({why}); check [backup] of dc.toml"
+    )))
+}

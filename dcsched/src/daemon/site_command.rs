@@ -1,0 +1,172 @@
+//! Runs a site's commands, for mails and alarms, one at a time in a thread. Failures are logged and not repeated.
+
+use dc_model::notify::LIMIT_S;
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::signal::{SigSet, Signal, killpg};
+use nix::sys::stat::Mode;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::Pid;
+use std::ffi::{CString, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+use tracing::warn;
+
+/// The most calls that wait for their turn.
+const WAITING_MAX: usize = 10_000;
+/// The interval of looks at a running command.
+pub const POLL: Duration = Duration::from_millis(10);
+
+#[derive(Default, Debug)]
+pub struct Call {
+    /// The program's path, then its arguments.
+    pub words: Vec<OsString>,
+    /// Additions to dcsched's own environment.
+    pub env: Vec<(&'static str, String)>,
+    pub input: String,
+}
+
+impl Call {
+    /// Not by `Command`, whose child would inherit the signals that the daemon blocks.
+    fn spawn(&self) -> io::Result<Pid> {
+        // A file, so that a command that does not read its input blocks nothing.
+        let input = File::from(memfd_create(c"input", MFdFlags::MFD_CLOEXEC)?);
+        input.write_all_at(self.input.as_bytes(), 0)?;
+        let mut actions = PosixSpawnFileActions::init()?;
+        actions.add_dup2(input.as_raw_fd(), 0)?;
+        actions.add_open(1, c"/dev/null", OFlag::O_WRONLY, Mode::empty())?;
+        let mut attributes = PosixSpawnAttr::init()?;
+        attributes.set_flags(
+            PosixSpawnFlags::POSIX_SPAWN_SETPGROUP
+                | PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK
+                | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+        )?;
+        attributes.set_sigmask(&SigSet::empty())?;
+        attributes.set_sigdefault(&SigSet::all())?;
+        let own = std::env::vars_os().filter(|(name, _)| self.env.iter().all(|(added, _)| name != added));
+        let env = own.chain(self.env.iter().map(|(name, value)| (name.into(), value.into())));
+        let env = env.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
+        let words = self.words.iter().map(|word| CString::new(word.as_bytes()));
+        let (words, env) = (words.collect::<Result<Vec<_>, _>>()?, env.collect::<Result<Vec<_>, _>>()?);
+        let program = words.first().ok_or(Errno::ENOENT)?;
+        Ok(posix_spawn(program.as_c_str(), &actions, &attributes, &words, &env)?)
+    }
+
+    /// After `limit` the command is killed with its process group.
+    fn run(&self, limit: Duration) -> Result<(), String> {
+        let program = self.words.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+        let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
+        let began = Instant::now();
+        loop {
+            let is_late = began.elapsed() > limit;
+            return Err(match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(_, 0)) => return Ok(()),
+                Ok(WaitStatus::Exited(_, status)) => format!("{program} ended with status {status}"),
+                Ok(WaitStatus::Signaled(..)) if is_late => format!("{program} was killed after {limit:?}"),
+                Ok(WaitStatus::Signaled(_, signal, _)) => format!("{program} was killed by {signal}"),
+                Err(errno) => format!("cannot wait for {program}: {}", errno.desc()),
+                Ok(_) => {
+                    if is_late {
+                        let _ = killpg(pid, Signal::SIGKILL);
+                    }
+                    std::thread::sleep(POLL);
+                    continue;
+                }
+            });
+        }
+    }
+}
+
+/// The start of the log line for a failure, and a function that builds the call; it may block.
+type Task = (String, Box<dyn FnOnce() -> Result<Call, String> + Send>);
+
+#[derive(Default, Debug)]
+struct Counts {
+    unfinished: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl Counts {
+    fn on_end(&self, what: &str, result: Result<(), String>) {
+        if let Err(why) = result {
+            warn!("{what}: {why}");
+            self.failed.fetch_add(1, SeqCst);
+        }
+        self.unfinished.fetch_sub(1, SeqCst);
+    }
+}
+
+/// A queue of calls. Its thread starts with the first one.
+#[derive(Default, Debug)]
+pub struct Runner {
+    sender: Option<SyncSender<Task>>,
+    counts: Arc<Counts>,
+}
+
+impl Runner {
+    /// Queues a call, and never blocks. `failure` begins the log line if the call fails.
+    pub fn push(&mut self, failure: String, call: impl FnOnce() -> Result<Call, String> + Send + 'static) {
+        self.counts.unfinished.fetch_add(1, SeqCst);
+        self.sender = self.sender.take().or_else(|| self.start());
+        let why = match self.sender.as_ref().map(|sender| sender.try_send((failure.clone(), Box::new(call))))
+        {
+            Some(Ok(())) => return,
+            Some(Err(_)) => format!("{WAITING_MAX} others wait for the command"),
+            None => "no thread can be started".to_owned(),
+        };
+        self.counts.on_end(&failure, Err(why));
+    }
+
+    fn start(&self) -> Option<SyncSender<Task>> {
+        let ((sender, tasks), counts) = (sync_channel::<Task>(WAITING_MAX), Arc::clone(&self.counts));
+        let run_all = move || {
+            for (failure, call) in tasks {
+                counts.on_end(&failure, call().and_then(|call| call.run(Duration::from_secs(LIMIT_S))));
+            }
+        };
+        std::thread::Builder::new().name("site command".to_owned()).spawn(run_all).ok().map(|_| sender)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.counts.unfinished.load(SeqCst) == 0
+    }
+
+    pub fn failures(&self) -> u64 {
+        self.counts.failed.load(SeqCst)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shell(line: &str) -> Call {
+        Call { words: ["/bin/sh", "-c", line].map(Into::into).into(), ..Call::default() }
+    }
+
+    #[test]
+    fn a_hanging_command_is_killed_with_its_children() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = dir.path().join("lock");
+        let call =
+            Call { input: "x".repeat(1 << 20), ..shell(&format!("flock {} sleep 600; :", lock.display())) };
+        assert_eq!(call.run(Duration::from_millis(200)), Err("/bin/sh was killed after 200ms".to_owned()));
+        assert_eq!(shell(&format!("flock {} true", lock.display())).run(Duration::from_secs(30)), Ok(()));
+    }
+
+    #[test]
+    fn a_command_does_not_inherit_blocked_signals() {
+        SigSet::from(Signal::SIGTERM).thread_block().unwrap();
+        let words = ["/bin/grep", "-q", "^SigBlk:.0*$", "/proc/self/status"].map(Into::into).into();
+        assert_eq!(Call { words, ..Call::default() }.run(Duration::from_secs(30)), Ok(()));
+    }
+}

@@ -1,0 +1,43 @@
+//! What a scheduler knows of its own host: how full its disks are, and when a backup last succeeded there.
+
+use crate::daemon::Settings;
+use dc_spool::files::{Dir, FileError, Sampler, used_percent};
+use std::path::Path;
+use std::time::Duration;
+
+/// A file in the state directory: the start of the last good backup in seconds since 1970, and a newline.
+const BACKED_UP: &str = "backed-up";
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// 0 stands for unknown, or never.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Facts {
+    pub state_percent: u8,
+    pub books_percent: u8,
+    pub backup_s: u64,
+}
+
+pub fn watch(settings: &Settings) -> Sampler<Facts> {
+    let (state, books) = (settings.state.clone(), settings.books.clone());
+    Sampler::start(INTERVAL, move || Facts {
+        state_percent: used_percent(&state),
+        books_percent: books.parent().map_or(0, used_percent),
+        backup_s: last_backup_s(&state).unwrap_or(0),
+    })
+}
+
+fn last_backup_s(state: &Path) -> Option<u64> {
+    let bytes = Dir::open(state).ok()?.read(BACKED_UP, 32).ok()?;
+    std::str::from_utf8(&bytes).ok()?.trim_end().parse().ok()
+}
+
+/// Tells this host's scheduler, running or not, that a backup has succeeded.
+pub fn note_backup(state: &Path, taken_s: u64) -> Result<(), FileError> {
+    let dir = Dir::open(state)?;
+    let mut file = dir.new_file(0o600)?;
+    file.append(format!("{taken_s}\n").as_bytes())?;
+    // Root's file must be readable for the scheduler's user.
+    nix::sys::stat::fchmod(file.begun()?, nix::sys::stat::Mode::from_bits_truncate(0o644))
+        .map_err(|errno| FileError::os(dc_spool::files::Op::Mode, state, errno))?;
+    file.commit(BACKED_UP)
+}

@@ -1,0 +1,56 @@
+//! How full a file system is, measured without waiting for it.
+
+use nix::sys::statvfs::statvfs;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// The used share of blocks or of inodes, whichever is larger, rounded up as by df: 1 to 100. 0: unknown.
+#[must_use]
+pub fn used_percent(path: &Path) -> u8 {
+    let Ok(stat) = statvfs(path) else { return 0 };
+    let blocks = percent(stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
+    blocks.max(percent(stat.files().saturating_sub(stat.files_free()), stat.files_available()))
+}
+
+fn percent(used: u64, available: u64) -> u8 {
+    match u128::from(used) + u128::from(available) {
+        0 => 0,
+        all => (100 * u128::from(used)).div_ceil(all).max(1) as u8,
+    }
+}
+
+/// The newest result of a measurement that a thread repeats, so that a hanging file system stops no loop.
+#[derive(Debug)]
+pub struct Sampler<T>(Arc<Mutex<Option<T>>>);
+
+impl<T: Copy + Send + 'static> Sampler<T> {
+    /// The thread ends after the sampler is dropped.
+    pub fn start(interval: Duration, measure: impl Fn() -> T + Send + 'static) -> Self {
+        let newest = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&newest);
+        let _ = std::thread::Builder::new().name("disks".to_owned()).spawn(move || {
+            while Arc::strong_count(&shared) > 1 {
+                let value = measure();
+                drop(shared.lock().map(|mut newest| *newest = Some(value)));
+                std::thread::sleep(interval);
+            }
+        });
+        Self(newest)
+    }
+
+    /// `None` until the first result.
+    #[must_use]
+    pub fn get(&self) -> Option<T> {
+        *self.0.lock().ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn shares_are_rounded_up() {
+        let cases = [(0, 0), (0, 9), (891, 109), (9, 0), (u64::MAX, u64::MAX)];
+        assert_eq!(cases.map(|(used, available)| super::percent(used, available)), [0, 1, 90, 100, 50]);
+    }
+}
