@@ -87,6 +87,7 @@ install:
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 spool/capi/python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
 	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc spool/capi/python/dc/*.py spool/capi/python/dc/py.typed
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc contrib/prometheus/dc-rules.yml
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
 	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
 	for page in man/*.[1-9]; do \
