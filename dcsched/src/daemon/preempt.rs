@@ -73,13 +73,18 @@ impl Daemon {
         (subtask, attempt): (SubtaskId, Attempt),
         tells: bool,
     ) {
-        let Some(view) =
-            self.core.job(id).filter(|view| view.preemptions().count > 0 && attempt > Attempt(1))
+        // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
+        let is_restored = id <= self.core.restored();
+        let Some(view) = self
+            .core
+            .job(id)
+            .filter(|view| (is_restored || view.preemptions().count > 0) && attempt > Attempt(1))
         else {
             return;
         };
         let (uuid, past) = (view.uuid(), view.preemptions());
-        let was_stopped = past.subtasks.is_empty() || past.subtasks.contains_key(&subtask);
+        let was_stopped =
+            past.count > 0 && (past.subtasks.is_empty() || past.subtasks.contains_key(&subtask));
         if tells && was_stopped && view.wants().detached && !view.is_script() {
             let text =
                 format!("job {id} was preempted by job {}, and goes on on {}", past.by, self.node_name(node));

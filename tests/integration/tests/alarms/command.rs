@@ -76,12 +76,20 @@ fn each_begin_and_end_is_reported_once_also_across_a_restart() {
 
     ok(&small, "dcctl", &["resume", "n2"]);
     reported(&small, &["end node-drained n2"]);
-    configure(&small, "lease = \"3s\"", "");
+    until_listed(&small, &[]);
+}
+
+#[test]
+fn a_lost_node_is_reported_until_it_is_back() {
+    let mut small = Small::without_nodes();
+    configure(&small, "lease = \"2s\"", "");
+    small.spawn("dcd", &["--name", "n1"]);
+    until("the node", || small.rows("dcinfo", &["-t", "up"], "nodes").pop());
     small.kill("dcd");
     reported(&small, &["begin node-lost n1"]);
+    configure(&small, "lease = \"60s\"", "");
     small.spawn("dcd", &["--name", "n1"]);
     reported(&small, &["end node-lost n1"]);
-    until_listed(&small, &[]);
 }
 
 #[test]

@@ -130,6 +130,8 @@ fn lose_site(keep: &'static str, lost: &[usize], has_faults: bool) -> Option<Vec
     }
     until("two nodes", || (sh(&cluster, head, "dcinfo -h -t up | wc -l") == "2").then_some(()));
     assert_eq!(text(&ran), "");
+    // One subtask has to move, and to fetch its checkpoint.
+    sh(&cluster, head, "dcctl drain $(dcinfo -h -t up -o name | head -n 1)");
     sh(&cluster, head, "touch go; dcctl release $(dcqueue -h -o id)");
     until("the end of the jobs", || sh(&cluster, head, "dcqueue -h").is_empty().then_some(()));
     // The new head's archive does not replace the old one's.
