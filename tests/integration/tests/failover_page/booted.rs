@@ -24,7 +24,13 @@ pub struct Booted {
 impl Booted {
     /// Prints why, if there can be none.
     pub fn start(what: &str, names: &'static [&'static str]) -> Option<Self> {
-        let needed = ["/usr/lib/systemd/systemd", "/usr/sbin/sshd", "/usr/bin/etcd", "/usr/bin/etcdctl", "/usr/bin/dpkg"];
+        let needed = [
+            "/usr/lib/systemd/systemd",
+            "/usr/sbin/sshd",
+            "/usr/bin/etcd",
+            "/usr/bin/etcdctl",
+            "/usr/bin/dpkg",
+        ];
         if let Some(missing) = needed.iter().find(|program| !Path::new(program).exists()) {
             dc_kit::skip!("{what}: needs {missing}");
             return None;
@@ -38,7 +44,8 @@ impl Booted {
         }
         let shared = net.shared();
         let lines = names.iter().zip(net.hosts()).map(|(name, host)| format!("{} {name}\n", host.address()));
-        fs::write(shared.join("hosts"), format!("127.0.0.1 localhost\n{}", lines.collect::<String>())).unwrap();
+        fs::write(shared.join("hosts"), format!("127.0.0.1 localhost\n{}", lines.collect::<String>()))
+            .unwrap();
         let make = r#"ssh-keygen -q -t ed25519 -N '' -f ssh-key && "$0" "$PWD" && mv dcrun_*.deb dcrun.deb"#;
         let make = Ask::new("sh").dir(&shared).arg("-c").arg(make).arg(root().join("tools/deb"));
         let make = make.env("RELEASE", directory()).env("DPKG_DEB_COMPRESSOR_TYPE", "none");

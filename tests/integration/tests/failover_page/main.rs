@@ -16,7 +16,8 @@ const REPLACING: &str = "REPLACING AND ADDING HEADS";
 const NO_QUORUM: &str = "WITHOUT A QUORUM";
 
 /// What contrib/systemd/README.md says for a container.
-const IN_A_CONTAINER: &str = "(ulimit -l unlimited) 2>/dev/null || sed -i '/^limit.memlock/d' /etc/dc/exec.conf";
+const IN_A_CONTAINER: &str =
+    "(ulimit -l unlimited) 2>/dev/null || sed -i '/^limit.memlock/d' /etc/dc/exec.conf";
 /// An operator's edits of dc.toml, which dc-setup must keep.
 const EDITS: &str = r#"sed -i 's/^address = .*/ address=[  # [heads]\n  "head1:7700",\n]/' /etc/dc/dc.toml
 printf '\n# Two jobs at once.\n[[licenses]]\nname = "kept"\ncount = 2\n' >>/etc/dc/dc.toml"#;
@@ -98,7 +99,11 @@ impl Cluster {
         let processes = "systemctl show -p MainPID dcsched dc-etcd";
         let before = HEADS.map(|head| self.hosts.run(head, processes));
         self.types(ON, 0);
-        assert_eq!(HEADS.map(|head| self.hosts.run(head, processes)), before, "a repetition restarts nothing");
+        assert_eq!(
+            HEADS.map(|head| self.hosts.run(head, processes)),
+            before,
+            "a repetition restarts nothing"
+        );
         assert_eq!(self.has_three_heads(), "head1");
         let config = self.hosts.run("head3", "cat /etc/dc/dc.toml");
         assert!(config.contains("# Two jobs at once.\n[[licenses]]\nname = \"kept\""), "{config}");
@@ -111,12 +116,16 @@ impl Cluster {
             let readable = "find /etc/dc/etcd /var/lib/dc -type f -readable 2>/dev/null | sort";
             let public = ["ca.pem", "environment", "member.pem"].map(|name| format!("/etc/dc/etcd/{name}\n"));
             assert_eq!(self.hosts.run_as("ann", head, readable).out, public.concat());
-            assert_eq!(self.hosts.run(head, "ss -Hltnp | awk '/etcd/ { print $4 }' | sort"), "*:7702\n*:7703\n");
+            assert_eq!(
+                self.hosts.run(head, "ss -Hltnp | awk '/etcd/ { print $4 }' | sort"),
+                "*:7702\n*:7703\n"
+            );
         }
         for port in [7702, 7703] {
             let ask = format!("curl -sf --cacert /etc/dc/etcd/ca.pem https://head1:{port}/version");
             assert_ne!(self.hosts.run_as("ann", "head2", &ask).code, 0);
-            self.hosts.run("head2", &format!("{ask} --cert /etc/dc/etcd/member.pem --key /etc/dc/etcd/member.key"));
+            self.hosts
+                .run("head2", &format!("{ask} --cert /etc/dc/etcd/member.pem --key /etc/dc/etcd/member.key"));
         }
     }
 
@@ -129,6 +138,11 @@ impl Cluster {
         self.types(REPLACING, 0);
         self.has_three_heads();
         self.serves(&["head1"]);
+        // A standby whose records the log no longer keeps.
+        self.hosts.run("head1", "systemctl stop dcsched && dcsched failover forget head1");
+        self.serves(&["login"]);
+        self.types(REPLACING, 0);
+        self.has_three_heads();
     }
 
     fn add_and_remove(&mut self) {
@@ -178,7 +192,7 @@ impl Cluster {
         let head3 = self.hosts.index("head3");
         self.hosts.net.cut(head3);
         self.hosts.boot("head3");
-        self.types(NO_QUORUM, 2);
+        self.types(NO_QUORUM, 3);
         self.hosts.net.heal(head3);
         self.boot_bare("head2");
         self.types(ON, 0);
@@ -189,18 +203,37 @@ impl Cluster {
         self.hosts.run_as("root", "head1", "DC_SCHED=/run/dc/socket dcctl ping").err.contains("quorum")
     }
 
-    fn turn_off(&mut self) {
+    fn turn_off_and_on(&mut self) {
+        self.hosts.run("head1", "dcctl handover head2");
         (0..2).for_each(|_| self.types("TURNING IT OFF", 0));
         self.serves(&["login", "head1", "head2"]);
         for head in HEADS {
-            self.hosts.run(head, "! pgrep -x etcd && ! grep failover /etc/dc/dc.toml && test ! -e /etc/dc/etcd");
+            self.hosts
+                .run(head, "! pgrep -x etcd && ! grep failover /etc/dc/dc.toml && test ! -e /etc/dc/etcd");
         }
-        self.refuses("head2", "dc-setup retire", "only head");
+        self.refuses("head1", "dc-setup retire", "only head");
+        self.types(ON, 0);
+        self.has_three_heads();
+    }
+
+    /// Only a standby is left, and it lacks a job that has run.
+    fn lose_the_leader_too(&mut self) {
+        self.hosts.run("head1", "dcctl handover head2 && systemctl stop dcsched");
+        let submit = |hosts: &Booted| -> u64 {
+            let done = hosts.run_as("bob", "login", "dcbatch -W --parsable --wrap true").ends_with(0);
+            done.out.trim().parse().unwrap()
+        };
+        let unknown = submit(&self.hosts);
+        ["head2", "head3"].iter().for_each(|head| self.hosts.destroy(head));
+        self.types(NO_QUORUM, 1);
+        self.types(NO_QUORUM, 2);
+        assert!(submit(&self.hosts) > unknown);
     }
 }
 
 fn ranks(hosts: &Booted) -> Vec<i32> {
-    let is_rank = |pid: &i32| std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it == b"sleep\x001d\0");
+    let is_rank =
+        |pid: &i32| std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it == b"sleep\x001d\0");
     hosts.net.host(hosts.index("n1")).called("sleep").iter().map(|it| it.pid).filter(is_rank).collect()
 }
 
@@ -213,7 +246,11 @@ fn the_page_is_typed() {
     cluster.fail_over_and_replace();
     cluster.add_and_remove();
     cluster.upgrade();
+    cluster.turn_off_and_on();
     cluster.lose_the_quorum();
-    cluster.turn_off();
-    eprintln!("trust: dc-failover(7) is typed on hosts with systemd: {} commands", cluster.page.is_finished());
+    cluster.lose_the_leader_too();
+    eprintln!(
+        "trust: dc-failover(7) is typed on hosts with systemd: {} commands",
+        cluster.page.is_finished()
+    );
 }

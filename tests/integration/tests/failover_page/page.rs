@@ -59,14 +59,24 @@ impl Page {
     }
 
     /// As [`Page::types`], on some of the hosts.
-    pub fn types_on(&mut self, hosts: &Booted, section: &str, example: usize, is_chosen: impl Fn(&str) -> bool) {
+    pub fn types_on(
+        &mut self,
+        hosts: &Booted,
+        section: &str,
+        example: usize,
+        is_chosen: impl Fn(&str) -> bool,
+    ) {
         let block = blocks(PAGE, Some(section)).remove(example).text;
         for Command { user, hosts: names, line, shown } in commands(&block) {
             let program = line.split(' ').next().unwrap();
             let fails = shown.iter().any(|it| it.starts_with(&format!("{program}: ")));
             for name in names.iter().filter(|name| is_chosen(name)) {
                 let done = hosts.run_as(&user, name, &line.replace("TOKEN", &self.token));
-                eprintln!("{user}@{name}: {line}\n{}{}", if shown.is_empty() { "" } else { &done.out }, done.err);
+                eprintln!(
+                    "{user}@{name}: {line}\n{}{}",
+                    if shown.is_empty() { "" } else { &done.out },
+                    done.err
+                );
                 let done = done.ends_with(if fails { 125 } else { 0 });
                 let printed = if fails { &done.err } else { &done.out };
                 assert!(!fails || printed.lines().count() == 1);
