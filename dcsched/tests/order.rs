@@ -376,7 +376,8 @@ fn no_victim_stops_in_vain_and_all_end_well() {
         "dcbatch N=2 gpus=1",
     ];
     let (mut preemptions, seeds) = (0, std::env::var("DC_SEEDS").map_or(6, |it| it.parse().unwrap()));
-    for seed in 0..seeds {
+    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89).
+    for seed in (0..seeds).chain([11, 34, 63, 89]) {
         let (mut site, mut random, mut queues) =
             (Site::default(), dc_kit::random::Random::of(seed), Vec::new());
         let mut pick = |count: usize| random.below(count as u64) as usize;
@@ -407,7 +408,10 @@ fn no_victim_stops_in_vain_and_all_end_well() {
         for (index, (at, seen)) in site.seen.iter().enumerate() {
             let Seen::Preempted(job, by) = *seen else { continue };
             let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
-            let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+            // A job of the middle queue may lose its cores again before its launch.
+            let starts = soon.any(
+                |it| matches!(it.1, Seen::Launched(other, _) | Seen::Preempted(other, _) if other == by),
+            );
             let story =
                 site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("5m")).map(|it| (it.0 / SECOND, &it.1));
             assert!(

@@ -61,6 +61,12 @@ impl Amount {
         }
     }
 
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = self.clone();
+        rest.subtract(other);
+        rest
+    }
+
     /// These cores, with its memory and devices once for each rank.
     pub fn for_ranks(&self, ranks: u32, cores: u32) -> Self {
         let devices = self.devices.iter().map(|(kind, count)| (kind.clone(), count.saturating_mul(ranks)));

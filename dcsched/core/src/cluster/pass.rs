@@ -152,17 +152,27 @@ impl Cluster {
             claims.into_iter().chain(shrunk.into_iter().filter_map(|id| self.rank(id))).collect::<Vec<_>>()
         {
             let had = self.cores_on_seats(rank.id);
-            let may_start = self.still_waits(rank)
+            let mut may_start = self.still_waits(rank)
                 && self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out).is_ok();
+            // With the cores that it has just got it may have reached a limit.
+            may_start = may_start && self.open_gate(rank, &mut BTreeSet::new()).is_ok();
+            self.order.gate = None;
             self.reduce_claim(rank.id, &had);
             self.order.reservations.retain(|it| it.by != rank.id);
-            let is_pending = self.preemption.claim_of(rank.id).is_some_and(|claim| self.is_pending(claim));
-            if may_start && is_pending && self.still_waits(rank) {
+            let claim = self.preemption.claim_of(rank.id);
+            let is_unmet = claim.is_some_and(|claim| !claim.seats.is_empty());
+            let is_pending = claim.is_some_and(|claim| self.is_pending(claim));
+            let goes_on = may_start && self.still_waits(rank);
+            if goes_on && is_pending {
                 self.claim_licenses(rank.id, 0);
             } else {
                 self.preemption.claims.retain(|claim| claim.rank.id != rank.id);
                 // Victims that are still saving are spared.
                 self.is_dirty |= is_pending;
+                // Its victims have stopped in vain if another job reserves their nodes first.
+                if goes_on && is_unmet {
+                    self.search_for(now, rank, &mut Search::default(), out);
+                }
             }
         }
     }

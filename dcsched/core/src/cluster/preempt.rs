@@ -123,17 +123,25 @@ impl Cluster {
     }
 
     /// The free part of a node that claims of other jobs leave; `None` if there are none. Where two jobs claim the
-    /// same node, the older claim goes first.
+    /// same node, the older claim goes first, but only with what it has claimed.
     pub(super) fn unclaimed(&self, id: JobId, node: NodeId) -> Option<Amount> {
         if self.preemption.withdrawn.contains(&(id, node)) {
             return Some(Amount::default());
         }
-        let there = self.preemption.claims.iter().filter_map(|it| Some((it.rank.id, it.seats.get(&node)?)));
-        let mut before = there.take_while(|(by, _)| *by != id).peekable();
-        before.peek()?;
+        let mut there =
+            self.preemption.claims.iter().filter_map(|it| Some((it.rank.id, it.seats.get(&node)?)));
+        there.clone().find(|(by, _)| *by != id)?;
         let pool = &self.nodes.get(&node)?.cores;
         let mut left = Amount::of(pool.free(), pool.memory_free_bytes(), &pool.stock.free);
-        before.for_each(|(_, claimed)| left.subtract(claimed));
+        while let Some((by, claimed)) = there.next() {
+            if by == id {
+                // Younger claims take from the part beyond its own.
+                let beyond = left.without(claimed);
+                let spare = there.fold(beyond.clone(), |spare, (_, younger)| spare.without(younger));
+                return Some(left.without(&beyond.without(&spare)));
+            }
+            left.subtract(claimed);
+        }
         Some(left)
     }
 

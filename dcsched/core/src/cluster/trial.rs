@@ -127,7 +127,8 @@ impl Cluster {
         let (piece, gate, mut seats) = (appetite.piece.max(1), self.order.gate?, Vec::new());
         let runs_left = if self.runs_by_task(id) { gate.runs_left } else { u64::MAX };
         let allowed = runs_left.min(self.times_within_gpu_limit(id, 1).into());
-        let mut left = appetite.cores.min(gate.cores_left).div_ceil(piece.into()).min(allowed);
+        let mut left =
+            appetite.cores.div_ceil(piece.into()).min(gate.cores_left / u64::from(piece)).min(allowed);
         for (at, node) in nodes.iter().enumerate() {
             let for_others = nodes_min.saturating_sub(at + 1) as u64;
             let ranks = left.saturating_sub(for_others).max(left.min(1));

@@ -3,7 +3,7 @@
 
 use super::history::scaled;
 use super::limits::Held;
-use super::preempt::{Claim, Key};
+use super::preempt::{Claim, Key, Stage};
 use super::priority::Rank;
 use super::trial::{Piece, Seats, cores_of};
 use super::{Action, Cluster, JobId};
@@ -155,8 +155,14 @@ impl Cluster {
                 continue;
             }
             for mut unit in self.units_of(id) {
-                let is_victim = |key: &Key| self.preemption.victims.contains_key(key);
-                if is_leaving || unit.keys.iter().all(is_victim) {
+                // A victim that is still saving may be spared, and only a queue that preempts it could stop it then.
+                let goes = |key: &Key| {
+                    self.preemption
+                        .victims
+                        .get(key)
+                        .is_some_and(|it| may_preempt || it.stage != Stage::Saving)
+                };
+                if is_leaving || unit.keys.iter().all(goes) {
                     leaving.push(unit);
                     continue;
                 }
