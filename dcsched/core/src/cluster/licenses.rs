@@ -23,7 +23,7 @@ pub(super) struct Licensing {
     used: BTreeMap<usize, u64>,
     /// By job and license.
     held: BTreeMap<(JobId, usize), u64>,
-    /// Of the last pass.
+    /// Licenses that the latest pass kept for waiting jobs.
     pub claims: Vec<Claim>,
 }
 

@@ -144,7 +144,7 @@ pub(super) struct Order {
     /// The term of its `[a|b]` that is being tried.
     pub choice: Option<(JobId, usize)>,
     pub licensing: Licensing,
-    /// Of the last pass.
+    /// Sets of nodes in which the latest pass found no free core.
     pub crowded: Vec<Crowded>,
     /// Operators' reservations, and the jobs that run in them.
     pub in_reservations: BTreeSet<(usize, JobId)>,
