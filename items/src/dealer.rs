@@ -12,14 +12,22 @@ use std::collections::{BTreeMap, VecDeque};
 const STILLBORN_MAX: u32 = 10;
 const MS: u64 = 1_000_000;
 
+/// The fate of a worker's rank. The job itself reports a rank's end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fate {
+    Lives,
+    Killed,
+    /// By dc, as at a preemption: no item is to blame.
+    Stopped,
+}
+
 /// How a worker's process has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct End {
     /// As a shell shows it.
     pub status: u8,
     pub is_signal: bool,
-    /// Whether its rank has ended too: the job itself reports that.
-    pub is_of_rank: bool,
+    pub rank: Fate,
     /// Such as "killed by SIGSEGV".
     pub text: String,
     /// Bytes left in its input.
@@ -291,8 +299,8 @@ impl Dealer {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death =
-            !end.is_of_rank && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
+        let is_death = end.rank == Fate::Lives
+            && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
         put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
         self.suspect(process, end, out);
     }
@@ -300,11 +308,15 @@ impl Dealer {
     /// Takes back the items of a process that has died.
     fn suspect(&mut self, process: Process, end: &End, out: &mut Actions) {
         let (is_alone, was_on_trial) = (process.owes() == 1, process.is_on_trial);
-        let owed = process.into_owed();
+        let (owed, is_stopped) = (process.into_owed(), end.rank == Fate::Stopped);
         let is_unread = owed.iter().map(|run| run.bytes().len() as u64).sum::<u64>() <= end.unread_bytes;
         for mut run in owed.into_iter().rev() {
-            if is_unread && !self.has_caller && !was_on_trial {
+            if (is_stopped || is_unread && !self.has_caller) && !was_on_trial {
                 self.queue.insert(run);
+                continue;
+            }
+            if is_stopped {
+                self.suspects.push_front(run);
                 continue;
             }
             // With a caller, unread bytes may be notes behind the item.

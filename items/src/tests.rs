@@ -1,6 +1,6 @@
 //! A hub, dealers and made-up workers in virtual time, with seeded faults.
 
-use crate::dealer::{self, Dealer, End, Order};
+use crate::dealer::{self, Dealer, End, Fate, Order};
 use crate::frame::{self, Buffer, Frame, Malformed};
 use crate::hub::{self, Hub, Settings, Told};
 use crate::input::{Input, Piece};
@@ -122,7 +122,7 @@ impl Node {
                 let end = End {
                     status,
                     is_signal: status != 0,
-                    is_of_rank: false,
+                    rank: Fate::Lives,
                     text: status.to_string(),
                     unread_bytes,
                 };

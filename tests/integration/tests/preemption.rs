@@ -114,6 +114,18 @@ fn scripts_steps_tasks_and_subtasks_go_on_from_the_checkpoints_that_they_were_as
         site.clear();
     }
 
+    // An item is not to blame for its worker's preemption.
+    let worker = "read x; touch read; until [ -e go ]; do sleep 0.1; done; echo $x$x";
+    site.sh("echo a >items");
+    let dcrun =
+        site.0.ask(0, "dcrun").words("-w n1 -n 1 --restarts 0 --items items sh -c").arg(worker).start();
+    site.until(|| site.0.net.shared().join("read").exists().then_some(()));
+    let urgent = site.urgent("-w n1 -c 2");
+    site.explains(&urgent, "cores of 1 nodes");
+    site.finish(&urgent, "state");
+    assert_eq!(dcrun.finish().ends_with(0).out, "aa\n");
+    site.sh("rm go");
+
     // A script that knows nothing of dc has the queue's grace for its own files, and an attached dcrun gets a line.
     let saves = "trap 'sleep 1; touch own; exit' TERM; touch ready; until [ -e go ]; do sleep 0.1; done";
     let job = site.sh(&format!("DC_GRACE=0.1 dcbatch --parsable -w n1 --wrap \"{saves}\""));

@@ -1,7 +1,7 @@
 //! The dealer's loop: between dcrun's connection and the workers' pipes.
 
-use super::own_peer;
 use super::seat::Seat;
+use super::{STOPPED, own_peer};
 use dc_data::duplex::Duplex;
 use dc_data::line::LineError;
 use dc_items::Format;
@@ -155,7 +155,7 @@ impl Table {
         Some(bytes.len())
     }
 
-    /// A worker has ended; without a report, its keeper too.
+    /// A worker has ended; without a report, or if it was stopped, its keeper too.
     fn end(&mut self, id: u32, report: Option<u32>) {
         // No more than is there now: a process that it has left behind may go on writing.
         let mut left = self.seats.get(&id).map_or(0, Seat::readable_bytes);
@@ -165,7 +165,7 @@ impl Table {
         if let Some(end) = self.seats.get_mut(&id).and_then(|seat| seat.end(report)) {
             self.step(Event::Ended(id, end));
         }
-        if report.is_none() && self.seats.remove(&id).is_some() {
+        if report.is_none_or(|report| report == STOPPED) && self.seats.remove(&id).is_some() {
             self.out.orders.retain(|(to, _)| *to != id);
             self.step(Event::Left(id));
         }

@@ -1,6 +1,6 @@
 //! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
 
-use super::{RELEASE, SIGNALLED, START, address, own_peer};
+use super::{RELEASE, SIGNALLED, START, STOPPED, address, own_peer};
 use dc_host::process::calls::{End, Whose, own, reap, reap_blocking, signal_process};
 use dc_model::exit;
 use dc_spool::files::shown;
@@ -8,10 +8,10 @@ use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
-use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixAddr, recvmsg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getppid};
 use std::ffi::{CString, OsString};
 use std::io::{IoSliceMut, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -35,7 +35,8 @@ struct Keeper {
     env: Vec<CString>,
     /// The signal mask that workers get.
     mask: SigSet,
-    children: SignalFd,
+    /// SIGCHLD, and SIGTERM while that is blocked.
+    signals: SignalFd,
     worker: Option<Pid>,
 }
 
@@ -43,7 +44,10 @@ pub(crate) fn keep(words: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-keeper");
     let kept = Keeper::new(words).map_err(own_error).and_then(|mut keeper| {
         loop {
-            let is_released = keeper.serve(&connect()?);
+            let (dealer, term) = (connect()?, SigSet::from(Signal::SIGTERM));
+            term.thread_block().map_err(own_error)?;
+            let is_released = keeper.serve(&dealer);
+            term.thread_unblock().map_err(own_error)?;
             keeper.kill_worker();
             if is_released? {
                 return Ok(());
@@ -87,19 +91,18 @@ impl Keeper {
         OWN_SIGNALS.into_iter().for_each(|signal| blocked.remove(signal));
         let mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
-        let children = SignalFd::with_flags(&Signal::SIGCHLD.into(), flags)?;
+        let signals = SignalFd::with_flags(&(Signal::SIGCHLD | Signal::SIGTERM), flags)?;
         let program = words.next().unwrap_or_default();
         let argv = words.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
         let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         let env = env.filter_map(|entry| CString::new(entry).ok()).collect();
-        Ok(Self { program, argv, env, mask, children, worker: None })
+        Ok(Self { program, argv, env, mask, signals, worker: None })
     }
 
     /// Obeys a dealer; returns whether it has released the rank. Otherwise it is gone.
     fn serve(&mut self, mut dealer: &UnixStream) -> Result<bool, Failed> {
         loop {
-            let mut fds =
-                [dealer.as_fd(), self.children.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let mut fds = [dealer.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             let _ = poll(&mut fds, PollTimeout::NONE);
             if fds[0].any() == Some(true) {
                 match receive(dealer).as_ref().map(|(word, fds)| (*word, &fds[..])) {
@@ -107,7 +110,11 @@ impl Keeper {
                     other => return Ok(matches!(other, Some((RELEASE, _)))),
                 }
             }
-            while let Ok(Some(_)) = self.children.read_signal() {}
+            while let Ok(Some(info)) = self.signals.read_signal() {
+                if info.ssi_signo == Signal::SIGTERM as u32 {
+                    terminate(dealer, Pid::from_raw(info.ssi_pid as i32));
+                }
+            }
             let Some((_, end)) = self.worker.and_then(|pid| reap(Whose::Pid(pid)).ok()?) else { continue };
             self.worker = None;
             let report = match end {
@@ -144,6 +151,14 @@ impl Keeper {
             let _ = signal_process(pid, Signal::SIGKILL as u8).and_then(|()| reap_blocking(pid));
         }
     }
+}
+
+/// Dies of a SIGTERM. If the starter has sent it, as at a preemption, the dealer learns that no item is to blame.
+fn terminate(mut dealer: &UnixStream, sender: Pid) {
+    if sender == getppid() {
+        let _ = dealer.write_all(&STOPPED.to_le_bytes());
+    }
+    let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());
 }
 
 /// The dealer's next word with its descriptors; `None` at the end of the connection.

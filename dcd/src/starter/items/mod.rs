@@ -3,8 +3,8 @@
 //! workers' pipes, and carries out what `items/src/dealer.rs` decides.
 //!
 //! Keepers connect to the dealer's abstract socket. They send numbers u32: first their subtask, then for each worker
-//! its exit status, or [`SIGNALLED`] and its signal. The dealer sends single bytes: [`START`] with the worker's
-//! standard input and output, or [`RELEASE`].
+//! its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The dealer sends single
+//! bytes: [`START`] with the worker's standard input and output, or [`RELEASE`].
 
 mod dealer;
 mod idle;
@@ -29,6 +29,7 @@ pub(super) const KEEPER_WORD: &str = "keep";
 const START: u8 = b'S';
 const RELEASE: u8 = b'R';
 const SIGNALLED: u32 = 0x100;
+const STOPPED: u32 = 0x200;
 
 /// The program and arguments of a job's ranks.
 pub(super) fn command(hello: &Hello) -> Result<(CString, Vec<CString>), NulError> {

@@ -1,9 +1,9 @@
 //! The dealer's ends of one rank: the keeper's connection, and the pipes of its worker.
 
 use super::idle::{self, Activity};
-use super::{RELEASE, SIGNALLED, START};
+use super::{RELEASE, SIGNALLED, START, STOPPED};
 use dc_host::process::calls::bytes_readable;
-use dc_items::dealer::{End, Order, Watch};
+use dc_items::dealer::{End, Fate, Order, Watch};
 use dc_items::frame::Buffer;
 use dc_model::exit;
 use nix::errno::Errno;
@@ -143,16 +143,20 @@ impl Seat {
     pub fn end(&mut self, report: Option<u32>) -> Option<End> {
         let unread_bytes = self.unread_bytes() as u64;
         self.pipes.take()?;
-        let (is_signal, code) =
-            report.map_or((true, Signal::SIGKILL as u8), |it| (it >= SIGNALLED, it as u8));
+        let (rank, is_signal, code) = match report {
+            None => (Fate::Killed, true, Signal::SIGKILL as u8),
+            Some(STOPPED) => (Fate::Stopped, true, Signal::SIGTERM as u8),
+            Some(report) => (Fate::Lives, report >= SIGNALLED, report as u8),
+        };
         let text = match Signal::try_from(i32::from(code)) {
-            _ if report.is_none() => "killed with its rank".to_owned(),
+            _ if rank == Fate::Killed => "killed with its rank".to_owned(),
+            _ if rank == Fate::Stopped => "stopped with its rank".to_owned(),
             _ if !is_signal => format!("exit status {code}"),
             Ok(signal) => format!("killed by {signal}"),
             Err(_) => format!("killed by signal {code}"),
         };
         let status = if is_signal { exit::SIGNAL_BASE.saturating_add(code) } else { code };
-        Some(End { status, is_signal, is_of_rank: report.is_none(), text, unread_bytes })
+        Some(End { status, is_signal, rank, text, unread_bytes })
     }
 
     /// Whether the worker has read everything and wants more.

@@ -1,7 +1,7 @@
 //! Items: what a caller, a worker, a hub and a dealer write, and the answer log.
 
 use dc_items::Format;
-use dc_items::dealer::{self, Dealer, End};
+use dc_items::dealer::{self, Dealer, End, Fate};
 use dc_items::frame::{self, put};
 use dc_items::hub::{self, Hub, Settings};
 use dc_items::input::{Input, Piece};
@@ -87,7 +87,7 @@ pub fn frames(data: &[u8]) {
         data.chunks(9).for_each(|bytes| job.tell_dealer(dealer::Event::Output(0, bytes)));
         let status = data.len() as u8 % 2;
         let end =
-            End { status, is_signal: false, is_of_rank: false, text: "end".to_owned(), unread_bytes: 0 };
+            End { status, is_signal: false, rank: Fate::Lives, text: "end".to_owned(), unread_bytes: 0 };
         job.tell_dealer(dealer::Event::Ended(0, end));
         job.exchange();
         assert!(job.hub.counts().answered <= 1, "a worker answers only its own items");
