@@ -6,8 +6,9 @@ mod harness;
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
 use dc_kit::process;
-use dc_kit::wait::holds_within;
-use dc_model::wire::{FromStarter, KnownPhase, ToStarter};
+use dc_kit::wait::{holds_within, within};
+use dc_model::lease::{LeaseTerms, OnLeaseEnd};
+use dc_model::wire::{FromStarter, KnownPhase, Launch, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dcd::starter::client::{self, Life, Lost};
 use harness::served::{LONG, Served};
@@ -241,4 +242,76 @@ fn who_ended_by_itself_before_was_not_killed_by_the_lease() {
         _ => None,
     });
     assert_eq!(told, (Outcome::Exited(6), false));
+}
+
+fn terminate(pid: i32) {
+    signal_process(Pid::from_raw(pid), nix::libc::SIGTERM as u8).unwrap();
+}
+
+/// A starter without a client, whose rank is paused for a long outage.
+fn paused() -> (Served, i32) {
+    let mut job = Served::start();
+    job.send(&ToStarter::Terms(LeaseTerms {
+        on_end: OnLeaseEnd::Pause,
+        outage_max_ns: LONG.as_nanos() as u64,
+    }));
+    job.run(0, "exec sleep 600");
+    let pid = job.started(0);
+    // The pause ends the attempts that have not begun.
+    job.launch(Launch { after: Some((SubtaskId(0), Attempt(1))), ..shell(1, "true") });
+    job.lease(LEASE);
+    job.ended(1, 1);
+    assert!(process::lives(pid));
+    job.leave();
+    (job, pid)
+}
+
+#[test]
+fn paused_ranks_are_not_kept_after_sigterm_or_without_their_directory() {
+    let ends: [fn(&Served); 2] = [|job| terminate(job.pid), |job| std::fs::remove_dir_all(&job.dir).unwrap()];
+    for end in ends {
+        let (job, rank) = paused();
+        end(&job);
+        let has_ended = within(DEADLINE, || (!process::lives(job.pid)).then_some(())).is_some();
+        if !has_ended {
+            job.kill_starter();
+        }
+        assert!(has_ended && !process::lives(rank));
+    }
+}
+
+#[test]
+fn sigterm_stops_the_ranks_and_ends_a_starter_without_a_client() {
+    let mut job = Served::start();
+    for subtask in [0, 1] {
+        let trap = format!("trap 'touch saved{subtask}; exit 5' TERM");
+        job.run(subtask, &format!("{trap}; touch ready{subtask}; while :; do sleep 0.01; done"));
+        proc::until("the trap", || job.path(&format!("ready{subtask}")).exists());
+        if subtask == 0 {
+            terminate(job.pid);
+            assert!(matches!(job.ended(0, 1), (_, Outcome::Exited(5), true)));
+        }
+    }
+    job.leave();
+    terminate(job.pid);
+    job.wait_gone();
+    assert!(job.path("saved1").exists());
+}
+
+/// Where Slurm follows processes by their parents, it signals the rank, then the starter, then dcd.
+#[test]
+fn in_slurm_a_terminated_rank_is_reported_as_stopped_and_after_the_stop_of_dcd() {
+    let mut job = Served::in_slurm();
+    job.run(0, "exec sleep 600");
+    let rank = job.started(0);
+    terminate(rank);
+    proc::until("the rank's end", || !process::lives(rank));
+    job.greet();
+    terminate(job.pid);
+    job.greet();
+    job.join();
+    assert!(job.phase(0).is_some_and(|phase| phase != KnownPhase::Ended), "{:?}", job.state);
+    assert!(std::path::Path::new(&format!("/proc/{rank}")).exists(), "the rank is not reaped yet");
+    job.send(&ToStarter::Stop { subtask: SubtaskId(0), attempt: Attempt(1), signal: 15 });
+    assert!(matches!(job.ended(0, 1), (_, Outcome::Signalled(15), true)));
 }

@@ -132,6 +132,8 @@ struct Starter {
     /// Kept open: ranks open it through this process's /proc entry.
     progress: OwnedFd,
     signals: SignalFd,
+    /// Ended children are not reaped before this time, because Slurm may be signalling all processes.
+    reap_at: Option<Instant>,
     rank_mask: SigSet,
     launcher: Launcher,
     streams: Streams,
@@ -194,7 +196,7 @@ impl Starter {
     }
 
     fn new(control: Control, output: OutputSocket, progress: OwnedFd) -> io::Result<Self> {
-        // Signals from a terminal, or for the whole job, are handled by dcrun; only SIGKILL works here.
+        // Signals from a terminal, or for the whole job, are handled by dcrun; `read_signals` has the exceptions.
         let rank_mask = SigSet::thread_get_mask()?;
         let all = SigSet::all();
         all.thread_block()?;
@@ -210,6 +212,7 @@ impl Starter {
             output,
             progress,
             signals,
+            reap_at: None,
             rank_mask,
             launcher: Launcher::new()?,
             streams: Streams::new()?,
@@ -331,6 +334,8 @@ impl Starter {
             self.control.batching().wait(now),
             self.output.batching().wait(now),
             (!self.executing.is_empty() && !self.is_frozen).then_some(EXEC_LOOK),
+            self.reap_at.map(|at| at.saturating_duration_since(now)),
+            self.is_cut_off().then_some(serve::SOCKET_LOOK),
         ];
         let timeout = if more { Some(Duration::ZERO) } else { waits.into_iter().flatten().min() };
         let ready = self.wait(timeout)?;
@@ -339,8 +344,8 @@ impl Starter {
         } else if ready.reader_gone {
             self.output.on_reader_gone();
         }
-        if ready.signals {
-            self.on_children();
+        if ready.signals || self.reap_at.is_some() {
+            self.on_signals();
         }
         if ready.answers {
             self.on_answers();

@@ -2,9 +2,12 @@
 
 use super::Starter;
 use super::attempt::State;
+use dc_host::process::calls::End;
+use dc_model::exit::SIGNAL_BASE;
 use dc_model::slurm::OWN_JOB;
 use dc_model::wire::{Hello, Place};
 use nix::libc::{SIGCHLD, SIGCONT, SIGTERM};
+use nix::unistd::Pid;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -16,6 +19,11 @@ const TERM_FOLLOWS: Duration = Duration::from_millis(200);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 /// dcd passes on a signal of the step within this time.
 const ECHO_FOLLOWS: Duration = Duration::from_secs(2);
+/// Slurm may signal a rank before its starter. The starter waits this long for its own SIGTERM if a rank has died of one.
+const TERM_AFTER_DEATH: Duration = Duration::from_secs(1);
+/// A rank that catches SIGTERM may exit with any status. Such an end waits for a hundredth of the rank's time, within these
+/// bounds; shorter ranks do not wait.
+const TERM_AFTER_EXIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(50)];
 
 const OF_NODE: [&str; 3] = ["SLURMD_NODENAME", "SLURM_CPUS_ON_NODE", "SLURM_TOPOLOGY_ADDR"];
 const OF_GPUS: [&str; 5] = [
@@ -66,7 +74,10 @@ impl Starter {
     pub(super) fn read_signals(&mut self) {
         if !*IS_INSIDE {
             // One is enough: all children are reaped, however many signals are pending.
-            let _ = self.signals.read_signal();
+            let signal = self.signals.read_signal().ok().flatten();
+            if signal.is_some_and(|info| info.ssi_signo as i32 == SIGTERM) && self.note_terminated() {
+                self.stop_all(SIGTERM as u8);
+            }
             return;
         }
         let mut until = None;
@@ -93,12 +104,27 @@ impl Starter {
         received.is_some_and(|at| at.elapsed() < ECHO_FOLLOWS)
     }
 
+    /// How long the end of a child waits for a SIGTERM that Slurm may be sending to all processes of the step.
+    pub(super) fn wait_for_sigterm(&self, pid: Pid, end: End) -> Option<Duration> {
+        const TERM: u8 = SIGTERM as u8;
+        let entry = self.table.get(IS_INSIDE.then(|| self.table.of_pid(pid))??)?;
+        let ran = entry.process.filter(|_| entry.state == State::Running)?.since.elapsed();
+        if end == End::Signalled(TERM) || end == End::Exited(SIGNAL_BASE + TERM) {
+            return Some(TERM_AFTER_DEATH);
+        }
+        let [least, most] = TERM_AFTER_EXIT;
+        Some((ran / 100).min(most)).filter(|wait| *wait >= least)
+    }
+
+    /// The ends wait for the Stop of dcd or dcrun. A scheduler that heard of them first would launch the ranks again.
     fn on_terminated(&mut self) {
+        self.note_terminated();
         for key in self.table.keys() {
             if self.table.get(key).is_some_and(|entry| matches!(entry.state, State::Running | State::Held)) {
                 // The rank has its SIGTERM already.
                 self.stop_by(key, SIGCONT as u8);
                 self.table.get_mut(key).into_iter().for_each(|entry| entry.signal = SIGTERM as u8);
+                self.reap_at = Some(Instant::now() + ECHO_FOLLOWS);
             }
         }
     }

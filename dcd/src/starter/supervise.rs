@@ -412,7 +412,24 @@ impl Starter {
     /// Handles all children that have ended: ranks, and orphans reparented to the starter.
     pub(super) fn on_children(&mut self) {
         self.read_signals();
+        self.reap_children(false);
+    }
+
+    /// As [`Self::on_children`], but inside Slurm an end may have to wait.
+    pub(super) fn on_signals(&mut self) {
+        self.read_signals();
+        if self.reap_at.is_none_or(|at| at <= Instant::now()) {
+            self.reap_children(self.reap_at.is_none());
+        }
+    }
+
+    fn reap_children(&mut self, may_wait: bool) {
+        self.reap_at = None;
         while let Ok(Some((pid, end))) = peek(Whose::Any) {
+            if may_wait && let Some(wait) = self.wait_for_sigterm(pid, end) {
+                self.reap_at = Some(Instant::now() + wait);
+                return;
+            }
             match self.table.of_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end, usage(pid)),
                 None if self.on_launcher_exited(pid, end) || self.on_spawned_exited(pid, end) => {}

@@ -56,10 +56,29 @@ impl Served {
     }
 
     pub fn with(first_lease: Duration, change: impl FnOnce(&mut Hello)) -> Self {
+        Self::started_by(change, |uuid, dir| {
+            client::start(Path::new(EXE), uuid, dir, first_lease).unwrap().wait().unwrap();
+        })
+    }
+
+    /// A starter that takes itself for a process of a Slurm step.
+    pub fn in_slurm() -> Self {
+        Self::started_by(
+            |_| {},
+            |_, dir| {
+                let mut starter = std::process::Command::new(EXE);
+                assert!(
+                    starter.arg("serve").arg(dir).env("SLURMD_NODENAME", "n1").status().unwrap().success()
+                );
+            },
+        )
+    }
+
+    fn started_by(change: impl FnOnce(&mut Hello), start: impl FnOnce(JobUuid, &Path)) -> Self {
         let top = tempfile::tempdir().unwrap();
         let (dir, uuid, mut hello) = job_dir(top.path());
         change(&mut hello);
-        client::start(Path::new(EXE), uuid, &dir, first_lease).unwrap().wait().unwrap();
+        start(uuid, &dir);
         let mut it = Self {
             top,
             dir,

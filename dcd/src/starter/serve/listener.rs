@@ -4,14 +4,14 @@
 use crate::starter::client::{HeldElsewhere, LOCK, Lock, SOCKET};
 use dc_model::wire::{FrameBuffer, FromStarter, Opening, OutputAt, ToStarter};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open, renameat};
+use nix::fcntl::{AtFlags, OFlag, open, renameat};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{
     AddressFamily, Backlog, MsgFlags, SockFlag, SockType, UnixAddr, accept4, bind, getsockopt, listen, recv,
     send, socket,
 };
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat};
+use nix::sys::stat::{FchmodatFlags, Mode, fchmodat, fstat, fstatat};
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -194,6 +194,11 @@ impl Listener {
     /// Makes the listener's descriptor readable when this one is.
     pub fn watch(&self, other: impl AsFd, token: u64) -> nix::Result<()> {
         self.epoll.add(other, EpollEvent::new(EpollFlags::EPOLLIN, token))
+    }
+
+    /// Whether the socket's name, or its whole directory, was removed.
+    pub fn is_removed(&self) -> bool {
+        matches!(fstatat(&self.dir, SOCKET, AtFlags::AT_SYMLINK_NOFOLLOW), Err(Errno::ENOENT))
     }
 
     /// Removes the socket and then the lock file: in this order nobody takes the starter for dead.

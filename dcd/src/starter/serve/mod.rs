@@ -25,6 +25,10 @@ use nix::libc::SIGKILL;
 use nix::unistd::dup3;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// Interval at which a starter without lease and client checks that its socket still exists.
+pub(super) const SOCKET_LOOK: Duration = Duration::from_secs(1);
 
 /// The additional state of a serving starter.
 #[derive(Debug)]
@@ -40,6 +44,8 @@ pub(super) struct Serve {
     pub(super) saved_seq: u64,
     /// Ranks were given up because the lease had run out, and nothing was launched since.
     has_lost_ranks: bool,
+    /// SIGTERM was received, and nothing was launched since.
+    is_terminated: bool,
 }
 
 impl Serve {
@@ -53,6 +59,7 @@ impl Serve {
             pause: pause::Pause::default(),
             saved_seq: 0,
             has_lost_ranks: false,
+            is_terminated: false,
         }
     }
 
@@ -134,6 +141,14 @@ impl Starter {
     pub(super) fn strike(&mut self) {
         // Attempts that have ended by themselves do not count as killed.
         self.on_children();
+        self.stop_all(SIGKILL as u8);
+        // Processes that have left their group are still descendants.
+        strike_descendants();
+        self.orphans.want_look();
+        self.end_late();
+    }
+
+    pub(super) fn stop_all(&mut self, signal: u8) {
         // Held attempts first: they would start when the one they follow is killed.
         let (held, others): (Vec<_>, Vec<_>) = self
             .table
@@ -141,12 +156,21 @@ impl Starter {
             .into_iter()
             .partition(|key| self.table.get(*key).is_some_and(|e| e.state == State::Held));
         for key in held.into_iter().chain(others) {
-            self.stop_by(key, SIGKILL as u8);
+            self.stop_by(key, signal);
         }
-        // Processes that have left their group are still descendants.
-        strike_descendants();
-        self.orphans.want_look();
-        self.end_late();
+    }
+
+    /// Notes a SIGTERM. Returns whether this starter serves, and its lease lets the ranks have their grace.
+    pub(super) fn note_terminated(&mut self) -> bool {
+        self.serve.as_mut().is_some_and(|serve| {
+            serve.is_terminated = true;
+            !serve.lease.is_over()
+        })
+    }
+
+    /// Whether a serving starter has neither a lease nor a client.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_serving() && self.is_lease_over() && self.control.socket().is_none()
     }
 
     /// Takes a new end of the lease. A private starter's lease has no end in time.
@@ -182,6 +206,7 @@ impl Starter {
         self.serve.as_mut().is_none_or(|serve| {
             let is_held = serve.lease.lets_launch();
             serve.has_lost_ranks &= !is_held;
+            serve.is_terminated &= !is_held;
             is_held
         })
     }
@@ -208,6 +233,17 @@ impl Starter {
 
     /// Ends the starter after its lease, when no client needs its reports or the time to fetch them is over.
     pub(super) fn lease_ending(&mut self, is_idle: bool) -> Option<Ending> {
+        // Without its socket no client can ever connect again.
+        if let Some(serve) = &self.serve
+            && (serve.is_terminated || self.is_cut_off() && serve.listener.is_removed())
+        {
+            if serve.lease.has_lapsed() {
+                self.on_lease(lease::Event::RanOut);
+            }
+            if self.table.is_empty() && self.control.socket().is_none() {
+                return Some(Ending::Closed);
+            }
+        }
         let has_story = || self.control.keeps_own_end() || self.output.keeps_whole();
         let is_over = self.is_lease_over();
         if is_over && is_idle && self.control.socket().is_none() && !has_story() {
