@@ -34,7 +34,7 @@ pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestErr
     }
     cli.mpi = Some("none".to_owned());
     let deaths_max = match cli.restarts.take() {
-        Some(given) => super::restarts(Some(&given))? + 1,
+        Some(given) => super::job::restarts(Some(&given))? + 1,
         None => DEATHS,
     };
     let output = match &super::merges(cli)?[..] {

@@ -181,7 +181,7 @@ pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
         ("--subtask-time", cli.subtask_time.is_some()),
         ("--signal", cli.signal.is_some()),
     ];
-    match others.into_iter().chain(super::fixed(cli)).find(|(_, given)| *given) {
+    match others.into_iter().chain(super::fixed::fixed(cli)).find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::MeaninglessWithAttach { option }),
         None => Ok(()),
     }

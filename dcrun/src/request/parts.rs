@@ -1,6 +1,8 @@
 //! The other programs of an MPI job, as mpirun takes them: `dcrun -n 32 ./ocean : -n 16 ./atm`.
 
-use super::{COUNT_MAX, NewJob, RequestError, Split, Work, cores, count, domain};
+use super::job::cores;
+use super::work::domain;
+use super::{COUNT_MAX, NewJob, RequestError, Split, Work, count};
 use crate::cli::Cli;
 use crate::error::Error;
 use crate::launchers::translate;

@@ -1,9 +1,12 @@
 //! Command lines and what is made of them.
 
+use super::view::grace_of;
 use super::*;
 use clap::Parser;
+use dc_model::domain::{Meaning, Selection};
 use dc_model::job::MergeKind;
 use dc_model::{Bind, Distribution};
+use std::time::Duration;
 
 fn check(line: &str) -> Result<Request, RequestError> {
     let words = std::iter::once("dcrun").chain(line.split_whitespace());
