@@ -179,6 +179,19 @@ impl Follower {
         self.link.send(message);
     }
 
+    /// Queues a signal for all ranks of the job; [`FromClient::Signal`] explains the flags.
+    pub fn signal(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
+        let (job, subtask) = (WhichJob::Uuid(self.job), None);
+        self.send(|request| FromClient::Signal {
+            request,
+            job,
+            signal,
+            subtask,
+            leaders_only,
+            wants_checkpoint,
+        });
+    }
+
     /// Sends queued messages, as far as possible.
     pub fn flush(&mut self) {
         self.updates.extend(self.link.flush().map(Update::Failed));

@@ -188,15 +188,7 @@ impl Remote {
     }
 
     fn send_to_ranks(&mut self, signal: u8, wants_checkpoint: bool) {
-        let (job, subtask, leaders_only) = (self.which(), None, false);
-        self.follower.send(|request| FromClient::Signal {
-            request,
-            job,
-            signal,
-            subtask,
-            leaders_only,
-            wants_checkpoint,
-        });
+        self.follower.signal(signal, false, wants_checkpoint);
     }
 
     pub(super) fn send_verdict(&mut self, verdict: Verdict) {

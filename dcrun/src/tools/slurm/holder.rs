@@ -189,17 +189,7 @@ impl Pending {
             let is_due =
                 self.follower.is_connected() && sent.is_none_or(|sent| sent.elapsed() >= SIGNAL_AGAIN);
             if let Some(has_succeeded) = verdicts.first().filter(|_| is_due) {
-                let (job, signal) =
-                    (WhichJob::Id(self.id), if *has_succeeded { SIGURG } else { SIGWINCH } as u8);
-                let (subtask, leaders_only, wants_checkpoint) = (None, true, false);
-                self.follower.send(|request| FromClient::Signal {
-                    request,
-                    job,
-                    signal,
-                    subtask,
-                    leaders_only,
-                    wants_checkpoint,
-                });
+                self.follower.signal(if *has_succeeded { SIGURG } else { SIGWINCH } as u8, true, false);
                 sent = Some(Instant::now());
             }
             if !verdicts.is_empty() {
