@@ -18,11 +18,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const MANY: u64 = 100_000;
-const LAUNCHES: u64 = 20_000;
+/// Of a job that is watched: enough for five requests of each viewer.
+const LAUNCHES: u64 = 8_000;
 const VIEWERS: u32 = 50;
 /// A page asks this often.
 const POLL: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(600);
+/// For something to appear in the list of jobs.
+const VISIBLE: Duration = Duration::from_secs(60);
 
 const SUBTASKS: Target = Target::at_most("first view of all subtasks, s", 1.0);
 const JOBS: Target = Target::at_most("first view of the queue, s", 1.0);
@@ -61,20 +64,38 @@ fn first_view(cluster: &Cluster, routes: &[String], repeats: usize) -> Result<Sa
     Ok(Sample::new((0..repeats).map(once).collect::<Result<_, BenchError>>()?))
 }
 
+/// Asks for a list of jobs until `find` finds something in its rows.
+fn await_jobs<T>(web: &Web, state: &str, find: impl Fn(&Value) -> Option<T>) -> Result<T, BenchError> {
+    let began = Instant::now();
+    loop {
+        let list = fetch(web, &format!("jobs?state={state}"))?.json();
+        if let Some(found) = find(&list["jobs"]) {
+            return Ok(found);
+        }
+        if began.elapsed() > VISIBLE {
+            let how = format!("does not show the expected {state} job");
+            return Err(BenchError::Failed {
+                program: "dcweb".into(),
+                how,
+                words: list["counts"].to_string(),
+            });
+        }
+        sleep(Duration::from_millis(20));
+    }
+}
+
 /// The time from a command's change of a job until the list has it, and the longest wait for a page's next request.
 fn change(cluster: &Cluster, id: usize) -> Result<f64, BenchError> {
     let web = serve(cluster)?;
-    let is_held =
-        || Ok::<_, BenchError>(fetch(&web, "jobs?state=waiting")?.json()["jobs"][id - 1]["held"] == true);
-    is_held()?;
+    let await_held =
+        |held: bool| await_jobs(&web, "waiting", |jobs| (jobs[id - 1]["held"] == held).then_some(()));
+    await_held(true)?;
     runner::took(
         cluster.command("dcctl")?.args(["release", &id.to_string()]).stdout(Stdio::null()),
         DEADLINE,
     )?;
     let began = Instant::now();
-    while is_held()? && began.elapsed() < DEADLINE {
-        sleep(Duration::from_millis(20));
-    }
+    await_held(false)?;
     Ok((began.elapsed() + POLL).as_secs_f64())
 }
 
@@ -102,14 +123,7 @@ fn view(web: &Web, key: &str, is_over: &AtomicBool) -> Result<(), BenchError> {
 fn rate(cluster: &Cluster, launches: u64, viewers: u32) -> Result<f64, BenchError> {
     let (web, is_over) = (serve(cluster)?, AtomicBool::new(false));
     let job = Running::start(&mut dcrun(cluster, launches, &[])?)?;
-    let began = Instant::now();
-    let key = loop {
-        match fetch(&web, "jobs?state=active")?.json()["jobs"][0]["key"].as_str() {
-            Some(key) => break key.to_owned(),
-            None if began.elapsed() > DEADLINE => break String::new(),
-            None => sleep(Duration::from_millis(20)),
-        }
-    };
+    let key = await_jobs(&web, "active", |jobs| jobs[0]["key"].as_str().map(str::to_owned))?;
     std::thread::scope(|scope| {
         let (web, key, is_over) = (&web, &key, &is_over);
         let viewer = |number| {
@@ -127,8 +141,8 @@ fn rate(cluster: &Cluster, launches: u64, viewers: u32) -> Result<f64, BenchErro
 }
 
 pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let (many, launches) = if setting.quick { (MANY / 10, LAUNCHES / 10) } else { (MANY, LAUNCHES) };
-    let repeats = setting.repeats(5);
+    let (many, launches) = if setting.quick { (MANY / 10, LAUNCHES / 4) } else { (MANY, LAUNCHES) };
+    let repeats = setting.repeats(3);
     println!("dcweb with {many} subtasks, {many} jobs, and a job of {launches} launches:");
     let empty = Cluster::start(setting, 0, 1, 30)?;
     runner::took(&mut dcrun(&empty, many, &["--local", "--keep"])?, DEADLINE)?;
