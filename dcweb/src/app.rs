@@ -172,7 +172,8 @@ impl App {
             queue::current(cluster, &[id])?.remove(&id).ok_or_else(|| Error::no_job(&id.to_string()))?;
         let explain =
             || cluster.ask(|it| it.order(|request| FromClient::Explain { request, what: id.to_string() }));
-        let explanation = if job.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
+        let explanation =
+            if job.fields.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
         let command = self.watches.get(id).map(|view| lock(&view).command());
         let detail = JobDetail { job, explanation, command, ..JobDetail::default() };
         if recent.len() >= RECENT_MAX {
@@ -203,14 +204,14 @@ impl App {
         if !job.viewable {
             return Err(Error::forbidden(format!(
                 "job {id} is {}'s: only its owner and operators may watch it",
-                job.user
+                job.fields.user
             )));
         }
         match error {
             Some(error) => self.watches.get(id).ok_or(error),
             None => {
                 // The row may be older than the end that a watcher has seen.
-                let is_active = |job: &Job| Stage::of(job.state) != Stage::Ended;
+                let is_active = |job: &Job| Stage::of(job.fields.state) != Stage::Ended;
                 let is_still =
                     || queue::current(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active));
                 self.watches.view(cluster, id, || is_active(&job) && is_still())

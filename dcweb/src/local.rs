@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::job::View;
 use crate::rows::{Job, JobDetail, Stage};
 use crate::{lock, now_unix_ms};
+use dc_client::JobFields;
 use dc_client::history::{self, Past};
 use dc_client::report::State;
 use dc_model::shell::quoted;
@@ -65,10 +66,10 @@ impl Open {
         }
         if self.tailer.is_outdated()
             && let Ok(again) = Self::new(self.dir.path())
-            && again.detail.job.uuid == self.detail.job.uuid
+            && again.detail.job.fields.uuid == self.detail.job.fields.uuid
         {
             *self = again;
-        } else if Stage::of(self.detail.job.state) != Stage::Ended {
+        } else if Stage::of(self.detail.job.fields.state) != Stage::Ended {
             self.update(Lock::is_held(&self.dir));
         }
     }
@@ -82,7 +83,7 @@ impl Open {
         view.on_batch_end();
         // A success removes its directory without writing its last records, and then logs its end.
         let is_removed = view.status().is_none() && self.dir.open_file(layout::JOB).is_err();
-        let has_succeeded = is_removed && is_logged_as_done(&self.detail.job.uuid);
+        let has_succeeded = is_removed && is_logged_as_done(&self.detail.job.fields.uuid);
         let is_open = is_removed && self.removed.get_or_insert_with(Instant::now).elapsed() < LOG_DELAY_MAX;
         // The lock of a dcrun on another host is not seen here.
         let is_elsewhere =
@@ -97,7 +98,7 @@ impl Open {
             submitted_unix_ms: Some(self.began_unix_ms),
             actions: if is_locked { vec!["cancel", "signal"] } else { Vec::new() },
             viewable: true,
-            ..own(detail.job.uuid.clone(), detail.job)
+            ..own(detail.job.fields.uuid.clone(), detail.job)
         };
         self.detail = JobDetail { job, directory: Some(self.dir.path().display().to_string()), ..detail };
         self.read = Instant::now();
@@ -122,7 +123,8 @@ fn is_logged_as_done(uuid: &str) -> bool {
 /// Completes the row of a local job.
 fn own(uuid: String, job: Job) -> Job {
     static USER: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| dc_client::user_name(geteuid()));
-    Job { key: uuid.clone(), uuid, source: "local", uid: geteuid().as_raw(), user: USER.clone(), ..job }
+    let fields = JobFields { uuid: uuid.clone(), uid: geteuid().as_raw(), user: USER.clone(), ..job.fields };
+    Job { key: uuid, source: "local", fields, ..job }
 }
 
 /// The row of a job whose journal is not open, from the log and, while it exists, its record.
@@ -136,14 +138,18 @@ fn logged(past: &Past) -> JobDetail {
         Some(State::Failed) => "failed",
         _ => "interrupted",
     };
-    let job = Job {
+    let fields = JobFields {
         name: record.as_ref().map_or_else(program, |record| record.name.clone()),
         state,
         status: (state == "completed").then_some(0),
         subtasks: past.standing.map_or(0, |standing| standing.total as u32),
         subtasks_done: past.standing.map_or(0, |standing| standing.done as u32),
-        submitted_unix_ms: ms(past.began_unix_s),
         ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.began_unix_s))),
+        ..JobFields::default()
+    };
+    let job = Job {
+        fields,
+        submitted_unix_ms: ms(past.began_unix_s),
         viewable: record.is_some(),
         ..Job::default()
     };
@@ -188,7 +194,7 @@ impl Known {
             Error::not_found(format!("job {} has no files to show: {why}", past.uuid))
         };
         let open = Open::new(&past.spool).map_err(|error| gone(&error))?;
-        if open.detail.job.uuid != past.uuid {
+        if open.detail.job.fields.uuid != past.uuid {
             return Err(gone(&"another job has its directory"));
         }
         let ended = self.open.iter().filter(|(_, open)| !lock(&open.view).is_followed);

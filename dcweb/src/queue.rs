@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::lock;
 use crate::rows::{Job, Stage};
-use dc_client::{Connection, JobState};
+use dc_client::{Connection, JobFields, JobState};
 use dc_model::cluster::detail::{Detail, Selection};
 use dc_model::cluster::{Hold, JobRow};
 use std::collections::HashMap;
@@ -80,18 +80,16 @@ pub fn current(cluster: &Cluster, ids: &[u64]) -> Result<HashMap<u64, Job>> {
     };
     let (rows, labels, details) = cluster.ask(ask)?;
     let details: HashMap<u64, Detail> = details.into_iter().map(|detail| (detail.id, detail)).collect();
-    let complete = |(row, [queue, account]): (JobRow, [String; 2])| {
-        (row.id, Job { queue, account, ..job(cluster, &row, details.get(&row.id)) })
-    };
+    let complete = |(row, labels): (JobRow, _)| (row.id, job(cluster, &row, labels, details.get(&row.id)));
     Ok(rows.into_iter().zip(labels).map(complete).collect())
 }
 
-pub fn job(cluster: &Cluster, row: &JobRow, detail: Option<&Detail>) -> Job {
-    let state = JobState::of(row).word();
+pub fn job(cluster: &Cluster, row: &JobRow, labels: [String; 2], detail: Option<&Detail>) -> Job {
+    let fields = JobFields::of(row, cluster.user_name(row.uid), labels);
     let is_permitted = row.uid == nix::unistd::geteuid().as_raw() || cluster.is_operator();
     let held = detail.is_some_and(|detail| detail.wants.waits.held != Hold::No);
     let is_script = detail.is_some_and(|detail| detail.wants.holds.is_some());
-    let actions = match Stage::of(state) {
+    let actions = match Stage::of(fields.state) {
         Stage::Waiting if is_permitted => vec!["cancel", if held { "release" } else { "hold" }],
         Stage::Running if is_permitted && is_script => vec!["cancel", "requeue", "signal"],
         Stage::Running if is_permitted => vec!["cancel", "signal"],
@@ -100,28 +98,11 @@ pub fn job(cluster: &Cluster, row: &JobRow, detail: Option<&Detail>) -> Job {
     Job {
         key: row.id.to_string(),
         source: "cluster",
-        id: Some(row.id),
-        uuid: row.uuid.to_string(),
-        name: row.name.clone(),
-        uid: row.uid,
-        user: cluster.user_name(row.uid),
-        state,
-        reason: row.reason.clone(),
+        fields,
         held,
-        status: row.status,
-        ranks: row.ranks,
-        cores: row.cores,
-        nodes: row.nodes,
-        subtasks: row.subtasks,
-        subtasks_done: row.subtasks_done,
-        cells: row.cells,
-        cells_done: row.cells_done,
-        ran_ms: row.ran_ms,
-        left_ms: row.left_ms,
         submitted_unix_ms: detail.map(|detail| detail.submitted_ms).filter(|ms| *ms > 0),
         limit_ms: detail.map(|detail| detail.limit_ms).filter(|ms| *ms > 0),
         actions,
         viewable: is_permitted,
-        ..Job::default()
     }
 }

@@ -1,5 +1,6 @@
-//! Jobs as the interface lists them. Fields that `dcqueue --json` has too have its names.
+//! Jobs as the interface lists them.
 
+use dc_client::JobFields;
 use dc_client::report::Report as Figures;
 use dc_model::job::Subtasks;
 use serde::Serialize;
@@ -11,27 +12,9 @@ pub struct Job {
     pub key: String,
     /// `cluster` or `local`.
     pub source: &'static str,
-    pub id: Option<u64>,
-    pub uuid: String,
-    pub name: String,
-    pub uid: u32,
-    pub user: String,
-    pub queue: String,
-    pub account: String,
-    pub state: &'static str,
-    /// Why it waits, or has failed.
-    pub reason: String,
+    #[serde(flatten)]
+    pub fields: JobFields,
     pub held: bool,
-    pub status: Option<u8>,
-    pub ranks: u32,
-    pub cores: u32,
-    pub nodes: u32,
-    pub subtasks: u32,
-    pub subtasks_done: u32,
-    pub cells: u64,
-    pub cells_done: u64,
-    pub ran_ms: Option<u64>,
-    pub left_ms: Option<u64>,
     pub submitted_unix_ms: Option<u64>,
     pub limit_ms: Option<u64>,
     /// The controls that fit its state and this user's rights.

@@ -6,6 +6,7 @@ pub mod subtasks;
 pub mod timeline;
 
 use crate::rows::{Job, JobDetail, Report};
+use dc_client::JobFields;
 use dc_client::replica::Replica;
 use dc_client::report::{Account, State};
 use dc_model::cluster::{NodeRow, RankProgress, Wants};
@@ -290,9 +291,10 @@ impl View {
     /// Writes the job's end into an older row, if the records have it; gives whether they do.
     pub fn complete(&self, job: &mut Job) -> bool {
         let Some((status, end)) = self.replica.end_state() else { return false };
-        let Job { subtasks_done, cells_done, .. } = self.summary().job;
-        (job.state, job.status, job.left_ms, job.actions) = (end.word(), Some(status), None, Vec::new());
-        (job.subtasks_done, job.cells_done) = (subtasks_done, cells_done);
+        let JobFields { subtasks_done, cells_done, .. } = self.summary().job.fields;
+        let (state, status, row) = (end.word(), Some(status), std::mem::take(&mut job.fields));
+        job.fields = JobFields { state, status, left_ms: None, subtasks_done, cells_done, ..row };
+        job.actions.clear();
         true
     }
 
@@ -313,7 +315,7 @@ impl View {
         let cells = needs.iter().fold(0, |sum: u64, need| sum.saturating_add(need.cells));
         let (_, ran_ms) = self.bars.extent(self.now());
         let left_ms = ran_ms * (cells - cells_done) as f64 / cells_done as f64;
-        let job = Job {
+        let fields = JobFields {
             uuid: self.record.uuid.to_string(),
             name: self.record.name.clone(),
             state,
@@ -327,8 +329,9 @@ impl View {
             cells_done,
             ran_ms: Some(ran_ms as u64),
             left_ms: (state == "running" && cells_done > 0).then_some(left_ms as u64),
-            ..Job::default()
+            ..JobFields::default()
         };
+        let job = Job { fields, ..Job::default() };
         let report = self
             .account
             .report()

@@ -62,7 +62,7 @@ fn act(
     if !job.viewable {
         return Err(Error::forbidden(format!(
             "job {id} is {}'s: only its owner and operators may control it",
-            job.user
+            job.fields.user
         )));
     }
     let message = order(&mut cluster.dial()?);

@@ -61,7 +61,7 @@ impl Changes {
         if let Some(why) = stale {
             return Err(Error::unavailable(why));
         }
-        let local: HashMap<_, _> = complete.into_iter().map(|job| (job.key, job.state)).collect();
+        let local: HashMap<_, _> = complete.into_iter().map(|job| (job.key, job.fields.state)).collect();
         let log = log.get_or_insert_with(|| Log {
             began_unix_ms: unix_ms,
             local: local.clone(),

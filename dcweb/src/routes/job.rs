@@ -120,7 +120,7 @@ pub async fn timeline(app: Shared, Path(key): Path<Key>, Query(range): Query<Ran
 /// Another user could name any file as a job's output, so an operator's dcweb does not open those.
 fn own_view(app: &App, key: &str) -> Result<Arc<Mutex<View>>> {
     let view = app.view(key)?;
-    let is_own = app.last_detail(key)?.0.job.uid == nix::unistd::geteuid().as_raw();
+    let is_own = app.last_detail(key)?.0.job.fields.uid == nix::unistd::geteuid().as_raw();
     if is_own { Ok(view) } else { Err(Error::forbidden("only a job's owner may read its output")) }
 }
 

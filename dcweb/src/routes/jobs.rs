@@ -61,9 +61,10 @@ impl All {
         let mut complete = app.locals.list();
         let (cluster, error) = app.cluster().map(|cluster| app.queue.list(cluster)).unwrap_or_default();
         // A cluster's job may have a directory here too.
-        let mut local: BTreeSet<_> = complete.iter().filter_map(|job| JobUuid::parse(&job.uuid)).collect();
+        let mut local: BTreeSet<_> =
+            complete.iter().filter_map(|job| JobUuid::parse(&job.fields.uuid)).collect();
         cluster.rows.iter().for_each(|(row, _)| _ = local.remove(&row.uuid));
-        complete.retain(|job| JobUuid::parse(&job.uuid).is_some_and(|uuid| local.contains(&uuid)));
+        complete.retain(|job| JobUuid::parse(&job.fields.uuid).is_some_and(|uuid| local.contains(&uuid)));
         Ok(Self { complete, cluster, stale: error.map(|it| it.message) })
     }
 }
@@ -92,12 +93,12 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
     complete.sort_by(|a, b| (b.submitted_unix_ms, &b.key).cmp(&(a.submitted_unix_ms, &a.key)));
     let passes = |job: &&Job| {
         is_from(job.source)
-            && user.is_none_or(|user| user == job.user)
-            && is_in(&job.queue)
-            && is_found(&job.name, &job.key)
+            && user.is_none_or(|user| user == job.fields.user)
+            && is_in(&job.fields.queue)
+            && is_found(&job.fields.name, &job.key)
     };
     let mut listed: Vec<_> =
-        complete.iter().filter(passes).map(|job| (job.state, Listed::Complete(job))).collect();
+        complete.iter().filter(passes).map(|job| (job.fields.state, Listed::Complete(job))).collect();
     let cluster = app.cluster().ok().filter(|_| is_from("cluster"));
     if let Some(cluster) = cluster {
         let queues = if queue.is_some() { rows.queues(cluster)? } else { &[] };
@@ -130,7 +131,9 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |job| match job {
         Listed::Complete(job) => Some(job.clone()),
-        Listed::Row(row) => current.remove(&row.id).or_else(|| Some(queue::job(cluster?, row, None))),
+        Listed::Row(row) => {
+            current.remove(&row.id).or_else(|| Some(queue::job(cluster?, row, Default::default(), None)))
+        }
     };
     let jobs = shown.into_iter().filter_map(job).map(|job| app.restricted(job)).collect();
     Ok(Jobs { total, offset: page.offset, counts, stale, jobs })

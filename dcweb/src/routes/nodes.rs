@@ -154,8 +154,8 @@ fn detail(cluster: &Cluster, name: &str) -> Result<NodeDetail> {
         let job = jobs.get(&occupant.job)?;
         Some(Work {
             job: job.key.clone(),
-            name: job.name.clone(),
-            user: job.user.clone(),
+            name: job.fields.name.clone(),
+            user: job.fields.user.clone(),
             subtask: occupant.subtask.0,
         })
     };

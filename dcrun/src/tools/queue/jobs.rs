@@ -4,7 +4,7 @@ use super::super::columns::{Column, choose};
 use super::super::times::{Now, span};
 use super::super::{Failed, NOT_ALL, Said, document, filter, sum, table, watch};
 use super::Cli;
-use dc_client::{Connection, JobState};
+use dc_client::{Connection, JobFields, JobState};
 use dc_model::EndState;
 use dc_model::cluster::JobRow;
 
@@ -66,59 +66,23 @@ const LONG: &str =
     "id,uuid,name,user,state,status,ranks,cores,nodes,cells,subtasks,started,time,left,end,reason";
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct Document {
     v: u32,
-    jobs: Vec<Job<'a>>,
+    jobs: Vec<Job>,
 }
 
 #[derive(Serialize)]
-struct Job<'a> {
-    id: u64,
-    uuid: String,
-    name: &'a str,
-    uid: u32,
-    user: &'a str,
-    queue: &'a str,
-    account: &'a str,
-    state: &'a str,
-    reason: &'a str,
-    status: Option<u8>,
-    ranks: u32,
-    cores: u32,
-    nodes: u32,
-    subtasks: u32,
-    subtasks_done: u32,
-    cells: u64,
-    cells_done: u64,
-    ran_ms: Option<u64>,
-    left_ms: Option<u64>,
+struct Job {
+    #[serde(flatten)]
+    fields: JobFields,
     predicted_end: Option<String>,
 }
 
-impl<'a> Job<'a> {
-    fn of(line: &'a Line) -> Self {
-        let row = &line.row;
+impl Job {
+    fn of(Line { row, user, queue, account, now }: Line) -> Self {
         Self {
-            id: row.id,
-            uuid: row.uuid.to_string(),
-            name: &row.name,
-            uid: row.uid,
-            user: &line.user,
-            queue: &line.queue,
-            account: &line.account,
-            state: state(row),
-            reason: &row.reason,
-            status: row.status,
-            ranks: row.ranks,
-            cores: row.cores,
-            nodes: row.nodes,
-            subtasks: row.subtasks,
-            subtasks_done: row.subtasks_done,
-            cells: row.cells,
-            cells_done: row.cells_done,
-            ran_ms: row.ran_ms,
-            left_ms: row.left_ms,
-            predicted_end: line.now.rfc3339_ahead(row.left_ms),
+            fields: JobFields::of(&row, user, [queue, account]),
+            predicted_end: now.rfc3339_ahead(row.left_ms),
         }
     }
 }
@@ -193,7 +157,10 @@ pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             .collect();
         let status = if absent.is_empty() { 0 } else { NOT_ALL };
         if cli.list.json {
-            return Ok((document(&Document { v: 1, jobs: lines.iter().map(Job::of).collect() })?, status));
+            return Ok((
+                document(&Document { v: 1, jobs: lines.into_iter().map(Job::of).collect() })?,
+                status,
+            ));
         }
         let mut text = table::draw(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
@@ -244,6 +211,19 @@ mod tests {
              7  ocean\\n  ann   running      8      4      2  250/1000      3/16  1:05  -    -\n"
         );
         assert!(choose(COLUMNS, LONG).is_ok());
+    }
+
+    #[test]
+    fn the_released_fields_of_json() {
+        let job = Job::of(line(7, None));
+        assert_eq!(
+            serde_json::to_string(&job).unwrap().replace(&job.fields.uuid, "U"),
+            concat!(
+                r#"{"id":7,"uuid":"U","name":"ocean\n","uid":0,"user":"ann","queue":"","account":"","state":"running","#,
+                r#""reason":"","status":null,"ranks":8,"cores":4,"nodes":2,"subtasks":16,"subtasks_done":3,"cells":1000,"#,
+                r#""cells_done":250,"ran_ms":65000,"left_ms":null,"predicted_end":null}"#
+            )
+        );
     }
 
     #[test]
