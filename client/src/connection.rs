@@ -42,7 +42,8 @@ impl Connection {
     }
 
     pub(super) fn dial_unless(target: &Target, signals: &impl Interrupt) -> Result<Self, ClusterError> {
-        let mut connection = Self::of(target, leader::find(target, &target.places, || signals.interrupted())?);
+        let mut connection =
+            Self::of(target, leader::find(target, &target.places, || signals.interrupted())?);
         if target.has_several() {
             super::enrol::for_other_leaders(&mut connection, target);
             connection.several = Some(Arc::new(target.clone()));
@@ -98,7 +99,8 @@ impl Connection {
         }
         if self.lookout.is_none() && self.awaited.is_some_and(|since| since.elapsed() >= SILENCE) {
             let epoch = self.epoch();
-            self.lookout = self.several.clone().and_then(|target| Lookout::start(target, self.at.clone(), epoch));
+            self.lookout =
+                self.several.clone().and_then(|target| Lookout::start(target, self.at.clone(), epoch));
         }
         Ok(())
     }
@@ -216,4 +218,3 @@ impl AsFd for Connection {
         self.conn.as_fd()
     }
 }
-

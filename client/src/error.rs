@@ -168,7 +168,11 @@ impl ClusterError {
             Self::Local(error) => error.is_transient(),
             Self::Link { source, .. } => source.is_transient(),
             Self::LeadsElsewhere { source, .. } => source.is_transient(),
-            Self::Dial { .. } | Self::Ended { .. } | Self::Silent { .. } | Self::NoLeader { .. } | Self::Unknown(_) => true,
+            Self::Dial { .. }
+            | Self::Ended { .. }
+            | Self::Silent { .. }
+            | Self::NoLeader { .. }
+            | Self::Unknown(_) => true,
             _ => false,
         }
     }

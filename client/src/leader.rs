@@ -38,7 +38,9 @@ pub(crate) fn find(
                 continue;
             }
             Err(Missed::NoTls(error, None)) => error,
-            Err(Missed::NoTls(error, Some(here))) => ClusterError::LeadsElsewhere { here, source: Box::new(error) },
+            Err(Missed::NoTls(error, Some(here))) => {
+                ClusterError::LeadsElsewhere { here, source: Box::new(error) }
+            }
             Err(Missed::Stopped) => ClusterError::Signal(signal.get().unwrap_or_default()),
             Err(Missed::At(place, failure)) if is_several && failure.is_transient() => {
                 ClusterError::NoLeader { why: Missed::<String>::At(place, failure).to_string() }
@@ -65,14 +67,17 @@ fn search<'a>(target: &Target, places: &'a [Place]) -> Result<Search<'a>, Cluste
         what: "set the table of messages up",
         source: io::Error::other(bad),
     })?;
-    let settings = Settings { outbox_bytes_max: OUTBOX_BYTES_MAX, ..Settings::new(dc_model::VERSIONS, Arc::new(rules)) };
+    let settings =
+        Settings { outbox_bytes_max: OUTBOX_BYTES_MAX, ..Settings::new(dc_model::VERSIONS, Arc::new(rules)) };
     Ok(Search { timeout: target.timeout, ..Search::new(places, settings) })
 }
 
 fn keys(target: &Target) -> Result<impl Tls + use<>, ClusterError> {
     let (pair, peers) = super::enrol::files(target)?;
-    let endpoint = Endpoint::new(&pair)
-        .map_err(|error| ClusterError::Link { place: target.shown(), source: LinkError::Tls(error.to_string()) })?;
+    let endpoint = Endpoint::new(&pair).map_err(|error| ClusterError::Link {
+        place: target.shown(),
+        source: LinkError::Tls(error.to_string()),
+    })?;
     Ok(dc_leader::as_member(endpoint, peers.peers()))
 }
 

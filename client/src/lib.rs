@@ -26,6 +26,7 @@ mod job;
 mod leader;
 mod list;
 pub mod mailbox;
+mod members;
 pub mod nodes;
 pub mod output;
 pub mod replica;

@@ -163,7 +163,9 @@ impl Connection {
         let ToClient::Cancelled { uid, mut jobs, .. } = answer else { return self.unexpected() };
         if self.epoch() != epoch {
             // The request was repeated, and the previous leader may have carried it out.
-            let done = jobs.iter_mut().filter(|(_, outcome)| *outcome == Cancelled::Ended(dc_model::exit::CANCELLED));
+            let done = jobs
+                .iter_mut()
+                .filter(|(_, outcome)| *outcome == Cancelled::Ended(dc_model::exit::CANCELLED));
             done.for_each(|(_, outcome)| *outcome = Cancelled::Stopping);
         }
         Ok((uid, jobs))

@@ -1,6 +1,7 @@
 //! Requests that wait for their answer, and their repetition after a lost connection.
 
 use crate::{ClusterError, Connection, Target};
+use dc_model::cluster::members::Order;
 use dc_model::cluster::{FromClient, ToClient, cron};
 use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -72,13 +73,15 @@ impl Connection {
                 (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
                     return Err(ClusterError::Unknown(Box::new(error)));
                 }
-                (Err(error), Some(target)) if error.is_transient() && !self.is_following && repeats < REPEATS_MAX => {
+                (Err(error), Some(target))
+                    if error.is_transient() && !self.is_following && repeats < REPEATS_MAX =>
+                {
                     self.redial(&target, signals)?;
                     repeats += 1;
                 }
                 (answer, _) => {
-                    self.is_following |=
-                        answer.is_ok() && matches!(question, FromClient::Attach { .. } | FromClient::Watch { .. });
+                    self.is_following |= answer.is_ok()
+                        && matches!(question, FromClient::Attach { .. } | FromClient::Watch { .. });
                     return answer;
                 }
             }
@@ -184,6 +187,7 @@ fn is_repeatable(question: &FromClient) -> bool {
             | It::CancelTasks { .. }
             | It::Drain { .. }
             | It::Reload { .. }
+            | It::Failover { order: Order::List, .. }
             | It::Enrol(_)
     )
 }
@@ -200,6 +204,7 @@ pub(crate) fn number(message: &ToClient) -> Option<u64> {
         | ToClient::Site { request, .. }
         | ToClient::Alarms { request, .. }
         | ToClient::Details { request, .. }
+        | ToClient::Members { request, .. }
         | ToClient::Cores { request, .. }
         | ToClient::Setup { request, .. }
         | ToClient::Jobs { request, .. }

@@ -71,8 +71,7 @@ impl Submission {
             let accepted = connection.accepted(submit, signals)?;
             Ok((accepted, connection.answer(request, signals).ok().and_then(Attached::of)))
         };
-        let (connection, (accepted, attached)) =
-            until_accepted(connection, target, signals, both)?;
+        let (connection, (accepted, attached)) = until_accepted(connection, target, signals, both)?;
         if let Some(attached) = attached.filter(|attached| attached.id == accepted.id) {
             return Ok((connection, accepted, attached));
         }
@@ -104,10 +103,12 @@ fn until_accepted<T>(
     let submit = |connection: &mut Connection| {
         submit(connection).inspect_err(|error| was_lost.set(was_lost.get() || error.is_transient()))
     };
-    Connection::until_answered(Some(connection), target, PATIENCE, signals, submit).map_err(|error| match error {
-        ClusterError::Refused { .. } | ClusterError::Signal(_) => error,
-        error if was_lost.get() && target.has_several() => ClusterError::Unknown(Box::new(error)),
-        error => error,
+    Connection::until_answered(Some(connection), target, PATIENCE, signals, submit).map_err(|error| {
+        match error {
+            ClusterError::Refused { .. } | ClusterError::Signal(_) => error,
+            error if was_lost.get() && target.has_several() => ClusterError::Unknown(Box::new(error)),
+            error => error,
+        }
     })
 }
 

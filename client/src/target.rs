@@ -72,7 +72,8 @@ impl InJob {
         // It may also have named only the scheduler that led then.
         let may_have_moved = named == Named::Elsewhere && are_several(&self.schedulers);
         if target.allocation.is_some() && (may_have_moved || target.places.iter().all(is_absent)) {
-            let others: Vec<_> = self.schedulers.into_iter().filter(|it| !target.places.contains(it)).collect();
+            let others: Vec<_> =
+                self.schedulers.into_iter().filter(|it| !target.places.contains(it)).collect();
             target.places.extend(others);
         }
         if !target.key.exists() || !target.peers.exists() {
@@ -166,6 +167,10 @@ impl Target {
     /// In the syntax of `--sched`.
     #[must_use]
     pub fn shown(&self) -> String {
-        dc_config::joined(if self.has_several() { &self.places } else { self.places.get(..1).unwrap_or_default() })
+        dc_config::joined(if self.has_several() {
+            &self.places
+        } else {
+            self.places.get(..1).unwrap_or_default()
+        })
     }
 }

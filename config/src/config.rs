@@ -141,6 +141,7 @@ pub struct Config {
     pub has_scheduler: bool,
     pub cluster: Cluster,
     pub scheduler: Scheduler,
+    pub failover: Option<crate::Failover>,
     pub providers: Vec<crate::Provider>,
     pub order: Order,
     pub checkpoints: Checkpoints,
@@ -193,6 +194,7 @@ impl Config {
         let has_scheduler = reader.has("scheduler");
         let cluster = cluster(&mut reader);
         let scheduler = scheduler(&mut reader, &base, is_system);
+        let failover = crate::failover::read(&mut reader, &scheduler);
         let order = Order::read(&mut reader);
         let node = node(&mut reader);
         let nodes = nodes(&mut reader);
@@ -215,6 +217,7 @@ impl Config {
             has_scheduler: has_scheduler || names_scheduler,
             cluster,
             scheduler,
+            failover,
             providers,
             order,
             checkpoints,

@@ -1,6 +1,7 @@
 //! The complete list of keys in dc.toml. A test checks that dc.toml(5) describes exactly these.
 
 use crate::choices::{Keep, Kill, Partner, Relay, Topology, Users};
+use crate::failover;
 use crate::key::{AnyKey, Key};
 use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
@@ -37,12 +38,17 @@ pub(crate) const fn live<K: Kind>(
 }
 
 /// A key with a default; changes need a restart.
-const fn fixed<K: Kind>(table: &'static str, name: &'static str, kind: K, initial: K::Value) -> Key<K> {
+pub(crate) const fn fixed<K: Kind>(
+    table: &'static str,
+    name: &'static str,
+    kind: K,
+    initial: K::Value,
+) -> Key<K> {
     Key { table, name, kind, initial, follows: None, is_live: false }
 }
 
 /// A path with a derived default; changes need a restart.
-const fn path(table: &'static str, name: &'static str, follows: &'static str) -> Key<File> {
+pub(crate) const fn path(table: &'static str, name: &'static str, follows: &'static str) -> Key<File> {
     Key { table, name, kind: File, initial: None, follows: Some(follows), is_live: false }
 }
 
@@ -272,6 +278,12 @@ pub static ALL: &[&dyn AnyKey] = &[
     &ENDED_JOBS_MAX,
     &ENDED_JOBS_BYTES_MAX,
     &ENDED_JOBS_KEEP,
+    &failover::ETCD,
+    &failover::CA,
+    &failover::CERTIFICATE,
+    &failover::KEY,
+    &failover::NAME,
+    &failover::TAKEOVER,
     &order::PRIORITY_AGE,
     &order::PRIORITY_SIZE,
     &order::PRIORITY_FAIR_SHARE,
@@ -340,9 +352,10 @@ pub static ALL: &[&dyn AnyKey] = &[
 ];
 
 /// The tables; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 18] = [
+pub const TABLES: [&str; 19] = [
     "cluster",
     "scheduler",
+    "failover",
     "priority",
     "limits",
     "queues",

@@ -147,6 +147,12 @@ impl Guarded {
         Ok(file.commit(&self.name)?)
     }
 
+    /// Removes the file durably.
+    pub(crate) fn remove(&self) -> Result<(), GuardError> {
+        self.dir.remove(&self.name)?;
+        Ok(self.dir.sync()?)
+    }
+
     /// Waits for the file's edit lock (`NAME.lock` beside it); released when dropped.
     pub(crate) fn lock(&self) -> Result<EditLock, GuardError> {
         lock(&self.dir, &format!("{}.lock", self.name), FlockArg::LockExclusive).map(EditLock)

@@ -34,6 +34,7 @@ mod names;
 mod peers;
 pub mod private;
 mod session;
+mod shared;
 mod text;
 mod tls;
 mod told;
@@ -61,6 +62,7 @@ pub use local::{Credentials, LocalError, LocalListener, LocalPolicy, PATH_BYTES_
 pub use names::{BadName, ClusterId, NAME_BYTES_MAX, Name, NoRandom, Role};
 pub use peers::{PEERS_BYTES_MAX, Peer, Peers, PeersError, PeersFile, Refused};
 pub use session::{Away, Event, Identity, LinkError, SendError, Session, Settings};
+pub use shared::SharedFile;
 pub use text::TextError;
 pub use tls::{Admission, Endpoint};
 pub use told::PeersChange;

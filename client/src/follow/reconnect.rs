@@ -102,7 +102,8 @@ impl Link {
                     self.unanswered.push((request, order));
                 }
                 Some(FromClient::Horizon { job, left_ns }) => {
-                    self.horizon = Instant::now().checked_add(Duration::from_nanos(left_ns)).map(|at| (job, at));
+                    self.horizon =
+                        Instant::now().checked_add(Duration::from_nanos(left_ns)).map(|at| (job, at));
                 }
                 _ => {}
             }
@@ -134,13 +135,16 @@ impl Link {
     /// Queues again what the lost scheduler may not have got, if that is safe.
     fn repeat_orders(&mut self, updates: &mut Vec<Update>) {
         if let Some((job, at)) = self.horizon.take() {
-            let left_ns = u64::try_from(at.saturating_duration_since(Instant::now()).as_nanos()).unwrap_or(u64::MAX);
+            let left_ns =
+                u64::try_from(at.saturating_duration_since(Instant::now()).as_nanos()).unwrap_or(u64::MAX);
             self.unsent.push_front(FromClient::Horizon { job, left_ns });
         }
         for (_, order) in std::mem::take(&mut self.unanswered).into_iter().rev() {
             match order {
                 FromClient::Signal { signal, .. } if i32::from(signal) != nix::libc::SIGKILL => {
-                    let text = format!("the scheduler was lost: it is unknown whether the ranks got signal {signal}");
+                    let text = format!(
+                        "the scheduler was lost: it is unknown whether the ranks got signal {signal}"
+                    );
                     updates.push(Update::Refused(text));
                 }
                 order => self.unsent.push_front(order),
@@ -155,8 +159,14 @@ impl Link {
         }
         let (since, why) = (Instant::now(), error.to_string());
         let report_at = (!self.target.has_several()).then(|| since + REPORT_AFTER);
-        self.outage =
-            Some(Outage { since, why, next_dial: Some(since), pause: PAUSE_MIN, report_at, is_reported: false });
+        self.outage = Some(Outage {
+            since,
+            why,
+            next_dial: Some(since),
+            pause: PAUSE_MIN,
+            report_at,
+            is_reported: false,
+        });
         None
     }
 
@@ -195,7 +205,9 @@ impl Link {
             updates.push(Update::Failed(failure));
             return false;
         }
-        if outage.report_at.is_some_and(|due| due <= Instant::now()) && !std::mem::replace(&mut outage.is_reported, true) {
+        if outage.report_at.is_some_and(|due| due <= Instant::now())
+            && !std::mem::replace(&mut outage.is_reported, true)
+        {
             updates.push(Update::Disconnected(outage.why.clone()));
         }
         if outage.next_dial.is_some_and(|due| due <= Instant::now()) {
@@ -217,9 +229,10 @@ impl Link {
 
     /// Time until the next deadline.
     pub fn timeout(&self) -> Duration {
-        let dues = self.outage.iter().flat_map(|outage| {
-            [outage.next_dial, outage.report_at.filter(|_| !outage.is_reported)]
-        });
+        let dues = self
+            .outage
+            .iter()
+            .flat_map(|outage| [outage.next_dial, outage.report_at.filter(|_| !outage.is_reported)]);
         dues.chain([self.ping_at.filter(|_| self.is_connected())])
             .flatten()
             .map(|due| due.saturating_duration_since(Instant::now()))

@@ -111,7 +111,9 @@ fn places(args: &Args, member: &Member) -> Result<Vec<Place>, Failed> {
     }
     let places: Vec<_> = member.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
     if places.is_empty() {
-        return Err(Failed::own("the scheduler's network address is not configured: give --scheduler HOST:PORT"));
+        return Err(Failed::own(
+            "the scheduler's network address is not configured: give --scheduler HOST:PORT",
+        ));
     }
     Ok(places)
 }

@@ -60,7 +60,13 @@ impl MemberArgs {
         let name = Name::parse(self.node.name.as_deref().unwrap_or(&user))
             .map_err(|error| Failed::own(format!("{} is {error}; give --name NAME", shown(&user))))?;
         let client = config.client;
-        Ok(Member { role: Role::Client, name, key: client.key, peers: client.peers, schedulers: client.schedulers })
+        Ok(Member {
+            role: Role::Client,
+            name,
+            key: client.key,
+            peers: client.peers,
+            schedulers: client.schedulers,
+        })
     }
 }
 

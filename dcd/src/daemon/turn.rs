@@ -189,7 +189,12 @@ impl Daemon {
                 Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
                 Answer::Searched(searched) => {
                     let mut events = Vec::new();
-                    self.system.uplink.on_searched(*searched, self.system.identities.as_ref(), now, &mut events);
+                    self.system.uplink.on_searched(
+                        *searched,
+                        self.system.identities.as_ref(),
+                        now,
+                        &mut events,
+                    );
                     self.on_up_events(events, now);
                 }
             }

@@ -172,7 +172,11 @@ impl Uplink {
 
     /// Sets the longest delay before redialling.
     pub fn set_retry_max(&mut self, longest: Duration) {
-        self.backoff.set_longest_ns(ns(if are_several(&self.places) { longest.min(RETRY_MAX) } else { longest }));
+        self.backoff.set_longest_ns(ns(if are_several(&self.places) {
+            longest.min(RETRY_MAX)
+        } else {
+            longest
+        }));
     }
 
     /// dcsched has accepted this node: resets the redial delay.

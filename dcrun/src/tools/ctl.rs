@@ -1,7 +1,7 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
 use super::forget::{self, Forget};
-use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, site, standing, visit};
+use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, members, site, standing, visit};
 use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
 use dc_model::cluster::client::REASON_BYTES_MAX;
@@ -118,6 +118,18 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// List the schedulers of a fail-over, and how far the standbys lag
+    Members {
+        /// One JSON document
+        #[arg(long)]
+        json: bool,
+    },
+    /// Give the leadership to a standby, and wait until it leads
+    Handover {
+        /// [default: the standby that lags least]
+        #[arg(value_name = "MEMBER")]
+        to: Option<String>,
+    },
     /// Have the scheduler read dc.toml and its peers file again
     Reload,
     /// Ask whether the scheduler answers, and how soon
@@ -145,6 +157,8 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Licenses { json } => site::licenses(&cli.sched, said, json),
         Command::Reservations { json } => site::reservations(&cli.sched, said, json),
         Command::Alarms { json } => super::alarms::run(&cli.sched, said, json),
+        Command::Members { json } => members::list(&cli.sched, said, json),
+        Command::Handover { to } => members::hand_over(&cli.sched, said, to),
         Command::Reload => {
             let answer = cli.sched.dial()?.order(|request| FromClient::Reload { request });
             tell(said, answer)

@@ -16,6 +16,7 @@ mod forget;
 pub mod info;
 pub mod queue;
 
+mod members;
 mod site;
 pub mod slurm;
 mod standing;

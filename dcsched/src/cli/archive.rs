@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 pub const BOOKS: &str = "books.sqlite";
 pub const KEY: &str = "key";
 pub const PEERS: &str = "peers";
+pub const TOKENS: &str = "tokens";
 pub const CONFIG: &str = "dc.toml";
 const MANIFEST: &str = "dc-backup.json";
 const CHECKSUM: &str = "checksum";
@@ -53,7 +54,7 @@ impl From<io::Error> for Unreadable {
 /// Whether an archive may have a file of this name. No such name leads out of a directory.
 pub fn is_member(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
-        [BOOKS | KEY | PEERS | CONFIG] | ["client", KEY] => true,
+        [BOOKS | KEY | PEERS | TOKENS | CONFIG] | ["client", KEY] => true,
         ["nodes", node, KEY] => !node.starts_with('.') && dc_link::Name::parse(node).is_ok(),
         _ => dcsched_store::is_copied(name),
     }

@@ -1,7 +1,7 @@
 //! `dcsched backup`: copies a scheduler's files into a temporary directory, verifies them there, and writes
 //! them as an archive. It does not talk to the scheduler, which may be running.
 
-use super::archive::{self, BOOKS, CONFIG, KEY, PEERS};
+use super::archive::{self, BOOKS, CONFIG, KEY, PEERS, TOKENS};
 use super::place::{Place, PlaceArgs};
 use super::verify::{Verified, verify};
 use super::{Failed, say};
@@ -119,6 +119,7 @@ fn collect(place: &Place, stage: &Path) -> Result<Vec<String>, Failed> {
     }
     let mut names = names_in(&dir)?;
     let mut files = vec![(PEERS.to_owned(), place.peers.clone()), (KEY.to_owned(), place.key.clone())];
+    files.push((TOKENS.to_owned(), place.tokens.clone()));
     files.extend(member_keys(&place.state)?.into_iter().map(|name| (name.clone(), place.state.join(name))));
     if let Some(config) = &place.config {
         files.push((CONFIG.to_owned(), NewFile::real_target(config)?));

@@ -4,6 +4,7 @@ mod archive;
 mod backup;
 mod check_config;
 mod dump;
+mod failover;
 mod fsck;
 mod init;
 mod place;
@@ -62,6 +63,8 @@ enum Command {
     Backup(backup::Args),
     /// Make a state directory from a backup, or repair one that was copied back
     Restore(restore::Args),
+    /// Show or remove the members of a fail-over, or turn it off
+    Failover(failover::Args),
     /// Read all of a state directory and say what is damaged; status 1 where something is
     Fsck(fsck::Args),
     /// Print the journal, one record a line
@@ -101,6 +104,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Init(args)) => init::run(&args, &mut out),
         Some(Command::Backup(args)) => backup::run(&args, &mut out),
         Some(Command::Restore(args)) => restore::run(&args, &mut out),
+        Some(Command::Failover(args)) => failover::run(args, &mut out),
         Some(Command::Fsck(args)) => fsck::run(&args, &mut out),
         Some(Command::Dump(args)) => dump::run(&args, &mut out),
         Some(Command::Simulate(args)) => simulate::run(&args, &mut out),

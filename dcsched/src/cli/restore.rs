@@ -35,6 +35,9 @@ pub struct Args {
     /// Repair a state directory that was copied back, instead of reading an archive
     #[arg(long, group = "source")]
     in_place: bool,
+    /// Make the state of a new member of a fail-over: nothing is skipped or held
+    #[arg(long, conflicts_with_all = ["skip_jobs", "skip_attempts"])]
+    standby: bool,
     /// Job numbers to skip [default: a million, and 100 for each second of the backup's age]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=JOBS_SKIPPED_MAX))]
     skip_jobs: Option<u64>,
@@ -51,6 +54,9 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     // Opened before root becomes the scheduler's user, who may be unable to read it.
     let source = args.file.as_deref().map(open).transpose()?;
     let place = args.place.place()?;
+    if args.standby {
+        return as_standby(&place, source, out);
+    }
     if let Some(address) = place.addresses.iter().find(|address| answers(address)) {
         return Err(Failed::own(format!("a scheduler still answers at {address}: stop it before a restore")));
     }
@@ -58,7 +64,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
         Some((name, source)) => {
             let unpacked = Unpacked::read(&place, &name, source)?;
             let report = renew(args, &place, verify(&unpacked.files()?)?, unpacked.taken_s)?;
-            unpacked.install()?.iter().for_each(|warning| say(warning));
+            unpacked.install(false)?.iter().for_each(|warning| say(warning));
             report
         }
         None => {
@@ -69,6 +75,30 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     };
     say("keys that were revoked after the backup may be trusted again: check dcsched peers before the start");
     writeln!(out, "{report}")?;
+    Ok(exit::OK)
+}
+
+/// The state stays as it was, since the log in etcd has all that happened since.
+fn as_standby(
+    place: &Place,
+    source: Option<(String, Box<dyn Read>)>,
+    out: &mut dyn Write,
+) -> Result<u8, Failed> {
+    let unpacked = source.map(|(name, source)| Unpacked::read(place, &name, source)).transpose()?;
+    let store = match &unpacked {
+        Some(unpacked) => verify(&unpacked.files()?)?.store,
+        None => verify(place)?.store,
+    };
+    let cluster = store.cluster();
+    store.restore_as_member()?;
+    for warning in unpacked.map(|it| it.install(true)).transpose()?.unwrap_or_default() {
+        say(&warning);
+    }
+    writeln!(
+        out,
+        "{}: a standby of cluster {cluster}; start dcsched with [failover] in dc.toml",
+        shown(&place.state)
+    )?;
     Ok(exit::OK)
 }
 

@@ -25,7 +25,7 @@ pub fn run(args: Args) -> Result<u8, Failed> {
     let options = Options { config: args.config };
     log();
     let failed = |failed: daemon::Failed| Failed::Status(failed.status(), failed.to_string());
-    daemon::open(options).map_err(failed)?.run().map_err(failed)?;
+    daemon::run(options).map_err(failed)?;
     Ok(exit::OK)
 }
 

@@ -1,5 +1,6 @@
 //! `dcsched token`: a join token, good once and for a time.
 
+use super::failover::with_leader;
 use super::place::PlaceArgs;
 use super::{Failed, say, trust};
 use dc_link::{KeyPair, PeersFile, TokensFile, UnixSeconds};
@@ -40,7 +41,8 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let scheduler = KeyPair::read(&place.key)?.fingerprint();
     let peers = PeersFile::open(&place.peers)?;
     let tokens = TokensFile::open(&place.tokens, &peers)?;
-    let token = tokens.try_make(scheduler, role, owner, expires, not_after, now)?;
+    let token =
+        with_leader(&place, || Ok(tokens.try_make(scheduler, role, owner, expires, not_after, now)?))?;
     out.write_all(token.reveal().as_bytes())?;
     writeln!(out)?;
     out.flush()?;

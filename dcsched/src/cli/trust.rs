@@ -1,5 +1,6 @@
 //! `dcsched trust`, `untrust` and `peers`: edit and list the trusted keys.
 
+use super::failover::with_leader;
 use super::place::{Place, PlaceArgs};
 use super::{Failed, say};
 use dc_config::Users;
@@ -66,7 +67,7 @@ pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     check_owner(&place, peer.role, peer.owner.as_ref())?;
     let (line, role, name) = (peer.to_string(), peer.role, peer.name.clone());
     let mut peers = PeersFile::open(&place.peers)?;
-    peers.try_add(peer)?;
+    with_leader(&place, || Ok(peers.try_add(peer)?))?;
     writeln!(out, "trusted: {line}")?;
     out.flush()?;
     let flag = match role {
@@ -127,7 +128,7 @@ pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
         }
         [] => return Err(Failed::own("name a fingerprint, or a role and a name".to_owned())),
     };
-    let peer = file.try_remove(key)?;
+    let peer = with_leader(&place, || Ok(file.try_remove(key)?))?;
     writeln!(out, "no longer trusted: {peer}")?;
     if peer.role == Role::Scheduler {
         say("this was a scheduler's key: nodes and clients will refuse it from now on");

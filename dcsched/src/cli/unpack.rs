@@ -2,7 +2,7 @@
 //! places once they are ready. After an error all that was created is removed.
 
 use super::Failed;
-use super::archive::{self, BOOKS, CONFIG, KEY, PEERS, Unreadable};
+use super::archive::{self, BOOKS, CONFIG, KEY, PEERS, TOKENS, Unreadable};
 use super::backup::{copy_file, create, exists, names_in};
 use super::place::Place;
 use dc_spool::files::{Dir, FileError, Op, shown};
@@ -89,12 +89,14 @@ impl<'a> Unpacked<'a> {
         Ok(files)
     }
 
-    /// Moves the files to their places; gives warnings.
-    pub fn install(mut self) -> Result<Vec<String>, FileError> {
+    /// Moves the files to their places; gives warnings. Only a standby gets the tokens: the log tells it which were used.
+    pub fn install(mut self, is_standby: bool) -> Result<Vec<String>, FileError> {
         let (place, mut warnings) = (self.place, Vec::new());
         for name in names_in(&self.stage)? {
             let to = match &*name {
                 LOCK | CLUSTER => continue,
+                TOKENS if !is_standby => continue,
+                TOKENS => place.tokens.clone(),
                 KEY => place.key.clone(),
                 PEERS => place.peers.clone(),
                 BOOKS => place.books.clone(),

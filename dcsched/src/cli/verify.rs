@@ -5,7 +5,7 @@ use super::backup::exists;
 use super::place::Place;
 use dc_link::{ClusterId, KeyPair};
 use dc_spool::files::shown;
-use dcsched::daemon::{Noted, replayed};
+use dcsched::daemon::{Noted, Replay};
 use dcsched_core::cluster::{Cluster, Config};
 use dcsched_store::Stopped;
 
@@ -20,7 +20,8 @@ pub struct Verified {
 /// Locks and replays the state, and reads the key, peers and books that exist.
 pub fn verify(place: &Place) -> Result<Verified, Failed> {
     let store = Stopped::open(&place.state)?;
-    let (core, noted) = replayed(Config::default(), &place.state, store.state(), store.records())?;
+    let Replay { core, noted, .. } =
+        Replay::of(Config::default(), &place.state, store.state(), store.records())?;
     dc_link::may_know(&place.peers, ClusterId(store.cluster().0))?;
     if exists(&place.key)? {
         KeyPair::read(&place.key)?;

@@ -102,15 +102,15 @@ impl Daemon {
         }
     }
 
-    pub(super) fn on_join(&mut self, link: LinkId, request: &JoinRequest) {
-        let Some(tls) = &mut self.listeners.tls else { return };
+    pub(super) fn on_join(&mut self, link: LinkId, request: &JoinRequest) -> Result<(), Failed> {
+        let Some(tls) = &mut self.listeners.tls else { return Ok(()) };
         let answer = tls.try_join(request);
-        let Some(it) = self.links.get_mut(link) else { return };
+        let from = self.links.get(link).map_or("", |it| &it.from);
         match &answer {
-            Ok(joined) => info!(from = it.from, "{} {} has joined", joined.role, joined.name),
-            Err(error) => warn!(from = it.from, "a request to join is refused: {error}"),
+            Ok(joined) => info!(from, "{} {} has joined", joined.role, joined.name),
+            Err(error) => warn!(from, "a request to join is refused: {error}"),
         }
-        it.conn.session().answer_join(answer.as_ref().map_err(dc_link::JoinError::to_tell));
+        self.answer_join(link, answer.map_err(|error| error.to_tell()))
     }
 
     /// Closes a connection and cleans up after it.

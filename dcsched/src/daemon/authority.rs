@@ -19,6 +19,8 @@ pub enum Verb {
     Drain,
     /// Have the configuration read again.
     Reload,
+    /// Hand the leadership over, or have the keys copied to the standbys.
+    Lead,
     /// Be a node of the cluster.
     Register,
     /// Have a user's key recorded.
@@ -27,7 +29,7 @@ pub enum Verb {
 
 impl Verb {
     #[cfg(test)]
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Submit,
         Self::Attach,
         Self::Stop,
@@ -37,6 +39,7 @@ impl Verb {
         Self::Look,
         Self::Drain,
         Self::Reload,
+        Self::Lead,
         Self::Register,
         Self::Enrol,
     ];
@@ -54,6 +57,7 @@ impl Verb {
             Self::Look => "look at this cluster",
             Self::Drain => "drain, resume or forget nodes",
             Self::Reload => "reload the configuration",
+            Self::Lead => "direct the fail-over",
             Self::Register => "be a node of this cluster",
             Self::Enrol => "have this user's key recorded",
         }
@@ -102,7 +106,7 @@ pub fn may(own: u32, party: Party, verb: Verb, owner: Option<u32>) -> bool {
         Verb::Attach | Verb::Stop | Verb::Change | Verb::Signal => runs_the_cluster || owner == Some(uid),
         // The merged files belong to the owner and must be written as the owner.
         Verb::Merge => owner == Some(uid),
-        Verb::Drain | Verb::Reload => runs_the_cluster,
+        Verb::Drain | Verb::Reload | Verb::Lead => runs_the_cluster,
         // Remote nodes connect with a node's key instead.
         Verb::Register => matches!(party, Party::Local(_)) && runs_the_cluster,
         // A stolen key must not be able to enrol others.
@@ -120,18 +124,18 @@ mod tests {
         const OWN: u32 = 990;
         const ANN: u32 = 1000;
         const BOB: u32 = 1001;
-        // Submit, Attach, Stop, Change, Signal, Merge, Look, Drain, Reload, Register, Enrol: of a job or key of Ann's.
+        // Submit, Attach, Stop, Change, Signal, Merge, Look, Drain, Reload, Lead, Register, Enrol: of a job or key of Ann's.
         let table = [
-            (Party::Local(0), "yes yes yes yes yes no yes yes yes yes no"),
-            (Party::Local(OWN), "yes yes yes yes yes no yes yes yes yes no"),
-            (Party::Local(ANN), "yes yes yes yes yes yes yes no no no yes"),
-            (Party::Local(BOB), "yes no no no no no yes no no no no"),
-            (Party::Remote(0), "yes yes yes yes yes no yes yes yes no no"),
-            (Party::Remote(OWN), "yes yes yes yes yes no yes yes yes no no"),
-            (Party::Remote(ANN), "yes yes yes yes yes yes yes no no no no"),
-            (Party::Remote(BOB), "yes no no no no no yes no no no no"),
-            (Party::Node, "no no no no no no no no no yes no"),
-            (Party::Submit, "no no no no no no no no no no yes"),
+            (Party::Local(0), "yes yes yes yes yes no yes yes yes yes yes no"),
+            (Party::Local(OWN), "yes yes yes yes yes no yes yes yes yes yes no"),
+            (Party::Local(ANN), "yes yes yes yes yes yes yes no no no no yes"),
+            (Party::Local(BOB), "yes no no no no no yes no no no no no"),
+            (Party::Remote(0), "yes yes yes yes yes no yes yes yes yes no no"),
+            (Party::Remote(OWN), "yes yes yes yes yes no yes yes yes yes no no"),
+            (Party::Remote(ANN), "yes yes yes yes yes yes yes no no no no no"),
+            (Party::Remote(BOB), "yes no no no no no yes no no no no no"),
+            (Party::Node, "no no no no no no no no no no yes no"),
+            (Party::Submit, "no no no no no no no no no no no yes"),
         ];
         for (party, row) in table {
             for (verb, wanted) in Verb::ALL.into_iter().zip(row.split_whitespace()) {

@@ -86,17 +86,22 @@ impl Books {
     }
 }
 
+fn failed(verb: &str, path: &Path, error: &database::Error) -> String {
+    format!("cannot {verb} the accounting database, {}: {error}", path.display())
+}
+
+/// Writes entries durably; an error is one line.
+pub(crate) fn write(path: &Path, entries: &[Arc<Entry>]) -> Result<(), String> {
+    database::write(path, with_users(entries)).map_err(|error| failed("write", path, &error))
+}
+
 fn perform(path: &Path, work: Work) -> Done {
-    let failed = |verb, error| format!("cannot {verb} the accounting database, {}: {error}", path.display());
     match work {
-        Work::Write(entries) => {
-            let written = database::write(path, with_users(&entries));
-            Done::Written(written.map(|()| entries.len() as u32).map_err(|error| failed("write", error)))
-        }
+        Work::Write(entries) => Done::Written(write(path, &entries).map(|()| entries.len() as u32)),
         Work::Answer { link, request, query, recent } => {
             let answers =
                 View::open(path, with_users(&recent)).and_then(|view| answer(&view, request, &query));
-            Done::Answered { link, request, answers: answers.map_err(|error| failed("read", error)) }
+            Done::Answered { link, request, answers: answers.map_err(|error| failed("read", path, &error)) }
         }
     }
 }

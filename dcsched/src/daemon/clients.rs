@@ -4,6 +4,7 @@ use super::authority::{self, Party, Verb};
 use super::links::{LinkId, Side};
 use super::{Answer, Daemon, Failed, clock};
 use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::members::Order;
 use dc_model::cluster::{FromClient, Inquiry, ToClient};
 use dc_model::{JobUuid, exit};
 use dc_spool::files::shown;
@@ -19,7 +20,8 @@ impl Daemon {
         }
     }
 
-    /// Whether a command would size its job by nodes that are still reconnecting after a restart.
+    /// Whether a command would size its job by nodes that are still reconnecting after a restart, or would see a
+    /// new leader without its members.
     pub(super) fn awaits_nodes(&self, request: &FromClient) -> bool {
         let expected = self.core.expected();
         match request {
@@ -29,6 +31,9 @@ impl Daemon {
                 .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
             FromClient::Inquire { inquiry: Inquiry::Nodes(_) | Inquiry::NodesFor(..), .. } => {
                 self.nodes_due().is_some()
+            }
+            FromClient::Failover { order, .. } => {
+                *order != Order::ShareKeys && self.leading.is_some() && self.members().is_empty()
             }
             _ => false,
         }
@@ -122,7 +127,8 @@ impl Daemon {
                 self.step(Event::Due)?;
                 self.on_explain(link, party, request, &what);
             }
-            FromClient::Enrol(asked) => self.on_enrol(link, party, &asked),
+            FromClient::Enrol(asked) => self.on_enrol(link, party, &asked)?,
+            FromClient::Failover { request, order } => self.on_failover(link, party, request, order)?,
             FromClient::Reload { request } => {
                 if self.may(link, party, request, Verb::Reload, None) {
                     match self.reload() {

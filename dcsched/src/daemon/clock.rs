@@ -21,6 +21,18 @@ pub fn now() -> Tick {
     read(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
 }
 
+/// The time since the host's boot, in ns; unlike [`now`] it does not move with the axis.
+#[must_use]
+pub fn since_boot() -> Tick {
+    read(ClockId::CLOCK_BOOTTIME)
+}
+
+/// The time of day in seconds, as an epoch that counting will not reach.
+#[must_use]
+pub fn epoch_of_day() -> u32 {
+    u32::try_from(unix_ms() / 1000).unwrap_or(0)
+}
+
 /// The time of day, in ms since 1970.
 #[must_use]
 pub fn unix_ms() -> u64 {
@@ -34,12 +46,14 @@ pub fn of_day(unix_ns: u64) -> Tick {
 }
 
 /// Continues the journal's time axis (boot ID and offset) if the host has not rebooted since. After a reboot
-/// the host's time of day tells how long it was down. Gives the axis in force.
-pub fn set_axis(known: Option<([u8; 16], u64)>) -> ([u8; 16], u64) {
+/// the host's time of day tells how long it was down. Another host's clock may be ahead of this one's, so the axis
+/// shows at least `now_min`. Gives the axis in force.
+pub fn set_axis(known: Option<([u8; 16], u64)>, now_min: Tick) -> ([u8; 16], u64) {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = JobUuid::parse(text.trim()).unwrap_or(JobUuid([0; 16])).0;
     let by_day = || read(ClockId::CLOCK_REALTIME).saturating_sub(read(ClockId::CLOCK_BOOTTIME));
     let offset_ns = known.filter(|(of, _)| *of == boot).map_or_else(by_day, |(_, offset_ns)| offset_ns);
+    let offset_ns = offset_ns.max(now_min.saturating_sub(since_boot()));
     OFFSET_NS.store(offset_ns, Ordering::Relaxed);
     (boot, offset_ns)
 }

@@ -1,8 +1,8 @@
 //! Enrolment: keys of users named by the kernel, a submit host or a node enter the peers file without a token.
 
-use super::Daemon;
 use super::authority::{self, Party, Verb};
 use super::links::LinkId;
+use super::{Daemon, Failed};
 use dc_link::{Claim, Name, UnixSeconds};
 use dc_model::cluster::{Enrol, ToClient};
 use dc_spool::files::shown;
@@ -11,13 +11,14 @@ use tracing::{info, warn};
 
 impl Daemon {
     /// Records a user's key.
-    pub(super) fn on_enrol(&mut self, link: LinkId, party: Party, asked: &Enrol) {
+    pub(super) fn on_enrol(&mut self, link: LinkId, party: Party, asked: &Enrol) -> Result<(), Failed> {
         match self.enrolled(link, party, asked) {
-            Ok(answer) => self.send_client(link, &answer),
+            Ok(answer) => self.answer_with_keys(link, &answer),
             Err(why) => {
                 let from = self.links.get(link).map_or_else(String::new, |it| it.from.clone());
                 self.tell_turned_away(&from, &format!("a key is not recorded: {why}"));
                 self.refuse(link, asked.request, &why);
+                Ok(())
             }
         }
     }

@@ -31,6 +31,11 @@ const UNSYNCED_JOBS_MAX: usize = 64;
 /// The same while no other user is connected.
 const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
 
+pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
+    let due = snapshot_bytes.saturating_mul(SNAPSHOT_TAIL_FACTOR);
+    tail_bytes > due.clamp(SNAPSHOT_TAIL_BYTES_MIN, SNAPSHOT_TAIL_BYTES_MAX).max(snapshot_bytes)
+}
+
 /// One record on its way into the store.
 #[derive(Debug)]
 struct Waiting {
@@ -249,6 +254,11 @@ impl Journal {
         }
     }
 
+    /// Starts a commit to etcd, even without records.
+    pub fn beat(&mut self) {
+        self.store.beat();
+    }
+
     /// Takes the store's progress.
     ///
     /// # Errors
@@ -308,9 +318,8 @@ impl Journal {
     /// Whether a snapshot is due: then [`Journal::snapshot`] takes the state.
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
-        let due = self.snapshot_bytes.saturating_mul(SNAPSHOT_TAIL_FACTOR);
-        let due = due.clamp(SNAPSHOT_TAIL_BYTES_MIN, SNAPSHOT_TAIL_BYTES_MAX).max(self.snapshot_bytes);
-        !self.is_making_snapshot && !self.is_full && self.waiting.is_empty() && self.tail_bytes > due
+        let is_idle = !self.is_making_snapshot && !self.is_full && self.waiting.is_empty();
+        is_idle && is_snapshot_due(self.tail_bytes, self.snapshot_bytes)
     }
 
     /// Starts writing a snapshot of the state, which covers all decisions so far.

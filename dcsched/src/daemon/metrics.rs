@@ -11,6 +11,14 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::os::fd::BorrowedFd;
 
+const HEALTHY: &str = "1 if /health answers ok";
+
+/// The families of every member of a fail-over.
+fn add_role(text: &mut String, is_leader: bool, has_quorum: bool) {
+    family(text, "leader", "1 if this member leads", "", [("", u8::from(is_leader))]);
+    family(text, "etcd_quorum", "1 if this member reaches a quorum of etcd", "", [("", u8::from(has_quorum))]);
+}
+
 pub struct Metrics {
     /// When this dcsched started, in seconds since 1970.
     pub started_s: u64,
@@ -30,6 +38,21 @@ impl Metrics {
 
     pub fn ready_fd(&self) -> Option<BorrowedFd<'_>> {
         self.requests.as_ref().map(Inbox::ready_fd)
+    }
+
+    /// Answers the waiting requests of a member that does not lead.
+    pub fn answer_as_standby(&self, health: Result<(), String>, has_quorum: bool) {
+        for Request { page, answer } in self.requests.iter().flat_map(Inbox::take) {
+            let _ = answer.send(match page {
+                Page::Metrics => {
+                    let mut text = String::new();
+                    family(&mut text, "healthy", HEALTHY, "", [("", u8::from(health.is_ok()))]);
+                    add_role(&mut text, false, has_quorum);
+                    Ok(text + "# EOF\n")
+                }
+                Page::Health => health.clone().map(|()| "ok\n".to_owned()),
+            });
+        }
     }
 
     pub fn on_ended(&mut self, state: EndState) {
@@ -102,7 +125,7 @@ impl Daemon {
         }
         let one = |value: u64| vec![("", value)];
         let families = [
-            ("healthy", "1 if /health answers ok", one(self.health().is_ok().into())),
+            ("healthy", HEALTHY, one(self.health().is_ok().into())),
             ("start_time_seconds", "Start of this dcsched, since 1970", one(self.metrics.started_s)),
             ("jobs", "Jobs that have not ended", vec![("running", running), ("waiting", waiting)]),
             (
@@ -131,6 +154,14 @@ impl Daemon {
             family(&mut text, name, help, "state", samples);
         }
         self.add_conditions(&mut text);
+        if let Some(leading) = &self.leading {
+            add_role(&mut text, true, true);
+            family(&mut text, "epoch", "Grows with each new leader", "", [("", self.journal.epoch())]);
+            family(&mut text, "etcd_log_bytes", "Size of the log in etcd", "", [("", leading.kept_bytes())]);
+            let members = self.members();
+            let lags = members.iter().map(|it| (it.name.as_str(), it.lag_ms as f64 / 1000.0));
+            family(&mut text, "member_lag_seconds", "Age of a member's state", "member", lags);
+        }
         text + "# EOF\n"
     }
 

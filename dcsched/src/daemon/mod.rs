@@ -9,10 +9,10 @@ mod arrivals;
 mod aside;
 mod attach;
 mod authority;
-mod books;
+pub(crate) mod books;
 mod change;
 mod clients;
-mod clock;
+pub(crate) mod clock;
 mod cron;
 mod details;
 mod enrol;
@@ -24,6 +24,7 @@ mod http;
 mod inbox;
 mod journal;
 mod known;
+mod leading;
 mod links;
 pub(crate) mod listeners;
 mod listing;
@@ -48,6 +49,7 @@ mod queues;
 pub mod records;
 mod reload;
 mod remarks;
+mod replay;
 mod rows;
 mod settings;
 mod signals;
@@ -66,11 +68,17 @@ mod why;
 
 pub use heap::HugePages;
 pub use noted::Noted;
-pub use open::{check_config, open, replayed};
+pub use open::{check_config, run};
+pub use replay::Replay;
 pub use settings::Settings;
 
 pub(crate) use clock::now;
+pub(crate) use journal::is_snapshot_due;
+pub(crate) use leading::Leading;
+pub(crate) use metrics::Metrics;
+pub(crate) use open::{Opened, Start, configuration, store_options};
 pub(crate) use poller::{Interest, Poller};
+pub(crate) use settings::cluster_id;
 pub(crate) use signals::{Signals, Wish};
 
 use aside::Aside;
@@ -112,6 +120,9 @@ pub enum Failed {
     Journal(StoreError),
     #[error("the scheduler cannot go on: {0}")]
     System(String),
+    /// The leader of a fail-over has to become a standby.
+    #[error("{0}")]
+    StepsDown(String),
 }
 
 impl Failed {
@@ -119,14 +130,17 @@ impl Failed {
     pub fn status(&self) -> u8 {
         match self {
             Self::Begin(_) => dc_model::exit::DC_ERROR,
-            Self::Journal(_) | Self::System(_) => 1,
+            Self::Journal(_) | Self::System(_) | Self::StepsDown(_) => 1,
         }
     }
 }
 
 impl From<StoreError> for Failed {
     fn from(error: StoreError) -> Self {
-        Self::Journal(error)
+        match error {
+            StoreError::Mirror(why) => Self::StepsDown(why),
+            error => Self::Journal(error),
+        }
     }
 }
 
@@ -152,6 +166,8 @@ pub struct Daemon {
     settings: Settings,
     core: Cluster,
     journal: Journal,
+    /// Set with fail-over.
+    leading: Option<Leading>,
     poller: Poller,
     signals: Signals,
     listeners: Listeners,

@@ -22,6 +22,7 @@ pub fn name(kind: u16) -> Option<&'static str> {
         notify::OWED => Some("notification"),
         alarms::ALARM => Some("alarm"),
         alarms::BACKUP => Some("backup"),
+        crate::failover::keys::KEYS => Some("keys"),
         _ => note::KINDS.contains(&kind).then_some("books"),
     }
 }

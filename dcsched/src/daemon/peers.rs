@@ -2,7 +2,7 @@
 //! scheduler, and the keys to accept at their ports.
 
 use super::nodes::NodeFacts;
-use super::{Daemon, clock};
+use super::{Daemon, Failed, clock};
 use dc_link::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
@@ -78,14 +78,16 @@ impl Daemon {
     }
 
     /// Acts on a change of the peers, whoever made it, and on the expiry of a key.
-    pub(super) fn look_at_keys(&mut self) {
+    pub(super) fn look_at_keys(&mut self) -> Result<(), Failed> {
         let now = clock::now();
         if self.keys_due().is_some_and(|due| due <= now) {
             self.keys.look_ns = now.saturating_add(LOOK_NS);
             self.look_at_peers_file();
             self.remove_job_keys();
+            self.share_keys()?;
         }
         self.on_keys_changed();
+        Ok(())
     }
 
     /// Closes connections whose keys are not accepted any more or belong to another peer; tells nodes to do

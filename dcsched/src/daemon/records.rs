@@ -130,6 +130,11 @@ impl Assembler {
         whole.map(Some)
     }
 
+    #[must_use]
+    pub fn has_pieces(&self) -> bool {
+        self.count > 0
+    }
+
     fn clear(&mut self) {
         (self.pieces, self.count) = (Vec::new(), 0);
     }

@@ -26,6 +26,13 @@ impl Daemon {
         if is_good { Ok(text) } else { Err(text) }
     }
 
+    /// Reads the configuration, and logs only what has changed.
+    pub(super) fn reload_quietly(&mut self) {
+        let mut lines = Vec::new();
+        self.reload_configuration(&mut lines);
+        lines.iter().for_each(|line| info!("reload: {line}"));
+    }
+
     /// False if the file is invalid; nothing changes then.
     fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
         let read = open::configuration(&self.options).map_err(|error| error.to_string());

@@ -4,12 +4,15 @@ use crate::rules::Rules;
 use dc_config::{Config, Users};
 use dc_link::{Caps, LocalPolicy, PeersFile};
 use dcsched_core::cluster;
+use dcsched_core::failover::Timing;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The highest limit on a submission: what a message holds.
 pub const SUBMIT_BYTES_MAX: usize = dc_model::cluster::SUBMIT_BYTES_MAX;
+
+const HEARTBEAT_MAX_MS: u64 = 2000;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
@@ -37,6 +40,8 @@ pub struct Settings {
     /// The most subtasks of all jobs that have not ended.
     pub subtasks_max: u64,
     pub caps: Caps,
+    /// The longest interval of nodes' heartbeats, in ms.
+    pub heartbeat_max_ms: u64,
 }
 
 pub(super) fn ns(duration: Duration) -> u64 {
@@ -98,6 +103,9 @@ impl Settings {
             },
             submit_bytes_max: count(it.submit_bytes_max).min(SUBMIT_BYTES_MAX),
             subtasks_max: it.subtasks_max,
+            heartbeat_max_ms: config.failover.as_ref().map_or(HEARTBEAT_MAX_MS, |it| {
+                (Timing { takeover_ns: ns(it.takeover) }.beat_ns() / 1_000_000).min(HEARTBEAT_MAX_MS)
+            }),
             caps: Caps {
                 connections_max: count(it.connections_max),
                 per_user_max: count(it.connections_from_one_max),
@@ -124,8 +132,7 @@ impl Settings {
     /// Interval of nodes' heartbeats, in ms: the greatest age of their data in lists and progress bars.
     #[must_use]
     pub fn heartbeat_ms(&self) -> u64 {
-        const MAX: u64 = 2000;
-        (self.lease_ms() / 6).clamp(1, MAX)
+        (self.lease_ms() / 6).clamp(1, self.heartbeat_max_ms)
     }
 
     /// Applies the settings that may change by a reload.

@@ -33,6 +33,10 @@ impl Daemon {
             self.refuse(link, request, super::position::OLD_COPY);
             return Ok(());
         }
+        if let Some(why) = self.log_is_full() {
+            self.refuse(link, request, &why);
+            return Ok(());
+        }
         if self.journal.is_full() && !self.journal.has_room() {
             self.refuse(
                 link,

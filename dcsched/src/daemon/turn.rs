@@ -44,11 +44,11 @@ pub(super) enum Flow {
 }
 
 impl Daemon {
-    /// Runs until a signal ends it.
-    pub fn run(mut self) -> Result<(), Failed> {
+    /// Runs until a signal or a hand-over ends it.
+    pub(crate) fn serve(&mut self) -> Result<(), Failed> {
         let (mut ready, mut turned) = (Vec::new(), clock::now());
         while matches!(self.wait_and_turn(&mut ready, &mut turned, u64::MAX)?, Flow::GoOn) {}
-        self.end()
+        Ok(())
     }
 
     /// Waits for at most `wait_ns_max`, and takes a turn. `turned` is the time of the last one.
@@ -64,6 +64,7 @@ impl Daemon {
         self.poller
             .wait(wait.map(|ns| ns.min(wait_ns_max)), ready)
             .map_err(|errno| Failed::System(format!("epoll: {}", errno.desc())))?;
+        self.hold_lease()?;
         let last = std::mem::replace(turned, clock::now());
         self.check_for_stall(turned.saturating_sub(last))?;
         self.turn(ready)
@@ -103,6 +104,7 @@ impl Daemon {
             self.keys_due(),
             self.peers_due,
             self.nodes_due(),
+            self.beat_due(),
         ];
         let due = due.into_iter().flatten().min()?;
         Some(due.saturating_sub(now))
@@ -120,7 +122,10 @@ impl Daemon {
                 SIGNALS => {
                     while let Some(wish) = self.signals.next_wish() {
                         match wish {
-                            Wish::End => flow = Flow::End,
+                            Wish::End => {
+                                self.leading.iter().for_each(super::Leading::on_asked_to_end);
+                                flow = Flow::End;
+                            }
                             Wish::Reload => drop(self.reload()),
                         }
                     }
@@ -146,19 +151,24 @@ impl Daemon {
         }
         self.warn_jobs();
         self.take_parked()?;
+        self.hold_lease()?;
         self.serve_providers()?;
         self.submit_runs()?;
         self.submit_notifications()?;
         self.serve_alarms()?;
         self.refuse_for_outdated()?;
         self.close_turn()?;
-        Ok(flow)
+        if matches!(flow, Flow::GoOn) {
+            self.check_hearing();
+        }
+        Ok(if self.leading.as_ref().is_some_and(super::Leading::hands_over) { Flow::End } else { flow })
     }
 
     /// Ends a turn: syncs all its decisions together, then sends what is due.
     pub(super) fn close_turn(&mut self) -> Result<(), Failed> {
         self.journal.sync();
-        self.look_at_keys();
+        self.hold_lease()?;
+        self.look_at_keys()?;
         self.close_doomed()?;
         self.send_all_orders();
         self.send_mails();
@@ -206,6 +216,7 @@ impl Daemon {
             self.step(Event::Durable { seq })?;
         }
         self.send_answers();
+        self.send_joins();
         if self.journal.holds() < held {
             // Touched, so that `settle` updates the poll interest.
             for link in self.links.ids() {
@@ -331,7 +342,7 @@ impl Daemon {
             Came::Node(message) => self.on_node(link, message),
             Came::Client(message) => self.on_client(link, message),
             Came::Join(request) => {
-                self.on_join(link, &request);
+                self.on_join(link, &request)?;
                 Ok(Ok(()))
             }
             Came::Ended(text) => {
@@ -366,16 +377,20 @@ impl Daemon {
 
     /// Shuts down cleanly: all decisions go to disk; ranks continue, and nodes reconnect to the next
     /// scheduler.
-    pub(super) fn end(mut self) -> Result<(), Failed> {
-        info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
+    pub(crate) fn end(mut self) -> Result<(), Failed> {
+        let hands_over = self.leading.as_ref().is_some_and(super::Leading::hands_over);
+        if !hands_over {
+            info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
+        }
         for link in self.links.ids() {
             if let Some(mut it) = self.links.remove(link) {
                 it.conn.session().close("the scheduler is shutting down; it may come back");
                 let _ = it.conn.on_writable(clock::now());
             }
         }
+        drop(self.listeners);
         self.journal.close()?;
-        Ok(())
+        self.leading.map_or(Ok(()), super::Leading::release)
     }
 }
 

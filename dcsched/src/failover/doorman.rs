@@ -3,8 +3,8 @@
 
 use crate::daemon::Settings;
 use crate::daemon::listeners::Listeners;
-use dc_link::{AcceptError, Away, ClusterId, Conn, LocalError, Session, Socket};
 use dc_leader::now_ns;
+use dc_link::{AcceptError, Away, ClusterId, Conn, LocalError, Session, Socket};
 use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -26,14 +26,20 @@ pub struct Doorman {
 
 impl Doorman {
     /// Listens at the Unix socket. `at_ports`: this member has no quorum, and listens at the TLS ports too.
-    pub fn start(settings: &Settings, cluster: ClusterId, at_ports: bool, text: String) -> Result<Self, String> {
+    pub fn start(
+        settings: &Settings,
+        cluster: ClusterId,
+        at_ports: bool,
+        text: String,
+    ) -> Result<Self, String> {
         let listen = if at_ports { settings.listen.clone() } else { Vec::new() };
         let listeners = Listeners::open(&Settings { listen, ..settings.clone() }, cluster)?;
         let why = if at_ports { Away::NoQuorum } else { Away::Standby };
         let failed = |error: std::io::Error| format!("cannot start to turn connections away: {error}");
         let (end, ended) = UnixStream::pair().map_err(failed)?;
         let door = Door { listeners, why, text, visitors: Vec::new() };
-        let thread = dc_leader::spawn_without_signals("doorman", move || door.serve(&ended)).map_err(failed)?;
+        let thread =
+            dc_leader::spawn_without_signals("doorman", move || door.serve(&ended)).map_err(failed)?;
         Ok(Self { running: Some((end, thread)) })
     }
 }
@@ -67,7 +73,9 @@ impl Door {
             if accepts {
                 let ports = self.listeners.tls.iter().flat_map(|tls| &tls.acceptors);
                 let ports = ports.filter(|port| port.want_accept(now)).map(AsFd::as_fd);
-                fds.extend(ports.chain([self.listeners.local.as_fd()]).map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
+                fds.extend(
+                    ports.chain([self.listeners.local.as_fd()]).map(|fd| PollFd::new(fd, PollFlags::POLLIN)),
+                );
             }
             for (conn, _) in &self.visitors {
                 let write = if conn.want_write() { PollFlags::POLLOUT } else { PollFlags::empty() };

@@ -3,7 +3,7 @@
 
 use crate::read::{self, Found, Records};
 use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, TYPE_EPOCH, epoch_payload};
-use crate::{ClusterUuid, StoreError, fsck, identity, layout, owner, running, snapshot};
+use crate::{ClusterUuid, StoreError, fsck, identity, layout, member, owner, running, snapshot};
 use dc_spool::files::{Dir, FileError, Op};
 use dc_spool::header::HEADER_BYTES;
 use dc_spool::journal::frame::{self, Place};
@@ -111,7 +111,14 @@ impl Stopped {
             crc = frame::put(&mut bytes, shared, place, *kind, PAYLOAD_BYTES_MAX, |w| w.raw(payload));
         }
         self.dir.replace(layout::segment(number), |out| out.write_all(&bytes))?;
+        member::set(&self.dir, false)?;
         running::unmark(&self.dir)?;
         Ok(epoch)
+    }
+
+    /// Accepts the directory, as it is, as a standby's.
+    pub fn restore_as_member(self) -> Result<(), StoreError> {
+        member::set(&self.dir, true)?;
+        Ok(running::unmark(&self.dir)?)
     }
 }

@@ -35,6 +35,15 @@ pub enum StoreError {
         shown(.dir)
     )]
     Copied { dir: PathBuf },
+    #[error(
+        "{} belongs to a member of a fail-over, and may lack jobs that another member has accepted: put [failover] \
+         back into dc.toml, or with it run dcsched failover off",
+        shown(.dir)
+    )]
+    Member { dir: PathBuf },
+    /// The [`crate::Mirror`] has failed.
+    #[error("{0}")]
+    Mirror(String),
     /// A file's header is not accepted.
     #[error("{}: {error}", shown(.path))]
     Header {

@@ -1,19 +1,26 @@
 //! The thread that makes records durable: each write and sync takes all that waits. The first error ends it,
 //! without a retry.
 
+use crate::StoreError;
 use crate::queue::{Batch, Next, Queue};
 use crate::writer::Writer;
 use nix::sys::eventfd::EventFd;
 
+/// A second home of the journal. It gets each record first, so the disk never has a record that the mirror lacks.
+pub trait Mirror: Send {
+    /// Returns when the records (type and payload), which may be none, are durable. An error stops the journal.
+    fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String>;
+}
+
 /// Runs until the store is closed or the disk fails.
-pub(crate) fn run(mut writer: Writer, queue: &Queue, ready: &EventFd) {
+pub(crate) fn run(mut writer: Writer, mut mirror: Option<Box<dyn Mirror>>, queue: &Queue, ready: &EventFd) {
     let mut batch = Batch::default();
     loop {
         let was_full = writer.full().is_some();
         let (done, durable_seq) = match queue.next(batch) {
             Next::End => return,
-            Next::Commit(records) => match writer.commit(&records) {
-                Ok(seq) => (records, Some(seq)),
+            Next::Commit(records) => match commit(&mut writer, &mut mirror, &records) {
+                Ok(seq) => (records, seq),
                 Err(error) => return fail(error, queue, ready),
             },
             Next::Recover => match writer.maybe_recover() {
@@ -29,7 +36,19 @@ pub(crate) fn run(mut writer: Writer, queue: &Queue, ready: &EventFd) {
     }
 }
 
-fn fail(error: crate::StoreError, queue: &Queue, ready: &EventFd) {
+/// Gives the number of the batch's last record, if it has any.
+fn commit(
+    writer: &mut Writer,
+    mirror: &mut Option<Box<dyn Mirror>>,
+    batch: &Batch,
+) -> Result<Option<u64>, StoreError> {
+    if let Some(mirror) = mirror {
+        mirror.commit(&mut batch.iter()).map_err(StoreError::Mirror)?;
+    }
+    (batch.framed_bytes > 0).then(|| writer.commit(batch)).transpose()
+}
+
+fn fail(error: StoreError, queue: &Queue, ready: &EventFd) {
     queue.fail(error);
     tell(ready);
 }

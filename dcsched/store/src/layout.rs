@@ -7,6 +7,7 @@ use std::ffi::OsStr;
 pub const CLUSTER: &str = "cluster";
 /// Exists from the start of a scheduler to its clean stop.
 pub(crate) const RUNNING: &str = "running";
+pub(crate) const MEMBER: &str = "member";
 pub(crate) const DIR_MODE: u32 = 0o700;
 /// Mode of every file in it.
 pub(crate) const FILE_MODE: u32 = 0o600;

@@ -25,7 +25,7 @@ pub(crate) struct Batch {
     payloads: Vec<u8>,
     records: Vec<(u16, u32)>,
     /// Their size in a segment.
-    framed_bytes: u64,
+    pub framed_bytes: u64,
 }
 
 impl Batch {
@@ -70,6 +70,8 @@ pub(crate) struct State {
     pub full: Option<FileError>,
     pub failed: Option<StoreError>,
     wake: bool,
+    /// A commit is wanted even without records.
+    beat: bool,
     closing: bool,
     /// When to ask a full disk for space again.
     retry_at: Option<Instant>,
@@ -106,6 +108,7 @@ impl Queue {
             full,
             failed: None,
             wake: false,
+            beat: false,
             closing: false,
             retry_at: None,
         };
@@ -159,6 +162,12 @@ impl Queue {
         }
     }
 
+    pub fn beat(&self) {
+        let state = &mut *self.lock();
+        state.beat = true;
+        self.wake(state);
+    }
+
     pub fn close(&self) {
         let state = &mut *self.lock();
         state.closing = true;
@@ -189,7 +198,7 @@ impl Queue {
             }
             if state.wake {
                 state.wake = false;
-                if !state.queue.records.is_empty() {
+                if std::mem::take(&mut state.beat) || !state.queue.records.is_empty() {
                     return Next::Commit(std::mem::replace(&mut state.queue, spare));
                 }
                 if state.closing {

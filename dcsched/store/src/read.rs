@@ -308,7 +308,10 @@ impl Reader<'_> {
         }
         let [header, next] = could_be;
         self.found.before.bytes = 0;
-        self.found.epoch = next.epoch;
+        // A later segment says which epoch was used: a standby continues the leader's.
+        if end.is_none() {
+            self.found.epoch = next.epoch;
+        }
         let shared = header.shared(self.cluster);
         self.found.records.segments.push(Loaded {
             header,

@@ -84,7 +84,8 @@ fn fields(number: u32, more: &[u8]) -> Result<SegmentHeader, DecodeError> {
 }
 
 /// The payload of the record that opens an epoch.
-pub(crate) fn epoch_payload(epoch: u32) -> Vec<u8> {
+#[must_use]
+pub fn epoch_payload(epoch: u32) -> Vec<u8> {
     let mut w = Writer::new();
     w.u32(epoch);
     w.u32(std::process::id());

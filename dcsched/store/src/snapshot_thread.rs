@@ -9,7 +9,7 @@ use dc_model::Pieces;
 use dc_spool::files::Dir;
 
 /// Writes the state as of record `seq`, once that record is durable.
-pub(crate) fn write(
+pub(crate) fn run(
     dir: &Dir,
     cluster: ClusterUuid,
     epoch: u32,
@@ -19,6 +19,20 @@ pub(crate) fn write(
 ) -> Result<SnapshotDone, StoreError> {
     queue.wait_durable(seq)?;
     let tail_bytes = queue.lock().tail_bytes;
+    let done = write(dir, cluster, epoch, seq, state)?;
+    let mut shared = queue.lock();
+    shared.tail_bytes = shared.tail_bytes.saturating_sub(tail_bytes);
+    Ok(done)
+}
+
+/// Writes the state as of the durable record `seq`.
+pub(crate) fn write(
+    dir: &Dir,
+    cluster: ClusterUuid,
+    epoch: u32,
+    seq: u64,
+    state: &Pieces,
+) -> Result<SnapshotDone, StoreError> {
     let crc = if seq == 0 { 0 } else { read::crc_of(dir, cluster, seq)? };
     let (snapshots, _) = read::names(dir)?;
     let number = snapshots.last().copied().unwrap_or(0).checked_add(1);
@@ -36,7 +50,5 @@ pub(crate) fn write(
         });
     }
     let files_removed = clean::clean(dir, cluster)?;
-    let mut shared = queue.lock();
-    shared.tail_bytes = shared.tail_bytes.saturating_sub(tail_bytes);
     Ok(SnapshotDone { number: stands.number, seq, files_removed })
 }

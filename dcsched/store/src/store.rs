@@ -2,12 +2,11 @@
 //! becomes readable when more is durable.
 
 use crate::queue::{Queue, Room};
-use crate::read::{self, Records, Tail};
+use crate::read::{Records, Tail};
 use crate::segment::{SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
-use crate::writer::Writer;
 use crate::{
-    AppendError, ClusterUuid, STATE_BYTES_MAX, SnapshotError, StoreError, identity, journal_thread, layout,
-    owner, running, snapshot_thread,
+    AppendError, ClusterUuid, Mirror, Replica, STATE_BYTES_MAX, SnapshotError, StoreError, journal_thread,
+    running, snapshot_thread,
 };
 use dc_model::Pieces;
 use dc_spool::files::{Dir, Disk, FileError, Linux, Op};
@@ -72,7 +71,8 @@ pub struct Recovered {
     pub state_digest: u128,
     /// Every acknowledged record after that, in order; the store's own ([`TYPE_EPOCH`]) among them.
     pub records: Records,
-    /// This run's epoch, higher than any that was ever used; it is durable already.
+    /// This run's epoch, higher than any that was ever used; it is durable already. For a [`Replica`], the epoch of
+    /// the last record.
     pub epoch: u32,
     pub tail: Tail,
     /// Notes for the operator: one line each.
@@ -135,71 +135,34 @@ impl Store {
         path: &Path,
         options: Options,
     ) -> Result<(Self, Recovered), StoreError> {
-        let dir = match Dir::open_on(disk, path) {
-            Err(error) if error.is_not_found() => return Err(StoreError::NotMade { dir: path.to_owned() }),
-            other => other?,
-        };
-        let cluster = identity::identity(&dir)?;
-        identity::check_mode(&dir)?;
-        let owner = owner::take(&dir)?;
-        if running::is_copy(&dir)? {
-            return Err(StoreError::Copied { dir: path.to_owned() });
+        let (mut replica, mut recovered) = Replica::open_on(disk, path, options)?;
+        if replica.is_member() {
+            return Err(StoreError::Member { dir: path.to_owned() });
         }
-        let found = read::read(&dir, cluster);
-        if let Some(error) = found.error {
-            return Err(error);
-        }
-        let mut notes = notes(&found);
-        let last_segment = found.last_segment();
-        let Some(snapshot) = found.snapshot else {
-            return Err(StoreError::NoSnapshot { dir: path.to_owned(), why: "there is none".into() });
-        };
-        dir.sweep_tmp()?;
-        if found.tail == Tail::Clean
-            && let Some(last) = found.records.segments.last()
-            && let Err(error) = give_back(&dir, last_segment, last.valid_bytes)
-        {
-            notes.push(error.to_string());
-        }
-        let numbers = || StoreError::Numbers { dir: path.to_owned(), what: "epoch" };
-        let epoch = found.epoch.checked_add(1).ok_or_else(numbers)?;
-        let mut writer = Writer::begin(&dir, cluster, epoch, last_segment, found.before, options)?;
-        let mut batch = crate::queue::Batch::default();
-        batch.push(TYPE_EPOCH, &epoch_payload(epoch));
-        let seq = writer.commit(&batch)?;
-        if let Some(full) = writer.full() {
-            notes.push(format!("only ends and cancels can be recorded until there is space: {full}"));
-        }
-        if options.marks {
-            match running::mark(&dir, writer.segment()) {
-                Err(error) if error.is_full() => {
-                    notes.push(format!("only nodes can detect a copy of this run's state: {error}"))
-                }
-                other => other?,
-            }
-        }
+        recovered.epoch = replica.next_epoch()?;
+        replica.append(recovered.epoch, [(TYPE_EPOCH, &epoch_payload(recovered.epoch)[..])])?;
+        recovered.notes.append(&mut replica.notes);
+        Ok((Self::start(replica, None)?, recovered))
+    }
 
+    /// Continues the epoch of a replica's last record, which this process must have appended. With a mirror,
+    /// records are written to the disk only after the mirror has them.
+    pub fn start(replica: Replica, mirror: Option<Box<dyn Mirror>>) -> Result<Self, StoreError> {
+        let Replica { dir, cluster, epoch, options, writer, tail_bytes, before, owner, .. } = replica;
+        let path = dir.path();
+        let writer = writer.ok_or_else(|| FileError::os(Op::Write, path, Errno::EBADF))?;
         let descriptor = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let ready = Arc::new(descriptor.map_err(|errno| FileError::os(Op::Create, path, errno))?);
-        let queue = Arc::new(Queue::new(options, seq, writer.room_bytes(), writer.full().cloned()));
-        queue.lock().tail_bytes = found.records.segments.iter().map(|segment| segment.valid_bytes).sum();
+        let queue = Arc::new(Queue::new(options, before.seq, writer.room_bytes(), writer.full().cloned()));
+        queue.lock().tail_bytes = tail_bytes;
         let journal = {
             let (queue, ready) = (Arc::clone(&queue), Arc::clone(&ready));
             std::thread::Builder::new()
                 .name("dc-journal".into())
-                .spawn(move || journal_thread::run(writer, &queue, &ready))
+                .spawn(move || journal_thread::run(writer, mirror, &queue, &ready))
                 .map_err(|error| FileError::io(Op::Create, path, error))?
         };
-        let recovered = Recovered {
-            state_seq: snapshot.stands.seq,
-            state_digest: snapshot.digest,
-            state: snapshot.state,
-            records: found.records,
-            epoch,
-            tail: found.tail,
-            notes,
-        };
-        let store = Self {
+        Ok(Self {
             dir,
             cluster,
             epoch,
@@ -209,8 +172,7 @@ impl Store {
             snapshot: None,
             snapshot_done: Arc::default(),
             _owner: owner,
-        };
-        Ok((store, recovered))
+        })
     }
 
     #[must_use]
@@ -240,6 +202,11 @@ impl Store {
     /// loop.
     pub fn sync(&mut self) {
         self.queue.sync();
+    }
+
+    /// As [`Store::sync`], but the mirror is called even without records.
+    pub fn beat(&mut self) {
+        self.queue.beat();
     }
 
     /// A descriptor that becomes readable when [`Store::progress`] has news.
@@ -295,7 +262,7 @@ impl Store {
         let (queue, ready, done) =
             (Arc::clone(&self.queue), Arc::clone(&self.ready), Arc::clone(&self.snapshot_done));
         let thread = std::thread::Builder::new().name("dc-snapshot".into()).spawn(move || {
-            let result = snapshot_thread::write(&dir, cluster, epoch, at_seq, &state, &queue);
+            let result = snapshot_thread::run(&dir, cluster, epoch, at_seq, &state, &queue);
             *done.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
             journal_thread::tell(&ready);
         });
@@ -329,34 +296,4 @@ impl Drop for Store {
     fn drop(&mut self) {
         self.end();
     }
-}
-
-/// Notes for the operator about a directory that opens.
-fn notes(found: &read::Found) -> Vec<String> {
-    let mut notes = Vec::new();
-    let used = found.snapshot.as_ref().map(|snapshot| layout::snapshot(snapshot.stands.number));
-    for (number, why) in &found.passed_over {
-        let used = used.as_deref().unwrap_or_default();
-        notes.push(format!(
-            "{} is damaged ({why}); {used} and the longer journal behind it are used instead, nothing is lost",
-            layout::snapshot(*number)
-        ));
-    }
-    if let Some(error) = &found.overtaken {
-        notes.push(format!("{error}; the snapshot holds those records, nothing is lost"));
-    }
-    if found.tail != Tail::Clean {
-        notes.push(found.tail.to_string());
-    }
-    notes
-}
-
-/// Frees the space that the last run had reserved behind its end, which holds only zeros. On a full disk the
-/// new segment needs it.
-fn give_back(dir: &Dir, number: u32, valid_bytes: u64) -> Result<(), FileError> {
-    let name = layout::segment(number);
-    if dir.len_bytes(&name)?.is_none_or(|len| len <= valid_bytes) {
-        return Ok(());
-    }
-    dir.set_len(&name, valid_bytes)
 }

@@ -106,6 +106,21 @@ impl Writer {
         self.active.number
     }
 
+    /// Where the durable part of the journal ends.
+    pub fn end(&self) -> Before {
+        Before { bytes: self.active.durable_bytes, seq: self.last_seq, crc: self.last_crc }
+    }
+
+    /// Ends the epoch.
+    pub fn finish(self) {
+        self.give_back(&self.active);
+    }
+
+    /// Frees the unused reservation behind a segment's end; a failure only costs space.
+    fn give_back(&self, segment: &Active) {
+        let _ = self.dir.disk().set_len(segment.file.as_fd(), segment.durable_bytes);
+    }
+
     /// Makes a batch durable; gives back the number of its last record.
     pub fn commit(&mut self, batch: &Batch) -> Result<u64, StoreError> {
         self.maybe_rotate()?;
@@ -186,16 +201,14 @@ impl Writer {
             Err(error) => return Err(error.into()),
         }
         self.dir.sync()?;
-        let before = Before { bytes: self.active.durable_bytes, seq: self.last_seq, crc: self.last_crc };
-        let header = SegmentHeader { number, epoch: self.epoch, before };
+        let header = SegmentHeader { number, epoch: self.epoch, before: self.end() };
         self.buffer = header.encode(self.cluster);
         let shared = header.shared(self.cluster);
         let old = std::mem::replace(
             &mut self.active,
             Active { file, path, number, shared, durable_bytes: 0, allocated_bytes },
         );
-        // Frees the unused reservation behind its end; a failure only costs space.
-        let _ = self.dir.disk().set_len(old.file.as_fd(), old.durable_bytes);
+        self.give_back(&old);
         Ok(())
     }
 

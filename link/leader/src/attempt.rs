@@ -47,7 +47,14 @@ pub struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     pub fn new(place: &'a Place, is_one_of_several: bool) -> Self {
         let addresses = if let Place::Tcp(at) = place { at.addresses() } else { Vec::new() };
-        Self { place, failure: None, is_one_of_several, state: State::Due(Instant::now()), addresses, tried: 0 }
+        Self {
+            place,
+            failure: None,
+            is_one_of_several,
+            state: State::Due(Instant::now()),
+            addresses,
+            tried: 0,
+        }
     }
 
     pub fn is_tcp(&self) -> bool {
@@ -150,7 +157,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn connect(&mut self, timeout: Duration) -> io::Result<State> {
-        let address = self.addresses.get(self.tried).ok_or_else(|| io::Error::other("its host has no address"))?;
+        let address =
+            self.addresses.get(self.tried).ok_or_else(|| io::Error::other("its host has no address"))?;
         self.tried += 1;
         let timeout = if self.is_one_of_several { timeout.min(CONNECT_MAX) } else { timeout };
         Ok(State::Connecting(connect_tcp(*address)?, Instant::now() + timeout))
@@ -162,7 +170,8 @@ impl<'a> Attempt<'a> {
         if has_more && !is_final {
             self.state = State::Due(Instant::now());
         } else if self.is_one_of_several {
-            let is_lost = matches!(failure, Failure::Link(LinkError::Lost { .. } | LinkError::HandshakeTimeout));
+            let is_lost =
+                matches!(failure, Failure::Link(LinkError::Lost { .. } | LinkError::HandshakeTimeout));
             let pause = if was_greeting && self.is_tcp() && !is_lost { PAUSE_AFTER_TLS } else { PAUSE };
             (self.state, self.tried) = (State::Due(Instant::now() + pause), 0);
         }

@@ -169,7 +169,10 @@ impl<'a> Search<'a> {
             let timeout = waiting.clone().filter_map(Attempt::timeout).fold(longest, Duration::min);
             let timeout = u16::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
             // Errors such as EINTR are ignored: the next turn checks what has come.
-            let _ = poll(&mut waiting.filter_map(Attempt::descriptor).collect::<Vec<_>>(), PollTimeout::from(timeout));
+            let _ = poll(
+                &mut waiting.filter_map(Attempt::descriptor).collect::<Vec<_>>(),
+                PollTimeout::from(timeout),
+            );
         }
     }
 }
@@ -192,7 +195,9 @@ fn missed<E>(attempts: Vec<Attempt<'_>>, is_several: bool, no_tls: Option<E>) ->
         false => failures.into_iter().next_back(),
     };
     match (no_tls, told) {
-        (Some(error), Some((_, Failure::Link(LinkError::NotLeader { text, .. })))) => Missed::NoTls(error, Some(text)),
+        (Some(error), Some((_, Failure::Link(LinkError::NotLeader { text, .. })))) => {
+            Missed::NoTls(error, Some(text))
+        }
         (Some(error), _) => Missed::NoTls(error, None),
         (None, Some((place, failure))) => Missed::At(place.clone(), failure),
         (None, None) => Missed::Stopped,

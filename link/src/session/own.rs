@@ -68,7 +68,8 @@ impl Hello {
             return Err(LinkError::Version { ours: ours.newest, theirs: versions.newest });
         }
         let (epoch, rest) = rest.split_first_chunk::<4>().unwrap_or((&[0; 4], &[]));
-        let away = [Away::Standby, Away::NoQuorum].into_iter().find(|why| rest.first() == Some(&(*why as u8)));
+        let away =
+            [Away::Standby, Away::NoQuorum].into_iter().find(|why| rest.first() == Some(&(*why as u8)));
         Ok(Self { versions, epoch: u32::from_le_bytes(*epoch), away })
     }
 }

@@ -43,7 +43,9 @@ impl Asking {
                 Err(Unanswered::Lost(_)) if are_several(&self.places) && began.elapsed() < patience => {
                     std::thread::sleep(ASK / 10);
                 }
-                Err(Unanswered::Lost(why) | Unanswered::Failed(why)) => return Err(format!("{place}: {why}")),
+                Err(Unanswered::Lost(why) | Unanswered::Failed(why)) => {
+                    return Err(format!("{place}: {why}"));
+                }
                 Ok(answer) => return Ok(answer),
             }
         }
@@ -102,7 +104,9 @@ fn answer(mut conn: Conn, question: &FromClient) -> Result<ToClient, Unanswered>
                 // An interrupted wait is no error: whatever has come is read.
                 let _ = poll(&mut [PollFd::new(conn.as_fd(), flags)], timeout);
                 let now = now_ns();
-                conn.on_writable(now).and_then(|()| conn.on_readable(now)).and_then(|()| conn.on_tick(now))?;
+                conn.on_writable(now)
+                    .and_then(|()| conn.on_readable(now))
+                    .and_then(|()| conn.on_tick(now))?;
             }
         }
     }

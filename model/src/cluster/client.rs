@@ -36,6 +36,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (ENROL, "enrol", 256),
     (0x51, "change", 8 << 20),
     (0x55, "watch", 64),
+    (0x56, "fail-over", 256),
     (0x57, "inquire", 8 << 20),
     (0x58, "books", 1 << 20),
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
@@ -70,6 +71,7 @@ pub const TO_CLIENT: &[Kind] = &[
     (0x70, "enrolled", 64),
     (0x73, "site", 15 << 20),
     (0x74, "alarms", 15 << 20),
+    (0x75, "members", 1 << 20),
     (0x76, "cores", 15 << 20),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
@@ -230,6 +232,11 @@ pub enum FromClient {
     Reload {
         request: u64,
     },
+    /// Since version 6.
+    Failover {
+        request: u64,
+        order: super::members::Order,
+    },
     /// Queries the books. Since version [`ALLOCATIONS_SINCE`].
     Books {
         request: u64,
@@ -344,6 +351,8 @@ pub enum ToClient {
     Details { request: u64, jobs: Vec<super::detail::Detail>, next: u64 },
     /// The answer to [`Inquiry::Setup`].
     Setup { request: u64, setup: super::detail::Setup },
+    /// The answer to [`super::members::Order::List`].
+    Members { request: u64, members: Vec<super::members::Member> },
     /// The answer to [`Inquiry::Cores`].
     Cores { request: u64, cores: super::cores::NodeCores },
     /// Progress reported by ranks, only for ranks with news.

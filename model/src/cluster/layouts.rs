@@ -5,6 +5,7 @@ use super::client::{ENROL, RecordBytes, WhichJob};
 use super::cron::{self, Ask, Entry, Overlap, Table};
 use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_MAX, WantedResult};
 use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
+use super::members::{Member, Order};
 use super::node::{Held, Incarnation, KillMode, LimitModes, Register};
 use super::policy::QUEUES_MAX;
 use super::waits::AFTER_MAX;
@@ -133,6 +134,7 @@ layouts! { Wire;
         0x4f => ListHeld { request, allocation },
         ENROL => Enrol(enrol),
         0x51 => Change { request, jobs, change },
+        0x56 => Failover { request, order },
         0x57 => Inquire { request, inquiry },
         0x58 => Books { request, query },
         0x59 => Cron { request, ask },
@@ -140,6 +142,7 @@ layouts! { Wire;
         0x5d => Horizon { job, left_ns },
         0x5f => ResultsRefused { job, subtasks },
     }
+    enum Order: u8, "request about fail-over" { 1 => List, 2 => HandOver { to: Text<64> }, 3 => ShareKeys }
     enum WhichJob: u8, "way to name a job" { 1 => Id(id), 2 => Uuid(uuid) }
     struct NodeWants { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
     struct AllocationWants { nodes, cores, resources, time_limit_ns }
@@ -215,12 +218,16 @@ layouts! { Wire;
         0x70 => Enrolled { request, cluster, scheduler },
         0x73 => Site { request, site },
         0x74 => Alarms { request, alarms },
+        0x75 => Members { request, members },
         0x76 => Cores { request, cores },
         0x78 => Entries { request, entries: Rows },
         0x79 => Sums { request, sums: Rows },
         0x7a => NextRuns { request, runs: Rows },
         0x7d => Details { request, jobs, next },
         0x7e => Setup { request, setup },
+    }
+    struct Member {
+        name: Text<64>, is_leader, is_lost, record, behind, lag_ms, version: Text<64>, has_other_settings,
     }
     struct RecordBytes { kind, payload }
     struct NodeRow {

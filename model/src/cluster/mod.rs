@@ -19,6 +19,7 @@ pub mod detail;
 mod enrol;
 pub mod files;
 mod layouts;
+pub mod members;
 pub mod node;
 mod notes;
 pub mod peer;

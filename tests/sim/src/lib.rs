@@ -8,6 +8,7 @@ mod any;
 mod check;
 mod disk;
 mod end;
+pub mod failover;
 mod faults;
 mod link;
 mod machine;

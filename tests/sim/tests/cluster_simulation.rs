@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use dc_sim::{Faults, Plant, run};
+use dc_sim::{Faults, Plant, failover, run};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -123,5 +123,47 @@ fn planted_bugs_are_found() {
             "seed {seed} fails without {plant:?}"
         );
         println!("{plant:?}: seed {seed}: {violation:?}");
+    }
+}
+
+#[test]
+fn one_member_leads_and_nothing_acknowledged_is_lost() {
+    let (mut takeovers, mut hand_overs, mut deletions, mut acknowledged) = (0, 0, 0, 0);
+    let seeds = seeds(60);
+    for seed in seeds.clone() {
+        let counts = failover::run(seed, failover::Plant::Nothing);
+        let counts = counts.unwrap_or_else(|violation| panic!("DC_SEED={seed}: {violation:?}"));
+        takeovers += counts.takeovers;
+        hand_overs += counts.hand_overs;
+        deletions += counts.deletions;
+        acknowledged += counts.acknowledged;
+    }
+    let runs = seeds.count() as u64;
+    println!(
+        "trust: {runs} simulated fail-over clusters: {takeovers} takeovers, {hand_overs} by a leader without nodes, \
+         {acknowledged} submissions"
+    );
+    assert!(
+        runs < 30 || (takeovers > 3 * runs && hand_overs > runs / 2 && deletions > runs),
+        "the faults do happen"
+    );
+}
+
+#[test]
+fn planted_bugs_of_fail_over_are_found() {
+    use failover::{Plant, Violation};
+    let expected: [(Plant, fn(&Violation) -> bool); 6] = [
+        (Plant::LeaseFromAnswer, |it| *it == Violation::TwoLeaders),
+        (Plant::IgnoresLease, |it| *it == Violation::TwoLeaders),
+        (Plant::AcknowledgesEarly, |it| matches!(it, Violation::Lost(_))),
+        (Plant::NoCompare, |it| matches!(it, Violation::TwoLeaders | Violation::Stopped(_))),
+        (Plant::IgnoresReports, |it| matches!(it, Violation::Stopped(_))),
+        (Plant::NeverHandsOver, |it| *it == Violation::NoLeader),
+    ];
+    for (plant, is_expected) in expected {
+        assert!(
+            (0..200).any(|seed| failover::run(seed, plant).is_err_and(|it| is_expected(&it))),
+            "{plant:?}"
+        );
     }
 }

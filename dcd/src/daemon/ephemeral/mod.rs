@@ -196,7 +196,11 @@ fn settings(
         state_dir,
         key,
         peers,
-        schedulers: if node.schedulers.len() > 1 { node.schedulers.clone() } else { vec![dc_config::Place::Tcp(at)] },
+        schedulers: if node.schedulers.len() > 1 {
+            node.schedulers.clone()
+        } else {
+            vec![dc_config::Place::Tcp(at)]
+        },
         peer: Some(PeerPort { listen: node.listen.addresses(), told_host: own_host, told_port: None }),
         ..Settings::of_node(&node, false).with_checkpoints(&config.checkpoints)
     })

@@ -17,7 +17,9 @@ pub fn open_in(
 ) -> Result<Daemon, String> {
     write(dir, name, seats).map_err(|error| format!("{}: {error}", shown(dir)))?;
     let options = Options { config: Some(dir.join("dc.toml")) };
-    let daemon = open::open_with(options, is_suspendable).map_err(|failed| failed.to_string())?;
+    let mut start = open::Start::new(options).map_err(|failed| failed.to_string())?;
+    start.settings.core.is_suspendable |= is_suspendable;
+    let daemon = start.open().map_err(|failed| failed.to_string())?;
     daemon.signals.ignore_hangups();
     Ok(daemon)
 }

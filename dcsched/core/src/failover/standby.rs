@@ -1,0 +1,125 @@
+//! A standby's decisions: read the log, wait, take over, or stop.
+
+use super::{Head, Point, Position, Span, Term, Timing};
+use dc_model::Tick;
+
+/// A member's state directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Own {
+    pub cluster: [u8; 16],
+    /// The end of its journal.
+    pub at: Position,
+    /// It has followed or written the log, so other members may have records that it lacks.
+    pub is_member: bool,
+}
+
+/// Why a state directory cannot follow the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Fault {
+    /// The store has lost the log.
+    NoLog,
+    OtherCluster,
+    /// This member turned fail-over off.
+    Ended(String),
+    /// The directory has records that the log lacks.
+    Ahead,
+    /// The records that it needs next were deleted.
+    Gap,
+    /// Its journal and the log differ.
+    Diverged,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Apply the next entries.
+    Read,
+    Wait,
+    /// Replace the head that was read, which may be none, by [`Standby::claim`].
+    Claim,
+    Stop(Fault),
+}
+
+#[derive(Clone, Debug)]
+pub struct Standby {
+    name: String,
+    run: u64,
+    timing: Timing,
+    /// The newest head, and when it was first seen.
+    seen: Option<(Head, Tick)>,
+}
+
+impl Standby {
+    /// `run`: a random number.
+    #[must_use]
+    pub fn new(name: String, run: u64, timing: Timing) -> Self {
+        Self { name, run, timing, seen: None }
+    }
+
+    /// Takes the head that was just read. `now` must be taken after the answer has arrived.
+    pub fn on_head(&mut self, now: Tick, head: Option<&Head>, own: Own) -> Step {
+        if self.seen.as_ref().map(|(seen, _)| seen) != head {
+            self.seen = head.map(|head| (head.clone(), now));
+        }
+        let Some((head, since)) = &self.seen else {
+            return if own.is_member { Step::Stop(Fault::NoLog) } else { Step::Claim };
+        };
+        let is_ours = head.cluster == own.cluster;
+        let has_waited = now.saturating_sub(*since) >= self.timing.takeover_ns.max(head.takeover_ns);
+        match &head.term {
+            Term::Ended if own.is_member || (is_ours && own.at < head.end.at) => {
+                Step::Stop(Fault::Ended(head.member.clone()))
+            }
+            Term::Ended => Step::Claim,
+            _ if !is_ours => Step::Stop(Fault::OtherCluster),
+            _ if own.at.record > head.end.at.record || own.at > head.end.at => Step::Stop(Fault::Ahead),
+            _ if own.at.record < head.end.at.record => Step::Read,
+            _ if own.at != head.end.at => Step::Stop(Fault::Diverged),
+            Term::Released { to } if to.is_empty() || *to == self.name => Step::Claim,
+            _ if has_waited => Step::Claim,
+            _ => Step::Wait,
+        }
+    }
+
+    /// The number of an entry's first records that a journal which ends at `own` has already.
+    pub fn overlap(own: Position, entry: Span) -> Result<u64, Fault> {
+        let Some(overlap) = own.record.checked_sub(entry.before.record) else { return Err(Fault::Gap) };
+        let epoch = if overlap == 0 { entry.before.epoch } else { entry.end.at.epoch };
+        if own.epoch == epoch && own.record < entry.end.at.record {
+            Ok(overlap)
+        } else {
+            Err(Fault::Diverged)
+        }
+    }
+
+    /// The head of the log that it follows; `None` if it would begin one.
+    #[must_use]
+    pub fn head(&self) -> Option<&Head> {
+        self.seen.as_ref().map(|(head, _)| head).filter(|head| head.term != Term::Ended)
+    }
+
+    /// The earliest time that the scheduler's axis can show.
+    #[must_use]
+    pub fn tick_min(&self, now: Tick) -> Tick {
+        let of_head = |(head, since): &(Head, Tick)| head.end.tick.saturating_add(now.saturating_sub(*since));
+        self.seen.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
+    }
+
+    /// The head that makes this member the leader, with the record that opens its epoch. A new log begins with
+    /// `first_epoch`. `None` if the epochs are used up.
+    #[must_use]
+    pub fn claim(&self, own: Own, first_epoch: u32, tick: Tick) -> Option<Head> {
+        let old = self.head();
+        let epoch = own.at.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
+        let at = Position { epoch, record: own.at.record + 1 };
+        Some(Head {
+            cluster: own.cluster,
+            member: self.name.clone(),
+            run: self.run,
+            commits: 0,
+            end: Point { at, bytes: old.map_or(0, |old| old.end.bytes), tick },
+            term: Term::Held,
+            takeover_ns: self.timing.takeover_ns,
+            deaf: old.map(|old| old.deaf.clone()).unwrap_or_default(),
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! A blocking client of etcd's JSON gateway, with a client certificate. A call asks one endpoint once; after an
+//! error the next call asks the next endpoint.
+
+mod tls;
+mod txn;
+
+pub use tls::Credentials;
+pub use txn::{Guard, Op, Pair, Reply};
+
+use serde_json::{Value, json};
+use std::time::Duration;
+use thiserror::Error;
+use ureq::Agent;
+
+/// The longest answer that is read.
+const ANSWER_BYTES_MAX: u64 = 1 << 30;
+/// The longest text of etcd in an error.
+const REASON_CHARS_MAX: usize = 200;
+
+/// One line. A transaction that ends with an error may have been applied, or may still be.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+#[derive(Clone, Debug)]
+pub struct Etcd {
+    agent: Agent,
+    /// HOST:PORT of each member.
+    endpoints: Vec<String>,
+    /// The index of the endpoint in use.
+    current: usize,
+}
+
+impl Etcd {
+    /// Reads the credentials; connects with the first call.
+    pub fn new(endpoints: Vec<String>, credentials: &Credentials<'_>) -> Result<Self, Error> {
+        let config = Agent::config_builder()
+            .tls_config(credentials.read()?)
+            .https_only(true)
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false);
+        Ok(Self { agent: config.build().new_agent(), endpoints, current: 0 })
+    }
+
+    #[must_use]
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    pub fn set_endpoints(&mut self, endpoints: Vec<String>) {
+        if endpoints != self.endpoints {
+            let in_use = endpoints.iter().position(|it| Some(it) == self.endpoints.get(self.current));
+            (self.endpoints, self.current) = (endpoints, in_use.unwrap_or(0));
+        }
+    }
+
+    /// Applies `then` if the guard holds or there is none, else `otherwise`. Reads see all earlier writes.
+    pub fn txn(
+        &mut self,
+        guard: Option<Guard<'_>>,
+        then: &[Op<'_>],
+        otherwise: &[Op<'_>],
+        timeout: Duration,
+    ) -> Result<Reply, Error> {
+        self.post("kv/txn", &txn::request(guard, then, otherwise), timeout, txn::reply)
+    }
+
+    /// Discards the values that were replaced or deleted up to this revision.
+    pub fn compact(&mut self, revision: u64, timeout: Duration) -> Result<(), Error> {
+        self.post("kv/compaction", &json!({ "revision": revision.to_string() }), timeout, |_| Some(()))
+    }
+
+    fn post<T>(
+        &mut self,
+        path: &str,
+        body: &Value,
+        timeout: Duration,
+        read: impl FnOnce(&Value) -> Option<T>,
+    ) -> Result<T, Error> {
+        let endpoint =
+            self.endpoints.get(self.current).ok_or_else(|| Error("no endpoint is named".to_owned()))?;
+        let answer = self.exchange(&format!("https://{endpoint}/v3/{path}"), body, timeout);
+        let read =
+            answer.and_then(|answer| read(&answer).ok_or_else(|| "the answer is not etcd's".to_owned()));
+        let result = read.map_err(|why| {
+            let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+            Error(format!("{endpoint}: {why}"))
+        });
+        if result.is_err() {
+            self.current = (self.current + 1) % self.endpoints.len();
+        }
+        result
+    }
+
+    fn exchange(&self, url: &str, body: &Value, timeout: Duration) -> Result<Value, String> {
+        let failed = |error| match error {
+            ureq::Error::Timeout(_) => "no answer in time".to_owned(),
+            ureq::Error::Io(error) => error.to_string(),
+            other => other.to_string(),
+        };
+        let request = self.agent.post(url).config().timeout_global(Some(timeout)).build();
+        // With this header a member without a leader answers at once.
+        let request = request.header("Grpc-Metadata-hasleader", "true");
+        let mut response = request.send(body.to_string()).map_err(failed)?;
+        let bytes =
+            response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(failed)?;
+        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        match response.status() {
+            status if status.is_success() => Ok(answer),
+            status => Err(answer["message"].as_str().map_or_else(|| status.to_string(), str::to_owned)),
+        }
+    }
+}

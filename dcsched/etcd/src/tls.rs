@@ -1,0 +1,56 @@
+//! The files for TLS, in PEM.
+
+use crate::Error;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::sign::CertifiedKey;
+use std::path::Path;
+use std::sync::Arc;
+use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
+
+pub struct Credentials<'a> {
+    /// The only authorities that are trusted.
+    pub ca: &'a Path,
+    pub certificate: &'a Path,
+    pub key: &'a Path,
+}
+
+impl Credentials<'_> {
+    pub(crate) fn read(&self) -> Result<TlsConfig, Error> {
+        let pem = read(self.key)?;
+        let (Ok(key), Ok(der)) = (PrivateKey::from_pem(&pem), PrivateKeyDer::from_pem_slice(&pem)) else {
+            return Err(Error(format!("{} has no private key in PEM", self.key.display())));
+        };
+        let chain = certificates(self.certificate)?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        // ureq panics at its first connection if these do not fit.
+        let ders = chain.iter().map(|it| it.der().to_vec().into()).collect();
+        CertifiedKey::from_der(ders, der, &provider).map_err(|error| {
+            Error(format!(
+                "{} cannot be used with {}: {error}",
+                self.key.display(),
+                self.certificate.display()
+            ))
+        })?;
+        Ok(TlsConfig::builder()
+            .unversioned_rustls_crypto_provider(provider)
+            .root_certs(RootCerts::new_with_certs(&certificates(self.ca)?))
+            .client_cert(Some(ClientCert::new_with_certs(&chain, key)))
+            .build())
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(path).map_err(|error| Error(format!("cannot read {}: {error}", path.display())))
+}
+
+fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Error> {
+    let bytes = read(path)?;
+    let certificate = |item| if let Ok(PemItem::Certificate(it)) = item { Some(it) } else { None };
+    let found: Vec<_> = parse_pem(&bytes).filter_map(certificate).collect();
+    if found.is_empty() {
+        Err(Error(format!("{} has no certificate in PEM", path.display())))
+    } else {
+        Ok(found)
+    }
+}

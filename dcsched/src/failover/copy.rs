@@ -1,0 +1,87 @@
+//! A standby's copy of the leader's state: the journal, the state in memory, the books, and the files of keys.
+
+use super::keys::KeyFiles;
+use super::log::Entry;
+use crate::daemon::{Failed, Replay, Settings, books, is_snapshot_due, store_options};
+use dcsched_books::note::{self, Note};
+use dcsched_core::failover::{Own, Position};
+use dcsched_store::{RecordRef, Replica, StoreError};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tracing::{info, warn};
+
+pub struct StateCopy {
+    pub replica: Replica,
+    pub replay: Replay,
+    pub keys: KeyFiles,
+    pub snapshot_bytes: u64,
+    books: PathBuf,
+}
+
+impl StateCopy {
+    pub fn open(settings: &Settings) -> Result<Self, Failed> {
+        let opened = Replica::open_on(Arc::new(dc_spool::files::Linux), &settings.state, store_options());
+        let (replica, recovered) = opened.map_err(|error| match error {
+            StoreError::NotMade { dir } => Failed::Begin(format!(
+                "{} has no state: a new member gets it by dcsched restore --standby, a new cluster by dcsched init",
+                dc_spool::files::shown(&dir)
+            )),
+            error => Failed::Begin(error.to_string()),
+        })?;
+        recovered.notes.iter().for_each(|note| warn!("{note}"));
+        let replay = Replay::of(settings.core, &settings.state, &recovered.state, &recovered.records)?;
+        let mut keys = KeyFiles::open(settings).map_err(|error| Failed::Begin(error.to_string()))?;
+        recovered.records.iter().for_each(|record| keys.on_stored(record.kind, record.payload));
+        let snapshot_bytes = recovered.state.len() as u64;
+        Ok(Self { replica, replay, keys, snapshot_bytes, books: settings.books.clone() })
+    }
+
+    pub fn own(&self) -> Own {
+        let (epoch, record) = self.replica.end();
+        let at = Position { epoch, record };
+        Own { cluster: self.replica.cluster().0, at, is_member: self.replica.is_member() }
+    }
+
+    /// Applies and stores the records of consecutive entries of one epoch, without the first `overlap`. The books
+    /// and the keys are written first, so that a crash repeats their changes and never skips them.
+    pub fn append(&mut self, entries: &[Entry], overlap: usize) -> Result<(), Failed> {
+        let Some(epoch) = entries.first().map(|entry| entry.span.end.at.epoch) else { return Ok(()) };
+        self.replica.set_member(true)?;
+        let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
+        let records = all.map(|(kind, payload)| (*kind, &payload[..]));
+        for (seq, (kind, payload)) in (self.own().at.record + 1..).zip(records.clone()) {
+            self.book(kind, payload)?;
+            self.keys.apply(kind, payload).map_err(Failed::System)?;
+            self.replay.push(RecordRef { seq, epoch, kind, payload }).map_err(|why| {
+                Failed::Begin(format!("the leader's {why}: if the leader is newer, upgrade this dcsched"))
+            })?;
+        }
+        self.replica.append(epoch, records)?;
+        self.replica.notes.drain(..).for_each(|note| warn!("{note}"));
+        Ok(())
+    }
+
+    /// Writes the ended jobs that the leader has written to its own database.
+    fn book(&self, kind: u16, payload: &[u8]) -> Result<(), Failed> {
+        let Some(Ok(Note::Booked { count })) =
+            note::KINDS.contains(&kind).then(|| Note::decode(kind, payload))
+        else {
+            return Ok(());
+        };
+        let closed: Vec<_> = self.replay.noted.ledger.closed().iter().take(count as usize).cloned().collect();
+        books::write(&self.books, &closed).map_err(Failed::System)
+    }
+
+    pub fn maybe_snapshot(&mut self) {
+        let is_whole = !self.replay.is_amid_decision() && !self.keys.is_amid_change();
+        if !is_whole || !is_snapshot_due(self.replica.tail_bytes(), self.snapshot_bytes) {
+            return;
+        }
+        let state = self.replay.noted.after(self.replay.core.state());
+        self.snapshot_bytes = state.len() as u64;
+        match self.replica.snapshot(&state) {
+            Ok(done) => info!(number = done.number, record = done.seq, "snapshot"),
+            Err(error) => warn!("cannot write a snapshot: {error}"),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The leader's thread beside the loop: reads the members' reports, deletes the entries that all have, and compacts
+//! etcd's history. It ends with the leadership.
+
+use super::leader::Leader;
+use super::log::{LogError, Overview};
+use super::member::Member;
+use crate::daemon::clock;
+use dc_model::Tick;
+use dcsched_core::failover::{self, Limits, Term};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{debug, info, warn};
+
+/// The time between two compactions, and the least age of what they discard.
+const COMPACT_NS: u64 = 30_000_000_000;
+
+struct Keeper {
+    member: Member,
+    leader: Arc<Leader>,
+    /// The revision for the next compaction, and when that is due.
+    compaction: Option<(u64, Tick)>,
+    /// The lines about members that were logged and still hold.
+    logged: BTreeSet<String>,
+}
+
+pub fn start(member: Member, leader: Arc<Leader>) -> std::io::Result<()> {
+    let mut keeper = Keeper { member, leader, compaction: None, logged: BTreeSet::new() };
+    let run = move || {
+        loop {
+            // Also before the first round: the standbys report to a new leader meanwhile.
+            std::thread::sleep(Duration::from_nanos(keeper.member.timing.beat_ns()));
+            if keeper.leader.status().lost.is_some() {
+                return;
+            }
+            if let Err(error) = keeper.round() {
+                debug!("the members are not read: {error}");
+            }
+        }
+    };
+    std::thread::Builder::new().name("dc-keeper".into()).spawn(run).map(drop)
+}
+
+impl Keeper {
+    fn round(&mut self) -> Result<(), LogError> {
+        // Taking up a million jobs may last longer than the takeover time. The loop learns of a failure.
+        if !self.leader.status().has_begun {
+            let _ = self.leader.commit(Vec::new(), Term::Held);
+        }
+        self.member.maybe_reread();
+        if let Ok(mut log) = self.leader.log.try_lock() {
+            log.etcd.set_endpoints(self.member.log.etcd.endpoints().to_vec());
+        }
+        let own = self.leader.status().head.clone();
+        self.member.report(own.end, own.end.tick)?;
+        let Overview { head, reports, steps, revision } = self.member.log.overview()?;
+        let Some(head) = head.filter(|head| head.run == own.run && head.term == Term::Held) else {
+            return Ok(());
+        };
+        let members = failover::members(&head, &reports);
+        let retention = failover::retain(Limits::USUAL, &head, &reports, &steps);
+        self.log_members(&members, retention.blocked_by.as_deref());
+        {
+            let status = &mut *self.leader.status();
+            let before =
+                retention.steps.first().map_or(0, |step| step.bytes.saturating_sub(Limits::USUAL.step));
+            status.kept_bytes = head.end.bytes.saturating_sub(before);
+            (status.members, status.blocked_by) = (members, retention.blocked_by);
+        }
+        if retention.steps != steps {
+            self.member.log.trim(&steps, &retention.steps, retention.delete)?;
+        }
+        let now = clock::since_boot();
+        if self.compaction.is_none_or(|(_, due)| due <= now)
+            && let Some((revision, _)) = self.compaction.replace((revision, now + COMPACT_NS))
+        {
+            self.member.log.compact(revision)?;
+        }
+        Ok(())
+    }
+
+    fn log_members(&mut self, members: &[dc_model::cluster::members::Member], blocked_by: Option<&str>) {
+        let lost =
+            members.iter().filter(|it| it.is_lost).map(|it| format!("member {} does not report", it.name));
+        let differing = members.iter().filter(|it| it.has_other_settings && !it.is_lost);
+        let differing = differing.map(|it| format!("member {} has another dc.toml or time zone", it.name));
+        let lines: BTreeSet<_> = lost.chain(differing).chain(blocked_by.map(super::blocked_text)).collect();
+        lines.difference(&self.logged).for_each(|line| warn!("{line}"));
+        self.logged.difference(&lines).for_each(|line| info!("over: {line}"));
+        self.logged = lines;
+    }
+}

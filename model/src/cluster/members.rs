@@ -1,0 +1,46 @@
+//! The schedulers of a cluster with fail-over.
+
+/// A request about fail-over.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Order {
+    List,
+    /// Give the leadership to this member; without a name, to the best one. The answer is its name.
+    HandOver {
+        to: String,
+    },
+    /// Answered when the files of peers and tokens, as they are, would survive a fail-over.
+    ShareKeys,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Member {
+    pub name: String,
+    pub is_leader: bool,
+    /// It has not reported for a takeover time.
+    pub is_lost: bool,
+    /// The last record on its disk.
+    pub record: u64,
+    /// The records that it lacks.
+    pub behind: u64,
+    /// The age of its state.
+    pub lag_ms: u64,
+    pub version: String,
+    /// Its dc.toml or time zone differs from the leader's.
+    pub has_other_settings: bool,
+}
+
+impl Member {
+    #[must_use]
+    pub fn role(&self) -> &'static str {
+        match (self.is_leader, self.is_lost) {
+            (true, _) => "leader",
+            (_, true) => "lost",
+            _ => "standby",
+        }
+    }
+
+    #[must_use]
+    pub fn settings(&self) -> &'static str {
+        if self.has_other_settings { "differs" } else { "same" }
+    }
+}
