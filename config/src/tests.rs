@@ -25,6 +25,30 @@ fn name(text: &str) -> Name {
 
 /// Each case has a title, a file, and the expected messages: `=== title`, the file, `---`, the messages.
 #[test]
+fn the_scheduler_may_have_several_addresses() {
+    let parse = |list: &str| {
+        let text = format!("[scheduler]\nsocket = \"/s\"\naddress = {list}\n");
+        Config::parse(Path::new("/p/dc.toml"), text.as_bytes(), &Surroundings::default())
+    };
+    let config = parse(r#"["a:1", "b:2"]"#).unwrap();
+    let node = config.node(&dc_link::Name::parse("n").unwrap(), "host").unwrap();
+    assert_eq!(
+        [&node.schedulers, &config.client.schedulers].map(|it| crate::joined(it)),
+        ["a:1,b:2", "/s,a:1,b:2"]
+    );
+    let entry = config.entries.iter().find(|entry| entry.name() == "scheduler.address").unwrap();
+    assert_eq!(entry.value, r#"["a:1", "b:2"]"#);
+    for (bad, why) in [
+        ("[]", "wanted 1 to 16"),
+        (r#"["a:1", "a:1"]"#, "twice"),
+        (r#""a:1,b:2""#, "a list"),
+        ("[[]]", "a list"),
+    ] {
+        assert!(parse(bad).unwrap_err().to_string().contains(why), "{bad}");
+    }
+}
+
+#[test]
 fn mistakes_are_told_word_by_word() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes.txt");
     let golden = std::fs::read_to_string(&path).unwrap();

@@ -78,12 +78,15 @@ impl Cluster {
         let is_broken =
             |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
         // The scheduler may have closed an old connection, or was restarted.
-        if let Some(answer) = line.connection.as_mut().map(&question).filter(|answer| !is_broken(answer)) {
-            return Ok(answer?);
-        }
+        let dialled = match line.connection.as_mut().map(&question) {
+            Some(answer) if !is_broken(&answer) => return Ok(answer?),
+            // The connection has searched already.
+            Some(Err(error @ ClusterError::NoLeader { .. })) => Err(error.into()),
+            _ => self.dial(),
+        };
         line.connection = None;
         let mut connection =
-            self.dial().inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
+            dialled.inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
         let answer = question(&mut connection);
         line.connection = (!is_broken(&answer)).then_some(connection);
         Ok(answer?)

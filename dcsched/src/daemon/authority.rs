@@ -95,6 +95,8 @@ pub fn may(own: u32, party: Party, verb: Verb, owner: Option<u32>) -> bool {
     let runs_the_cluster = |uid| uid == 0 || uid == own;
     let Some(uid) = party.uid() else {
         return match party {
+            // A relay on a submit host lists nodes, as each of the host's users may.
+            Party::Submit if verb == Verb::Look => true,
             // A submit host enrols keys of ordinary users only.
             Party::Submit => verb == Verb::Enrol && owner.is_some_and(|uid| !runs_the_cluster(uid)),
             _ => verb == Verb::Register,
@@ -135,7 +137,7 @@ mod tests {
             (Party::Remote(ANN), "yes yes yes yes yes yes yes no no no no no"),
             (Party::Remote(BOB), "yes no no no no no yes no no no no no"),
             (Party::Node, "no no no no no no no no no no yes no"),
-            (Party::Submit, "no no no no no no no no no no no yes"),
+            (Party::Submit, "no no no no no no yes no no no no yes"),
         ];
         for (party, row) in table {
             for (verb, wanted) in Verb::ALL.into_iter().zip(row.split_whitespace()) {

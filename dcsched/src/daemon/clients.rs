@@ -42,8 +42,14 @@ impl Daemon {
     /// Until when nodes are waited for after a restart. They dial at least every tenth of a lease.
     pub(super) fn nodes_due(&self) -> Option<u64> {
         const SECOND_NS: u64 = 1_000_000_000;
-        let due =
-            self.journal.start().run + (self.settings.core.lease_ns / 10).min(10 * SECOND_NS) + SECOND_NS;
+        // Several schedulers are dialled more often. Once half of the nodes are back, the rest may have died with the leader.
+        let are_most_back = self.by_node.len() >= self.core.expected().len();
+        let pause_max = if self.config.scheduler.addresses.len() > 1 && are_most_back {
+            SECOND_NS / 2
+        } else {
+            10 * SECOND_NS
+        };
+        let due = self.journal.start().run + (self.settings.core.lease_ns / 10).min(pause_max) + SECOND_NS;
         (!self.core.expected().is_empty() && super::clock::now() < due).then_some(due)
     }
 

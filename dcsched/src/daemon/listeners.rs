@@ -8,7 +8,7 @@ use dc_link::{
     LocalListener, Name, Parties, Party, Peers, PeersError, PeersFile, Role, Rule, Rules, TokensFile,
     UnixSeconds,
 };
-use dc_model::cluster::client::{ENROL, FROM_CLIENT};
+use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
 use dc_model::cluster::{Kind, node::FROM_NODE};
 use nix::errno::Errno;
 use std::net::TcpListener;
@@ -34,6 +34,9 @@ pub fn rules() -> Result<Rules, String> {
     let mut clients = of(FROM_CLIENT, Parties::of(&[Party::Client, Party::Local]));
     for rule in clients.iter_mut().filter(|rule| rule.kind == ENROL) {
         rule.from = Parties::of(&[Party::Submit, Party::Node, Party::Local]);
+    }
+    for rule in clients.iter_mut().filter(|rule| rule.kind == LIST_NODES) {
+        rule.from = Parties::of(&[Party::Client, Party::Submit, Party::Local]);
     }
     Rules::new(&[nodes, clients].concat()).map_err(|error| error.to_string())
 }

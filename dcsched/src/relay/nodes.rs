@@ -30,7 +30,11 @@ impl Nodes {
     /// The nodes of this configuration's scheduler.
     pub fn of(config: &Config) -> Self {
         let client = &config.client;
-        let (key, peers) = (client.key.clone(), client.peers.clone());
+        // On a standby's host the daemons' user has no key but the one that vouches for the host's users.
+        let (key, peers) = match !client.key.exists() && config.submit.key.exists() {
+            true => (config.submit.key.clone(), config.submit.peers.clone()),
+            false => (client.key.clone(), client.peers.clone()),
+        };
         let scheduler = Asking { places: client.schedulers.clone(), key, peers };
         Self { scheduler, known: Mutex::default() }
     }

@@ -22,7 +22,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x42, "stop", 64),
     (0x43, "signal", 64),
     (0x44, "merged", 64),
-    (0x45, "list nodes", 16),
+    (LIST_NODES, "list nodes", 16),
     (0x46, "list jobs", 1 << 20),
     (0x47, "list subtasks", 64),
     (0x48, "drain", 5 << 20),
@@ -47,6 +47,8 @@ pub const FROM_CLIENT: &[Kind] = &[
 
 /// The only kind that submit hosts and nodes may send too.
 pub const ENROL: u8 = 0x50;
+/// The kind of [`FromClient::ListNodes`], which a submit host may send too.
+pub const LIST_NODES: u8 = 0x45;
 
 /// The first version with [`FromClient::ListHeld`] and [`Wants::holds`].
 pub const ALLOCATIONS_SINCE: u16 = 5;

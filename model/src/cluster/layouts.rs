@@ -1,7 +1,7 @@
 //! The bytes of the messages of a cluster. Types that are also stored have another layout in [`crate::stored`].
 
 use super::books::{self, Query, Row};
-use super::client::{ENROL, RecordBytes, WhichJob};
+use super::client::{ENROL, LIST_NODES, RecordBytes, WhichJob};
 use super::cron::{self, Ask, Entry, Overlap, Table};
 use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_MAX, WantedResult};
 use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
@@ -121,7 +121,7 @@ layouts! { Wire;
         0x42 => Stop { request, job, reason, signal },
         0x43 => Signal { request, job, signal, subtask, leaders_only, wants_checkpoint },
         0x44 => Merged { job, status },
-        0x45 => ListNodes { request },
+        LIST_NODES => ListNodes { request },
         0x46 => ListJobs { request, ids, ended },
         0x47 => ListSubtasks { request, job, from, count_max },
         0x48 => Drain { request, nodes: NodeNames, drain, reason: Text<1024> },

@@ -29,10 +29,12 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     // The script has no key but its job's, and knows only the first address.
     let shared = cluster.net.shared();
     let wait = "touch began; until [ -e go ]; do sleep 0.05; done; echo first";
-    let script = format!("#!/bin/sh\nexport XDG_STATE_HOME=/nonexistent\n./srun sh -c '{wait}' && ./srun echo second\n");
+    let script = format!(
+        "#!/bin/sh\nexport XDG_STATE_HOME=/nonexistent\n./srun sh -c '{wait}' && ./srun echo second\n"
+    );
     fs::write(shared.join("script"), script).unwrap();
     std::os::unix::fs::symlink(built("dcrun"), shared.join("srun")).unwrap();
-    let batch = cluster.ask(1, "dcbatch").env("DC_SCHED", "n1:7100").words("-W -o steps script").start();
+    let _ = cluster.ask(1, "dcbatch").env("DC_SCHED", "n1:7100").words("-o steps script").run().ends_with(0);
     until("the first step", || shared.join("began").exists().then_some(()));
     let job = Job::new("attached", 2, 1000);
     let dcrun = job.start(&cluster, 0, "-n 2");
@@ -43,18 +45,22 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     // Its port and its socket still accept connections.
     let first = cluster.dcsched_pid();
     assert!(process::signal(first, Signal::SIGSTOP));
-    let typed = [0, 1].map(|host| cluster.ask(host, "dcbatch").words("-J typed -o /dev/null --wrap true").start());
-    let [from, to] = [0, 1].map(|host| cluster.host(host).outside(cluster.host(host).own().join("scheduler")));
-    assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    let typed =
+        [0, 1].map(|host| cluster.ask(host, "dcbatch").words("-J typed -o /dev/null --wrap true").start());
+    let [from, to] =
+        [0, 1].map(|host| cluster.host(host).outside(cluster.host(host).own().join("scheduler")));
+    assert!(std::process::Command::new("cp").arg("-a").args([&from, &to]).status().unwrap().success());
+    // The copy is complete, since the first scheduler is frozen.
+    fs::remove_file(to.join("running")).unwrap();
     let second = cluster.ask(1, "dcsched").start();
     second.says(" runs");
     typed.into_iter().for_each(|dcbatch| drop(dcbatch.finish().ends_with(0)));
     cluster.dcd(2).says("n1:7100 does not answer, and n2:7100 leads");
-    second.says("registered");
+    cluster.until_up(&[2]);
     ranks.iter().for_each(|rank| assert!(process::signal(rank.pid, Signal::SIGCONT), "a rank has gone"));
     fs::write(shared.join("go"), "").unwrap();
     job.is_done(&cluster, dcrun);
-    let _ = batch.finish().ends_with(0);
+    assert_eq!(cluster.all_end(4, dc_integration::DEADLINE), [] as [serde_json::Value; 0]);
     assert_eq!(fs::read_to_string(shared.join("steps")).unwrap(), "first\nsecond\n");
     let typed = cluster.ask(0, "dcqueue").words("-a -h -n typed").run().ends_with(0).out;
     assert_eq!(typed.lines().count(), 2, "{typed}");
@@ -62,7 +68,11 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     // A join with a list, of which the first address is still frozen.
     let token = cluster.ask(1, "dcsched").words("token --role client").run().ends_with(0).out;
     let join = cluster.ask(2, "dcd").env("XDG_STATE_HOME", cluster.host(2).own().join("other"));
-    let _ = join.words("join --client --name other --scheduler n1:7100,n2:7100").arg(token.trim()).run().ends_with(0);
+    let _ = join
+        .words("join --client --name other --scheduler n1:7100,n2:7100")
+        .arg(token.trim())
+        .run()
+        .ends_with(0);
 
     second.kill();
     assert!(process::signal(first, Signal::SIGCONT));
@@ -136,11 +146,13 @@ fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
         .map(|(name, why)| (LocalListener::bind(&small.path(name), LocalPolicy::Own).unwrap(), name, why));
     let run = |list: &str| {
         let mut command = small.command("dcqueue", &[]);
-        let mut child = command.env("DC_SCHED", list).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child =
+            command.env("DC_SCHED", list).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         until("the command's end", || {
             for (listener, name, why) in &members {
                 let Some((stream, who)) = listener.accept().unwrap() else { continue };
-                let mut session = Session::local(who, dc_kit::link::settings(&[Party::Local], &[FROM_CLIENT]), 0);
+                let mut session =
+                    Session::local(who, dc_kit::link::settings(&[Party::Local], &[FROM_CLIENT]), 0);
                 session.turn_away(*why, &format!("this is {name}"));
                 Conn::new(Socket::Unix(stream), session).on_writable(0).unwrap();
             }
@@ -152,6 +164,7 @@ fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
     let (_, _, err) = run("./standby");
     assert!(err.ends_with("standby: this is standby\n"), "{err}");
     let (status, _, err) = run("./absent,./standby,./cut-off");
-    let reason = format!("no scheduler leads, after 15 s: {}: this is cut-off\n", small.path("cut-off").display());
+    let reason =
+        format!("no scheduler leads, after 15 s: {}: this is cut-off\n", small.path("cut-off").display());
     assert!(status != 0 && err.ends_with(&reason) && err.lines().count() == 1, "{err}");
 }
