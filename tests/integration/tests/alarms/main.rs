@@ -2,9 +2,13 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
+#[allow(dead_code)] // Its other test uses all of it.
+#[path = "../failover_page/booted.rs"]
+mod booted;
 mod command;
 mod offsite;
 mod prometheus;
+mod services;
 
 use dc_integration::hosts::Order;
 use dc_integration::root;
