@@ -1,7 +1,8 @@
 //! What a scheduler knows of its own host: how full its disks are, and when a backup last succeeded there.
 
-use crate::daemon::Settings;
-use dc_spool::files::{Dir, FileError, Sampler, used_percent};
+use dc_model::cluster::members::HostFacts;
+use dc_spool::files::{Dir, FileError, Op, Sampler, used_percent};
+use nix::sys::stat::{Mode, fchmod};
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,17 +10,9 @@ use std::time::Duration;
 const BACKED_UP: &str = "backed-up";
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// 0 stands for unknown, or never.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Facts {
-    pub state_percent: u8,
-    pub books_percent: u8,
-    pub backup_s: u64,
-}
-
-pub fn watch(settings: &Settings) -> Sampler<Facts> {
-    let (state, books) = (settings.state.clone(), settings.books.clone());
-    Sampler::start(INTERVAL, move || Facts {
+pub fn watch(state: &Path, books: &Path) -> Sampler<HostFacts> {
+    let (state, books) = (state.to_owned(), books.to_owned());
+    Sampler::start(INTERVAL, move || HostFacts {
         state_percent: used_percent(&state),
         books_percent: books.parent().map_or(0, used_percent),
         backup_s: last_backup_s(&state).unwrap_or(0),
@@ -37,7 +30,7 @@ pub fn note_backup(state: &Path, taken_s: u64) -> Result<(), FileError> {
     let mut file = dir.new_file(0o600)?;
     file.append(format!("{taken_s}\n").as_bytes())?;
     // Root's file must be readable for the scheduler's user.
-    nix::sys::stat::fchmod(file.begun()?, nix::sys::stat::Mode::from_bits_truncate(0o644))
-        .map_err(|errno| FileError::os(dc_spool::files::Op::Mode, state, errno))?;
+    fchmod(file.begun()?, Mode::from_bits_truncate(0o644))
+        .map_err(|errno| FileError::os(Op::Mode, state, errno))?;
     file.commit(BACKED_UP)
 }

@@ -4,9 +4,9 @@ use super::http::{self, Page, Request};
 use super::inbox::Inbox;
 use super::journal::Holds;
 use super::{Daemon, Settings, clock, rows};
-use crate::own_host::Facts;
 use dc_model::EndState;
 use dc_model::cluster::NodeState;
+use dc_model::cluster::members::HostFacts;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::os::fd::BorrowedFd;
@@ -16,7 +16,13 @@ const HEALTHY: &str = "1 if /health answers ok";
 /// The families of every member of a fail-over.
 fn add_role(text: &mut String, is_leader: bool, has_quorum: bool) {
     family(text, "leader", "1 if this member leads", "", [("", u8::from(is_leader))]);
-    family(text, "etcd_quorum", "1 if this member reaches a quorum of etcd", "", [("", u8::from(has_quorum))]);
+    family(
+        text,
+        "etcd_quorum",
+        "1 if this member reaches a quorum of etcd",
+        "",
+        [("", u8::from(has_quorum))],
+    );
 }
 
 pub struct Metrics {
@@ -41,13 +47,14 @@ impl Metrics {
     }
 
     /// Answers the waiting requests of a member that does not lead.
-    pub fn answer_as_standby(&self, health: Result<(), String>, has_quorum: bool) {
+    pub fn answer_as_standby(&self, health: Result<(), String>, has_quorum: bool, host: HostFacts) {
         for Request { page, answer } in self.requests.iter().flat_map(Inbox::take) {
             let _ = answer.send(match page {
                 Page::Metrics => {
                     let mut text = String::new();
                     family(&mut text, "healthy", HEALTHY, "", [("", u8::from(health.is_ok()))]);
                     add_role(&mut text, false, has_quorum);
+                    add_disks(&mut text, host);
                     Ok(text + "# EOF\n")
                 }
                 Page::Health => health.clone().map(|()| "ok\n".to_owned()),
@@ -61,7 +68,7 @@ impl Metrics {
 }
 
 /// Appends a metric. Each sample has a value for `label`, or an empty text.
-pub fn family<'a, V: Display>(
+fn family<'a, V: Display>(
     text: &mut String,
     name: &str,
     help: &str,
@@ -82,7 +89,7 @@ fn ratio(percent: u8) -> Option<f64> {
     (percent > 0).then(|| f64::from(percent) / 100.0)
 }
 
-pub fn add_disks(text: &mut String, host: Facts) {
+fn add_disks(text: &mut String, host: HostFacts) {
     let disks = [("state", host.state_percent), ("books", host.books_percent)];
     let disks = disks.into_iter().filter_map(|(disk, percent)| Some((disk, ratio(percent)?)));
     family(text, "disk_used_ratio", "Used share of this scheduler's disks", "disk", disks);
@@ -108,7 +115,7 @@ impl Daemon {
         self.books.trouble.clone().map_or(Ok(()), Err)
     }
 
-    /// Takes time for each node and each running job, and none for waiting jobs.
+    /// Takes time for each node and each running job, and for a bounded number of waiting jobs.
     fn metrics_text(&self) -> String {
         let begun = self.noted.ledger.begun().filter_map(|id| self.core.job(id));
         let running = begun.filter(|view| rows::state(view) != "waiting").count() as u64;

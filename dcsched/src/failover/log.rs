@@ -1,5 +1,6 @@
 //! The log in etcd: its keys, the bytes of their values (docs/journal-format.md), and the transactions on them.
 
+use dc_model::cluster::members::HostFacts;
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Text, Writer};
 use dc_model::layouts;
 use dcsched_core::failover::{Head, Point, Position, Report, Span, Term};
@@ -46,7 +47,8 @@ layouts! { InEtcd;
     struct Entry { span, records }
     enum Term: u8, "term" { 1 => Held, 2 => Released { to: Text<64> }, 3 => Ended }
     struct Head { cluster, member: Text<64>, run, commits, end, term, takeover_ns, deaf }
-    struct Report { member: Text<64>, has, seen, version: Text<64>, settings }
+    struct Report { member: Text<64>, has, seen, version: Text<64>, settings, host }
+    struct HostFacts { state_percent, books_percent, backup_s }
 }
 
 fn encode<T>(value: &T) -> Vec<u8>

@@ -4,6 +4,8 @@ use super::log::{Log, LogError};
 use crate::daemon::{self, Options, clock};
 use dc_config::{Config, Failover};
 use dc_model::Tick;
+use dc_model::cluster::members::HostFacts;
+use dc_spool::files::Sampler;
 use dcsched_core::failover::{Point, Report, Timing};
 use dcsched_etcd::{Credentials, Etcd};
 use xxhash_rust::xxh3::xxh3_64;
@@ -16,6 +18,7 @@ pub struct Member {
     pub name: String,
     pub timing: Timing,
     pub log: Log,
+    pub host: Sampler<HostFacts>,
     options: Options,
     settings: u64,
     reread_due: Tick,
@@ -34,6 +37,7 @@ impl Member {
             timing: Timing { takeover_ns: failover.takeover.as_nanos() as u64 },
             // A dead endpoint must leave time to ask another one within the lease.
             log: Log::new(etcd, &config.cluster.name, failover.takeover / 4),
+            host: crate::own_host::watch(&config.scheduler.state, &config.scheduler.books),
             options: options.clone(),
             settings: digest(config),
             reread_due: 0,
@@ -43,7 +47,8 @@ impl Member {
     /// Publishes how far its journal has got, and the time of the newest head that it has seen.
     pub fn report(&mut self, has: Point, seen: Tick) -> Result<(), LogError> {
         let (member, version) = (self.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
-        self.log.publish(&Report { member, has, seen, version, settings: self.settings })
+        let host = self.host.get().unwrap_or_default();
+        self.log.publish(&Report { member, has, seen, version, settings: self.settings, host })
     }
 
     /// Follows changes of dc.toml: a standby is never told to reload, and etcd's members come and go.

@@ -58,7 +58,8 @@ impl<'a> Loop<'a> {
             if std::iter::from_fn(|| signals.next_wish()).any(|wish| wish == Wish::End) {
                 return Ok(None);
             }
-            metrics.answer_as_standby(self.health(), self.state != State::NoQuorum);
+            let host = self.follower.member.host.get().unwrap_or_default();
+            metrics.answer_as_standby(self.health(), self.state != State::NoQuorum, host);
         }
     }
 

@@ -5,7 +5,7 @@ use super::client::{ENROL, LIST_NODES, RecordBytes, WhichJob};
 use super::cron::{self, Ask, Entry, Overlap, Table};
 use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_MAX, WantedResult};
 use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
-use super::members::{Member, Order};
+use super::members::{HostFacts, Member, Order};
 use super::node::{Held, Incarnation, KillMode, LimitModes, Register};
 use super::policy::QUEUES_MAX;
 use super::waits::AFTER_MAX;
@@ -227,8 +227,9 @@ layouts! { Wire;
         0x7e => Setup { request, setup },
     }
     struct Member {
-        name: Text<64>, is_leader, is_lost, record, behind, lag_ms, version: Text<64>, has_other_settings,
+        name: Text<64>, is_leader, is_lost, record, behind, lag_ms, version: Text<64>, has_other_settings, host,
     }
+    struct HostFacts { state_percent, books_percent, backup_s }
     struct RecordBytes { kind, payload }
     struct NodeRow {
         number, name: NodeName, state, reason: Reason, address: Address, fingerprint: Fingerprint, cores, cores_used,

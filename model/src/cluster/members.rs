@@ -27,6 +27,17 @@ pub struct Member {
     pub version: String,
     /// Its dc.toml or time zone differs from the leader's.
     pub has_other_settings: bool,
+    pub host: HostFacts,
+}
+
+/// What a scheduler knows of its own host. 0 stands for unknown, or never.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct HostFacts {
+    /// How full the disks of the state directory and of the books are.
+    pub state_percent: u8,
+    pub books_percent: u8,
+    /// The start of the last good backup there, in seconds since 1970.
+    pub backup_s: u64,
 }
 
 impl Member {

@@ -21,16 +21,16 @@ fn percent(used: u64, available: u64) -> u8 {
 }
 
 /// The newest result of a measurement that a thread repeats, so that a hanging file system stops no loop.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Sampler<T>(Arc<Mutex<Option<T>>>);
 
 impl<T: Copy + Send + 'static> Sampler<T> {
-    /// The thread ends after the sampler is dropped.
+    /// The thread ends after the last clone is dropped.
     pub fn start(interval: Duration, measure: impl Fn() -> T + Send + 'static) -> Self {
         let newest = Arc::new(Mutex::new(None));
-        let shared = Arc::clone(&newest);
+        let shared = Arc::downgrade(&newest);
         let _ = std::thread::Builder::new().name("disks".to_owned()).spawn(move || {
-            while Arc::strong_count(&shared) > 1 {
+            while let Some(shared) = shared.upgrade() {
                 let value = measure();
                 drop(shared.lock().map(|mut newest| *newest = Some(value)));
                 std::thread::sleep(interval);

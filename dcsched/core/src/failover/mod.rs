@@ -12,7 +12,7 @@ pub use retention::{Limits, Retention, retain};
 pub use standby::{Fault, Own, Standby, Step};
 
 use dc_model::Tick;
-use dc_model::cluster::members::Member;
+use dc_model::cluster::members::{HostFacts, Member};
 
 /// All times of fail-over derive from the time after which a standby replaces a silent leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,6 +114,7 @@ pub struct Report {
     pub version: String,
     /// A digest of the settings that all members must share.
     pub settings: u64,
+    pub host: HostFacts,
 }
 
 /// The members by name, as operators see them. All times are the leader's, so no clocks are compared.
@@ -133,6 +134,7 @@ pub fn members(head: &Head, reports: &[Report]) -> Vec<Member> {
             lag_ms: ms_since(has.tick),
             version: report.version.clone(),
             has_other_settings: of_leader.is_some_and(|leader| leader.settings != report.settings),
+            host: report.host,
         }
     };
     let mut rows: Vec<_> = reports.iter().map(row).collect();

@@ -124,7 +124,14 @@ fn each_deaf_member_tries_once() {
 
 fn report(member: &str, record: u64, tick_s: u64) -> Report {
     let has = Point { at: at(5, record), bytes: 10 * record, tick: tick_s * S };
-    Report { member: member.into(), has, seen: has.tick, version: String::new(), settings: 0 }
+    Report {
+        member: member.into(),
+        has,
+        seen: has.tick,
+        version: String::new(),
+        settings: 0,
+        host: Default::default(),
+    }
 }
 
 #[test]

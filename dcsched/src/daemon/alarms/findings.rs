@@ -2,9 +2,9 @@
 
 use super::super::settings::ns;
 use super::super::{Daemon, clock};
-use crate::own_host::Facts;
 use dc_model::TimeSpec;
 use dc_model::cluster::NodeState;
+use dc_model::cluster::members::{HostFacts, Member};
 use dcsched_core::alarm::{Condition, Finding, Key};
 use dcsched_core::cluster::NodeView;
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ const DISK_MARGIN: u64 = 5;
 const CLUSTER: &str = "cluster";
 /// How far a member's clock may be ahead; a later backup is ignored.
 const CLOCKS_APART_S: u64 = 300;
+const BACKUP_LAG_MS_MAX: u64 = 60_000;
 
 fn seconds(s: u64) -> TimeSpec {
     TimeSpec { ms: s.saturating_mul(1000) }
@@ -49,18 +50,26 @@ impl Daemon {
         self.facts.get(&node.id).filter(|_| node.is_connected()).map_or(0, |facts| facts.spool_percent)
     }
 
-    pub(in crate::daemon) fn own_host(&self) -> Facts {
-        self.alarms.own_host.get_or_init(|| crate::own_host::watch(&self.settings)).get().unwrap_or_default()
+    pub(in crate::daemon) fn own_host(&self) -> HostFacts {
+        let watch = || crate::own_host::watch(&self.settings.state, &self.settings.books);
+        self.alarms.own_host.get_or_init(watch).get().unwrap_or_default()
     }
 
     /// The last good backup on any member, in seconds since 1970; 0: none is known.
     pub(in crate::daemon) fn last_backup_s(&self) -> u64 {
         let latest = clock::unix_ms() / 1000 + CLOCKS_APART_S;
         let known = [self.noted.raised.backup.taken_s, self.own_host().backup_s];
-        known.into_iter().filter(|taken_s| *taken_s <= latest).max().unwrap_or(0)
+        // A backup of a member that is far behind has an old state.
+        let current = self.members().into_iter().filter(|member| member.lag_ms <= BACKUP_LAG_MS_MAX);
+        current
+            .map(|member| member.host.backup_s)
+            .chain(known)
+            .filter(|taken_s| *taken_s <= latest)
+            .max()
+            .unwrap_or(0)
     }
 
-    pub(super) fn findings(&self, limits: &dc_config::Alarms) -> BTreeMap<Key, Finding> {
+    pub(super) fn findings(&self, limits: &dc_config::Alarms, members: &[Member]) -> BTreeMap<Key, Finding> {
         let mut all = BTreeMap::new();
         let mut add = |condition, subject: &dyn std::fmt::Display, finding: Option<Finding>| {
             all.extend(finding.map(|finding| ((condition, subject.to_string()), finding)));
@@ -77,9 +86,44 @@ impl Daemon {
             let spool = disk(limits, self.spool_percent(&node), "its jobs' files");
             add(Condition::DiskFull, &format_args!("{}:spool", node.name()), spool);
         }
-        let host = self.own_host();
-        add(Condition::DiskFull, &"scheduler:state", disk(limits, host.state_percent, "the journal"));
-        add(Condition::DiskFull, &"scheduler:books", disk(limits, host.books_percent, "the books"));
+        let leader =
+            members.iter().find(|member| member.is_leader).map_or("scheduler", |member| &member.name);
+        let mut hosts = vec![(leader, self.own_host())];
+        for member in members.iter().filter(|member| !member.is_leader) {
+            let limit_ms = ns(limits.standby_lag) / 1_000_000;
+            let text = || {
+                let how = if member.is_lost { "is lost" } else { "follows slowly" };
+                format!(
+                    "it {how}: its state is {} old, and lacks {} records",
+                    seconds(member.lag_ms / 1000),
+                    member.behind
+                )
+            };
+            add(
+                Condition::StandbyLags,
+                &member.name,
+                Finding::of(member.lag_ms, limit_ms / 2, limit_ms, text),
+            );
+            hosts.push((&member.name, if member.is_lost { HostFacts::default() } else { member.host }));
+        }
+        for (name, host) in hosts {
+            add(
+                Condition::DiskFull,
+                &format_args!("{name}:state"),
+                disk(limits, host.state_percent, "the journal"),
+            );
+            add(
+                Condition::DiskFull,
+                &format_args!("{name}:books"),
+                disk(limits, host.books_percent, "the books"),
+            );
+        }
+        let previous = self.took_over_from().filter(|_| !self.alarms.is_takeover_noted);
+        add(
+            Condition::NewLeader,
+            &leader,
+            previous.map(|name| Finding::Bad(format!("it has taken over from {name}"))),
+        );
         add(Condition::BackupOld, &CLUSTER, self.old_backup(limits.backup_age.as_secs()));
         add(Condition::IdleCores, &CLUSTER, self.idle_cores(ns(limits.idle_wait)));
         all

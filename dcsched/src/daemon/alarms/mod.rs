@@ -9,10 +9,11 @@ use super::settings::ns;
 use super::site_command::{self, Call, Runner};
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::alarms::AlarmRow;
+use dc_model::cluster::members::HostFacts;
 use dc_model::shown::plain;
 use dc_model::{Tick, hostlist};
 use dc_spool::files::Sampler;
-use dcsched_core::alarm::{Alarm, Phase, Timers};
+use dcsched_core::alarm::{Alarm, Condition, Phase, Timers};
 use notes::{ALARM, BACKUP, Backup};
 use std::cell::OnceCell;
 use tracing::{info, warn};
@@ -36,7 +37,9 @@ pub struct Watch {
     /// The alarms that the running command reports.
     running: Vec<Alarm>,
     pub runner: Runner,
-    own_host: OnceCell<Sampler<crate::own_host::Facts>>,
+    own_host: OnceCell<Sampler<HostFacts>>,
+    /// The start of this leader has raised its alarm, or needs none.
+    is_takeover_noted: bool,
 }
 
 /// One run of the command, for alarms of the same condition and phase.
@@ -68,8 +71,15 @@ fn call(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, Call)
 impl Watch {
     pub fn new(settings: &super::Settings) -> Self {
         // Measured from the start, so that the first scrape has values.
-        let own_host = settings.metrics.as_ref().map(|_| crate::own_host::watch(settings).into());
-        Self { own_host: own_host.unwrap_or_default(), ..Self::default() }
+        let own_host = settings
+            .metrics
+            .as_ref()
+            .map(|_| crate::own_host::watch(&settings.state, &settings.books).into());
+        Self {
+            own_host: own_host.unwrap_or_default(),
+            is_takeover_noted: settings.alarms.is_none(),
+            ..Self::default()
+        }
     }
 
     /// A reload may have changed the hold time.
@@ -110,16 +120,25 @@ impl Daemon {
     fn check_alarms(&mut self, limits: &dc_config::Alarms) -> Result<(), Failed> {
         let (now, now_s, hold_ns) = (clock::now(), clock::unix_ms() / 1000, ns(limits.hold));
         self.alarms.check_due = now + (hold_ns / CHECKS_IN_HOLD).clamp(CHECK_NS_MIN, CHECK_NS_MAX);
+        let members = self.members();
+        let leader = members.iter().find(|member| member.is_leader);
+        // A new leader has not read the members' reports yet.
+        if self.leading.is_some() && leader.is_none() {
+            self.alarms.check_due = now + CHECK_NS_MIN;
+            return Ok(());
+        }
         let noted = self.noted.raised.backup;
         let watched_s = if noted.watched_s > 0 { noted.watched_s } else { now_s };
         let backup = Backup { taken_s: self.last_backup_s(), watched_s };
         if backup != noted {
             self.note(notes::note(BACKUP, &backup))?;
         }
-        let findings = self.findings(limits);
+        let findings = self.findings(limits, &members);
         for alarm in self.alarms.timers.check((now, now_s), hold_ns, &self.noted.raised.alarms, &findings) {
             self.change_alarm(&Alarm { text: one_line(&plain(&alarm.text)), ..alarm })?;
         }
+        let phase = leader.map(|it| self.noted.raised.alarms.phase(&(Condition::NewLeader, it.name.clone())));
+        self.alarms.is_takeover_noted |= matches!(phase, Some(Phase::Beginning | Phase::On));
         self.alarms.may_owe = true;
         Ok(())
     }

@@ -5,7 +5,7 @@ use dc_integration::{Cluster, Plan, Small, until};
 use std::fs;
 
 /// Logs its summary and input. It then hangs while the file `hang` exists, and fails if `fail` does.
-const COMMAND: &str = r#"command = '''
+pub const COMMAND: &str = r#"command = '''
     cat >>input; echo "$DC_ALARM_EVENT $DC_ALARM_CONDITION $DC_ALARM_SUBJECTS" >>alarms; echo "$DC_ALARM_SUMMARY" >summary
     while [ -e hang ]; do sleep 0.05; done; [ ! -e fail ]'''"#;
 

@@ -6,6 +6,7 @@
 #[path = "../failover_page/booted.rs"]
 mod booted;
 mod command;
+mod failover;
 mod offsite;
 mod prometheus;
 mod services;

@@ -274,8 +274,14 @@ impl World {
             etcd.entries.values().next().is_none_or(|(span, _)| span.before.record <= member.has.at.record);
         if is_in_log {
             let (name, version) = (member.name.clone(), String::new());
-            let report =
-                Report { member: name.clone(), has: member.has, seen: head.end.tick, version, settings: 0 };
+            let report = Report {
+                member: name.clone(),
+                has: member.has,
+                seen: head.end.tick,
+                version,
+                settings: 0,
+                host: Default::default(),
+            };
             etcd.reports.insert(name, report);
         }
         let (true, Role::Leader(it)) = (acts, &mut member.role) else { return Ok(()) };
