@@ -96,6 +96,10 @@ impl Daemon {
         let Some(peers) = self.listeners.tls.as_mut().and_then(super::listeners::TlsListener::news) else {
             return;
         };
+        if self.leading.is_some() {
+            // The standbys get the change in the next turn.
+            self.keys.look_ns = 0;
+        }
         info!("the peers file has {} keys", peers.iter().count());
         let today = UnixSeconds::now();
         for id in self.links.ids() {

@@ -4,6 +4,7 @@ use super::Failed;
 use super::noted::Noted;
 use super::records::Assembler;
 use super::submission::spec_of_bytes;
+use dc_model::cluster::ClusterRecord;
 use dcsched_core::cluster::{self, Cluster};
 use dcsched_store::{RecordRef, Records};
 use std::path::Path;
@@ -27,20 +28,23 @@ impl Replay {
             .with_rename(dc_spool::job::renamed)
             .with_short_records(dc_spool::job::shorten);
         let mut replay = Self { core, noted, assembler: Assembler::default() };
-        records.iter().try_for_each(|record| replay.push(record)).map_err(broken)?;
+        records.iter().try_for_each(|record| replay.push(record).map(drop)).map_err(broken)?;
         Ok(replay)
     }
 
-    /// Applies the next record. An error names it.
-    pub fn push(&mut self, record: RecordRef<'_>) -> Result<(), String> {
+    /// Applies the next record; gives the decision that it completes. An error names the record.
+    pub fn push(&mut self, record: RecordRef<'_>) -> Result<Option<ClusterRecord>, String> {
         let decision = self
             .noted
             .on_record(record.kind, record.payload)
             .and_then(|()| self.assembler.push(record))
             .map_err(|error| format!("record {} cannot be decoded: {error}", record.seq))?;
-        let Some(decision) = decision else { return Ok(()) };
+        let Some(decision) = decision else { return Ok(None) };
         self.noted.on_decision(&decision);
-        self.core.replay(&decision, spec_of_bytes).map_err(|error| format!("record {}: {error}", record.seq))
+        self.core
+            .replay(&decision, spec_of_bytes)
+            .map_err(|error| format!("record {}: {error}", record.seq))?;
+        Ok(Some(decision))
     }
 
     /// Whether pieces of a decision are missing; a snapshot would lose the others.

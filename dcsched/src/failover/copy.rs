@@ -3,6 +3,8 @@
 use super::keys::KeyFiles;
 use super::log::Entry;
 use crate::daemon::{Failed, Replay, Settings, books, is_snapshot_due, store_options};
+use dc_model::Record;
+use dc_model::cluster::ClusterRecord;
 use dcsched_books::note::{self, Note};
 use dcsched_core::failover::{Own, Position};
 use dcsched_store::{RecordRef, Replica, StoreError};
@@ -28,6 +30,10 @@ impl StateCopy {
             )),
             error => Failed::Begin(error.to_string()),
         })?;
+        if replica.is_member() {
+            // A leader would make a new key, which no node trusts.
+            dc_link::KeyPair::read(&settings.key).map_err(|error| Failed::Begin(error.to_string()))?;
+        }
         recovered.notes.iter().for_each(|note| warn!("{note}"));
         let replay = Replay::of(settings.core, &settings.state, &recovered.state, &recovered.records)?;
         let mut keys = KeyFiles::open(settings).map_err(|error| Failed::Begin(error.to_string()))?;
@@ -52,9 +58,12 @@ impl StateCopy {
         for (seq, (kind, payload)) in (self.own().at.record + 1..).zip(records.clone()) {
             self.book(kind, payload)?;
             self.keys.apply(kind, payload).map_err(Failed::System)?;
-            self.replay.push(RecordRef { seq, epoch, kind, payload }).map_err(|why| {
+            let decision = self.replay.push(RecordRef { seq, epoch, kind, payload }).map_err(|why| {
                 Failed::Begin(format!("the leader's {why}: if the leader is newer, upgrade this dcsched"))
             })?;
+            if let Some(ClusterRecord::Job { job, record: Record::Ended { .. } }) = decision {
+                self.replay.core.shrink_replayed(job);
+            }
         }
         self.replica.append(epoch, records)?;
         self.replica.notes.drain(..).for_each(|note| warn!("{note}"));

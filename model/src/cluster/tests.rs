@@ -141,6 +141,7 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Drain { request: 1, nodes: vec!["n1".into()], drain: true, reason: "disk".into() },
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
+        FromClient::Failover { request: 1, order: super::members::Order::HandOver { to: "b".into() } },
         FromClient::Books {
             request: 1,
             query: Box::new(super::books::Query {
@@ -341,6 +342,7 @@ fn every_message_is_what_it_was() {
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
+        ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::Cores { request: 1, cores: Default::default() },
         ToClient::Setup { request: 1, setup: Default::default() },
     ];

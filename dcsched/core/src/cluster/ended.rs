@@ -1,5 +1,6 @@
 //! Jobs that have ended: why, how much is kept of them, and for how long.
 
+use super::durable::Replayed;
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::{Past, Phase};
 use dc_model::EndState;
@@ -74,18 +75,34 @@ impl Cluster {
 
     /// Archives a job that has ended: its short record and its final state are kept.
     pub(super) fn put_away(&mut self, now: Tick, id: JobId, past: Option<Past>) {
-        let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
+        let Some(kept) = self.durable.jobs.get(&id) else { return };
         let at = kept.over.as_ref().map_or(now, |over| over.at.min(now));
-        let is_resumable = past.as_ref().is_some_and(|past| kept.is_resumable(past));
-        if let Some(short) = self.short_of.filter(|_| !is_resumable).and_then(|of| of(&kept.record.bytes())) {
-            kept.record = super::records::Stored::whole(short.into());
-            self.durable.bases.prune(kept.uid);
-        }
+        self.shorten(id, past.as_ref());
         if let Some(live) = self.jobs.get_mut(&id) {
             live.set_ended(at, past);
         }
         self.ended.insert((at, id));
         self.ended_bytes += self.bytes_of(id);
+    }
+
+    /// Shrinks a replayed job that has ended to what a snapshot has of it, so that a standby needs no more memory
+    /// than its leader.
+    pub fn shrink_replayed(&mut self, id: JobId) {
+        let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
+        let Some(Replayed::Open(open)) = &kept.replayed else { return };
+        let Some(past) = Past::of(&open.1) else { return };
+        kept.replayed = Some(Replayed::Past(past.clone()));
+        self.shorten(id, Some(&past));
+    }
+
+    /// Drops the lists of an ended job's record, unless a resume needs them.
+    fn shorten(&mut self, id: JobId, past: Option<&Past>) {
+        let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
+        let is_resumable = past.is_some_and(|past| kept.is_resumable(past));
+        if let Some(short) = self.short_of.filter(|_| !is_resumable).and_then(|of| of(&kept.record.bytes())) {
+            kept.record = super::records::Stored::whole(short.into());
+            self.durable.bases.prune(kept.uid);
+        }
     }
 
     /// Memory kept for a job that has ended, in bytes.

@@ -102,6 +102,25 @@ fn what_is_kept_of_ended_jobs_is_short_and_bounded() {
 }
 
 #[test]
+fn a_standby_keeps_the_same_of_ended_jobs_as_its_leader() {
+    let new =
+        || Cluster::new(Config::default()).with_short_records(|record| (record.len() > 1).then(|| vec![1]));
+    let mut world = World::new();
+    world.cluster = new();
+    world.step(Event::Begin);
+    world.node("a", 4);
+    let (ended, running) = (world.submit(1, &[1, 1]), world.submit(2, &[1, 1]));
+    (0..2).for_each(|subtask| world.ends(ended, subtask, Outcome::Exited(0)));
+    let mut standby = new();
+    for record in &world.records {
+        standby.replay(record, |_, _| Some(spec(&[1, 1]))).unwrap();
+    }
+    assert_ne!(standby.state().to_vec(), world.cluster.state().to_vec());
+    [ended, running].into_iter().for_each(|job| standby.shrink_replayed(job));
+    assert_eq!(standby.state().to_vec(), world.cluster.state().to_vec());
+}
+
+#[test]
 fn a_job_is_submitted_again_with_its_state_once_its_run_has_ended() {
     let mut world = World::new();
     world.node("a", 1);

@@ -7,6 +7,7 @@ mod life;
 mod model_disk;
 mod page;
 mod power;
+mod replicas;
 
 use crate::read::{self, Found};
 use crate::*;
