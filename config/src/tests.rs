@@ -193,11 +193,12 @@ fn every_key_is_read_and_its_default_accepted() {
     for key in keys::ALL.iter().chain(keys::LISTED) {
         let default = key.default();
         let (table, name) = (key.table(), key.name());
-        if ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
-            .contains(&table)
-        {
+        let is_list = ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
+            .contains(&table);
+        if is_list || table == "failover" {
+            let title = if is_list { format!("[{table}]") } else { table.to_owned() };
             // These tables need several keys to be valid; the error shows that this one is read.
-            let error = parse_at("/p", &format!("[[{table}]]\n{name} = true\n")).unwrap_err().to_string();
+            let error = parse_at("/p", &format!("[{title}]\n{name} = true\n")).unwrap_err().to_string();
             assert!(error.contains(&format!("{table}.{name}: wanted")), "{error}");
             continue;
         }

@@ -119,11 +119,10 @@ impl Follower {
     pub fn claim(&mut self, old: Option<&Head>) -> Result<Result<Option<Claimed>, LogError>, Failed> {
         let (own, sent) = (self.copy.own(), clock::since_boot());
         let axis = clock::set_axis(self.copy.replay.core.axis(), self.standby.tick_min(sent));
-        // A copy of this state that went on alone can never reach the epochs of the log.
-        let first_epoch = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
+        let epoch_min = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
         let mut head = self
             .standby
-            .claim(own, first_epoch, clock::now())
+            .claim(own, epoch_min, clock::now())
             .ok_or_else(|| Failed::Begin("the cluster has no number left for another epoch".to_owned()))?;
         let records = vec![(TYPE_EPOCH, epoch_payload(head.end.at.epoch))];
         head.end.bytes += entry_bytes(&records);
@@ -153,8 +152,15 @@ impl Follower {
             Fault::Ended(member) => {
                 format!("fail-over was turned off on {member}, so this state is out of date: {REPLACE}")
             }
+            Fault::SameName => format!(
+                "another dcsched leads as {}: give each its own name in [failover], or leave it out",
+                self.member.name
+            ),
+            Fault::Ahead if !self.copy.own().is_member => format!(
+                "this state was restored or has run alone, and etcd has an older log: to join the others, {REPLACE}; to replace them, stop them and run dcsched failover off --force here"
+            ),
             Fault::Ahead => format!(
-                "this state has record {record}, which etcd's log lacks: etcd was rolled back or the state was restored; {RESET}"
+                "this state has record {record}, which etcd's log lacks: etcd was rolled back; {RESET}"
             ),
             Fault::Gap => {
                 format!("etcd's log does not reach back to record {record} of this state: {REPLACE}")

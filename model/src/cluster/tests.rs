@@ -141,7 +141,6 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Drain { request: 1, nodes: vec!["n1".into()], drain: true, reason: "disk".into() },
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
-        FromClient::Failover { request: 1, order: super::members::Order::HandOver { to: "b".into() } },
         FromClient::Books {
             request: 1,
             query: Box::new(super::books::Query {
@@ -337,6 +336,8 @@ fn every_message_is_what_it_was() {
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
         FromClient::Watch { request: 1, job: WhichJob::Id(2), after: 3 },
     ];
+    let order = super::members::Order::HandOver { to: "b".into() };
+    let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();
     check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },

@@ -27,6 +27,8 @@ pub enum Fault {
     Gap,
     /// Its journal and the log differ.
     Diverged,
+    /// The leader has this member's name.
+    SameName,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,18 +48,25 @@ pub struct Standby {
     timing: Timing,
     /// The newest head, and when it was first seen.
     seen: Option<(Head, Tick)>,
+    /// The leader's count of commits when this member first saw it.
+    first_commits: u64,
 }
 
 impl Standby {
     /// `run`: a random number.
     #[must_use]
     pub fn new(name: String, run: u64, timing: Timing) -> Self {
-        Self { name, run, timing, seen: None }
+        Self { name, run, timing, seen: None, first_commits: 0 }
     }
 
     /// Takes the head that was just read. `now` must be taken after the answer has arrived.
     pub fn on_head(&mut self, now: Tick, head: Option<&Head>, own: Own) -> Step {
         if self.seen.as_ref().map(|(seen, _)| seen) != head {
+            if let Some(head) =
+                head.filter(|head| self.seen.as_ref().is_none_or(|(seen, _)| seen.run != head.run))
+            {
+                self.first_commits = head.commits;
+            }
             self.seen = head.map(|head| (head.clone(), now));
         }
         let Some((head, since)) = &self.seen else {
@@ -71,6 +80,10 @@ impl Standby {
             }
             Term::Ended => Step::Claim,
             _ if !is_ours => Step::Stop(Fault::OtherCluster),
+            // One commit of this member's previous process may still have been under way.
+            _ if head.member == self.name && head.commits > self.first_commits + 1 => {
+                Step::Stop(Fault::SameName)
+            }
             _ if own.at.record > head.end.at.record || own.at > head.end.at => Step::Stop(Fault::Ahead),
             _ if own.at.record < head.end.at.record => Step::Read,
             _ if own.at != head.end.at => Step::Stop(Fault::Diverged),
@@ -104,12 +117,12 @@ impl Standby {
         self.seen.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
     }
 
-    /// The head that makes this member the leader, with the record that opens its epoch. A new log begins with
-    /// `first_epoch`. `None` if the epochs are used up.
+    /// The head that makes this member the leader, with the record that opens its epoch. `epoch_min` is the time
+    /// of day, so that no epoch is used twice even if the log was rolled back. `None` if the epochs are used up.
     #[must_use]
-    pub fn claim(&self, own: Own, first_epoch: u32, tick: Tick) -> Option<Head> {
+    pub fn claim(&self, own: Own, epoch_min: u32, tick: Tick) -> Option<Head> {
         let old = self.head();
-        let epoch = own.at.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
+        let epoch = own.at.epoch.checked_add(1)?.max(epoch_min);
         let at = Position { epoch, record: own.at.record + 1 };
         Some(Head {
             cluster: own.cluster,

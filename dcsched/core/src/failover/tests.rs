@@ -73,10 +73,20 @@ fn a_head_must_stand_still_for_the_longer_takeover_time() {
         assert_eq!(it.on_head(now, Some(head), own), step, "{now}");
     }
     assert_eq!(it.tick_min(9 * S), 55 * S);
-    let claim = it.claim(own, 1000, 56 * S).unwrap();
+    let claim = it.claim(own, 2, 56 * S).unwrap();
     assert_eq!((claim.end.at, claim.end.bytes, claim.deaf), (at(6, 101), 1000, first.deaf));
     assert_eq!(standby().claim(own, 1000, 0).unwrap().end.at, at(1000, 101));
     assert_eq!(standby().claim(Own { at: at(u32::MAX, 1), ..own }, 0, 0), None);
+}
+
+#[test]
+fn a_leader_with_its_own_name_is_found_by_its_second_commit() {
+    let (mut it, own) = (standby(), own(at(5, 100), true));
+    let mut head = Head { member: "b".into(), ..head(Term::Held) };
+    for step in [Step::Wait, Step::Wait, Step::Stop(Fault::SameName)] {
+        assert_eq!(it.on_head(S, Some(&head), own), step);
+        head = head.after(0, 0, 0);
+    }
 }
 
 #[test]
