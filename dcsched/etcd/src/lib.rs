@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use thiserror::Error;
 use ureq::Agent;
+use ureq::config::AutoHeaderValue;
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
@@ -29,6 +30,8 @@ pub struct Etcd {
     endpoints: Vec<String>,
     /// The index of the endpoint in use.
     current: usize,
+    /// That endpoint has served a request that had no user, so etcd's own users and roles are off.
+    needs_no_user: bool,
 }
 
 impl Etcd {
@@ -37,10 +40,11 @@ impl Etcd {
         let config = Agent::config_builder()
             .tls_config(credentials.read()?)
             .https_only(true)
+            .accept(AutoHeaderValue::None)
             .proxy(None)
             .max_redirects(0)
             .http_status_as_error(false);
-        Ok(Self { agent: config.build().new_agent(), endpoints, current: 0 })
+        Ok(Self { agent: config.build().new_agent(), endpoints, current: 0, needs_no_user: false })
     }
 
     #[must_use]
@@ -52,6 +56,7 @@ impl Etcd {
         if endpoints != self.endpoints {
             let in_use = endpoints.iter().position(|it| Some(it) == self.endpoints.get(self.current));
             (self.endpoints, self.current) = (endpoints, in_use.unwrap_or(0));
+            self.needs_no_user = false;
         }
     }
 
@@ -87,6 +92,7 @@ impl Etcd {
             let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
             Error(format!("{endpoint}: {why}"))
         });
+        self.needs_no_user = result.is_ok();
         if result.is_err() {
             self.current = (self.current + 1) % self.endpoints.len();
         }
@@ -102,6 +108,9 @@ impl Etcd {
         let request = self.agent.post(url).config().timeout_global(Some(timeout)).build();
         // With this header a member without a leader answers at once.
         let request = request.header("Grpc-Metadata-hasleader", "true");
+        // By an Accept header etcd knows that the certificate it sees is its gateway's, and names no user. It logs a
+        // warning for each such request, so the header is left out where users are known to make no difference.
+        let request = if self.needs_no_user { request } else { request.header("Accept", "application/json") };
         let mut response = request.send(body.to_string()).map_err(failed)?;
         let bytes =
             response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(failed)?;
