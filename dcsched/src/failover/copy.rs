@@ -7,7 +7,7 @@ use dc_model::Record;
 use dc_model::cluster::ClusterRecord;
 use dcsched_books::note::{self, Note};
 use dcsched_core::failover::{Own, Position};
-use dcsched_store::{RecordRef, Replica, StoreError};
+use dcsched_store::{Membership, RecordRef, Replica, StoreError};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tracing::{info, warn};
@@ -30,7 +30,7 @@ impl StateCopy {
             )),
             error => Failed::Begin(error.to_string()),
         })?;
-        if replica.is_member() {
+        if replica.membership().is_some() {
             // A leader would make a new key, which no node trusts.
             dc_link::KeyPair::read(&settings.key).map_err(|error| Failed::Begin(error.to_string()))?;
         }
@@ -45,14 +45,22 @@ impl StateCopy {
     pub fn own(&self) -> Own {
         let (epoch, record) = self.replica.end();
         let at = Position { epoch, record };
-        Own { cluster: self.replica.cluster().0, at, is_member: self.replica.is_member() }
+        let membership = self.replica.membership();
+        let run = membership.filter(|it| it.epoch == epoch).map_or(0, |it| it.run);
+        Own { cluster: self.replica.cluster().0, at, run, is_member: membership.is_some() }
+    }
+
+    /// Marks the directory as a member's, in this epoch of this leader.
+    pub fn join(&mut self, epoch: u32, run: u64) -> Result<(), StoreError> {
+        self.replica.set_membership(Some(Membership { epoch, run }))
     }
 
     /// Applies and stores the records of consecutive entries of one epoch, without the first `overlap`. The books
     /// and the keys are written first, so that a crash repeats their changes and never skips them.
     pub fn append(&mut self, entries: &[Entry], overlap: usize) -> Result<(), Failed> {
-        let Some(epoch) = entries.first().map(|entry| entry.span.end.at.epoch) else { return Ok(()) };
-        self.replica.set_member(true)?;
+        let Some(Entry { span, .. }) = entries.first() else { return Ok(()) };
+        let epoch = span.end.at.epoch;
+        self.join(epoch, span.run)?;
         let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
         let records = all.map(|(kind, payload)| (*kind, &payload[..]));
         for (seq, (kind, payload)) in (self.own().at.record + 1..).zip(records.clone()) {

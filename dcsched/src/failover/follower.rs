@@ -45,7 +45,7 @@ pub struct Follower {
 impl Follower {
     pub fn new(member: Member, copy: StateCopy) -> Result<Self, Failed> {
         let run = getrandom::u64().map_err(|error| Failed::System(format!("getrandom: {error}")))?;
-        let standby = Standby::new(member.name.clone(), run, member.timing);
+        let standby = Standby::new(member.name.clone(), run.max(1), member.timing);
         Ok(Self { member, copy, standby, has: None, read_entries: 1, report_due: 0 })
     }
 
@@ -75,7 +75,7 @@ impl Follower {
             Step::Claim => Polled::Free(head),
             Step::Read => Polled::Behind,
             Step::Wait => {
-                self.copy.replica.set_member(true)?;
+                head.iter().try_for_each(|head| self.copy.join(head.end.at.epoch, head.run))?;
                 self.has = head.map(|head| head.end);
                 Polled::Waits
             }
@@ -83,20 +83,20 @@ impl Follower {
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), Failed> {
-        let mut at = self.copy.own().at;
+        let mut own = self.copy.own();
         let Some(last) = entries.last() else { return Err(self.failed(&Fault::Gap)) };
         for of_epoch in entries.chunk_by(|a, b| a.span.end.at.epoch == b.span.end.at.epoch) {
             let mut skipped = 0;
             for Entry { span, records } in of_epoch {
-                skipped += Standby::overlap(at, *span).map_err(|fault| self.failed(&fault))?;
+                skipped += Standby::overlap(own, *span).map_err(|fault| self.failed(&fault))?;
                 if span.end.at.record - span.before.record != records.len() as u64 {
                     return Err(self.failed(&Fault::Diverged));
                 }
-                at = span.end.at;
+                (own.at, own.run) = (span.end.at, span.run);
             }
             self.copy.append(of_epoch, skipped as usize)?;
         }
-        if self.has.replace(last.span.end).is_none_or(|old| old.at.epoch != at.epoch) {
+        if self.has.replace(last.span.end).is_none_or(|old| old.at.epoch != own.at.epoch) {
             self.report_due = 0;
         }
         let bytes: u64 = entries.iter().map(|entry| entry_bytes(&entry.records)).sum();
@@ -119,14 +119,15 @@ impl Follower {
     pub fn claim(&mut self, old: Option<&Head>) -> Result<Result<Option<Claimed>, LogError>, Failed> {
         let (own, sent) = (self.copy.own(), clock::since_boot());
         let axis = clock::set_axis(self.copy.replay.core.axis(), self.standby.tick_min(sent));
-        let epoch_min = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
+        // A copy of this state that goes on alone never reaches the epochs of a new log.
+        let first_epoch = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
         let mut head = self
             .standby
-            .claim(own, epoch_min, clock::now())
+            .claim(own, first_epoch, clock::now())
             .ok_or_else(|| Failed::Begin("the cluster has no number left for another epoch".to_owned()))?;
         let records = vec![(TYPE_EPOCH, epoch_payload(head.end.at.epoch))];
         head.end.bytes += entry_bytes(&records);
-        let entry = Entry { span: Span { before: own.at, end: head.end }, records };
+        let entry = Entry { span: Span::of(self.standby.head(), own.at, &head), records };
         let mut commit = || self.member.log.commit(old, &head, Some(&entry));
         match (1..CLAIM_TRIES).find_map(|_| commit().ok()).map_or_else(commit, Ok) {
             Ok(Swapped::Done) => {

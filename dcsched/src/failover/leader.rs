@@ -94,7 +94,7 @@ impl Leader {
             Status { head, deaf, .. } => (head.clone(), deaf.clone()),
         };
         let new = Head { term, deaf, ..old.after(records.len() as u64, entry_bytes(&records), clock::now()) };
-        let span = Span { before: old.end.at, end: new.end };
+        let span = Span::of(Some(&old), old.end.at, &new);
         let entry = (!records.is_empty()).then_some(Entry { span, records });
         let sent = clock::since_boot();
         let result = self.repeat(sent, || log.commit(Some(&old), &new, entry.as_ref()));

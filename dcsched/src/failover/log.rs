@@ -43,7 +43,7 @@ impl Format for InEtcd {}
 layouts! { InEtcd;
     struct Position { epoch, record }
     struct Point { at, bytes, tick }
-    struct Span { before, end }
+    struct Span { before, before_run, end, run }
     struct Entry { span, records }
     enum Term: u8, "term" { 1 => Held, 2 => Released { to: Text<64> }, 3 => Ended }
     struct Head { cluster, member: Text<64>, run, commits, end, term, takeover_ns, deaf }

@@ -37,7 +37,7 @@ fn values_keep_their_bytes() {
         deaf: vec!["a".into()],
     };
     check("head", &head);
-    let span = Span { before: Position { epoch: 2, record: 4 }, end };
+    let span = Span::of(Some(&head), Position { epoch: 2, record: 4 }, &head);
     check("entry", &Entry { span, records: vec![(22, vec![2, 0, 0, 0])] });
     check("steps", &vec![end]);
 }

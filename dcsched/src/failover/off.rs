@@ -48,7 +48,7 @@ pub fn turn_off(mut member: Member, settings: &Settings) -> Result<u64, Failed> 
         }
     }
     let mut replica = follower.copy.replica;
-    replica.set_member(false)?;
+    replica.set_membership(None)?;
     let (_, record) = replica.end();
     replica.close()?;
     Ok(record)
@@ -100,7 +100,7 @@ pub fn force_off(mut member: Member, settings: &Settings) -> Result<(u64, Option
     if matches!(cleared, Ok(Swapped::Lost(_))) {
         return Err(Failed::Begin("another member leads: stop all dcscheds first".to_owned()));
     }
-    copy.replica.set_member(false)?;
+    copy.replica.set_membership(None)?;
     copy.replica.close()?;
     Ok((record, cleared.err()))
 }

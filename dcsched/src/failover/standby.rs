@@ -7,6 +7,7 @@ use crate::daemon::{Failed, Metrics, Settings, Signals, Wish, clock, cluster_id}
 use dc_model::Tick;
 use dcsched_core::failover::Term;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use std::os::fd::AsFd;
 use tracing::{info, warn};
 
@@ -55,6 +56,8 @@ impl<'a> Loop<'a> {
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             // An interrupted wait only shortens the pause.
             let _ = poll(&mut fds, PollTimeout::try_from(wait_ns / 1_000_000).unwrap_or(PollTimeout::MAX));
+            // Commands that this process started as the leader.
+            let _ = waitpid(None, Some(WaitPidFlag::WNOHANG));
             if std::iter::from_fn(|| signals.next_wish()).any(|wish| wish == Wish::End) {
                 return Ok(None);
             }

@@ -111,14 +111,14 @@ impl Stopped {
             crc = frame::put(&mut bytes, shared, place, *kind, PAYLOAD_BYTES_MAX, |w| w.raw(payload));
         }
         self.dir.replace(layout::segment(number), |out| out.write_all(&bytes))?;
-        member::set(&self.dir, false)?;
+        member::write(&self.dir, None)?;
         running::unmark(&self.dir)?;
         Ok(epoch)
     }
 
     /// Accepts the directory, as it is, as a standby's.
     pub fn restore_as_member(self) -> Result<(), StoreError> {
-        member::set(&self.dir, true)?;
+        member::write(&self.dir, Some(member::Membership::default()))?;
         Ok(running::unmark(&self.dir)?)
     }
 }

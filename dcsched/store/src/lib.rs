@@ -29,7 +29,7 @@ pub use fsck::{Damage, Report, SegmentReport, SnapshotReport, check, repair};
 pub use identity::{ClusterUuid, FORMAT_VERSION, identity, init, init_on};
 pub use journal_thread::Mirror;
 pub use layout::CLUSTER;
-pub use member::is_member;
+pub use member::{Membership, is_member};
 pub use queue::Room;
 pub use read::{RecordRef, Records, Tail};
 pub use replica::Replica;

@@ -1,19 +1,37 @@
 //! The file `member`. It marks a directory whose journal is shared with other schedulers: they may have records that
 //! it lacks, so it must not run alone.
 
-use crate::layout::MEMBER;
+use crate::layout::{FILE_MODE, MEMBER};
 use dc_spool::files::{Dir, FileError};
 use std::path::Path;
 
-pub(crate) fn is_marked(dir: &Dir) -> Result<bool, FileError> {
-    Ok(dir.kind(MEMBER)?.is_some())
+const BYTES_MAX: u64 = 64;
+
+/// An epoch, and the number of the process that leads in it; zeros if they are not known.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Membership {
+    pub epoch: u32,
+    pub run: u64,
 }
 
-pub(crate) fn set(dir: &Dir, is_member: bool) -> Result<(), FileError> {
-    if is_member {
-        return dir.new_file(crate::layout::FILE_MODE)?.commit(MEMBER);
-    }
-    if dir.remove(MEMBER)? { dir.sync() } else { Ok(()) }
+pub(crate) fn read(dir: &Dir) -> Result<Option<Membership>, FileError> {
+    let bytes = match dir.read(MEMBER, BYTES_MAX) {
+        Err(error) if error.is_not_found() => return Ok(None),
+        other => other?,
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let parse =
+        |(epoch, run): (&str, &str)| Some(Membership { epoch: epoch.parse().ok()?, run: run.parse().ok()? });
+    Ok(Some(text.trim_end().split_once(' ').and_then(parse).unwrap_or_default()))
+}
+
+pub(crate) fn write(dir: &Dir, membership: Option<Membership>) -> Result<(), FileError> {
+    let Some(Membership { epoch, run }) = membership else {
+        return if dir.remove(MEMBER)? { dir.sync() } else { Ok(()) };
+    };
+    let mut file = dir.new_file(FILE_MODE)?;
+    file.append(format!("{epoch} {run}\n").as_bytes())?;
+    file.commit(MEMBER)
 }
 
 /// Whether this is the state directory of a member of a fail-over.

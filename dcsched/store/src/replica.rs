@@ -4,8 +4,8 @@
 use crate::queue::Batch;
 use crate::writer::Writer;
 use crate::{
-    ClusterUuid, Options, Recovered, SnapshotDone, StoreError, Tail, identity, layout, member, owner, read,
-    running, snapshot_thread,
+    ClusterUuid, Membership, Options, Recovered, SnapshotDone, StoreError, Tail, identity, layout, member,
+    owner, read, running, snapshot_thread,
 };
 use dc_model::Pieces;
 use dc_spool::files::{Dir, Disk, FileError};
@@ -29,7 +29,7 @@ pub struct Replica {
     /// Made with the first record, whose epoch the segment must have.
     pub(crate) writer: Option<Writer>,
     pub(crate) tail_bytes: u64,
-    is_member: bool,
+    membership: Option<Membership>,
     /// Lines for the operator that arose from appending.
     pub notes: Vec<String>,
     pub(crate) owner: Lock,
@@ -75,7 +75,7 @@ impl Replica {
         let written = segments.iter().rfind(|segment| !segment.places.is_empty());
         let epoch = written.map_or(snapshot.stands.epoch, |segment| segment.header.epoch);
         let replica = Self {
-            is_member: member::is_marked(&dir)?,
+            membership: member::read(&dir)?,
             dir,
             cluster,
             options,
@@ -123,16 +123,16 @@ impl Replica {
         self.tail_bytes
     }
 
-    /// Whether the directory belongs to a member of a fail-over. [`crate::Store::open`] refuses it then.
+    /// Set if the directory belongs to a member of a fail-over. [`crate::Store::open`] refuses it then.
     #[must_use]
-    pub fn is_member(&self) -> bool {
-        self.is_member
+    pub fn membership(&self) -> Option<Membership> {
+        self.membership
     }
 
-    pub fn set_member(&mut self, is_member: bool) -> Result<(), StoreError> {
-        if is_member != self.is_member {
-            member::set(&self.dir, is_member)?;
-            self.is_member = is_member;
+    pub fn set_membership(&mut self, membership: Option<Membership>) -> Result<(), StoreError> {
+        if membership != self.membership {
+            member::write(&self.dir, membership)?;
+            self.membership = membership;
         }
         Ok(())
     }

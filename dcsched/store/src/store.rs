@@ -136,7 +136,7 @@ impl Store {
         options: Options,
     ) -> Result<(Self, Recovered), StoreError> {
         let (mut replica, mut recovered) = Replica::open_on(disk, path, options)?;
-        if replica.is_member() {
+        if replica.membership().is_some() {
             return Err(StoreError::Member { dir: path.to_owned() });
         }
         recovered.epoch = replica.next_epoch()?;

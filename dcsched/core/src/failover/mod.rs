@@ -41,7 +41,7 @@ impl Timing {
     }
 }
 
-/// A position in the journal. An epoch has one author, so two journals with the same position are equal up to it.
+/// A position in the journal. Two journals are equal up to a position if the same process wrote its epoch in both.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Position {
     pub epoch: u32,
@@ -100,7 +100,18 @@ impl Head {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
     pub before: Position,
+    /// The [`Head::run`] that wrote the epoch of `before`; 0 at the beginning of the log.
+    pub before_run: u64,
     pub end: Point,
+    pub run: u64,
+}
+
+impl Span {
+    /// The commit that replaces a head, or with `None` begins a log after this position.
+    #[must_use]
+    pub fn of(old: Option<&Head>, before: Position, new: &Head) -> Self {
+        Self { before, before_run: old.map_or(0, |old| old.run), end: new.end, run: new.run }
+    }
 }
 
 /// What a member publishes about itself.

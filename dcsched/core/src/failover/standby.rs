@@ -9,8 +9,17 @@ pub struct Own {
     pub cluster: [u8; 16],
     /// The end of its journal.
     pub at: Position,
+    /// The [`Head::run`] that wrote that epoch; 0 if it is not known, as in a backup.
+    pub run: u64,
     /// It has followed or written the log, so other members may have records that it lacks.
     pub is_member: bool,
+}
+
+impl Own {
+    /// After a rollback of the log, two leaders may have used one epoch.
+    fn is_in(self, epoch: u32, run: u64) -> bool {
+        self.at.epoch == epoch && (self.run == run || self.run == 0 || run == 0)
+    }
 }
 
 /// Why a state directory cannot follow the log.
@@ -53,7 +62,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// `run`: a random number.
+    /// `run`: a random number above 0.
     #[must_use]
     pub fn new(name: String, run: u64, timing: Timing) -> Self {
         Self { name, run, timing, seen: None, first_commits: 0 }
@@ -86,22 +95,21 @@ impl Standby {
             }
             _ if own.at.record > head.end.at.record || own.at > head.end.at => Step::Stop(Fault::Ahead),
             _ if own.at.record < head.end.at.record => Step::Read,
-            _ if own.at != head.end.at => Step::Stop(Fault::Diverged),
+            _ if !own.is_in(head.end.at.epoch, head.run) => Step::Stop(Fault::Diverged),
             Term::Released { to } if to.is_empty() || *to == self.name => Step::Claim,
             _ if has_waited => Step::Claim,
             _ => Step::Wait,
         }
     }
 
-    /// The number of an entry's first records that a journal which ends at `own` has already.
-    pub fn overlap(own: Position, entry: Span) -> Result<u64, Fault> {
-        let Some(overlap) = own.record.checked_sub(entry.before.record) else { return Err(Fault::Gap) };
-        let epoch = if overlap == 0 { entry.before.epoch } else { entry.end.at.epoch };
-        if own.epoch == epoch && own.record < entry.end.at.record {
-            Ok(overlap)
-        } else {
-            Err(Fault::Diverged)
-        }
+    /// The number of an entry's first records that the journal has already.
+    pub fn overlap(own: Own, entry: Span) -> Result<u64, Fault> {
+        let Some(overlap) = own.at.record.checked_sub(entry.before.record) else { return Err(Fault::Gap) };
+        let continues = match overlap {
+            0 => own.is_in(entry.before.epoch, entry.before_run),
+            _ => own.is_in(entry.end.at.epoch, entry.run) && own.at.record < entry.end.at.record,
+        };
+        if continues { Ok(overlap) } else { Err(Fault::Diverged) }
     }
 
     /// The head of the log that it follows; `None` if it would begin one.
@@ -117,12 +125,12 @@ impl Standby {
         self.seen.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
     }
 
-    /// The head that makes this member the leader, with the record that opens its epoch. `epoch_min` is the time
-    /// of day, so that no epoch is used twice even if the log was rolled back. `None` if the epochs are used up.
+    /// The head that makes this member the leader, with the record that opens its epoch. A new log begins with
+    /// `first_epoch` at least. `None` if the epochs are used up.
     #[must_use]
-    pub fn claim(&self, own: Own, epoch_min: u32, tick: Tick) -> Option<Head> {
+    pub fn claim(&self, own: Own, first_epoch: u32, tick: Tick) -> Option<Head> {
         let old = self.head();
-        let epoch = own.at.epoch.checked_add(1)?.max(epoch_min);
+        let epoch = own.at.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
         let at = Position { epoch, record: own.at.record + 1 };
         Some(Head {
             cluster: own.cluster,

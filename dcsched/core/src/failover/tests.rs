@@ -23,7 +23,7 @@ fn head(term: Term) -> Head {
 }
 
 fn own(at: Position, is_member: bool) -> Own {
-    Own { cluster: [1; 16], at, is_member }
+    Own { cluster: [1; 16], at, run: 1, is_member }
 }
 
 fn standby() -> Standby {
@@ -46,6 +46,8 @@ fn the_first_look_at_the_head() {
         (held.clone(), own(at(5, 101), true), Step::Stop(Fault::Ahead)),
         (held.clone(), own(at(6, 90), false), Step::Stop(Fault::Ahead)),
         (held.clone(), own(at(4, 100), true), Step::Stop(Fault::Diverged)),
+        (held.clone(), Own { run: 7, ..own(at(5, 100), true) }, Step::Stop(Fault::Diverged)),
+        (held.clone(), Own { run: 0, ..own(at(5, 100), true) }, Step::Wait),
         (held.clone(), own(at(4, 90), true), Step::Read),
         (held, own(at(5, 100), true), Step::Wait),
         (released(""), own(at(5, 100), true), Step::Claim),
@@ -73,7 +75,7 @@ fn a_head_must_stand_still_for_the_longer_takeover_time() {
         assert_eq!(it.on_head(now, Some(head), own), step, "{now}");
     }
     assert_eq!(it.tick_min(9 * S), 55 * S);
-    let claim = it.claim(own, 2, 56 * S).unwrap();
+    let claim = it.claim(own, 1000, 56 * S).unwrap();
     assert_eq!((claim.end.at, claim.end.bytes, claim.deaf), (at(6, 101), 1000, first.deaf));
     assert_eq!(standby().claim(own, 1000, 0).unwrap().end.at, at(1000, 101));
     assert_eq!(standby().claim(Own { at: at(u32::MAX, 1), ..own }, 0, 0), None);
@@ -91,18 +93,22 @@ fn a_leader_with_its_own_name_is_found_by_its_second_commit() {
 
 #[test]
 fn an_entry_must_continue_the_journal() {
-    let span = |before, end| Span { before, end: Point { at: end, ..Point::default() } };
+    let span =
+        |before, end| Span { before, before_run: 1, end: Point { at: end, ..Point::default() }, run: 1 };
     let (inside, opening) = (span(at(5, 10), at(5, 20)), span(at(5, 20), at(6, 21)));
-    for (own, entry, overlap) in [
+    for (position, entry, overlap) in [
         (at(5, 10), inside, Ok(0)),
         (at(5, 13), inside, Ok(3)),
         (at(5, 20), opening, Ok(0)),
+        (at(5, 13), Span { run: 7, ..inside }, Err(Fault::Diverged)),
+        (at(5, 20), Span { before_run: 7, ..opening }, Err(Fault::Diverged)),
+        (at(5, 20), Span { before_run: 0, ..opening }, Ok(0)),
         (at(5, 9), inside, Err(Fault::Gap)),
         (at(4, 13), inside, Err(Fault::Diverged)),
         (at(4, 20), opening, Err(Fault::Diverged)),
         (at(5, 20), inside, Err(Fault::Diverged)),
     ] {
-        assert_eq!(Standby::overlap(own, entry), overlap, "{own:?}");
+        assert_eq!(Standby::overlap(own(position, true), entry), overlap, "{position:?} {entry:?}");
     }
 }
 

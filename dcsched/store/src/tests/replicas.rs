@@ -69,7 +69,10 @@ fn a_member_does_not_run_alone() {
     let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    open_replica(Arc::new(dc_spool::files::Linux), &dir).set_member(true).unwrap();
+    let (open, membership) =
+        (|| open_replica(Arc::new(dc_spool::files::Linux), &dir), Membership { epoch: 3, run: 4 });
+    open().set_membership(Some(membership)).unwrap();
+    assert_eq!(open().membership(), Some(membership));
     assert_eq!(Store::open(&dir).err(), Some(StoreError::Member { dir: dir.clone() }));
     Stopped::open(&dir).unwrap().restore(9, &[]).unwrap();
     assert_eq!(Store::open(&dir).unwrap().0.epoch(), 10);

@@ -37,6 +37,7 @@ pub struct Member {
     /// Its disk: the records, and where they end.
     pub journal: Records,
     pub has: Point,
+    pub run: u64,
     pub is_member: bool,
     /// The speed of its clock, in thousandths.
     pub speed: u64,
@@ -54,7 +55,7 @@ impl Member {
     }
 
     fn own(&self) -> Own {
-        Own { cluster: [1; 16], at: self.has.at, is_member: self.is_member }
+        Own { cluster: [1; 16], at: self.has.at, run: self.run, is_member: self.is_member }
     }
 
     fn ask(&mut self, now: Tick, request: Request) {
@@ -82,7 +83,7 @@ impl Member {
                 let count = records.len() as u64;
                 let tick = it.head.end.tick + now.saturating_sub(it.lease.beat_due() - TIMING.beat_ns());
                 let new = Head { term, deaf: it.deaf.clone(), ..it.head.after(count, count, tick) };
-                let entry = (count > 0).then_some((Span { before: it.head.end.at, end: new.end }, records));
+                let entry = (count > 0).then_some((Span::of(Some(&it.head), it.head.end.at, &new), records));
                 let old = Some(it.head.clone());
                 self.ask(now, Request::Swap { old, new, entry });
             }
@@ -109,7 +110,7 @@ impl Member {
             (Request::Swap { new, entry, .. }, Answer::Swapped(true)) => {
                 let records = entry.map(|(_, records)| records).unwrap_or_default();
                 self.journal.extend(&records);
-                (self.has, self.is_member) = (new.end, true);
+                (self.has, self.run, self.is_member) = (new.end, new.run, true);
                 match &mut self.role {
                     _ if new.term != Term::Held => self.begin(unique),
                     Role::Leader(it) => {
@@ -151,9 +152,9 @@ impl Member {
             Step::Read if entries.is_empty() => return Err(Fault::Gap),
             Step::Read => {
                 for (span, records) in entries {
-                    let overlap = Standby::overlap(self.has.at, span)?;
+                    let overlap = Standby::overlap(Own { at: self.has.at, run: self.run, ..own }, span)?;
                     self.journal.extend(&records[overlap as usize..]);
-                    self.has = span.end;
+                    (self.has, self.run) = (span.end, span.run);
                 }
             }
             Step::Wait => {
@@ -162,7 +163,7 @@ impl Member {
             }
             Step::Claim => {
                 let Some(new) = rules.claim(own, 1, rules.tick_min(now)) else { return Ok(()) };
-                let entry = Some((Span { before: own.at, end: new.end }, vec![unique]));
+                let entry = Some((Span::of(head.as_ref(), own.at, &new), vec![unique]));
                 self.ask(now, Request::Swap { old: head, new, entry });
             }
         }
@@ -173,6 +174,7 @@ impl Member {
     pub fn restore(&mut self, (journal, has): (Records, Point), lacking: u64) {
         let at = Position { record: has.at.record - lacking, ..has.at };
         (self.journal, self.has, self.is_member) = (journal, Point { at, ..has }, true);
+        self.run = 0;
         self.journal.truncate(at.record as usize);
     }
 }

@@ -94,7 +94,8 @@ pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
     let member = |nth: u64| {
         let (name, speed) = (format!("head{nth}"), random.between(950, 1050));
         let (journal, has) = (Vec::new(), Point::default());
-        let member = Member { name, role: Role::Down, asked: None, journal, has, is_member: nth > 0, speed };
+        let member =
+            Member { name, role: Role::Down, asked: None, journal, has, run: 0, is_member: nth > 0, speed };
         // The first member begins the log.
         (member, Trouble { down: if nth > 0 { S } else { 0 }, ..Trouble::default() })
     };
