@@ -22,6 +22,10 @@ const IN_A_CONTAINER: &str =
 const EDITS: &str = r#"sed -i 's/^address = .*/ address=[  # [heads]\n  "head1:7700",\n]/' /etc/dc/dc.toml
 printf '\n# Two jobs at once.\n[[licenses]]\nname = "kept"\ncount = 2\n' >>/etc/dc/dc.toml"#;
 
+/// Prints the members of etcd that have no vote.
+const LEARNERS: &str = "cd /etc/dc/etcd; etcdctl --endpoints https://head2:7702 --cacert ca.pem --cert member.pem \
+    --key member.key member list | sed -n /true$/p";
+
 struct Cluster {
     hosts: Booted,
     page: Page,
@@ -107,7 +111,13 @@ impl Cluster {
         assert_eq!(self.has_three_heads(), "head1");
         let config = self.hosts.run("head3", "cat /etc/dc/dc.toml");
         assert!(config.contains("# Two jobs at once.\n[[licenses]]\nname = \"kept\""), "{config}");
+        self.hosts.run("login", "dc-setup login head3");
         self.serves(&["login", "head1", "head2", "head3"]);
+        self.refuses("head2", "dc-setup head", "leader's host");
+        self.hosts.run("head2", "systemctl is-active dcsched-backup.timer && systemctl start dcsched-backup");
+        // etcd warns of each request with a needless header.
+        let lines = self.hosts.run("head1", "journalctl -q -u dc-etcd | grep warn | grep gateway | wc -l");
+        assert!(lines.trim().parse::<u32>().unwrap() < 200, "{lines} warnings of etcd");
     }
 
     /// Users can read no secret, and etcd serves no client without a certificate.
@@ -122,7 +132,7 @@ impl Cluster {
             );
         }
         for port in [7702, 7703] {
-            let ask = format!("curl -sf --cacert /etc/dc/etcd/ca.pem https://head1:{port}/version");
+            let ask = format!("curl -sf --http1.1 --cacert /etc/dc/etcd/ca.pem https://head1:{port}/version");
             assert_ne!(self.hosts.run_as("ann", "head2", &ask).code, 0);
             self.hosts
                 .run("head2", &format!("{ask} --cert /etc/dc/etcd/member.pem --key /etc/dc/etcd/member.key"));
@@ -146,15 +156,22 @@ impl Cluster {
     }
 
     fn add_and_remove(&mut self) {
-        self.hosts.run("head4", "systemctl mask etcd && dpkg -i dcrun.deb");
+        // Debian's own etcd runs there too, and a first try fails after etcd has admitted the member.
+        self.hosts.run("head4", "dpkg -i dcrun.deb && systemctl start etcd && systemctl mask dc-etcd");
+        assert_ne!(self.hosts.run_as("root", "head4", "dc-setup standby head2").code, 0);
+        assert!(self.hosts.run("head2", LEARNERS).contains("https://head4:7703"));
+        self.hosts.run("head4", "systemctl unmask dc-etcd");
         self.types(REPLACING, 1);
         self.hosts.run("head4", "! systemctl is-active dcsched dc-etcd && test ! -e /etc/dc/etcd");
+        self.hosts.run("head4", "etcdctl endpoint health");
         self.refuses("head2", "dc-setup remove head4", "head4 is no head");
         self.refuses("head2", "dc-setup remove head2", "is this host");
-        // A retired head joins again, and is removed when it is dead.
-        self.hosts.run("head4", "dc-setup standby head3");
+        // A retired head joins again, by its IP address, and is removed when it is dead.
+        let address = self.hosts.net.host(self.hosts.index("head4")).address().to_owned();
+        self.hosts.run("head4", &format!("dc-setup standby --address {address}:7700 head3"));
+        assert_eq!(self.hosts.run("head2", LEARNERS), "");
         self.hosts.destroy("head4");
-        self.hosts.run("head1", "dc-setup remove head4");
+        self.hosts.run("head1", &format!("dc-setup remove {address}"));
         let leader = self.has_three_heads();
         assert!(!self.hosts.run(&leader, "dcsched peers").contains("head4"));
         // A new node gets all heads.
@@ -164,6 +181,10 @@ impl Cluster {
         self.hosts.run("head4", &format!("dpkg -i dcrun.deb && {{ {IN_A_CONTAINER}; }} && {line}"));
         until("the new node", || self.hosts.run("login", "dcinfo -t up").contains("head4").then_some(()));
         self.hosts.run("head4", "systemctl stop dcd");
+        until("the node to leave", || {
+            (!self.hosts.run("login", "dcinfo -t up").contains("head4")).then_some(())
+        });
+        self.hosts.power_off("head4");
     }
 
     fn upgrade(&mut self) {
