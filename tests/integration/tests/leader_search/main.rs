@@ -1,5 +1,7 @@
-//! Nodes and commands find the scheduler among several addresses. There is no etcd here: a second dcsched is started by
+//! Nodes and commands find the scheduler among several addresses. Except in `with_etcd`, a second dcsched is started by
 //! hand on the first one's state.
+
+mod with_etcd;
 
 use dc_integration::cluster::{Cluster, Job, Plan};
 use dc_integration::small::Small;
