@@ -22,7 +22,7 @@ impl Daemon {
 
     /// Whether a command would size its job by nodes that are still reconnecting after a restart, or would see a
     /// new leader without its members.
-    pub(super) fn awaits_nodes(&self, request: &FromClient) -> bool {
+    pub(super) fn awaits_nodes(&self, link: LinkId, request: &FromClient) -> bool {
         let expected = self.core.expected();
         match request {
             FromClient::ListHeld { allocation, .. } => self
@@ -31,6 +31,11 @@ impl Daemon {
                 .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
             FromClient::Inquire { inquiry: Inquiry::Nodes(_) | Inquiry::NodesFor(..), .. } => {
                 self.nodes_due().is_some()
+            }
+            // A node may vouch for a job's user before it has reported that job.
+            FromClient::Enrol(asked) if asked.job.is_some() => {
+                let node = self.links.get(link).and_then(|it| self.core.node_by_name(it.key_name.as_ref()?));
+                node.is_some_and(|node| expected.contains(&node))
             }
             FromClient::Failover { order, .. } => {
                 *order != Order::ShareKeys && self.leading.is_some() && self.members().is_empty()
@@ -71,7 +76,7 @@ impl Daemon {
             it.party
         };
         let Some(party) = party else { return Ok(Err("the user is unknown".to_owned())) };
-        if self.awaits_nodes(&message) {
+        if self.awaits_nodes(link, &message) {
             self.park(link, message);
             return Ok(Ok(()));
         }

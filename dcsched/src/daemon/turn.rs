@@ -236,7 +236,7 @@ impl Daemon {
                 .party
                 .and_then(|party| party.uid())
                 .is_some_and(|uid| !self.journal.has_room_for(uid, is_alone))
-                || matches!(&it.parked, Some(Parked::Request(request)) if self.awaits_nodes(request))
+                || matches!(&it.parked, Some(Parked::Request(request)) if self.awaits_nodes(link, request))
             {
                 self.parked.push_back(link);
                 continue;

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_millis(250);
 /// The same after a TLS handshake, which costs the other side more than a refusal.
 const PAUSE_AFTER_TLS: Duration = Duration::from_secs(1);
+/// The same after an error that will not pass, which the other side logs.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 /// With several schedulers connecting begins anew after this time, since TCP's own retries become rare.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
@@ -90,14 +92,13 @@ impl<'a> Attempt<'a> {
     /// Does what is due; gives the connection once the scheduler has greeted.
     pub fn turn(&mut self, search: &Search<'_>, tls: Option<&impl Tls>) -> Option<Conn> {
         let state = std::mem::replace(&mut self.state, State::Over);
-        let was_greeting = matches!(state, State::Greeting(..));
         match self.next(state, search, tls) {
             Ok(State::Greeting(mut conn, until)) => match conn.session().is_up() {
                 true => return Some(*conn),
                 false => self.state = State::Greeting(conn, until),
             },
             Ok(state) => self.state = state,
-            Err(failure) => self.on_failure(failure, was_greeting),
+            Err(failure) => self.on_failure(failure),
         }
         None
     }
@@ -164,15 +165,18 @@ impl<'a> Attempt<'a> {
         Ok(State::Connecting(connect_tcp(*address)?, Instant::now() + timeout))
     }
 
-    fn on_failure(&mut self, failure: Failure, was_greeting: bool) {
+    fn on_failure(&mut self, failure: Failure) {
         let has_more = self.tried < self.addresses.len();
         let is_final = !failure.is_transient() && !self.is_one_of_several;
         if has_more && !is_final {
             self.state = State::Due(Instant::now());
         } else if self.is_one_of_several {
-            let is_lost =
-                matches!(failure, Failure::Link(LinkError::Lost { .. } | LinkError::HandshakeTimeout));
-            let pause = if was_greeting && self.is_tcp() && !is_lost { PAUSE_AFTER_TLS } else { PAUSE };
+            let pause = match &failure {
+                _ if !self.is_tcp() => PAUSE,
+                Failure::Link(LinkError::NotLeader { .. }) | Failure::Older { .. } => PAUSE_AFTER_TLS,
+                _ if !failure.is_transient() => PAUSE_AFTER_ERROR,
+                _ => PAUSE,
+            };
             (self.state, self.tried) = (State::Due(Instant::now() + pause), 0);
         }
         let is_better = self.failure.as_ref().is_none_or(|before| before.weight() <= failure.weight());

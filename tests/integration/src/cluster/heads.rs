@@ -63,6 +63,8 @@ impl Heads {
         Etcd::is_installed(what).then_some(())?;
         // `dcsched init` needs no list of addresses.
         let cluster = Cluster::make(what, Plan { heads: vec![HEADS[0]], ..plan })?;
+        // A scheduler for all users leaves this to systemd.
+        HEADS.into_iter().for_each(|head| drop(cluster.host(head).sh("mkdir -p /run/dc").run().ends_with(0)));
         let etcd = Etcd::new(&cluster.net, &HEADS);
         Some(Self { cluster, etcd, dcscheds: BTreeMap::new() })
     }

@@ -10,7 +10,13 @@ pub(super) fn join(cluster: &Cluster) {
             join_one(cluster, index, "token", "join");
         }
         // Root needs a key on each host, and each key a name of its own.
-        join_one(cluster, index, "token --role client", &format!("join --client --name root.{name}"));
+        let owner = if cluster.plan.scheduler.contains("everyone") { " --owner root" } else { "" };
+        join_one(
+            cluster,
+            index,
+            &format!("token --role client{owner}"),
+            &format!("join --client --name root.{name}"),
+        );
     }
 }
 

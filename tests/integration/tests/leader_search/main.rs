@@ -21,7 +21,7 @@ const LIST: &str = "address = [\"n1:7100\", \"n2:7100\"]";
 
 #[test]
 fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
-    let plan = Plan { first_node: 2, ..Plan::new(3, 4).lease_ms(60_000) };
+    let plan = Plan { first_node: 2, ..Plan::new(3, 6).lease_ms(60_000) };
     let Some(mut cluster) = Cluster::start("the search for a leader", plan) else { return };
     let config = fs::read_to_string(cluster.config()).unwrap().replace("address = \"n1:7100\"", LIST);
     fs::write(cluster.config(), config).unwrap();
@@ -38,6 +38,14 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     std::os::unix::fs::symlink(built("dcrun"), shared.join("srun")).unwrap();
     let _ = cluster.ask(1, "dcbatch").env("DC_SCHED", "n1:7100").words("-o steps script").run().ends_with(0);
     until("the first step", || shared.join("began").exists().then_some(()));
+    // This script asks for its key while there is no leader.
+    let late =
+        "touch waits; until [ -e frozen ]; do sleep 0.05; done; XDG_STATE_HOME=/nonexistent ./srun echo late";
+    let _ = cluster.ask(1, "dcbatch").words("-o late --wrap").arg(late).run().ends_with(0);
+    until("the second script", || shared.join("waits").exists().then_some(()));
+    let interrupted =
+        cluster.ask(1, "dcrun").words("-n 1 -J interrupted sh -c").arg("echo runs; exec sleep 600").start();
+    interrupted.prints("runs");
     let job = Job::new("attached", 2, 1000);
     let dcrun = job.start(&cluster, 0, "-n 2");
     let ranks = || Some(cluster.host(2).called("ledger")).filter(|ranks| ranks.len() == 2);
@@ -47,6 +55,8 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     // Its port and its socket still accept connections.
     let first = cluster.dcsched_pid();
     assert!(process::signal(first, Signal::SIGSTOP));
+    fs::write(shared.join("frozen"), "").unwrap();
+    interrupted.signal(Signal::SIGINT);
     let typed =
         [0, 1].map(|host| cluster.ask(host, "dcbatch").words("-J typed -o /dev/null --wrap true").start());
     let [from, to] =
@@ -62,8 +72,11 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     ranks.iter().for_each(|rank| assert!(process::signal(rank.pid, Signal::SIGCONT), "a rank has gone"));
     fs::write(shared.join("go"), "").unwrap();
     job.is_done(&cluster, dcrun);
-    assert_eq!(cluster.all_end(4, dc_integration::DEADLINE), [] as [serde_json::Value; 0]);
+    let _ = interrupted.finish().ends_with(130);
+    let unfinished = cluster.all_end(6, dc_integration::DEADLINE);
+    assert_eq!(unfinished.iter().map(|job| &job["name"]).collect::<Vec<_>>(), ["interrupted"]);
     assert_eq!(fs::read_to_string(shared.join("steps")).unwrap(), "first\nsecond\n");
+    assert_eq!(fs::read_to_string(shared.join("late")).unwrap(), "late\n");
     let typed = cluster.ask(0, "dcqueue").words("-a -h -n typed").run().ends_with(0).out;
     assert_eq!(typed.lines().count(), 2, "{typed}");
 

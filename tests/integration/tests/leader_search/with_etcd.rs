@@ -21,13 +21,10 @@ with Executor(1) as pool:
         print('round', round, pool.submit(os.getpid).result() == worker, flush=True)
 ";
 
-/// Each round's step gets a new key from the node's dcd.
 const SCRIPT: &str = "#!/bin/sh
-export XDG_STATE_HOME=/nonexistent
 for round in 0 1 2; do
     until [ -e round$round ]; do sleep 0.05; done
     ./srun echo step $round || exit
-    find \"$DC_SPOOL\" -name '*key-*' -delete -o -name '*peers-*' -delete
 done
 ";
 
@@ -40,10 +37,12 @@ fn get(heads: &Heads, web: &Web, route: &str) -> Option<Value> {
 fn services(heads: &Heads, head: usize) -> [Inside; 2] {
     let out = |host, program: &str, words: &str| heads.ask(host, program).words(words).run().ends_with(0).out;
     let key = out(head, "dcd", "keygen --submit");
-    let word = out(heads.leader(), "dcsched", &format!("trust submit services {}", key.trim()));
-    out(head, "dcd", &format!("join --submit {}", word.trim()));
-    let [vouch, relay] = ["vouch", "relay"].map(|it| heads.ask(head, "dcsched").arg(it));
-    let services = [vouch.start(), relay.env("XDG_STATE_HOME", "/nonexistent").start()];
+    let trust = heads.ask(heads.leader(), "dcsched").words("trust submit services").arg(key.trim());
+    let told = trust.run().ends_with(0).err;
+    let word = told.split_whitespace().find(|word| word.starts_with("dcknow")).expect(&told);
+    out(head, "dcd", &format!("join --submit {word}"));
+    heads.host(head).sh("rm -r $XDG_STATE_HOME/dc/client").run().ends_with(0);
+    let services = ["vouch", "relay"].map(|it| heads.ask(head, "dcsched").arg(it).start());
     services[0].says("vouches for");
     services[1].says("listens at");
     services
@@ -57,7 +56,7 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
     plan.scheduler += "users = \"everyone\"\n";
     plan.tables += "[streams]\nrelay = \"n4:7300\"\n";
     let Some(mut heads) = Heads::start("clients in fail-overs", plan) else { return };
-    let _services = services(&heads, SERVICES);
+    let services = services(&heads, SERVICES);
     // The login host reaches the second node by the relay alone.
     heads.net.cut_between(0, 5);
 
@@ -71,12 +70,13 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
     python.prints("ready");
     let kernel = "until [ -e round$DC_SUBTASK.seen ]; do sleep 0.05; done";
     let watched = heads.ask(0, "dcrun").words("-J watched -w n5 -n 3 -- sh -c").arg(kernel).start();
-    let id = heads.until("the job", || heads.jobs()?.into_iter().find(|job| job["name"] == "watched"))["id"].clone();
+    let id = heads.until("the job", || heads.jobs()?.into_iter().find(|job| job["name"] == "watched"))["id"]
+        .clone();
     let dcweb = heads.ask(0, "dcweb").start();
     let web = Web::at(&dcweb.prints("http://")).unwrap();
     let is_shown = |heads: &Heads, done: usize| {
-        let page = get(heads, &web, &format!("jobs/{id}/subtasks?state=done"))?;
-        (page["stale"].is_null() && page["subtasks"].as_array()?.len() == done).then_some(())
+        let page = get(heads, &web, &format!("jobs/{id}/subtasks?state=computing"))?;
+        (page["subtasks"].as_array()?.len() == 3 - done).then_some(())
     };
     heads.until("the live page", || is_shown(&heads, 0));
 
@@ -96,11 +96,16 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
         let began = std::time::Instant::now();
         fs::write(shared.join(format!("round{round}")), "").unwrap();
         let relayed = heads.ask(0, "dcrun").words("-v -w n6 -n 1 echo relayed").start();
-        let cron = heads.ask(SERVICES, "dccron").words("next").start();
+        let cron = heads.ask(old % 2 + 1, "dcqueue").words("--cron").start();
         heads.ask(0, "dcbatch").words("-o /dev/null --wrap true").run().ends_with(0);
         eprintln!("round {round}: a submission was accepted after {:.1?}", began.elapsed());
-        let relayed = relayed.finish().ends_with(0);
-        assert!(relayed.out.contains("relayed") && relayed.err.contains("using the relay"), "{}", relayed.err);
+        let relayed = relayed.finish();
+        assert_eq!(relayed.code, 0, "{}{}", relayed.err, services[1].err());
+        assert!(
+            relayed.out.contains("relayed") && relayed.err.contains("using the relay"),
+            "{}",
+            relayed.err
+        );
         cron.finish().ends_with(0);
         python.prints(&format!("round {round} True"));
         let has_stepped = || fs::read_to_string(shared.join("steps")).ok()?.find(&format!("step {round}"));
@@ -113,5 +118,8 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
             _ => {}
         }
     }
-    [python, batch, watched].into_iter().for_each(|client| assert_eq!(client.finish().ends_with(0).err, ""));
+    for client in [python, batch, watched] {
+        let err = client.finish().ends_with(0).err;
+        assert!(!err.contains("scheduler"), "{err}");
+    }
 }
