@@ -8,6 +8,7 @@ pub use tls::Credentials;
 pub use txn::{Guard, Op, Pair, Reply};
 
 use serde_json::{Value, json};
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::time::Duration;
 use thiserror::Error;
 use ureq::Agent;
@@ -102,6 +103,12 @@ impl Etcd {
     fn exchange(&self, url: &str, body: &Value, timeout: Duration) -> Result<Value, String> {
         let failed = |error| match error {
             ureq::Error::Timeout(_) => "no answer in time".to_owned(),
+            // In TLS 1.3 a server refuses a client's certificate after the handshake, and its alert may be lost.
+            ureq::Error::Io(error)
+                if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) =>
+            {
+                "it closed the connection, and may not accept this host's certificate".to_owned()
+            }
             ureq::Error::Io(error) => error.to_string(),
             other => other.to_string(),
         };

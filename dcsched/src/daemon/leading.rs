@@ -12,7 +12,7 @@ use dc_model::Tick;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::members::{Member, Order};
 use dc_spool::files::shown;
-use dcsched_core::failover::{Hearing, Term, Verdict, successors};
+use dcsched_core::failover::{Hearing, Term, Verdict, successors, with_space};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tracing::{info, warn};
@@ -33,8 +33,8 @@ pub(crate) struct Leading {
     hearing: Hearing,
     /// The last time that a commit was asked for, since boot.
     beat: Tick,
-    /// The last time that the nodes were counted, since boot.
-    counted: Tick,
+    /// The last time that a hand-over was considered, since boot.
+    checked: Tick,
     /// Answers to joins that wait until the journal is durable up to a mark.
     joins: VecDeque<(u64, LinkId, Result<Joined, JoinRefused>)>,
     hand_over: Option<HandOver>,
@@ -43,7 +43,7 @@ pub(crate) struct Leading {
 impl Leading {
     pub fn new(leader: Arc<Leader>, keys: KeyFiles, previous: Option<String>) -> Self {
         let (hearing, joins) = Default::default();
-        Self { leader, keys, previous, hearing, beat: 0, counted: 0, joins, hand_over: None }
+        Self { leader, keys, previous, hearing, beat: 0, checked: 0, joins, hand_over: None }
     }
 
     pub(super) fn on_asked_to_end(&self) {
@@ -104,14 +104,27 @@ impl Daemon {
         Some(clock::now() + due.saturating_sub(clock::since_boot()))
     }
 
-    /// Hands over if most nodes are silent.
-    pub(super) fn check_hearing(&mut self) {
-        let Some(leading) = &mut self.leading else { return };
-        let (timing, since_boot, now) = (leading.leader.timing, clock::since_boot(), clock::now());
-        if since_boot < leading.counted + timing.beat_ns() / 2 || self.journal.holds() == Holds::All {
+    /// Hands over if another member would serve better.
+    pub(super) fn check_fitness(&mut self) {
+        let Some(leading) = self.leading.as_mut().filter(|it| !it.hands_over()) else { return };
+        let (timing, since_boot) = (leading.leader.timing, clock::since_boot());
+        if since_boot < leading.checked + timing.beat_ns() / 2 {
             return;
         }
-        leading.counted = since_boot;
+        leading.checked = since_boot;
+        if self.journal.is_full()
+            && let Some(next) = with_space(&leading.leader.status().members, timing)
+        {
+            leading.hand_over = Some(HandOver { to: next.name.clone(), why: "since its own disk is full" });
+        } else if self.journal.holds() != Holds::All {
+            self.check_hearing();
+        }
+    }
+
+    /// Hands over if most nodes are silent.
+    fn check_hearing(&mut self) {
+        let Some(leading) = &mut self.leading else { return };
+        let (timing, since_boot, now) = (leading.leader.timing, clock::since_boot(), clock::now());
         let (mut heard, mut silent) = (0, 0);
         // A node that has closed its connection could reach this host.
         for at in self.core.nodes().filter_map(|node| node.heartbeats().1) {

@@ -159,7 +159,7 @@ impl Daemon {
         self.refuse_for_outdated()?;
         self.close_turn()?;
         if matches!(flow, Flow::GoOn) {
-            self.check_hearing();
+            self.check_fitness();
         }
         Ok(if self.leading.as_ref().is_some_and(super::Leading::hands_over) { Flow::End } else { flow })
     }

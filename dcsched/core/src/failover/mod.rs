@@ -161,3 +161,10 @@ pub fn successors(members: &[Member], timing: Timing) -> Vec<&Member> {
     ready.sort_by_key(|it| (it.has_other_settings, it.lag_ms));
     ready
 }
+
+/// The successor for a leader whose disk is full.
+#[must_use]
+pub fn with_space(members: &[Member], timing: Timing) -> Option<&Member> {
+    const USED_PERCENT_MAX: u8 = 95;
+    successors(members, timing).into_iter().find(|it| (1..=USED_PERCENT_MAX).contains(&it.host.state_percent))
+}

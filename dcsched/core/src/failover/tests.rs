@@ -189,3 +189,13 @@ fn members_are_judged_by_the_leaders_clock() {
     assert_eq!(shown, expected);
     assert_eq!(successors(&rows, TIMING).iter().map(|it| &*it.name).collect::<Vec<_>>(), ["c", "b"]);
 }
+
+#[test]
+fn a_full_leader_goes_only_to_a_standby_that_is_known_to_have_space() {
+    let next = |used: [u8; 2]| {
+        let mut reports = [report("b", 100, 50), report("c", 100, 50)];
+        reports.iter_mut().zip(used).for_each(|(report, used)| report.host.state_percent = used);
+        with_space(&members(&head(Term::Held), &reports), TIMING).map(|it| it.name.clone())
+    };
+    assert_eq!([next([96, 95]), next([0, 100])], [Some("c".to_owned()), None]);
+}
