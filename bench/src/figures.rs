@@ -6,6 +6,7 @@ pub mod commands;
 pub mod decide;
 pub mod enforce;
 pub mod executor;
+pub mod failover;
 pub mod flood;
 pub mod gang;
 pub mod gather;

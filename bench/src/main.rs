@@ -36,6 +36,9 @@ struct Cli {
     /// Only these figures [default: all]
     #[arg(value_enum, value_name = "FIGURE")]
     only: Vec<Figure>,
+    /// Only these parts of the figure failover [default: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    part: Vec<figures::failover::Part>,
     /// Fewer repeats, for a first look: not for quoting
     #[arg(long)]
     quick: bool,
@@ -152,6 +155,8 @@ pub enum Figure {
     Order,
     /// A cluster of four nodes on this machine: its rate beside dcrun alone, restarts, a lost node, a flood of output
     Cluster,
+    /// Three heads with etcd: the time without a leader beside Slurm's backup controller; rates beside one scheduler
+    Failover,
     /// On a real Slurm of four nodes: subtasks, arrays, the start and an MPI model beside Slurm's own ways
     Slurm,
     /// sbatch, srun and squeue on dc beside a real Slurm
@@ -241,6 +246,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Books => ("books", figures::books::measure(&setting)?),
             Figure::Order => ("order", figures::order::measure(&setting)?),
             Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
+            Figure::Failover => ("failover", figures::failover::measure(&setting, &cli.part)?),
             Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
             Figure::Commands => ("commands", figures::commands::measure(&setting)?),
             Figure::Decide => ("decide", figures::decide::measure(&setting)?),

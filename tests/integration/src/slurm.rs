@@ -94,6 +94,12 @@ impl Slurm {
         Some(slurm)
     }
 
+    /// Starts slurmctld on a host that a second `SlurmctldHost` names, and waits until it answers.
+    pub fn start_backup(&self, index: usize) {
+        self.net.host(index).ask("/usr/sbin/slurmctld").words("-D").env("SLURM_CONF", &self.conf).start();
+        self.until("test $(scontrol ping | grep -c 'is UP') = 2");
+    }
+
     /// A script on the login host, in the shared directory, which is the home directory too.
     pub fn sh(&self, script: &str) -> Order<'_> {
         let (shared, path) =

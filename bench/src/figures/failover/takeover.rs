@@ -1,0 +1,103 @@
+//! From the death of the leader, or of Slurm's primary controller, to the next accepted submission.
+
+use crate::random::Random;
+use crate::statistics::Sample;
+use crate::target::Target;
+use crate::{Setting, table};
+use dc_integration::hosts::Order;
+use dc_integration::slurm::{By, Slurm};
+use dc_integration::wait::within;
+use dc_integration::{Heads, Plan};
+use serde_json::{Map, Value};
+use std::time::{Duration, Instant};
+
+const DEADLINE: Duration = Duration::from_secs(240);
+/// Slurm's timeouts as low as dc's `takeover`.
+const TUNED: &str = "SlurmctldTimeout=3\nMessageTimeout=2\nTCPTimeout=1";
+
+/// Begins a submission four times a second, so that no command's own waits count, and ends all at the first
+/// that is accepted.
+const PROBES: &str =
+    "while :; do ($0 -H -o /dev/null --wrap true >/dev/null && echo accepted && kill 0) & sleep 0.25; done";
+
+const MEDIAN: Target = Target::at_most("from the leader's death to the next submission, s (median)", 5.0);
+const WORST: Target = Target::at_most("the same, s (worst)", 10.0);
+
+pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec<Value>) -> Value {
+    println!("from the controller's death to the next accepted submission, all hosts on this machine:");
+    let slurm = |conf: &str, repeats: usize| (0..repeats).filter_map(|_| slurm(conf)).collect::<Vec<_>>();
+    let ([killed, off], tuned, default) = std::thread::scope(|scope| {
+        // It waits for two minutes, and needs almost no CPU.
+        let default = scope.spawn(|| slurm("", usize::from(of_slurm && !setting.quick)));
+        let dc = of_dc.then(|| dc(setting.repeats(6))).flatten().unwrap_or_default();
+        let tuned = slurm(TUNED, if of_slurm { setting.repeats(4) } else { 0 });
+        (dc, tuned, default.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    });
+
+    let both = Sample::new([&killed[..], &off].concat());
+    let (mut rows, mut all) = (Vec::new(), Map::new());
+    for (name, title, times) in [
+        ("dc_killed", "dc, dcsched killed and its state erased", killed),
+        ("dc_host_off", "dc, its host switched off with its etcd", off),
+        ("slurm", "Slurm, slurmctld killed, SlurmctldTimeout=120 (default)", default),
+        ("slurm_tuned", "Slurm, slurmctld killed, SlurmctldTimeout=3", tuned),
+    ] {
+        if !times.is_empty() {
+            let (count, sample) = (times.len(), Sample::new(times));
+            rows.push(vec![title.to_owned(), sample.shown(1), count.to_string()]);
+            all.insert(name.to_owned(), sample.to_json());
+        }
+    }
+    table::print(&["", "s, median (range)", "times"], &rows);
+    if of_dc {
+        targets.extend([MEDIAN.judge(both.median(), 1), WORST.judge(both.max(), 1)]);
+    }
+    Value::Object(all)
+}
+
+/// Seconds from the call of `fault` until [`PROBES`] has an answer; infinite at the deadline.
+fn outage(probes: Order<'_>, fault: impl FnOnce()) -> f64 {
+    let began = Instant::now();
+    fault();
+    let probes = probes.start();
+    let accepted = within(DEADLINE, || probes.out().contains("accepted").then(|| began.elapsed()));
+    accepted.map_or(f64::INFINITY, |took| took.as_secs_f64())
+}
+
+/// Waits for up to a second, so that faults hit any moment between two heartbeats.
+fn any_moment() {
+    std::thread::sleep(Duration::from_millis(Random::new(Random::fresh_seed()).below(1000)));
+}
+
+/// The times after a kill of dcsched, and after a power cut of its host.
+fn dc(repeats: usize) -> Option<[Vec<f64>; 2]> {
+    let mut heads = Heads::start("dc's fail-over", Plan::with_heads(2, 2))?;
+    let mut times = [Vec::new(), Vec::new()];
+    for round in 0..2 * repeats {
+        let (old, is_host) = (heads.until_settled(), round % 2 == 1);
+        any_moment();
+        let fault = || if is_host { heads.host(old).power_off() } else { heads.erase(old) };
+        times[round % 2].push(outage(heads.ask(0, "bash").arg("-c").arg(PROBES).arg("dcbatch"), fault));
+        let new = heads.until_leader_is_not(old);
+        if is_host {
+            heads.net.power_on(old);
+            heads.start_etcd();
+            heads.start_dcsched(old);
+        } else {
+            heads.add_member(old, new);
+        }
+    }
+    Some(times)
+}
+
+/// The backup runs on the first node, and shares the primary's state directory.
+fn slurm(conf: &str) -> Option<f64> {
+    let what = "Slurm's fail-over";
+    let slurm = Slurm::start(what, By::Parents, 2, &format!("SlurmctldHost=n2\n{conf}"))?;
+    slurm.start_backup(1);
+    slurm.submit("-H --wrap true");
+    any_moment();
+    Some(outage(slurm.sh(PROBES).arg("sbatch"), || {
+        slurm.net.host(0).kill_called("slurmctld");
+    }))
+}
