@@ -516,3 +516,41 @@ fn another_user_may_do_what_is_its_own_and_nothing_else() {
         String::from_utf8_lossy(&out.stderr)
     );
 }
+
+#[test]
+fn a_thousand_lost_nodes_take_two_runs_of_the_alarm_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let (go, runs, page) = (dir.path().join("go"), dir.path().join("runs"), dir.path().join("metrics"));
+    let command = format!(
+        "until [ -e {} ] || [ ! -d {} ]; do sleep 0.05; done; echo $DC_ALARM_SUBJECTS >>{}",
+        go.display(),
+        dir.path().display(),
+        runs.display()
+    );
+    let daemon = Daemon::started(&format!(
+        "metrics = {page:?}\n[alarms]\ncommand = '{command}'\nhold = '0s'\ndisk_percent = 100"
+    ));
+    let names: Vec<_> = (0..1000).map(|n| format!("{n:064}")).collect();
+    names.iter().for_each(|name| drop(daemon.node(name, 1)));
+    let mut client = daemon.client();
+    let mut until_listed = |is_reported: bool| {
+        dc_kit::wait::until("the alarms", || {
+            let (request, inquiry) = (client.number(), dc_model::cluster::Inquiry::Alarms);
+            client.send(&FromClient::Inquire { request, inquiry }).unwrap();
+            let Ok(ToClient::Alarms { alarms, .. }) = client.answer() else { panic!("no list") };
+            (alarms.iter().filter(|it| it.is_reported == is_reported).count() == names.len()).then_some(())
+        });
+    };
+    until_listed(false);
+    std::fs::write(go, "").unwrap();
+    until_listed(true);
+    let runs = std::fs::read_to_string(runs).unwrap();
+    let mut reported: Vec<_> = runs.split_whitespace().collect();
+    reported.sort_unstable();
+    assert!(runs.lines().count() <= 2 && reported == names, "{} runs", runs.lines().count());
+
+    let (mut scrape, mut text) = (std::os::unix::net::UnixStream::connect(page).unwrap(), String::new());
+    std::io::Write::write_all(&mut scrape, b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
+    scrape.read_to_string(&mut text).unwrap();
+    assert!(text.matches("dc_node_lost{").count() == names.len() && text.ends_with("# EOF\n"));
+}

@@ -162,6 +162,7 @@ fn play(transcript: &str) -> String {
             _ => panic!("no such command: {line}"),
         }
         site.step(Event::Due);
+        assert_eq!(site.core.stuck(site.now), None, "a wait raises the alarm for idle cores:\n{out}{line}");
         out.extend([line].into_iter().chain(answer.lines()).map(|line| format!("{line}\n")));
         for same in std::mem::take(&mut site.seen).chunk_by(|a, b| a == b) {
             let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
@@ -310,6 +311,9 @@ fn site_rules_hold_for_random_jobs() {
 }
 
 fn check_site_rules(site: &Site, seed: u64) {
+    if let Some(stuck) = site.core.stuck(site.now) {
+        panic!("seed {seed}: a wait raises the alarm for idle cores: {}", site.core.explain_job(stuck.job));
+    }
     let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
     for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
         let Some(spec) = job.job().map(|it| it.spec()) else { continue };

@@ -63,7 +63,9 @@ impl Cluster {
             return true;
         }
         let wants = kept.wants.holds.as_ref().map_or(&kept.wants.nodes, |holds| &holds.nodes);
-        let piece = self.jobs.get(&id).map_or(1, |live| live.appetite().piece.max(1));
+        let is_gang =
+            self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang());
+        let piece = self.jobs.get(&id).filter(|_| !is_gang).map_or(1, |live| live.appetite().piece.max(1));
         let each = kept.wants.holds.as_ref().map_or(piece, |holds| holds.cores.max(1));
         let (nodes_min, cores_min, bytes) =
             (wants.nodes_min.max(1), self.least_cores(id), self.memory_asked(id));
@@ -90,10 +92,11 @@ impl Cluster {
         {
             return self.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
         }
-        // Under a shared limit or license a job also yields to earlier ones; `[a|b]` needs nodes of one kind.
+        // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
         let is_limited =
             |at: &usize| Held::ALL.iter().any(|kind| self.order.tallies[*at].limit(*kind).is_some());
         if line.tallies.iter().any(is_limited)
+            || is_gang
             || !line.class.licenses.is_empty()
             || kept.wants.policy().constraint.choices() > 1
         {
