@@ -112,12 +112,13 @@ fn with_lost_answer(small: &Small, name: &str, args: &[&str], word: &str) -> (Ch
         let count = (&ends[from]).read(&mut bytes).unwrap();
         assert!(count > 0, "{name} has not asked");
         if from == 1 && has_asked {
-            let [of_command, _] = ends;
-            return (child, of_command);
+            break;
         }
         has_asked |= from == 0 && bytes[..count].windows(word.len()).any(|it| it == word.as_bytes());
         (&ends[1 - from]).write_all(&bytes[..count]).unwrap();
     }
+    let [of_command, _] = ends;
+    (child, of_command)
 }
 
 fn take_over(small: &mut Small) {
