@@ -110,7 +110,7 @@ fn keys_and_configuration_return_and_tokens_do_not() {
     );
     assert_eq!(
         out(&small, "echo $(stat -c %a saved; tar tf saved)"),
-        "600 dc-backup.json cluster journal.000001 running snapshot.000001 peers key nodes/n1/key client/key dc.toml checksum"
+        "600 dc-backup.json cluster journal.000001 running snapshot.000001 peers key tokens nodes/n1/key client/key dc.toml checksum"
     );
     let said = out(&small, "mv scheduler old; cp dc.toml old; echo >>dc.toml; dcsched restore saved 2>&1");
     assert!(said.contains("revoked") && said.contains("another dc.toml"), "{said}");

@@ -9,7 +9,7 @@ pub type Records = Vec<u64>;
 #[derive(Clone, Debug)]
 pub enum Request {
     Read { after: u64 },
-    Swap { old: Option<Head>, new: Head, entry: Option<(Span, Records)> },
+    Swap { old: Option<Head>, new: Box<Head>, entry: Option<(Span, Records)> },
 }
 
 #[derive(Clone, Debug)]
@@ -42,14 +42,14 @@ impl Etcd {
             }
             Request::Swap { old, new, entry } => {
                 if self.head == *old || !compares {
-                    self.head = Some(new.clone());
+                    self.head = Some(Head::clone(new));
                     if let Some((span, records)) = entry {
                         self.history.truncate(span.before.record as usize);
                         self.history.extend(records);
                         self.entries.insert(span.end.at.record, (*span, records.clone()));
                     }
                 }
-                Answer::Swapped(self.head.as_ref() == Some(new))
+                Answer::Swapped(self.head.as_ref() == Some(&**new))
             }
         }
     }

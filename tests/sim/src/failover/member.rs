@@ -85,7 +85,7 @@ impl Member {
                 let new = Head { term, deaf: it.deaf.clone(), ..it.head.after(count, count, tick) };
                 let entry = (count > 0).then_some((Span::of(Some(&it.head), it.head.end.at, &new), records));
                 let old = Some(it.head.clone());
-                self.ask(now, Request::Swap { old, new, entry });
+                self.ask(now, Request::Swap { old, new: Box::new(new), entry });
             }
             _ => {}
         }
@@ -114,7 +114,7 @@ impl Member {
                 match &mut self.role {
                     _ if new.term != Term::Held => self.begin(unique),
                     Role::Leader(it) => {
-                        it.head = new;
+                        it.head = *new;
                         it.lease.on_confirmed(sent);
                         return Ok(records);
                     }
@@ -122,7 +122,7 @@ impl Member {
                         let (hearing, hands_over_to, waiting) = Default::default();
                         let (lease, deaf) = (Lease::new(TIMING, sent), new.deaf.clone());
                         *role = Role::Leader(Box::new(Leading {
-                            head: new,
+                            head: *new,
                             lease,
                             hearing,
                             deaf,
@@ -164,7 +164,7 @@ impl Member {
             Step::Claim => {
                 let Some(new) = rules.claim(own, 1, rules.tick_min(now)) else { return Ok(()) };
                 let entry = Some((Span::of(head.as_ref(), own.at, &new), vec![unique]));
-                self.ask(now, Request::Swap { old: head, new, entry });
+                self.ask(now, Request::Swap { old: head, new: Box::new(new), entry });
             }
         }
         Ok(())
