@@ -185,7 +185,12 @@ impl Layout {
             resources,
             time_limit_ns: time.map(|time| time.ms.saturating_mul(1_000_000)),
         };
-        for count in min..=max {
+        // A node that has been away since the scheduler's start has no cores in the list. If the others are not enough,
+        // it is taken to be like the largest of them.
+        let most = sizes.iter().copied().max().unwrap_or(0);
+        for (counts_away, count) in
+            [false, true].into_iter().flat_map(|it| (min..=max).map(move |count| (it, count)))
+        {
             let all = tasks.unwrap_or_else(|| count.saturating_mul(per_node.unwrap_or(1)));
             let each = all.div_ceil(count);
             let mem_bytes = bytes_for(each);
@@ -197,9 +202,13 @@ impl Layout {
             let has = |node: &NodeRow| {
                 resources.iter().all(|(kind, count)| node.resources.get(kind) >= Some(count))
             };
-            let nodes_fit = large.iter().filter(|node| node.cores >= needs && has(node)).count() as u32;
+            let fits = |node: &NodeRow| match node.cores {
+                0 => counts_away && most >= needs,
+                cores => cores >= needs && has(node),
+            };
+            let nodes_fit = large.iter().filter(|node| fits(node)).count() as u32;
             // Without any node the largest is unknown.
-            if (sizes.is_empty() || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
+            if (most == 0 || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
                 return Ok(Self {
                     wants: wants(count, needs, resources, small),
                     tasks: all,
@@ -209,7 +218,6 @@ impl Layout {
             }
         }
         let all = tasks.unwrap_or_else(|| min.saturating_mul(per_node.unwrap_or(1)));
-        let most = sizes.iter().max().unwrap_or(&0);
         let memory =
             if core_bytes == 0 { String::new() } else { format!(" and {}", size::shown(bytes_for(1))) };
         Err(format!(
@@ -225,16 +233,29 @@ mod tests {
     use super::*;
 
     fn layout(line: &str) -> Result<(u32, u32, u32), String> {
+        layout_on([4, 8, 4], line)
+    }
+
+    fn layout_on([a, b, c]: [u32; 3], line: &str) -> Result<(u32, u32, u32), String> {
         let node = |name: &str, cores| NodeRow {
             name: name.to_owned(),
             cores,
             memory_bytes: 8 << 30,
             ..NodeRow::default()
         };
-        let nodes = [node("a", 4), node("b", 8), node("c", 4)];
+        let nodes = [node("a", a), node("b", b), node("c", c)];
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let layout = Layout::of(&super::super::options::parse(&words)?, &nodes)?;
         Ok((layout.wants.nodes.nodes_min, layout.wants.cores, layout.tasks))
+    }
+
+    #[test]
+    fn a_job_waits_for_nodes_that_have_not_reported_since_a_restart() {
+        assert_eq!(layout_on([0, 0, 0], "-n 2"), Ok((1, 2, 2)));
+        assert_eq!(layout_on([4, 0, 4], "-n 8"), Ok((2, 4, 8)));
+        assert_eq!(layout_on([4, 0, 0], "-n 12"), Ok((3, 4, 12)));
+        assert_eq!(layout_on([4, 0, 4], "-w b"), Ok((1, 1, 1)));
+        assert!(layout_on([4, 0, 0], "-n 13").is_err());
     }
 
     #[test]

@@ -20,9 +20,14 @@ fn a_leader_with_a_full_disk_hands_over() {
 
     sh(&heads, 1, &format!("cat /dev/zero >'{state}/filler'")).run().ends_with(1);
     // The journal reserves space ahead, so only some more megabytes show that there is none.
-    write(&heads, "large.sh", &format!("#!/bin/sh\n{}", "# padding\n".repeat(50_000)));
+    write(
+        &heads,
+        "large.list",
+        &(0..10).map(|n| format!("s{n} 1 1 {}\n", "x".repeat(100_000))).collect::<String>(),
+    );
     heads.until("the hand-over", || {
-        sh(&heads, 0, "dcbatch -H -o /dev/null large.sh").run();
+        let ended = sh(&heads, 0, "dcrun --detach --subtasks large.list true").run();
+        assert!(ended.code == 0 || ended.err.contains("full"), "{ended:?}");
         heads.log(1).contains("since its own disk is full").then_some(())
     });
     run_job(&heads, "afterwards");
