@@ -46,6 +46,12 @@ impl Audit {
     /// Waits until each member has all records, books and keys that any member has.
     #[track_caller]
     pub fn members_agree(&mut self, heads: &Heads) {
+        self.journals_agree(heads);
+        Self::files_agree(heads);
+    }
+
+    #[track_caller]
+    pub fn journals_agree(&mut self, heads: &Heads) {
         let mut lasts = HEADS.map(|head| self.read(heads, head));
         let newest = *self.records.keys().last().unwrap();
         for (head, last) in HEADS.into_iter().zip(&mut lasts) {
@@ -56,7 +62,11 @@ impl Audit {
                 (*last >= newest).then_some(())
             });
         }
+    }
 
+    /// The books, the keys, and the epochs in the logs.
+    #[track_caller]
+    pub fn files_agree(heads: &Heads) {
         let mut books = HEADS.map(|head| books(heads, head));
         let all: BTreeSet<_> = books.iter().flatten().cloned().collect();
         for (head, rows) in HEADS.into_iter().zip(&mut books) {

@@ -149,6 +149,9 @@ impl Trial {
         keys::join(&self.heads, &joined, &used);
 
         let old = self.heads.until_settled();
+        if fault == HostErased {
+            self.audit.read(&self.heads, old);
+        }
         let muted = (fault == AnswerLost).then(|| self.lose_answer(old, &format!("muted{round}")));
         // The fault hits this command at some point of its way.
         let untrust = sh(&self.heads, old, &format!("dcsched untrust client {gone}")).start();
@@ -195,7 +198,11 @@ impl Trial {
             assert!(!keys::is_trusted(heads, &gone), "{gone} is back\n{}", heads.said());
         }
         load::until_run(heads, &crons);
-        self.audit.members_agree(heads);
+        // Journals only grow, and reading them is slow. One that is erased is read before that.
+        if round.is_multiple_of(10) {
+            self.audit.journals_agree(heads);
+        }
+        Audit::files_agree(heads);
         println!("{}: the members agree", time());
     }
 
