@@ -169,7 +169,7 @@ fn members_stop_when_etcd_is_rolled_back() {
     let [first, second] = others(behind);
     heads.stop_dcsched(behind);
     change_etcd(&mut heads, "cp -a etcd saved");
-    // The next epoch is lost with the rollback, and the third member may use its number again.
+    // The next epoch is lost with the rollback, and the third member will use its number again.
     make_leader(&heads, if heads.leader() == first { second } else { first });
     run_job(&heads, "newer");
     let mut audit = Audit::default();
@@ -183,11 +183,18 @@ fn members_stop_when_etcd_is_rolled_back() {
 
     // Without the nodes the third member cannot know. When its log is the longer one, the others must still stop.
     heads.node_hosts().for_each(|node| heads.kill_dcd(node));
-    heads.start_dcsched(behind);
-    heads.until("a longer log", || {
-        sh(&heads, 0, "dcbatch -H --wrap true").run();
-        (Audit::default().read(&heads, behind) > last + 5).then_some(())
-    });
+    let mut other = Audit::default();
+    loop {
+        heads.start_dcsched(behind);
+        heads.until_listening(behind);
+        let end = other.read(&heads, behind);
+        if other.epoch_of(end) >= audit.epoch_of(last) {
+            break;
+        }
+        heads.stop_dcsched(behind);
+    }
+    out(&heads, &format!("for _ in $(seq {}); do dcctl drain n5; dcctl resume n5; done", last / 2));
+    assert!(other.read(&heads, behind) > last);
     heads.start_dcsched(first);
     stops(&heads, first, "etcd");
     assert_eq!(audit.read(&heads, first), last);

@@ -55,10 +55,12 @@ fn mistakes_are_named_and_harm_nothing() {
     let (state, other) = (heads.state().display().to_string(), heads.state().with_file_name("other"));
     heads.ask(head, "dcsched").arg("init").arg(&other).run().ends_with(0);
     complains(&start_with(&heads, head, |text| text.replace(&state, other.to_str().unwrap())), "cluster");
-
-    let taken = format!("name = {:?}\n", heads.host(heads.leader()).name());
-    complains(&start_with(&heads, head, |text| text + &taken), "name");
     assert_eq!(audit.read(&heads, head), last);
+
+    // This mistake shows at the leader's next commits, so the standby follows until then.
+    let taken = format!("name = {:?}\n", heads.host(heads.leader()).name());
+    let ended = start_with(&heads, head, |text| text + &taken).finish().ends_with(125);
+    assert!(ended.err.trim_end().ends_with("its own name in [failover], or leave it out"), "{ended:?}");
 
     // A plain restore has skipped numbers and raised the epoch, so its state is no member's.
     sh(&heads, others(head)[0], "dcsched backup saved").run().ends_with(0);
