@@ -9,7 +9,7 @@ pub type Records = Vec<u64>;
 #[derive(Clone, Debug)]
 pub enum Request {
     Read { after: u64 },
-    Swap { old: Option<Head>, new: Box<Head>, entry: Option<(Span, Records)> },
+    Swap { old: Option<Box<Head>>, new: Box<Head>, entry: Option<(Span, Records)> },
 }
 
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl Etcd {
                 Answer::Read { head: self.head.clone(), entries: entries.collect() }
             }
             Request::Swap { old, new, entry } => {
-                if self.head == *old || !compares {
+                if self.head.as_ref() == old.as_deref() || !compares {
                     self.head = Some(Head::clone(new));
                     if let Some((span, records)) = entry {
                         self.history.truncate(span.before.record as usize);

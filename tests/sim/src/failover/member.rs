@@ -84,7 +84,7 @@ impl Member {
                 let tick = it.head.end.tick + now.saturating_sub(it.lease.beat_due() - TIMING.beat_ns());
                 let new = Head { term, deaf: it.deaf.clone(), ..it.head.after(count, count, tick) };
                 let entry = (count > 0).then_some((Span::of(Some(&it.head), it.head.end.at, &new), records));
-                let old = Some(it.head.clone());
+                let old = Some(Box::new(it.head.clone()));
                 self.ask(now, Request::Swap { old, new: Box::new(new), entry });
             }
             _ => {}
@@ -164,7 +164,7 @@ impl Member {
             Step::Claim => {
                 let Some(new) = rules.claim(own, 1, rules.tick_min(now)) else { return Ok(()) };
                 let entry = Some((Span::of(head.as_ref(), own.at, &new), vec![unique]));
-                self.ask(now, Request::Swap { old: head, new: Box::new(new), entry });
+                self.ask(now, Request::Swap { old: head.map(Box::new), new: Box::new(new), entry });
             }
         }
         Ok(())
