@@ -152,7 +152,8 @@ fn one_member_leads_and_nothing_acknowledged_is_lost() {
 #[test]
 fn planted_bugs_of_fail_over_are_found() {
     use failover::{Plant, Violation};
-    let expected: [(Plant, fn(&Violation) -> bool); 6] = [
+    type IsExpected = fn(&Violation) -> bool;
+    let expected: [(Plant, IsExpected); 6] = [
         (Plant::LeaseFromAnswer, |it| *it == Violation::TwoLeaders),
         (Plant::IgnoresLease, |it| *it == Violation::TwoLeaders),
         (Plant::AcknowledgesEarly, |it| matches!(it, Violation::Lost(_))),
