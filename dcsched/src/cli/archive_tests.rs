@@ -40,7 +40,7 @@ fn every_changed_byte_and_every_truncation_is_refused() {
 
 #[test]
 fn other_members_and_formats_are_refused() {
-    assert!(matches!(check(&archive("tokens")), Err(Unreadable::Member(name)) if name == "tokens"));
+    assert!(matches!(check(&archive("socket")), Err(Unreadable::Member(name)) if name == "socket"));
     assert!(matches!(read_manifest(&br#"{"format":2}"#[..]), Err(Unreadable::Version(2))));
     for name in ["", "/key", "../key", "nodes/../key", "nodes//key", "journal.1", "lock"] {
         assert!(!is_member(name), "{name}");

@@ -18,6 +18,9 @@ pub struct Args {
     /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
+    /// For off: take this host's state as it is, because etcd is lost or was rolled back
+    #[arg(long, global = true)]
+    force: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -32,14 +35,13 @@ enum Command {
         name: String,
     },
     /// With all dcscheds stopped: take the rest of the log, and let this host go on alone
-    Off {
-        /// Take this host's state as it is, because etcd is lost or was rolled back
-        #[arg(long)]
-        force: bool,
-    },
+    Off,
 }
 
 pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
+    if args.force && !matches!(args.command, Command::Off) {
+        return Err(Failed::own("--force is for dcsched failover off only"));
+    }
     let config = place::load(args.config.as_deref())?;
     let table = config
         .failover
@@ -50,7 +52,7 @@ pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
     match args.command {
         Command::Status => status(&mut member, out),
         Command::Forget { name } => forget(&mut member, &name, out),
-        Command::Off { force } => off(member, &Settings::of(&config).map_err(Failed::own)?, force, out),
+        Command::Off => off(member, &Settings::of(&config).map_err(Failed::own)?, args.force, out),
     }
 }
 
@@ -103,6 +105,9 @@ fn off(member: Member, settings: &Settings, force: bool, out: &mut dyn Write) ->
     } else {
         (failover::turn_off(member, settings).map_err(failed)?, None)
     };
+    if force {
+        say("unless this host was the last leader, run dcsched restore --in-place before the start");
+    }
     if let Some(why) = trouble {
         say(&format!("{why}: never start the other members' dcscheds again with their present state"));
     }

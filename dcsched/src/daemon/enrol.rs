@@ -111,16 +111,16 @@ fn user_of(party: Party, named: &str) -> Result<User, String> {
 mod tests {
     use super::super::listeners::rules;
     use dc_link::Party;
-    use dc_model::cluster::client::{ENROL, FROM_CLIENT};
+    use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
     use dc_model::cluster::node::FROM_NODE;
 
     /// Checked by the kind alone, before a message is decoded.
     #[test]
-    fn a_submit_host_sends_keys_and_nothing_else() {
+    fn a_submit_host_only_sends_keys_and_lists_nodes() {
         let rules = rules().unwrap();
         for (kind, ..) in FROM_CLIENT.iter().chain(FROM_NODE) {
             let may = |party| rules.check(party, *kind, 0).is_ok();
-            assert_eq!(may(Party::Submit), *kind == ENROL, "{kind:#04x}");
+            assert_eq!(may(Party::Submit), [ENROL, LIST_NODES].contains(kind), "{kind:#04x}");
             assert!(!may(Party::Joiner));
         }
         assert!(rules.check(Party::Client, ENROL, 0).is_err(), "a stolen key begets no others");

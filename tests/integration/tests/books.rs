@@ -215,7 +215,9 @@ fn metrics_count_jobs_nodes_and_cores() {
     for name in
         text.lines().filter(|line| line.starts_with("dc_")).filter_map(|it| it.split([' ', '{']).next())
     {
-        assert!(page.contains(&format!(".It Li {name}\n")), "{name}");
+        let mut items =
+            page.lines().filter(|line| line.starts_with(".It Li ")).flat_map(|line| line.split(' '));
+        assert!(items.any(|word| word == name), "{name}");
     }
     let statuses = ["GET /", "POST /health", "?"].map(|request| http(&small, request)[9..12].to_owned());
     assert_eq!(statuses, ["404", "405", "400"]);
