@@ -45,6 +45,12 @@ impl Daemon {
         self.peers_due.get_or_insert(clock::now().saturating_add(SOON_NS));
     }
 
+    /// Skips the delay, because a job needs checkpoints from nodes that may have just registered.
+    pub(super) fn tell_peers_at_once(&mut self) {
+        self.peers_due = self.peers_due.map(|_| 0);
+        self.maybe_tell_peers();
+    }
+
     /// Tells all nodes of each other, when that is due.
     pub(super) fn maybe_tell_peers(&mut self) {
         if self.peers_due.is_none_or(|due| due > clock::now()) {

@@ -91,6 +91,7 @@ impl Daemon {
             self.order(node, uuid, &ToStarter::Remark { subtask, attempt, text });
         }
         if self.is_current(node) {
+            self.tell_peers_at_once();
             self.send_node(node, &ToNode::Fetch { job: uuid });
         }
     }

@@ -141,9 +141,7 @@ impl Daemon {
         let (uuid, uid) = (submission.uuid, submission.uid);
         let was_known = self.core.job_by_uuid(uuid);
         if was_known.is_some() {
-            // A resumed job needs checkpoints from nodes that may have just registered.
-            self.peers_due = self.peers_due.map(|_| 0);
-            self.maybe_tell_peers();
+            self.tell_peers_at_once();
         }
         self.step(Event::Submit { request: own, job: Box::new(submission) })?;
         // A job that is resumed has its UUID under a new number.
