@@ -1,6 +1,6 @@
 //! The schedulers of a cluster with fail-over.
 
-/// A request about fail-over.
+/// The body of [`super::FromClient::Failover`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
     List,

@@ -3,7 +3,7 @@
 use super::{Head, Point, Position, Span, Term, Timing};
 use dc_model::Tick;
 
-/// A member's state directory.
+/// The facts of a member's state directory that are compared with the head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Own {
     pub cluster: [u8; 16],

@@ -23,7 +23,7 @@ const CHECK_NS_MIN: u64 = 50_000_000;
 const CHECK_NS_MAX: u64 = 5_000_000_000;
 /// A summary with a longer list of subjects gives their number instead.
 const LIST_BYTES_MAX: usize = 200;
-/// What one message holds.
+/// The longest list of alarms, so that it fits into one message.
 const ANSWER_BYTES_MAX: usize = 14 << 20;
 
 #[derive(Default, Debug)]
