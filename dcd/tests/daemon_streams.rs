@@ -107,12 +107,12 @@ fn keys_count_as_dcsched_tells() {
     let peers = PeersFile::open(&sched.dir.path().join("peers")).unwrap().peers();
     let clients = peers.with_roles(&[Role::Client]);
     let lines = clients.iter().map(ToString::to_string).collect();
+    // A command that is faster than the message with its key waits for it.
+    let mut early = Stream::dial(&tls(&sched, &register.address, "client.key"), job.uuid, None).unwrap();
+    assert_eq!(early.wait(Duration::from_millis(200)).unwrap(), None);
     talk.send(&ToNode::Keys { all: false, gone: vec![], lines });
-    // Messages are handled in order: once this attempt has ended, the key is known.
-    talk.order(job.uuid, &[shell(0, 1, "echo out")]);
-    while !matches!(talk.report(job.uuid).2, FromStarter::Ended { .. }) {}
-    let stream = dial(&sched).unwrap();
-    drop((stream, talk));
+    assert!(matches!(early.wait(DEADLINE), Ok(Some(StreamEvent::From(_)))));
+    drop((early, talk));
     // The node keeps the keys, and reports their digest when it registers again.
     assert_eq!(sched.accept().1.keys, clients.digest());
 }

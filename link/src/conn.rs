@@ -3,6 +3,8 @@
 
 use crate::gate::{Gate, Place, TurnedAway};
 use crate::instant::UnixSeconds;
+use crate::names::Role;
+use crate::peers::Peers;
 use crate::session::{Event, LinkError, SendError, Session, Settings};
 use crate::tls::{Admission, Endpoint};
 use nix::errno::Errno;
@@ -116,6 +118,18 @@ impl Conn {
     pub fn on_tick(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let ticked = self.session.on_tick(now_ns);
         self.after(ticked, now_ns)
+    }
+
+    /// See [`Session::admit_joiner`].
+    pub fn admit_joiner(
+        &mut self,
+        peers: &Peers,
+        roles: &[Role],
+        today: UnixSeconds,
+        now_ns: u64,
+    ) -> Result<(), LinkError> {
+        let admitted = self.session.admit_joiner(peers, roles, today);
+        self.after(admitted, now_ns)
     }
 
     pub fn next_event(&mut self) -> Result<Option<Event<'_>>, LinkError> {

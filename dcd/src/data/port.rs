@@ -5,8 +5,8 @@ use super::serve::{Serving, serve};
 use super::trust::Trust;
 use dc_data::{DIALLERS, clock, settings};
 use dc_link::{
-    AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, LocalError, LocalListener,
-    LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,
+    AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, Identity, LinkError,
+    LocalError, LocalListener, LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,
 };
 use dc_model::cluster::Kind;
 use dc_model::cluster::data::FROM_DATA;
@@ -25,6 +25,12 @@ use tracing::{debug, warn};
 const CONNECTIONS_MAX: usize = 512;
 /// Longest wait in poll, in ms: keys may expire, and the peers file may change.
 const LOOK_AGAIN_MS: u16 = 1000;
+/// How long a connection with an unknown key is held, in ns: a command can reach the node sooner than the
+/// scheduler's message with its new key. Shorter than the handshake's timeout.
+const KEY_WAIT_NS: u64 = 3_000_000_000;
+/// How often the key of a held connection is looked up, in ms.
+const KEY_LOOK_MS: u16 = 10;
+const ROLES: &[Role] = &[Role::Client, Role::Submit, Role::Node];
 
 /// Why the port cannot be opened.
 #[derive(Debug, Error)]
@@ -98,9 +104,16 @@ impl Port {
 struct AcceptLoop {
     listener: Listener,
     settings: Settings,
-    unproved: Vec<Conn>,
+    unproved: Vec<Unproved>,
     serving: Serving,
     threads: Arc<AtomicUsize>,
+}
+
+struct Unproved {
+    conn: Conn,
+    accepted_ns: u64,
+    /// Its key is proved but unknown: nothing is read or sent.
+    is_held: bool,
 }
 
 impl Listener {
@@ -108,6 +121,13 @@ impl Listener {
         match self {
             Self::Tls { acceptor, .. } => acceptor.as_fd(),
             Self::Local(listener) => listener.as_fd(),
+        }
+    }
+
+    fn trust(&self) -> Option<&Trust> {
+        match self {
+            Self::Tls { trust, .. } => Some(trust),
+            Self::Local(_) => None,
         }
     }
 }
@@ -125,20 +145,21 @@ impl AcceptLoop {
             let mut flags = PollFlags::empty();
             flags.set(PollFlags::POLLIN, may_accept);
             let mut fds = vec![PollFd::new(self.listener.as_fd(), flags)];
-            for conn in &self.unproved {
+            for Unproved { conn, is_held, .. } in &self.unproved {
                 let mut flags = PollFlags::empty();
-                flags.set(PollFlags::POLLIN, conn.want_read());
-                flags.set(PollFlags::POLLOUT, conn.want_write());
+                flags.set(PollFlags::POLLIN, conn.want_read() && !is_held);
+                flags.set(PollFlags::POLLOUT, conn.want_write() && !is_held);
                 fds.push(PollFd::new(conn.as_fd(), flags));
             }
             // Handshake timeouts are some seconds, so checking them at this interval is enough.
-            let polled = poll(&mut fds, PollTimeout::from(LOOK_AGAIN_MS));
+            let wait_ms = if self.unproved.iter().any(|it| it.is_held) { KEY_LOOK_MS } else { LOOK_AGAIN_MS };
+            let polled = poll(&mut fds, PollTimeout::from(wait_ms));
             let ready: Vec<PollFlags> = match polled {
                 Ok(_) => fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect(),
                 Err(_) => vec![PollFlags::empty(); fds.len()],
             };
             let now = clock::boottime_ns();
-            if let Listener::Tls { trust, .. } = &self.listener
+            if let Some(trust) = self.listener.trust()
                 && now >= look_ns
             {
                 look_ns = now.saturating_add(u64::from(LOOK_AGAIN_MS) * 1_000_000);
@@ -154,9 +175,9 @@ impl AcceptLoop {
     fn accept(&mut self, now: u64) {
         match &mut self.listener {
             Listener::Tls { acceptor, endpoint, trust } => {
-                let admission = Admission::of(trust.peers(), &[Role::Client, Role::Submit, Role::Node]);
+                let admission = Admission::of(trust.peers(), ROLES).or_joiners(true);
                 match acceptor.accept(endpoint, &admission, &self.settings, now, UnixSeconds::now()) {
-                    Ok(Some((conn, _))) => self.unproved.push(conn),
+                    Ok(Some((conn, _))) => self.unproved.push(Unproved::new(conn, now)),
                     Ok(None) => {}
                     Err(AcceptError::TurnedAway { from, why }) => debug!("{from} was refused: {why}"),
                     Err(error) => warn!("peer port: {error}"),
@@ -165,7 +186,7 @@ impl AcceptLoop {
             Listener::Local(listener) => match listener.accept() {
                 Ok(Some((stream, who))) => {
                     let session = Session::local(who, self.settings.clone(), now);
-                    self.unproved.push(Conn::new(Socket::Unix(stream), session));
+                    self.unproved.push(Unproved::new(Conn::new(Socket::Unix(stream), session), now));
                 }
                 Ok(None) => {}
                 Err(error) => warn!("peer port: {error}"),
@@ -176,10 +197,10 @@ impl AcceptLoop {
     fn on_unproved(&mut self, ready: &[PollFlags], now: u64) {
         let mut kept = Vec::new();
         let flags = ready.iter().copied().chain(std::iter::repeat(PollFlags::empty()));
-        for (mut conn, flags) in std::mem::take(&mut self.unproved).into_iter().zip(flags) {
-            match try_prove(&mut conn, flags, now) {
-                Ok(false) => kept.push(conn),
-                Ok(true) => self.hand_over(conn),
+        for (mut unproved, flags) in std::mem::take(&mut self.unproved).into_iter().zip(flags) {
+            match unproved.try_prove(self.listener.trust(), flags, now) {
+                Ok(false) => kept.push(unproved),
+                Ok(true) => self.hand_over(unproved.conn),
                 Err(error) => debug!("peer port: {error}"),
             }
         }
@@ -190,10 +211,7 @@ impl AcceptLoop {
         let (serving, threads) = (self.serving.clone(), Arc::clone(&self.threads));
         threads.fetch_add(1, Ordering::Relaxed);
         let count = Counted(threads);
-        let served = match &self.listener {
-            Listener::Tls { trust, .. } => trust.serve(&mut conn),
-            Listener::Local(_) => None,
-        };
+        let served = self.listener.trust().and_then(|trust| trust.serve(&mut conn));
         let spawned = std::thread::Builder::new().name("peer".to_owned()).spawn(move || {
             let _held = (count, served);
             serve(conn, &serving);
@@ -213,14 +231,34 @@ impl Drop for Counted {
     }
 }
 
-fn try_prove(conn: &mut Conn, flags: PollFlags, now: u64) -> Result<bool, dc_link::LinkError> {
-    conn.on_tick(now)?;
-    if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
-        conn.on_writable(now)?;
+impl Unproved {
+    fn new(conn: Conn, accepted_ns: u64) -> Self {
+        Self { conn, accepted_ns, is_held: false }
     }
-    if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
-        conn.on_readable(now)?;
+
+    /// Whether the connection is up.
+    fn try_prove(&mut self, trust: Option<&Trust>, flags: PollFlags, now: u64) -> Result<bool, LinkError> {
+        let conn = &mut self.conn;
+        conn.on_tick(now)?;
+        if self.is_held && !flags.is_empty() {
+            return Err(LinkError::Lost { partial: false });
+        }
+        if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
+            conn.on_writable(now)?;
+        }
+        if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
+            conn.on_readable(now)?;
+        }
+        if let (Some(&Identity::Joiner(key)), Some(trust)) = (conn.session().identity(), trust) {
+            let (peers, today) = (trust.peers(), UnixSeconds::now());
+            let is_early = now < self.accepted_ns.saturating_add(KEY_WAIT_NS);
+            self.is_held = is_early && peers.check(key, ROLES, today).is_err();
+            if self.is_held {
+                return Ok(false);
+            }
+            conn.admit_joiner(&peers, ROLES, today, now)?;
+        }
+        // Takes only the first event: later frames are left for the connection's thread.
+        Ok(matches!(conn.next_event()?, Some(Event::Up(_))))
     }
-    // Takes only the first event: later frames are left for the connection's thread.
-    Ok(matches!(conn.next_event()?, Some(Event::Up(_))))
 }

@@ -1,0 +1,176 @@
+//! The sending half of a session: the queue of frames, and the orderly end.
+
+use super::{Closing, LinkError, SendError, Session, Stage, from_io, own};
+use crate::frames::{FRAME_BYTES_MAX, HEAD_BYTES, OWN_KINDS_FROM};
+use crate::join::{JoinRefused, Joined};
+use std::io::{self, Write};
+
+impl Session {
+    /// Answers a join; the session ends with it.
+    pub fn answer_join(&mut self, answer: Result<&Joined, JoinRefused>) {
+        if self.stage != Stage::Asked {
+            return;
+        }
+        // A joiner's queue has nothing else in it, so it has room.
+        let _ = match answer {
+            Ok(joined) => self.outbox.put(own::JOINED, |out| out.extend_from_slice(&joined.encode())),
+            Err(code) => self.outbox.put(own::JOIN_REFUSED, |out| out.push(code as u8)),
+        };
+        self.close("");
+    }
+
+    pub fn send(&mut self, kind: u8, body: &[u8]) -> Result<(), SendError> {
+        // Checked before anything is copied.
+        let bytes = body.len().saturating_add(HEAD_BYTES);
+        let bytes_max = self.settings.outbox_bytes_max.min(FRAME_BYTES_MAX + 4);
+        if bytes > bytes_max {
+            return Err(SendError::TooLong { bytes, bytes_max });
+        }
+        self.send_with(kind, |out| out.extend_from_slice(body))
+    }
+
+    /// Queues a frame whose body `write` appends.
+    pub fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
+        if kind >= OWN_KINDS_FROM {
+            return Err(SendError::BadFrame("its number is taken by the link"));
+        }
+        if !self.is_up() || self.closing != Closing::No {
+            return Err(SendError::NotUp);
+        }
+        self.queue(kind, write)
+    }
+
+    /// Queues one frame that is already encoded with its length and kind, like dc-model's messages.
+    ///
+    /// # Errors
+    /// As [`Session::send`]; [`SendError::BadFrame`] when the bytes are not exactly one frame.
+    pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), SendError> {
+        let wrong = SendError::BadFrame("its length field is wrong");
+        let Some((len, rest)) = frame.split_first_chunk::<4>() else { return Err(wrong) };
+        if u32::from_le_bytes(*len) as usize != rest.len() {
+            return Err(wrong);
+        }
+        let Some((kind, body)) = rest.split_first() else { return Err(wrong) };
+        self.send(*kind, body)
+    }
+
+    pub(crate) fn queue(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
+        if self.outbox.is_empty() && !self.wire.want_write() {
+            self.stalled_ns = None;
+        }
+        self.outbox.put(kind, write)
+    }
+
+    /// Bytes in the send queue.
+    #[must_use]
+    pub fn queued_bytes(&self) -> usize {
+        self.outbox.len()
+    }
+
+    /// Whether the send queue has been more than half full, and not fallen to a quarter since: send only
+    /// urgent messages.
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        self.outbox.is_congested()
+    }
+
+    /// Whether the session is up and no bytes are buffered in either direction.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.stage == Stage::Up
+            && self.closing == Closing::No
+            && !self.has_ended
+            && self.inbox.is_empty()
+            && self.outbox.is_empty()
+            && !self.wire.want_write()
+    }
+
+    /// Ends the session after sending the queue and then this text (cut to 256 bytes).
+    pub fn close(&mut self, text: &str) {
+        if self.closing != Closing::No || matches!(self.stage, Stage::Failed(_)) {
+            return;
+        }
+        if self.stage == Stage::Proving {
+            self.stage = Stage::Failed(LinkError::Closed);
+            return;
+        }
+        self.say_goodbye(text);
+    }
+
+    pub(super) fn say_goodbye(&mut self, text: &str) {
+        self.closing = Closing::Queued;
+        let mut end = text.len().min(own::BYE_BYTES_MAX);
+        while !text.is_char_boundary(end) {
+            end -= 1;
+        }
+        // If the queue is full, it is sent without the text.
+        let _ = self.queue(own::BYE, |out| out.extend_from_slice(&text.as_bytes()[..end]));
+    }
+
+    /// Whether the session can be dropped: it was closed and everything is sent, or it has failed and its
+    /// last message is sent.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        match self.stage {
+            Stage::Failed(_) => !self.want_write(),
+            _ => self.closing == Closing::Said && !self.want_write(),
+        }
+    }
+
+    #[must_use]
+    pub fn want_write(&self) -> bool {
+        if self.is_closed_there {
+            return false;
+        }
+        let frames = self.may_send_frames() && !self.wire.is_handshaking();
+        self.wire.want_write() || (frames && (!self.outbox.is_empty() || self.closing == Closing::Queued))
+    }
+
+    /// After a failure only two frames may still be sent: the greeting to a side of another version, which
+    /// needs to learn this one's, and the notice that a key is not accepted.
+    fn may_send_frames(&self) -> bool {
+        match &self.stage {
+            Stage::Failed(LinkError::Version { .. }) => true,
+            Stage::Failed(_) => self.says_refused,
+            _ => true,
+        }
+    }
+
+    /// Writes queued bytes, as many as the socket accepts.
+    pub fn on_writable(&mut self, io: &mut dyn Write, now_ns: u64) -> Result<(), LinkError> {
+        if self.is_closed_there {
+            return Ok(());
+        }
+        let failed = matches!(self.stage, Stage::Failed(_));
+        let frames = self.may_send_frames();
+        let mut flushed = self.wire.flush(io, &mut self.outbox, frames);
+        if flushed.is_ok()
+            && self.closing == Closing::Queued
+            && self.outbox.is_empty()
+            && !self.wire.want_write()
+        {
+            self.closing = Closing::Said;
+            self.wire.close();
+            flushed = self.wire.flush(io, &mut self.outbox, frames);
+        }
+        match flushed {
+            _ if failed => self.check_failed(),
+            Ok(sent) => {
+                self.now_ns = now_ns;
+                if !self.want_write() {
+                    self.stalled_ns = None;
+                } else if sent > 0 || self.stalled_ns.is_none() {
+                    self.stalled_ns = Some(now_ns);
+                }
+                Ok(())
+            }
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
+            {
+                // The other side may have sent the reason before it closed: reading finds that, and the end.
+                (self.is_closed_there, self.stalled_ns) = (true, None);
+                Ok(())
+            }
+            Err(error) => self.fail(from_io(&error)),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! What the caller chooses for a session.
+
+use crate::frames::Rules;
+use dc_model::Versions;
+use std::sync::Arc;
+
+/// Limits and timeouts of a session.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Versions of the caller's messages.
+    pub versions: Versions,
+    /// Time from the start until both sides are authenticated and have greeted, in ns.
+    pub handshake_ns: u64,
+    /// The longest silence, and the longest time in which nothing can be sent, in ns.
+    pub idle_ns: u64,
+    /// Capacity of the send queue, in bytes; no frame may be longer.
+    pub outbox_bytes_max: usize,
+    /// Which frames are accepted.
+    pub rules: Arc<Rules>,
+    /// A leading scheduler's epoch, for its greeting; else 0.
+    pub epoch: u32,
+}
+
+impl Settings {
+    /// 5 s for the handshake, 60 s of silence, 4 MiB of queue.
+    #[must_use]
+    pub fn new(versions: Versions, rules: Arc<Rules>) -> Self {
+        Self {
+            versions,
+            handshake_ns: 5_000_000_000,
+            idle_ns: 60_000_000_000,
+            outbox_bytes_max: 4 << 20,
+            rules,
+            epoch: 0,
+        }
+    }
+}
