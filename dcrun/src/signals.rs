@@ -53,6 +53,15 @@ pub fn let_end<T>(wait: impl FnOnce() -> T) -> T {
     done
 }
 
+/// Blocks SIGTERM in a job, for a command that may stop its own job: that signal can come sooner than the
+/// scheduler's answer, and callers such as submitit take the command's death for a failure.
+pub fn outlive_own_stop() {
+    if std::env::var_os("DC_JOB_ID").is_some() {
+        // Blocking a valid signal cannot fail.
+        let _ = SigSet::from(Signal::SIGTERM).thread_block();
+    }
+}
+
 /// Whether there is a terminal whose keys send signals.
 #[must_use]
 pub fn has_terminal() -> bool {

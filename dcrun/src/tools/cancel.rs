@@ -80,6 +80,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         ));
     }
     let mut connection = cli.sched.dial()?;
+    crate::signals::outlive_own_stop();
     let rows = connection.jobs(numbers.clone(), !numbers.is_empty(), &())?;
     let rows: BTreeMap<u64, JobRow> = rows.into_iter().map(|row| (row.id, row)).collect();
     let is_wanted = |row: &JobRow| {

@@ -64,6 +64,7 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
     let mut connection = sched.dial()?;
     connection.check_release()?;
     requests.iter().try_for_each(|(_, change)| check_version(&mut connection, change))?;
+    crate::signals::outlive_own_stop();
     let mut status = 0;
     for (jobs, change) in requests {
         let change = Box::new(change);

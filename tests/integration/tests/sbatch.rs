@@ -152,6 +152,22 @@ fn a_requeued_run_truncates_or_appends() {
     assert_eq!(text(&small, "t1"), "run 1\n");
 }
 
+/// The job's SIGTERM races with the scheduler's answer, so each command is typed by eight tasks.
+#[test]
+fn a_command_that_stops_its_own_job_gets_its_answer() {
+    let small = Small::start();
+    for name in ["scontrol", "scancel", "dcctl", "dccancel"] {
+        std::os::unix::fs::symlink(built("dcrun"), small.path(name)).unwrap();
+        let verb = if name.ends_with("cancel") { "" } else { "requeue" };
+        let script = format!(
+            "[ $DC_ATTEMPT = 1 ] || exit 0; trap : TERM
+             ./{name} {verb} ${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID; echo $? >>{name}.statuses"
+        );
+        status(&small, &submit(&small, "-a 1-8 -o /dev/null", &script));
+        assert_eq!(text(&small, &format!("{name}.statuses")), "0\n".repeat(8), "{name}");
+    }
+}
+
 #[test]
 fn the_signal_reaches_the_steps_or_the_script_and_progress_is_seen() {
     let small = Small::start();

@@ -12,7 +12,8 @@ fn goes_through_all_outcomes(tool: &str, setup: &str) {
     let Some(site) = site else { return };
     let line = format!(
         "export USER=root PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$SOURCE/tests/integration/tests/from_slurm/tools\n\
-         {setup}\n\"$python\" ${{PYTHONPATH%%:*}}/with_{tool}.py || {{ tail -n 30 logs/* .snakemake/slurm_logs/*/* >&2; exit 1; }}"
+         {setup}\n\"$python\" ${{PYTHONPATH%%:*}}/with_{tool}.py 2>stderr ||\n\
+         {{ tail -n 30 logs/*.err .snakemake/slurm_logs/*/* stderr >&2; exit 1; }}"
     );
     let ended = site.sh(&line).start().finish_within(PATIENCE).ends_with(0);
     assert_eq!(ended.out, "success\nfailure\ntime-out\ncancel\n", "{}", ended.err);

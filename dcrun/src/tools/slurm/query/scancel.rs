@@ -110,6 +110,7 @@ pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         return Err(Failed::own("No job identification provided"));
     }
     let (mut connection, setup) = cli.common.dial()?;
+    crate::signals::outlive_own_stop();
     let is_cancel = signal.is_none_or(|signal| signal == SIGKILL && !cli.batch);
     let (mut errors, mut found) = (Errors::new(), BTreeSet::new());
     for (ids, are_steps) in ids.split().iter().zip([false, true]) {

@@ -227,6 +227,7 @@ impl Cli {
             return bare_error(said, "too few arguments: name a job");
         }
         let (mut connection, setup) = self.common.dial()?;
+        crate::signals::outlive_own_stop();
         let mut status = 0;
         for word in words.iter().flat_map(|list| filter::items(list)) {
             let (key, value) = word.split_once('=').unwrap_or(("job", word));
