@@ -1,4 +1,4 @@
-//! Options that a resume or a report refuses.
+//! Options that a resume, a report or `--attach` refuses.
 
 use super::RequestError;
 use crate::cli::Cli;
@@ -6,28 +6,25 @@ use crate::cli::Cli;
 /// Refuses options about how to run a job: a report is about the past.
 pub(super) fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
     let others = [
-        ("KERNEL", !cli.kernel.is_empty()),
-        ("--resume", cli.resume.is_some()),
         ("--list", cli.list && cli.report.is_some()),
-        ("--plan", cli.plan.is_some()),
         ("--spool", cli.spool.is_some()),
         ("--keep", cli.keep),
-        ("--merge", !cli.merge.is_empty()),
         ("--reduce", cli.map_options.reduce.is_some()),
-        ("--fill", cli.fill.is_some()),
         ("--partial", cli.partial),
-        ("-t", cli.time.is_some()),
-        ("-p", cli.queue.is_some()),
-        ("-A", cli.account.is_some()),
-        ("--constraint", cli.constraint.is_some()),
-        ("--qos", cli.qos.is_some()),
-        ("--reservation", cli.reservation.is_some()),
-        ("--licenses", cli.licenses.is_some()),
-        ("--subtask-time", cli.subtask_time.is_some()),
         ("-l", cli.label),
     ];
-    match others.into_iter().chain(fixed(cli)).find(|(_, given)| *given) {
+    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::MeaninglessWithReport { option, what }),
+        None => Ok(()),
+    }
+}
+
+/// Refuses options about how a job runs: that was decided by the dcrun that submitted it.
+pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
+    let others =
+        [("--report", cli.report.is_some()), ("--local", cli.local), ("--signal", cli.signal.is_some())];
+    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
+        Some((option, _)) => Err(RequestError::MeaninglessWithAttach { option }),
         None => Ok(()),
     }
 }
@@ -44,6 +41,26 @@ pub(super) fn check_resume(cli: &Cli) -> Result<(), RequestError> {
         Some((option, _)) => Err(RequestError::FixedAtStart { option }),
         None => Ok(()),
     }
+}
+
+/// Options that need a dcrun which runs the job, and whether they were given.
+fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
+    [
+        ("KERNEL", !cli.kernel.is_empty()),
+        ("--resume", cli.resume.is_some()),
+        ("--plan", cli.plan.is_some()),
+        ("--merge", !cli.merge.is_empty()),
+        ("--fill", cli.fill.is_some()),
+        ("-t", cli.time.is_some()),
+        ("-p", cli.queue.is_some()),
+        ("-A", cli.account.is_some()),
+        ("--constraint", cli.constraint.is_some()),
+        ("--qos", cli.qos.is_some()),
+        ("--reservation", cli.reservation.is_some()),
+        ("--licenses", cli.licenses.is_some()),
+        ("--subtask-time", cli.subtask_time.is_some()),
+    ]
+    .into_iter()
 }
 
 /// Options that are fixed at a job's start, and whether they were given.

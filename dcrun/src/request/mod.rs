@@ -129,7 +129,7 @@ impl Request {
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {
-                nodes::check_attach(&cli)?;
+                fixed::check_attach(&cli)?;
                 Task::Attach(nodes::which(cli.attach.as_deref().unwrap_or_default())?)
             }
             (Some(spool), _) => {

@@ -161,32 +161,6 @@ pub(super) fn which(given: &str) -> Result<WhichJob, RequestError> {
     id.or_else(uuid).ok_or_else(|| RequestError::WhichJob { given: given.to_owned() })
 }
 
-/// Refuses options about how a job runs: that was decided by the dcrun that submitted it.
-pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
-    let others = [
-        ("KERNEL", !cli.kernel.is_empty()),
-        ("--resume", cli.resume.is_some()),
-        ("--report", cli.report.is_some()),
-        ("--plan", cli.plan.is_some()),
-        ("--local", cli.local),
-        ("--merge", !cli.merge.is_empty()),
-        ("--fill", cli.fill.is_some()),
-        ("-t", cli.time.is_some()),
-        ("-p", cli.queue.is_some()),
-        ("-A", cli.account.is_some()),
-        ("--constraint", cli.constraint.is_some()),
-        ("--qos", cli.qos.is_some()),
-        ("--reservation", cli.reservation.is_some()),
-        ("--licenses", cli.licenses.is_some()),
-        ("--subtask-time", cli.subtask_time.is_some()),
-        ("--signal", cli.signal.is_some()),
-    ];
-    match others.into_iter().chain(super::fixed::fixed(cli)).find(|(_, given)| *given) {
-        Some((option, _)) => Err(RequestError::MeaninglessWithAttach { option }),
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
