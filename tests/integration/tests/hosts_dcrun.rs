@@ -52,10 +52,14 @@ fn a_job_goes_on_after_power_cuts() {
                 break;
             }
             net.host(0).power_off();
-            assert_eq!(dcrun.status(), Some(137));
-            cuts += 1;
             net.power_on(0);
             assert!(net.host(0).processes().is_empty());
+            // The job may have ended just before the cut.
+            if dcrun.status() == Some(0) {
+                break;
+            }
+            assert_eq!(dcrun.status(), Some(137));
+            cuts += 1;
             dcrun = start(&net, &ledger, "--resume job");
         }
         is_done(&net, dcrun);
