@@ -29,6 +29,7 @@ fn the_leader_is_killed_and_its_disk_erased() {
 
     let [used, unused, revoked] = [(); 3].map(|()| keys::token(&heads));
     keys::join(&heads, "revoked", &revoked);
+    out(&heads, "for name in cancelled released; do sbatch -H -J $name -o /dev/null --wrap true; done");
     let submitters = Submitters::start(&heads, 2, 0.3);
     // The first run is the old leader's, and the second is due while there is none.
     let crons = load::install_cron(&heads, &[2, 4]);
@@ -45,7 +46,10 @@ fn the_leader_is_killed_and_its_disk_erased() {
     // Commands that begin without a leader wait for the next one.
     let sbatch = sh(&heads, 0, "sbatch -J between -o /dev/null --wrap true").start();
     let squeue = sh(&heads, 0, "squeue -h -n held,script -S j -o '%j %t'").start();
+    let changes = ["scancel -n cancelled", "scontrol release name=released", "dccron -l | grep @every"]
+        .map(|line| sh(&heads, 0, line).start());
     work.begin_step(&heads);
+    changes.into_iter().for_each(|command| drop(command.finish().ends_with(0)));
     sbatch.finish().ends_with(0);
     assert_eq!(squeue.finish().ends_with(0).out, "held PD\nscript R\n");
     let new = heads.until_leader_is_not(old);
@@ -62,6 +66,8 @@ fn the_leader_is_killed_and_its_disk_erased() {
     work.finish(&heads);
     let (_, failed) = load::check(&heads);
     assert_eq!(failed, 0, "{}", crate::read(&heads, "refusals"));
+    let states = out(&heads, "sacct -nPX --name cancelled,released --format state");
+    assert!(states.starts_with("CANCELLED") && states.ends_with("\nCOMPLETED"), "{states}");
     heads.until_settled();
     audit.members_agree(&heads);
     heads.ends_clean();
