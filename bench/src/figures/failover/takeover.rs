@@ -2,6 +2,7 @@
 
 use crate::random::Random;
 use crate::statistics::Sample;
+use crate::submitter::Submitter;
 use crate::target::Target;
 use crate::{Setting, table};
 use dc_integration::hosts::Order;
@@ -12,6 +13,8 @@ use serde_json::{Map, Value};
 use std::time::{Duration, Instant};
 
 const DEADLINE: Duration = Duration::from_secs(240);
+/// Jobs in the long queue.
+const QUEUED: u64 = 100_000;
 /// Slurm's timeouts as low as dc's `takeover`.
 const TUNED: &str = "SlurmctldTimeout=3\nMessageTimeout=2\nTCPTimeout=1";
 
@@ -26,12 +29,14 @@ const WORST: Target = Target::at_most("the same, s (worst)", 10.0);
 pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec<Value>) -> Value {
     println!("from the controller's death to the next accepted submission, all hosts on this machine:");
     let slurm = |conf: &str, repeats: usize| (0..repeats).filter_map(|_| slurm(conf)).collect::<Vec<_>>();
-    let ([killed, off], tuned, default) = std::thread::scope(|scope| {
+    let queued = if setting.quick { 1000 } else { QUEUED };
+    let ([killed, off], long, tuned, default) = std::thread::scope(|scope| {
         // It waits for two minutes, and needs almost no CPU.
         let default = scope.spawn(|| slurm("", usize::from(of_slurm && !setting.quick)));
-        let dc = of_dc.then(|| dc(setting.repeats(6))).flatten().unwrap_or_default();
+        let short = of_dc.then(|| dc(setting.repeats(6), 0)).flatten().unwrap_or_default();
+        let long = of_dc.then(|| dc(setting.repeats(2), queued)).flatten().unwrap_or_default().concat();
         let tuned = slurm(TUNED, if of_slurm { setting.repeats(4) } else { 0 });
-        (dc, tuned, default.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        (short, long, tuned, default.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
 
     let both = Sample::new([&killed[..], &off].concat());
@@ -39,6 +44,7 @@ pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec
     for (name, title, times) in [
         ("dc_killed", "dc, dcsched killed and its state erased", killed),
         ("dc_host_off", "dc, its host switched off with its etcd", off),
+        ("dc_long_queue", &format!("dc, both faults with {queued} jobs queued"), long),
         ("slurm", "Slurm, slurmctld killed, SlurmctldTimeout=120 (default)", default),
         ("slurm_tuned", "Slurm, slurmctld killed, SlurmctldTimeout=3", tuned),
     ] {
@@ -70,8 +76,12 @@ fn any_moment() {
 }
 
 /// The times after a kill of dcsched, and after a power cut of its host.
-fn dc(repeats: usize) -> Option<[Vec<f64>; 2]> {
+fn dc(repeats: usize, queued: u64) -> Option<[Vec<f64>; 2]> {
     let mut heads = Heads::start("dc's fail-over", Plan::with_heads(2, 2))?;
+    heads.ask(0, "dcctl").words("drain n[5-6]").run().ends_with(0);
+    let socket = heads.host(heads.until_settled()).outside("/run/dc/socket");
+    let filled = Submitter::connect(&socket).and_then(|mut it| it.submit(0..queued, 256));
+    filled.inspect_err(|error| println!("the queue was not filled: {error}")).ok()?;
     let mut times = [Vec::new(), Vec::new()];
     for round in 0..2 * repeats {
         let (old, is_host) = (heads.until_settled(), round % 2 == 1);
