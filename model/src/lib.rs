@@ -56,4 +56,4 @@ pub use restart_on::{Cause, RestartOn};
 pub use subtask::{Block, Subtask};
 pub use timespec::{TimeSpec, TimeSpecError};
 pub use topology::{Core, NumaDomain, Topology};
-pub use versions::{VERSION_6, VERSIONS, Versions};
+pub use versions::{VERSION_6, VERSION_7, VERSIONS, Versions};

@@ -13,10 +13,13 @@ pub struct Versions {
 }
 
 /// The versions of this release.
-pub const VERSIONS: Versions = Versions { newest: 6, oldest: 4 };
+pub const VERSIONS: Versions = Versions { newest: 7, oldest: 4 };
 
 /// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.
 pub const VERSION_6: u16 = 6;
+
+/// The first version in which nodes say how long attempts have run, and whether they ended before a signal.
+pub const VERSION_7: u16 = 7;
 
 impl Versions {
     #[must_use]

@@ -267,7 +267,8 @@ fn golden_bytes() {
     assert_eq!(bytes, [10, 0, 0, 0, 3, 1, 0, 0, 0, 2, 0, 0, 0, 15]);
     bytes.clear();
     FromStarter::Ready { pid: 0x0102 }.encode(&mut bytes);
-    assert_eq!(bytes, [9, 0, 0, 0, 65, 6, 0, 4, 0, 2, 1, 0, 0]);
+    assert_eq!(bytes, [9, 0, 0, 0, 65, crate::VERSIONS.newest as u8, 0, 4, 0, 2, 1, 0, 0]);
+    assert_eq!(FromStarter::decode(65, &[6, 0, 4, 0, 2, 1, 0, 0]), Ok(FromStarter::Ready { pid: 0x0102 }));
     bytes.clear();
     let output = Output {
         subtask: SubtaskId(1),
