@@ -148,6 +148,7 @@ const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
 const OF_SCRIPT: &[&str] = &[
     "DC_ARRAY_*",
     "DC_JOB_NODELIST",
+    dc_model::slurm::NO_KILL,
     OWN_JOB,
     "SLURMD_NODENAME",
     "SLURM_ARRAY_*",

@@ -169,6 +169,7 @@ impl ClusterError {
             Self::Link { source, .. } => source.is_transient(),
             Self::LeadsElsewhere { source, .. } => source.is_transient(),
             Self::Dial { .. }
+            | Self::Send { source: SendError::NotUp, .. }
             | Self::Ended { .. }
             | Self::Silent { .. }
             | Self::NoLeader { .. }

@@ -62,7 +62,7 @@ fn a_job_that_is_kept_is_opened_again_with_what_it_has() {
     talk.send(&ToNode::Close { job: job.uuid, remove: false });
     talk.open(&job);
     talk.order(job.uuid, &[shell(0, 2, "test -d $DC_SPOOL/ckpt/00000007")]);
-    assert_eq!(talk.next(), FromNode::Closed { job: job.uuid, asked: true });
+    assert_eq!(talk.next(), FromNode::Closed { job: job.uuid, asked: true, is_unused: false });
     let (second, _, outcome) = talk.ended(job.uuid, 0, 2);
     assert_eq!(outcome, Outcome::Exited(0));
     assert!(second > first, "starters' numbers rise");

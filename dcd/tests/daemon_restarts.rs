@@ -171,7 +171,7 @@ fn ranks_end_with_the_lease_while_dcd_is_dead() {
     let (mut talk, _, told) = sched.settle_with(2, 1500);
     assert_eq!(held(&told, job.uuid), None, "nothing is said to run");
     // The leftover directory is reported, so that it can be removed if the job is over.
-    let left = FromNode::Closed { job: job.uuid, asked: false };
+    let left = FromNode::Closed { job: job.uuid, asked: false, is_unused: false };
     assert!(told.contains(&left), "{told:?}");
     talk.open(&job);
     talk.order(job.uuid, &[shell(0, 2, "exit 5")]);
@@ -210,7 +210,7 @@ fn a_killed_starter_takes_its_ranks_with_it_and_is_replaced() {
     kill(Pid::from_raw(starter_of(&node.job(job.uuid))), Signal::SIGKILL).unwrap();
     loop {
         match talk.next() {
-            FromNode::Closed { job: closed, asked } if closed == job.uuid => break assert!(!asked),
+            FromNode::Closed { job: closed, asked, .. } if closed == job.uuid => break assert!(!asked),
             FromNode::Report { .. } => {}
             other => panic!("{other:?}"),
         }

@@ -2,6 +2,8 @@
 
 /// Has the value of `SLURM_JOB_ID` where that names a job of dc, and not one of a real Slurm.
 pub const OWN_JOB: &str = "DC_SLURM_JOB_ID";
+/// Set in a script that was submitted with `--no-kill`: its steps leave out the nodes that it has lost.
+pub const NO_KILL: &str = "DC_JOB_NO_KILL";
 /// The name of the partition of a site without queues.
 pub const ONLY_PARTITION: &str = "main";
 /// The commands that dcrun stands in for.

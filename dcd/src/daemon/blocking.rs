@@ -126,15 +126,13 @@ fn begin(what: &Opening) -> Result<u64, String> {
     let (job, path) = (what.job_dir.job(), what.job_dir.dir());
     let said = |error: std::io::Error| format!("{}: {error}", escaped(path));
     match client::life(path).map_err(said)? {
-        Life::Alive => return Ok(number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number)),
+        Life::Alive => return note(what, number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number)),
         Life::Dead => drop(client::clean_up(job, path).map_err(said)?),
         Life::Absent => {}
     }
-    let dir = Dir::open(path).map_err(|error| error.to_string())?;
-    note(&dir, NUMBER, what.number)?;
     let starting = client::start_with(&what.exe, job, path, FIRST_LEASE, what.binds);
     or_rival(what, starting.and_then(client::Starting::wait)).map_err(|error| error.to_string())?;
-    Ok(what.number)
+    note(what, what.number)
 }
 
 /// A starter that an earlier dcd spawned just before it died may win the lock. It has no job yet, and serves as well.
@@ -153,17 +151,17 @@ fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusa
     let was_there = std::fs::symlink_metadata(what.job_dir.dir()).is_ok();
     if was_there {
         match what.job_dir.clean_up(false).map_err(said)? {
-            Life::Alive => return Ok(number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number)),
+            Life::Alive => {
+                return Ok(note(what, number(&what.job_dir, &what.numbers_dir).unwrap_or(what.number))?);
+            }
             Life::Dead | Life::Absent => {}
         }
     }
-    let numbers_dir = Dir::open(&what.numbers_dir).map_err(|error| error.to_string())?;
-    note(&numbers_dir, &name, what.number)?;
     let first_lease = FIRST_LEASE + Duration::from_secs(bytes / FILE_BYTES_A_SECOND);
     let begun = match what.job_dir.start_as_user(first_lease).map(|started| or_rival(what, started)) {
         Some(Ok(())) => {
-            let placed = files.place(&what.job_dir).inspect_err(|_| drop(what.job_dir.clean_up(true)));
-            placed.map_err(Refusal::from)
+            let placed = files.place(&what.job_dir).and_then(|()| note(what, what.number));
+            placed.inspect_err(|_| drop(what.job_dir.clean_up(true))).map_err(Refusal::from)
         }
         Some(Err(error)) => Err(error.into()),
         None => Err("internal error: the job has no other user to run as".to_owned().into()),
@@ -172,24 +170,31 @@ fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusa
         let _ = what.job_dir.remove_as_user();
         let _ = std::fs::remove_file(what.numbers_dir.join(&name));
     }
-    begun.map(|()| what.number)
+    begun
 }
 
-/// Saves a starter's number without syncing it: a crash of the host that loses it also ends the starter.
-fn note(dir: &Dir, name: &str, number: u64) -> Result<(), String> {
+/// Saves the number of a starter that runs, before it gets any order, and returns it. The file is not synced: a crash of
+/// the host that loses it also ends the starter.
+fn note(what: &Opening, number: u64) -> Result<u64, String> {
+    let (dir, name) = number_file(&what.job_dir, &what.numbers_dir);
+    let dir = Dir::open(dir).map_err(|error| error.to_string())?;
     let mut file = dir.new_file(layout::FILE_MODE).map_err(|error| error.to_string())?;
     writeln!(file, "{number}").map_err(|error| format!("{}: {error}", escaped(dir.path())))?;
-    file.commit_hint(name).map_err(|error| error.to_string())
+    file.commit_hint(name.as_str()).map(|()| number).map_err(|error| error.to_string())
+}
+
+/// The directory and name of the file with the number of a job's starter.
+fn number_file<'a>(job_dir: &'a JobDir, numbers_dir: &'a Path) -> (&'a Path, String) {
+    match job_dir.is_other_users() {
+        true => (numbers_dir, job_dir.job().to_string()),
+        false => (job_dir.dir(), NUMBER.to_owned()),
+    }
 }
 
 /// The number of the last starter started for a job.
 #[must_use]
 pub fn number(job_dir: &JobDir, numbers_dir: &Path) -> Option<u64> {
-    let (dir, name) = if job_dir.is_other_users() {
-        (numbers_dir, job_dir.job().to_string())
-    } else {
-        (job_dir.dir(), NUMBER.to_owned())
-    };
+    let (dir, name) = number_file(job_dir, numbers_dir);
     let bytes = Dir::open(dir).ok()?.read(name.as_str(), NUMBER_BYTES_MAX).ok()?;
     std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()
 }

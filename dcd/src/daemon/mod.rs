@@ -199,7 +199,13 @@ impl Daemon {
             let starter = match life {
                 Life::Absent => {
                     system.forget_reader(job);
-                    Inherited::Absent(client::ends::load(&job_dir))
+                    let ends = client::ends::load(&job_dir);
+                    let has_number = blocking::number(&job_dir, &system.state.numbers_dir()).is_some();
+                    if has_number || !ends.is_empty() {
+                        Inherited::Absent(ends)
+                    } else {
+                        Inherited::NeverStarted
+                    }
                 }
                 Life::Alive => {
                     system.copies.on_job(&job_dir);

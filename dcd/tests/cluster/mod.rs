@@ -327,7 +327,7 @@ impl Talk {
     pub fn closed(&mut self, job: JobUuid) {
         loop {
             match self.next() {
-                FromNode::Closed { job: closed, asked } if closed == job => return assert!(asked),
+                FromNode::Closed { job: closed, asked, .. } if closed == job => return assert!(asked),
                 FromNode::Report { job, starter, seq, .. } => {
                     self.send(&ToNode::Acknowledge { job, starter, seq })
                 }

@@ -28,6 +28,8 @@ pub struct StepView {
     /// `--immediate`: how long it may wait for cores.
     pub patience_ns: Option<u64>,
     pub is_quiet: bool,
+    /// `--no-kill`: the tasks on other nodes outlive a lost one.
+    pub no_kill: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

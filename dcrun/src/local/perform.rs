@@ -37,7 +37,7 @@ impl Local {
             Action::Dismiss { subtask, attempt, .. } => self.send(&ToStarter::Dismiss { subtask, attempt }),
             Action::StartStarter => self.start_starter(),
             // On one machine there is no other user for what is released.
-            Action::Released { .. } | Action::Interrupted { .. } => {}
+            Action::Released { .. } | Action::Interrupted { .. } | Action::TasksLost { .. } => {}
             Action::Merge => self.is_merge_due = true,
             Action::Finish { status } => self.finish = Some(status),
         }

@@ -184,6 +184,7 @@ fn send(
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         step: view.step.as_ref().map(|step| step.wants.clone()),
+        no_kill: view.step.as_ref().is_some_and(|step| step.no_kill),
         state: job.state.clone(),
         waits: waits.clone(),
         ..Wants::default()

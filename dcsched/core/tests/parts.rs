@@ -96,7 +96,9 @@ impl World {
 
     fn act(&mut self, action: Action) {
         match action {
-            Action::Interrupted { .. } => unreachable!("only scripts are interrupted"),
+            Action::Interrupted { .. } | Action::TasksLost { .. } => {
+                unreachable!("there are no scripts or steps")
+            }
             Action::Append { seq, record } => {
                 self.log.push(record);
                 assert_eq!(seq as usize, self.log.len());

@@ -266,7 +266,9 @@ fn part_of(placement: &Placement) -> String {
 
 fn show(action: &Action, text: &mut String) {
     let shown = match action {
-        Action::Interrupted { .. } => unreachable!("only scripts are interrupted"),
+        Action::Interrupted { .. } | Action::TasksLost { .. } => {
+            unreachable!("there are no scripts or steps")
+        }
         Action::Append { seq, record } => {
             // Node 0, which is one machine, is not printed.
             format!("append {seq} {record:?}").replace(", node: 0 }", " }")

@@ -29,6 +29,10 @@ impl Daemon {
                 .core
                 .holds(*allocation)
                 .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
+            FromClient::Submit { wants, .. } => self.core.must_step_wait(wants),
+            FromClient::Inquire { inquiry: Inquiry::Variables { job, task }, .. } => {
+                self.core.is_script_unreported(*job, *task)
+            }
             FromClient::Inquire { inquiry: Inquiry::Nodes(_) | Inquiry::NodesFor(..), .. } => {
                 self.nodes_due().is_some()
             }

@@ -242,6 +242,7 @@ impl Daemon {
         self.core.step(clock::now(), event, &mut actions);
         let done = actions.drain(..).try_for_each(|action| self.perform(action));
         self.actions = actions;
+        self.books.reported = Default::default();
         done
     }
 

@@ -84,9 +84,12 @@ impl Daemon {
                     self.step(Event::Drain { node, drain: true, reason })?;
                 }
             }
-            FromNode::Closed { job, asked } => {
+            FromNode::Closed { job, asked, is_unused } => {
                 self.forget_starter(node, job);
-                self.step(Event::StarterClosed { node, job, asked })?;
+                self.step(match is_unused {
+                    true => Event::UnusedDirectory { node, job },
+                    false => Event::StarterClosed { node, job, asked },
+                })?;
             }
             FromNode::CannotOpen { job, why, of_user } => {
                 self.forget_starter(node, job);
@@ -168,7 +171,6 @@ impl Daemon {
             id.map_or(Ok(()), |id| self.close_cancelled_task(id, subtask))?;
         }
         self.step(Event::Report { node, job, starter, seq, report: Box::new(report) })?;
-        self.books.reported = Default::default();
         Ok(Ok(()))
     }
 

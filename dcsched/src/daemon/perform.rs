@@ -30,6 +30,7 @@ impl Daemon {
             Action::Append { seq, job_seq, record } => self.append(seq, job_seq, &record)?,
             // Done at the end of the turn, for all its decisions together.
             Action::Sync => {}
+            Action::DeferredUsage(usage) => self.books.reported = usage,
             Action::Accepted { request, job, uuid } => {
                 if let Some(asked) = self.requests.remove(&request) {
                     self.warn_submitter(asked.link, job);
@@ -98,6 +99,10 @@ impl Daemon {
                     before,
                 );
                 self.add_step_variables(job, node, &nodes, &mut gang);
+                if described.record.options.is_step {
+                    // A restarted scheduler takes a step whose launch is not in the journal for unstarted.
+                    self.known.launch_marks.insert(described.record.uuid, self.journal.mark());
+                }
                 let launches = gang.ranks.iter().flatten();
                 let bytes: usize = launches
                     .map(|launch| MEMBER_BYTES + launch.args.iter().map(|arg| arg.len() + 4).sum::<usize>())
@@ -195,6 +200,7 @@ impl Daemon {
             }
             ClusterRecord::Submitted { .. }
             | ClusterRecord::Interrupted { .. }
+            | ClusterRecord::StepLost { .. }
             | ClusterRecord::Rerun { .. }
             | ClusterRecord::Restored { .. }
             | ClusterRecord::AllocationDrops { .. }
@@ -224,8 +230,11 @@ impl Daemon {
             ClusterRecord::Changed { job, change } if change.requeue => Some(job),
             ClusterRecord::Preempted { job, .. } => Some(job),
             ClusterRecord::Job { job, record: Record::Stopping { .. } } => {
-                let script = self.core.job(*job).and_then(|step| self.core.job(step.wants().allocation?));
-                script.is_some_and(|script| script.wants().waits.is_requeued).then_some(job)
+                let wants = self.core.job(*job).map(|view| view.wants());
+                let script = wants.and_then(|wants| self.core.job(wants.allocation?));
+                // Without it the stop of an srun would count as the failure of a node.
+                let is_srun = wants.is_some_and(|wants| wants.step.is_some());
+                (is_srun || script.is_some_and(|script| script.wants().waits.is_requeued)).then_some(job)
             }
             _ => None,
         };

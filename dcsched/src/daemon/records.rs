@@ -53,6 +53,7 @@ layouts! { Journal;
         49 => Timed { kernel, cells, ns },
         50 => AllocationDrops { allocation, node },
         53 => Preempted { job, subtask, by, at, lost_ms },
+        68 => StepLost { job, subtask, attempt, node },
     }
 }
 
@@ -191,8 +192,11 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         Ok(ClusterRecord::Paused { job, until, ns }) => {
             named("paused", vec![("job", json!(job)), ("until_ns", json!(until)), ("ns", json!(ns))])
         }
-        Ok(ClusterRecord::Interrupted { job, subtask, attempt, node }) => named(
-            "interrupted",
+        Ok(
+            record @ (ClusterRecord::Interrupted { job, subtask, attempt, node }
+            | ClusterRecord::StepLost { job, subtask, attempt, node }),
+        ) => named(
+            if matches!(record, ClusterRecord::StepLost { .. }) { "step-lost" } else { "interrupted" },
             vec![
                 ("job", json!(job)),
                 ("subtask", json!(subtask.0)),

@@ -93,6 +93,7 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::Restored { last_job: 9, attempts: 2 },
         ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
         ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(EndState::NodeFailed) },
+        ClusterRecord::StepLost { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
     ]
 }
 

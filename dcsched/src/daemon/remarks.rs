@@ -23,9 +23,19 @@ impl Daemon {
         attempt: Attempt,
     ) {
         let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) else { return };
-        if view.is_script() && view.phase() == JobPhase::Stopping(StopReason::TimeLimit) {
-            let text = format!("job {} has reached its time limit (-t), and is stopped", view.id);
-            self.order(node, job, &ToStarter::Remark { subtask, attempt, text });
-        }
+        let text = match (view.phase(), view.node_of_lost_step(subtask, attempt)) {
+            (JobPhase::Stopping(StopReason::TimeLimit), _) if view.is_script() => {
+                format!("job {} has reached its time limit (-t), and is stopped", view.id)
+            }
+            (JobPhase::Running, Some(lost)) => {
+                let then = match view.wants().no_requeue {
+                    true => "it does not run again (--no-requeue)",
+                    false => "it runs again from its beginning",
+                };
+                format!("job {} is stopped: an srun step has lost {}; {then}", view.id, self.node_name(lost))
+            }
+            _ => return,
+        };
+        self.order(node, job, &ToStarter::Remark { subtask, attempt, text });
     }
 }

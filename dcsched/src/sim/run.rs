@@ -221,7 +221,7 @@ impl Sim {
             Action::Stop { subtask, attempt, .. } => {
                 self.queue.after(TO_STARTER_NS, Planned::Stops { starter, subtask, attempt });
             }
-            Action::Interrupted { .. } => {}
+            Action::Interrupted { .. } | Action::TasksLost { .. } => {}
             Action::StartStarter => self.new_starter(),
             Action::Released { .. } | Action::Dismiss { .. } => self.checker.on_stuck(),
             Action::Merge => {

@@ -64,7 +64,7 @@ layouts! { Wire;
         0x12 => Settled,
         0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes; spool_percent },
         0x14 => Report { job, starter, seq, frame },
-        0x15 => Closed { job, asked },
+        0x15 => Closed { job, asked; is_unused },
         0x16 => CannotOpen { job, why: Reason, of_user },
         0x17 => Progress { job, said: Progress; is_asking },
         0x1c => Unfit { reason: Reason },
@@ -149,7 +149,7 @@ layouts! { Wire;
     struct Wants {
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Wire>, state, holds: Holds<Wire>, waits, ticket, no_requeue | priority | task_time_s,
-        policy, notes, step,
+        policy, notes, step, no_kill,
     }
     struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyWants {

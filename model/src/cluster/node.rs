@@ -162,6 +162,8 @@ pub enum FromNode {
         job: JobUuid,
         /// Whether [`ToNode::Close`] asked for it.
         asked: bool,
+        /// Its directory has never had a starter: dcd died while it opened the job. Since version 7.
+        is_unused: bool,
     },
     /// The node could not open the job.
     CannotOpen {

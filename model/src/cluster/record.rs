@@ -45,6 +45,8 @@ pub enum ClusterRecord {
     Paused { job: u64, until: u64, ns: u64 },
     /// An attempt of a script has begun on this node, and is given up by the next record.
     Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    /// An srun step of this attempt of a script has lost tasks on `node`. Any end of the attempt is an interruption.
+    StepLost { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
     /// An interrupted script is launched again.
     Rerun { job: u64, subtask: SubtaskId },
     /// The state is an older copy: job numbers up to `last_job`, and `attempts` more attempts of each subtask, may have

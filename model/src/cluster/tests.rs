@@ -13,6 +13,7 @@ const JOB: JobUuid = JobUuid([7; 16]);
 fn wants() -> Box<Wants> {
     Box::new(Wants {
         no_requeue: false,
+        no_kill: false,
         priority: 0,
         task_time_s: None,
         policy: None,
@@ -98,7 +99,7 @@ fn from_node() -> Vec<FromNode> {
             spool_percent: 0,
         },
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
-        FromNode::Closed { job: JOB, asked: true },
+        FromNode::Closed { job: JOB, asked: true, is_unused: false },
         FromNode::CannotOpen { job: JOB, why: "no".into(), of_user: true },
         FromNode::Unfit { reason: "prolog".into() },
         FromNode::Progress { job: JOB, said: said(), is_asking: false },

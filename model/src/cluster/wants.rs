@@ -56,6 +56,8 @@ pub struct Wants {
     pub notes: Option<Box<Notes>>,
     /// Set if it is a step of the script in `allocation`.
     pub step: Option<Arc<super::StepWants>>,
+    /// `--no-kill`: a script runs on when an srun step loses a node, and so do a step's other tasks. Since version 7.
+    pub no_kill: bool,
 }
 
 /// What an allocation requires.

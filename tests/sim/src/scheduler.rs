@@ -173,6 +173,7 @@ impl World {
             Action::Refused { .. }
             | Action::Merge { .. }
             | Action::Sync
+            | Action::DeferredUsage(_)
             | Action::Granted { .. }
             | Action::AllocationEnded { .. }
             | Action::JobDurable { .. } => {}
@@ -280,7 +281,7 @@ impl World {
                     self.checker.run(key).reported.get_or_insert(self.disk.records.len());
                 }
             }
-            FromNode::Closed { job, asked } => {
+            FromNode::Closed { job, asked, .. } => {
                 if !asked && self.faults.loses_nodes() {
                     // Launches that were on their way to a dead starter are lost with it.
                     self.checker

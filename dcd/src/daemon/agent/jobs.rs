@@ -124,7 +124,7 @@ impl<H: Host> Agent<H> {
         let mut wants = Vec::new();
         let Some(job_dir) = host.job_dir(uuid) else {
             // The job has no directory here, or only an empty one that a crash left.
-            return self.send(host, &FromNode::Closed { job: uuid, asked: true }, now);
+            return self.send(host, &FromNode::Closed { job: uuid, asked: true, is_unused: false }, now);
         };
         let dead = Job::dead(job_dir, Some(remove), &mut wants);
         self.jobs.insert(uuid, dead);
@@ -156,7 +156,7 @@ impl<H: Host> Agent<H> {
                     }
                 }
                 Want::Leftovers(ends) => {
-                    let left = super::leftovers::Leftovers { ends, since_ns: now };
+                    let left = super::leftovers::Leftovers { ends, since_ns: now, is_unused: false };
                     if matches!(self.talk, Talk::Welcome { is_settled: true, .. }) {
                         left.messages(uuid, now).iter().for_each(|message| self.send(host, message, now));
                     }

@@ -11,6 +11,8 @@ pub struct Leftovers {
     pub ends: Vec<FromStarter>,
     /// When the ends were read.
     pub since_ns: u64,
+    /// No starter has run in the directory, so nothing has died.
+    pub is_unused: bool,
 }
 
 impl Leftovers {
@@ -25,6 +27,9 @@ impl Leftovers {
             reports.push(FromNode::Report { job, starter: 0, seq: 0, frame });
         }
         let list = (!held.is_empty()).then_some(FromNode::Running { job, starter: 0, held });
-        list.into_iter().chain(reports).chain([FromNode::Closed { job, asked: false }]).collect()
+        list.into_iter()
+            .chain(reports)
+            .chain([FromNode::Closed { job, asked: false, is_unused: self.is_unused }])
+            .collect()
     }
 }

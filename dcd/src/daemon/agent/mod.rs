@@ -49,6 +49,8 @@ enum Talk {
 pub enum Inherited {
     /// There is none; an earlier one has saved these ends.
     Absent(Vec<FromStarter>),
+    /// The earlier dcd died between making the directory and starting the starter.
+    NeverStarted,
     Alive {
         number: Option<u64>,
         /// A command was attached to the job's streams.
@@ -104,7 +106,12 @@ impl<H: Host> Agent<H> {
     pub fn inherit(&mut self, host: &mut H, job_dir: JobDir, starter: Inherited, now: u64) {
         let job = job_dir.job();
         match starter {
-            Inherited::Absent(ends) => drop(self.left.insert(job, Leftovers { ends, since_ns: now })),
+            Inherited::Absent(ends) => {
+                drop(self.left.insert(job, Leftovers { ends, since_ns: now, is_unused: false }))
+            }
+            Inherited::NeverStarted => {
+                self.left.insert(job, Leftovers { ends: Vec::new(), since_ns: now, is_unused: true });
+            }
             Inherited::Alive { number, had_reader } => {
                 info!(%job, "found its starter");
                 let number = number.unwrap_or_else(|| self.next_number());

@@ -140,11 +140,15 @@ pub struct Options {
     #[arg(short = 'H', long)]
     pub hold: bool,
     /// End as node-failed when the script's node is lost, instead of running it again
-    #[arg(long, overrides_with = "requeue")]
+    #[arg(long, alias = "no-", overrides_with = "requeue")]
     pub no_requeue: bool,
     /// Run the script again when its node is lost (the default)
     #[arg(long)]
     pub requeue: bool,
+    /// Run on when an srun step loses a node, instead of being requeued
+    #[arg(short = 'k', long, value_name = "off", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "on", value_parser = |word: &str| Ok::<_, String>(!["off", "no"].contains(&word)))]
+    pub no_kill: Option<bool>,
     /// They were given to a command of Slurm's name.
     #[arg(skip)]
     pub is_slurm: bool,

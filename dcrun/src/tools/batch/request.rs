@@ -58,6 +58,7 @@ impl Request {
         let wants = Wants {
             detached: true,
             no_requeue: options.no_requeue,
+            no_kill: options.no_kill == Some(true),
             ticket,
             policy,
             inputs: inputs.encode(),
@@ -92,9 +93,10 @@ fn notes(script: &Script, options: &Options) -> Option<Box<Notes>> {
 }
 
 /// The variables by which srun inherits options of the script.
-fn step_defaults(options: &Options) -> [(&'static str, Option<String>); 9] {
+fn step_defaults(options: &Options) -> [(&'static str, Option<String>); 10] {
     let megabytes = |given: &String| Some((dc_model::size::parse(given).ok()? >> 20).to_string());
     [
+        (dc_model::slurm::NO_KILL, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
         ("SLURM_HINT", options.hint.clone()),
         ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone()),
         ("SLURM_NTASKS_PER_CORE", options.ntasks_per_core.clone()),

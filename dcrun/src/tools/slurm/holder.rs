@@ -13,7 +13,8 @@ use dc_client::environment::is_of_script;
 use dc_client::follow::{Follower, Update};
 use dc_client::mailbox::Mailbox;
 use dc_client::{
-    ALLOCATION_VARIABLE, ClusterError, Connection, Interrupt, Named, PATIENCE_BEFORE, Submission, Target,
+    ALLOCATION_VARIABLE, ClusterError, Connection, Interrupt, Named, PATIENCE, PATIENCE_BEFORE, Submission,
+    Target,
 };
 use dc_command::say;
 use dc_model::cluster::client::WhichJob;
@@ -68,10 +69,12 @@ pub fn target(at: &Surroundings, allocation: Option<u64>) -> Result<Target, Fail
 }
 
 /// The variables of a command in the running job with this `SLURM_JOB_ID`.
-pub fn variables(connection: &mut Connection, id: u64) -> Result<Variables, ClusterError> {
+pub fn variables(target: &Target, id: u64, signals: &Signals) -> Result<Variables, ClusterError> {
     let (job, task) = job_and_task(id);
-    let text = connection
-        .order(|request| FromClient::Inquire { request, inquiry: Inquiry::Variables { job, task } })?;
+    let ask = |connection: &mut Connection| {
+        connection.order(|request| FromClient::Inquire { request, inquiry: Inquiry::Variables { job, task } })
+    };
+    let (_, text) = Connection::until_answered(None, target, PATIENCE, signals, ask)?;
     let all = text.split('\0').filter_map(|entry| entry.split_once('='));
     Ok(all
         .filter(|(name, _)| !OF_SCRIPT_ONLY.contains(name))
@@ -136,8 +139,9 @@ impl Pending {
                 match update {
                     Update::Record(_, Record::Launched { .. }) | Update::State(..) => {
                         // It may have been stopped meanwhile, and then its end follows.
-                        if let Ok(variables) = variables(&mut Connection::dial(&self.target)?, id) {
-                            return Ok(variables);
+                        match variables(&self.target, id, signals) {
+                            Err(ClusterError::Refused { .. } | ClusterError::Signal(_)) => {}
+                            found => return Ok(found?),
                         }
                     }
                     Update::Ended(_) => return Err(Failed::Status(1, revoked)),

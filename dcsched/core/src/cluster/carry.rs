@@ -26,18 +26,21 @@ impl Cluster {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_none() && live.ended.is_none()) {
             self.wake(now, id, out);
         }
-        let must_move = self.must_move(id);
+        let lacks_nodes = self.must_move(id) || self.awaits_held_nodes(id);
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
         let Some(kept) = self.durable.jobs.get(&id) else { return };
         job.set_rules(Rules {
             is_script: kept.wants.holds.is_some() || job.spec().options.array.is_some(),
             no_requeue: kept.wants.no_requeue,
-            is_held: live.is_held_back || must_move,
+            no_kill: kept.wants.no_kill,
+            is_held: live.is_held_back || lacks_nodes,
             attempt_min: kept.incidents().attempt_min,
         });
         kept.wants.task_time_s.into_iter().for_each(|seconds| job.set_task_time(seconds));
-        self.unsettled_scripts.extend(kept.wants.holds.as_ref().map(|_| id));
+        if kept.wants.holds.is_some() || !kept.incidents().lost_steps.is_empty() {
+            self.unsettled_scripts.insert(id);
+        }
         let is_paused = job.is_paused();
         let mut actions = std::mem::take(&mut self.scratch);
         job.step_all(now.saturating_sub(live.began.unwrap_or(now)), events, &mut actions);
@@ -94,6 +97,7 @@ impl Cluster {
             JobAction::Interrupted { subtask, attempt, node } => {
                 self.commit(ClusterRecord::Interrupted { job: id, subtask, attempt, node }, out);
             }
+            JobAction::TasksLost { node } => _ = self.interrupt_script(id, node, out),
             JobAction::Sync => self.ask_sync(out),
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
                 self.share_allocation(id, &mut placement);
@@ -302,6 +306,19 @@ impl Cluster {
         }
     }
 
+    /// The directory is removed with the job. Launches that were on their way are repeated once the node has settled.
+    pub(super) fn on_unused_directory(
+        &mut self,
+        node: NodeId,
+        uuid: dc_model::JobUuid,
+        out: &mut Vec<Action>,
+    ) {
+        match self.open_job(uuid) {
+            Ok(id) => _ = self.jobs.entry(id).and_modify(|live| _ = live.faults_mut().left_on.insert(node)),
+            Err(remove) => out.push(Action::Close { node, job: uuid, remove }),
+        }
+    }
+
     /// The job with this uuid, if it has not ended; else whether nodes should remove its directories.
     pub(super) fn open_job(&self, uuid: dc_model::JobUuid) -> Result<JobId, bool> {
         let id = self.durable.by_uuid.get(&uuid).copied();
@@ -331,6 +348,7 @@ impl Cluster {
         let (spec, durable) = match replayed {
             Ok(past) => {
                 self.jobs.insert(id, LiveJob::asleep());
+                self.count_step(id);
                 return self.put_away(now, id, Some(past));
             }
             Err(open) => *open,

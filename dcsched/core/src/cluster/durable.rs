@@ -53,6 +53,7 @@ impl Kept {
             has_step_out_of_memory: false,
             interruptions: BTreeMap::new(),
             preemptions: Preemptions { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new() },
+            lost_steps: BTreeMap::new(),
         };
         self.incidents.as_deref().unwrap_or(&NONE)
     }
@@ -84,6 +85,8 @@ pub(super) struct Allocation {
     pub began: Option<Tick>,
     /// Nothing new starts in it.
     pub is_freed: bool,
+    /// It has given up a node since it began.
+    pub has_lost_node: bool,
     /// The CPUs that it holds, by node.
     pub holds: BTreeMap<NodeId, CpuSet>,
     /// The devices that it holds, on those nodes where it has any.
@@ -98,13 +101,14 @@ impl Allocation {
             wants,
             began: None,
             is_freed: false,
+            has_lost_node: false,
             holds: BTreeMap::new(),
             devices: BTreeMap::new(),
         }
     }
 
     fn drop_node(&mut self, node: NodeId) {
-        self.holds.remove(&node);
+        self.has_lost_node |= self.holds.remove(&node).is_some();
         self.devices.remove(&node);
     }
 
@@ -243,8 +247,12 @@ impl Durable {
                 let lost = self.incidents(*job)?.interruptions.entry(*subtask).or_default();
                 (lost.attempt, lost.node) = (Some(*attempt), *node);
             }
+            ClusterRecord::StepLost { job, subtask, attempt, node } => {
+                self.incidents(*job)?.lost_steps.insert(*subtask, (*attempt, *node));
+            }
             ClusterRecord::Rerun { job, subtask } => {
                 let incidents = self.incidents(*job)?;
+                incidents.lost_steps.remove(subtask);
                 incidents.has_step_out_of_memory = false;
                 let lost = incidents.interruptions.entry(*subtask).or_default();
                 (lost.attempt, lost.reruns) = (None, lost.reruns.saturating_add(1));

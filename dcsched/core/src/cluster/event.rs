@@ -144,6 +144,11 @@ pub enum Event {
         /// It was asked to end.
         asked: bool,
     },
+    /// A node has a directory of this job in which no starter has run.
+    UnusedDirectory {
+        node: NodeId,
+        job: JobUuid,
+    },
     /// A node cannot run a job.
     CannotOpen {
         node: NodeId,
@@ -236,6 +241,8 @@ pub enum Event {
 /// What the core asks the shell to do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
+    /// What a script has used whose end was reported in an earlier event. The records of that end follow.
+    DeferredUsage(dc_model::wire::Usage),
     /// Append this to the journal; the shell tells a job's decisions to its followers too.
     Append {
         /// Its number in the journal; each is one more than the last.

@@ -16,6 +16,8 @@ pub(super) struct Incidents {
     pub has_step_out_of_memory: bool,
     pub interruptions: BTreeMap<SubtaskId, Interruption>,
     pub preemptions: Preemptions,
+    /// The attempts of a script whose srun steps have lost a node, with that node; each until its rerun.
+    pub lost_steps: BTreeMap<SubtaskId, (Attempt, NodeId)>,
 }
 
 /// The stops of a job, or of its subtasks, for other jobs.
@@ -45,22 +47,26 @@ layouts! { Stored;
     struct Interruption { node, attempt: ZeroIsNone<Stored>, reruns }
 }
 
-// Bit 1 of the flags says that preemptions follow.
+// Bit 1 of the flags says that preemptions follow, bit 2 that lost steps do.
 layout!(Stored: Incidents, 17,
 |it, w| {
-    let flags = u8::from(it.has_step_out_of_memory) | u8::from(it.preemptions.count > 0) << 1;
+    let flags = u8::from(it.has_step_out_of_memory) | u8::from(it.preemptions.count > 0) << 1
+        | u8::from(!it.lost_steps.is_empty()) << 2;
     Stored::put(&(it.paused_until, it.attempt_min, flags), w);
     Stored::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
         Stored::put(&it.preemptions, w);
     }
+    if !it.lost_steps.is_empty() {
+        Stored::put(&it.lost_steps, w);
+    }
 },
 |r| {
     let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = Stored::get(r)?;
-    let preemptions = match flags >> 1 {
-        0 => Preemptions::default(),
-        1 => Stored::get(r)?,
-        _ => return Err(DecodeError::Impossible("incidents of a job")),
-    };
-    Ok(Incidents { paused_until, attempt_min, has_step_out_of_memory: flags & 1 != 0, interruptions, preemptions })
+    if flags > 7 {
+        return Err(DecodeError::Impossible("incidents of a job"));
+    }
+    let preemptions = if flags & 2 != 0 { Stored::get(r)? } else { Preemptions::default() };
+    let lost_steps = if flags & 4 != 0 { Stored::get(r)? } else { BTreeMap::new() };
+    Ok(Incidents { paused_until, attempt_min, has_step_out_of_memory: flags & 1 != 0, interruptions, preemptions, lost_steps })
 });

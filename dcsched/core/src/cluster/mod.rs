@@ -61,6 +61,7 @@ mod standing;
 mod start_failure;
 mod state;
 mod step;
+mod step_failure;
 mod stock;
 mod stuck;
 mod submit;
@@ -180,6 +181,7 @@ pub struct Cluster {
     /// By the job whose results they bring.
     gathers: BTreeMap<JobId, gather::Gather>,
     steps: step::Steps,
+    deferred_ends: step_failure::DeferredEnds,
     /// Allocations asked for, on their way to the disk.
     allocated: Vec<(u64, Request, JobId)>,
     order: Order,
@@ -242,6 +244,7 @@ impl Cluster {
             allocations: BTreeMap::new(),
             gathers: BTreeMap::new(),
             steps: step::Steps::default(),
+            deferred_ends: Default::default(),
             allocated: Vec::new(),
             order: Order::default(),
             rooms: BTreeSet::new(),
@@ -321,6 +324,7 @@ impl Cluster {
             Event::StarterClosed { node, job, asked } => {
                 self.on_starter_closed(now, node, job, asked, out);
             }
+            Event::UnusedDirectory { node, job } => self.on_unused_directory(node, job, out),
             Event::CannotOpen { node, job, why } => self.on_cannot_open(now, node, job, why, out),
             Event::Submit { request, job } => self.on_submit(now, request, *job, out),
             Event::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
@@ -364,6 +368,7 @@ impl Cluster {
         }
         if self.has_begun {
             self.on_due(now, out);
+            self.want_deferred_ends(now, out);
             self.end_reservations(now, out);
             // How a job ended is not forgotten before those that wait for it are told.
             self.want_paired(now, out);

@@ -257,11 +257,18 @@ impl Cluster {
         let booted = link.booted;
         let held = std::mem::take(&mut link.held);
         live.outstanding.retain(|id, _| held.contains_key(id));
-        for id in live.jobs.union(&self.uncertain).copied().collect::<Vec<_>>() {
+        let jobs: Vec<_> = live.jobs.union(&self.uncertain).copied().collect();
+        for id in live.opened.clone().into_iter().filter(|id| !held.contains_key(id)) {
+            self.set_opened(id, node, false);
+        }
+        for id in jobs {
+            if held.get(&id).is_none_or(BTreeSet::is_empty) && self.relaunch(now, id, node, booted, out) {
+                continue;
+            }
             let mut missing = self.attempts_on(id, node);
             missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));
             for attempt in missing {
-                let outcome = if self.was_lost_in_transit(id, attempt, booted) {
+                let outcome = if self.is_script(id) && self.was_lost_in_transit(id, attempt, booted) {
                     UNSTARTED
                 } else {
                     Outcome::Signalled(SIGKILL)
@@ -269,16 +276,38 @@ impl Cluster {
                 self.step_job(now, id, given_up(attempt, outcome), out);
             }
         }
-        let opened = self.nodes.get(&node).map_or_else(BTreeSet::new, |live| live.opened.clone());
-        for id in opened.into_iter().filter(|id| !held.contains_key(id)) {
-            self.set_opened(id, node, false);
-        }
         self.tell_withdrawn(now, node, out);
         self.account_for(now, node, out);
         self.is_dirty = true;
     }
 
-    /// Whether a script's attempt that its node knows nothing of has never begun. A node keeps the job's directory
+    /// Repeats the launch of a gang's ranks on a node that it has never reached. If the gang is being stopped, these
+    /// ranks end unstarted instead. Returns whether the launch was such a one.
+    fn relaunch(&mut self, now: Tick, id: JobId, node: NodeId, booted: Tick, out: &mut Vec<Action>) -> bool {
+        let Some(job) = self.job(id).and_then(|view| view.job()).filter(|job| job.spec().is_gang()) else {
+            return false;
+        };
+        let mut lost = self.attempts_on(id, node);
+        let needs_cores = lost.is_empty();
+        lost.extend(job.unknown_on(node));
+        let is_unsent =
+            |it: &(SubtaskId, Attempt)| job.is_heard(it.0, it.1) && self.was_lost_in_transit(id, *it, booted);
+        if lost.is_empty() || !lost.iter().all(is_unsent) {
+            return false;
+        }
+        let events: Vec<_> = match job.nodes_of_ranks() {
+            Some(nodes) => {
+                let parts =
+                    if needs_cores { self.take_step_cores_again(now, id, node, &nodes) } else { Vec::new() };
+                parts.into_iter().chain([JobEvent::Relaunch { node }]).collect()
+            }
+            None => lost.into_iter().map(|attempt| given_up(attempt, UNSTARTED)).collect(),
+        };
+        self.step_job_all(now, id, events, out);
+        true
+    }
+
+    /// Whether an attempt that its node knows nothing of has never begun. A node keeps the job's directory
     /// otherwise, unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
     fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
@@ -286,8 +315,7 @@ impl Cluster {
         let is_unsent = kept.wants.no_requeue && kept.began.is_none();
         // Pauses move `began`, so then only the submission is known to precede every launch.
         let first_launch = kept.began.filter(|_| kept.incidents().paused_until == 0);
-        self.is_script(id)
-            && (is_unsent || booted <= first_launch.unwrap_or(kept.wants.ticket.submitted))
+        (is_unsent || booted <= first_launch.unwrap_or(kept.wants.ticket.submitted))
             && attempt.0 >= kept.incidents().attempt_min
             && live.started.get(&subtask) != Some(&attempt)
     }

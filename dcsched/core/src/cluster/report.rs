@@ -36,7 +36,9 @@ impl Cluster {
         out: &mut Vec<Action>,
     ) {
         let id = self.durable.by_uuid.get(&uuid).copied();
-        if let Some(id) = id {
+        if let Some(id) = id
+            && !self.defer_end(now, node, id, &report, out)
+        {
             self.on_told(now, node, id, report, out);
         }
         if number == 0 {
@@ -50,6 +52,7 @@ impl Cluster {
 
     fn has_unrecorded_ends(&self, id: JobId) -> bool {
         self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.has_unrecorded_ends())
+            || self.deferred_ends.has_job(id)
     }
 
     /// Acknowledges the reports of a gang once its end is recorded.
@@ -69,7 +72,14 @@ impl Cluster {
         }
     }
 
-    fn on_told(&mut self, now: Tick, node: NodeId, id: JobId, report: FromStarter, out: &mut Vec<Action>) {
+    pub(super) fn on_told(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        report: FromStarter,
+        out: &mut Vec<Action>,
+    ) {
         match report {
             FromStarter::Started { subtask, attempt, from, .. } => {
                 self.step_job(now, id, JobEvent::Started { subtask, attempt, from }, out);
@@ -112,6 +122,7 @@ impl Cluster {
                 }
                 // A script whose step was stopped may end before its own signal comes, with any status.
                 let stopped = stopped || self.is_preempted_script(id);
+                let stopped = stopped || self.has_lost_step(id, subtask, attempt);
                 let outcome = match stopped {
                     true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED,
                     true => outcome,

@@ -87,9 +87,20 @@ impl Cluster {
             || kept.began.is_some() && has_had_its_turn()
     }
 
+    /// Whether a node that a script holds is away. A script starts on all its nodes or not at all.
+    pub(super) fn awaits_held_nodes(&self, id: JobId) -> bool {
+        self.holds(id).is_some_and(|holds| !holds.keys().all(|node| self.is_ready(*node)))
+    }
+
+    /// Whether a script still has this node. The tasks of an array without an allocation have those that they run on.
+    pub(super) fn holds_node(&self, script: JobId, node: NodeId) -> bool {
+        self.holds(script).is_none_or(|holds| holds.contains_key(&node))
+    }
+
     /// Requeues scripts that must move, and replaces the lost nodes of those that run on.
     pub(super) fn want_moves(&mut self, now: Tick, out: &mut Vec<Action>) {
         while let Some(id) = self.unsettled_scripts.pop_first() {
+            self.stop_interrupted_runs(now, id, out);
             let Some(view) = self.job(id).filter(|_| self.must_move(id) && !self.is_requeued(id)) else {
                 continue;
             };

@@ -164,17 +164,17 @@ impl Cluster {
 }
 
 layouts! { Stored;
-    struct Allocation { key, uid, wants, began | is_freed: AllocationFlags, holds, devices }
+    struct Allocation { key, uid, wants, began | is_freed | has_lost_node: AllocationFlags, holds, devices }
 }
 
 struct AllocationFlags;
-layout!(AllocationFlags: (Option<Tick>, bool), 9,
-|&(began, is_freed), w| {
-    w.u8(u8::from(began.is_some()) | u8::from(is_freed) << 1);
+layout!(AllocationFlags: (Option<Tick>, bool, bool), 9,
+|&(began, is_freed, has_lost_node), w| {
+    w.u8(u8::from(began.is_some()) | u8::from(is_freed) << 1 | u8::from(has_lost_node) << 2);
     w.u64(began.unwrap_or(0));
 },
 |r| match (r.u8()?, r.u64()?) {
-    (bits @ 0..=3, at) => Ok(((bits & 1 != 0).then_some(at), bits & 2 != 0)),
+    (bits @ 0..=7, at) => Ok(((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0)),
     _ => Err(DecodeError::Impossible("allocation")),
 });
 

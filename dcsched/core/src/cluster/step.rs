@@ -5,10 +5,10 @@
 use super::allocate::Served;
 use super::cores::Cores;
 use super::{Action, Cluster, JobId, NodeId, Submission};
-use crate::job::{Event as JobEvent, JobSpec, Most};
+use crate::job::{Event as JobEvent, Job, JobSpec, Most};
 use crate::place::Placement;
 use dc_model::cluster::{StepWants, Wants};
-use dc_model::{Bind, Counts, Device, Record, StopReason, Tick, hostlist, slurm};
+use dc_model::{Bind, Counts, Device, Record, StopReason, SubtaskId, Tick, hostlist, slurm};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 const KILLED: StopReason = StopReason::Signal(9);
 
 /// A script, and the index of its task.
-type Script = (JobId, Option<u32>);
+pub(super) type Script = (JobId, Option<u32>);
 /// A script, and the step if the pools are its own.
 type PoolsKey = (Script, Option<JobId>);
 
@@ -27,6 +27,26 @@ pub(super) struct Steps {
     /// How many steps each script has had.
     counts: BTreeMap<Script, u32>,
     pub pools: BTreeMap<PoolsKey, BTreeMap<NodeId, Cores>>,
+}
+
+impl Steps {
+    /// The srun steps of a script or task that have not ended.
+    pub fn of_run(&self, script: Script) -> impl Iterator<Item = JobId> + '_ {
+        self.open.range((script, 0)..=(script, JobId::MAX)).map(|(_, step)| *step)
+    }
+
+    pub fn has_any_of(&self, script: JobId) -> bool {
+        self.open.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX)).next().is_some()
+    }
+}
+
+/// The subtask that runs a script, or the task of an array with this index.
+pub(super) fn subtask_of(script: &Job, task: Option<u32>) -> Option<SubtaskId> {
+    match (&script.spec().options.array, task) {
+        (Some(array), Some(index)) => array.subtask(index),
+        (None, None) => Some(SubtaskId(0)),
+        _ => None,
+    }
 }
 
 /// The cores and devices that a step needs on one node.
@@ -74,7 +94,7 @@ fn choose<'a>(
 }
 
 impl Cluster {
-    fn step_wants(&self, id: JobId) -> Option<(Script, &Wants, &StepWants)> {
+    pub(super) fn step_wants(&self, id: JobId) -> Option<(Script, &Wants, &StepWants)> {
         let wants = &self.durable.jobs.get(&id)?.wants;
         let step = wants.step.as_deref()?;
         Some(((wants.allocation?, step.task), wants, step))
@@ -94,12 +114,27 @@ impl Cluster {
     #[must_use]
     pub fn placement_of(&self, script: JobId, task: Option<u32>) -> Option<&Placement> {
         let job = self.job(script).filter(|view| view.is_script())?.job()?;
-        let subtask = match (&job.spec().options.array, task) {
-            (Some(array), Some(index)) => array.subtask(index)?,
-            (None, None) => dc_model::SubtaskId(0),
-            _ => return None,
+        Some(&job.running(subtask_of(job, task)?)?.placement)
+    }
+
+    /// Whether the submission of an srun step has to wait, as it would be refused for a passing reason.
+    #[must_use]
+    pub fn must_step_wait(&self, wants: &Wants) -> bool {
+        let step = wants.allocation.zip(wants.step.as_ref());
+        step.is_some_and(|(script, step)| !self.has_space || self.is_script_unreported(script, step.task))
+    }
+
+    /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart. Its steps
+    /// cannot be judged until then.
+    #[must_use]
+    pub fn is_script_unreported(&self, script: JobId, task: Option<u32>) -> bool {
+        let is_unknown = || {
+            let job = self.job(script)?.job()?;
+            let subtask = subtask_of(job, task)?;
+            Some(job.is_unknown(subtask, job.durable().entries.get(subtask.index())?.attempt))
         };
-        Some(&job.running(subtask)?.placement)
+        self.holds(script).is_some_and(|holds| holds.keys().any(|node| self.expected.contains(node)))
+            || is_unknown() == Some(true)
     }
 
     /// The nodes of a script or task that runs on `node`, with its cores on each. That node is the first.
@@ -148,8 +183,15 @@ impl Cluster {
             true => Default::default(),
             false => (at.cpus.clone(), at.devices.clone()),
         };
+        wants.no_kill &= self.job(id).is_some_and(|script| script.wants().no_kill);
         let own = self.nodes_of_script(id, at.node);
         let is_own = |name: &String| own.iter().any(|(node, _)| self.name_of(*node) == name);
+        let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node);
+        if has_lost_node && !wants.nodes.only.iter().all(is_own) {
+            // The script's variables still name the lost node. `serve_step` decides if the step can do without it.
+            wants.step = Some(Arc::new(step));
+            return Ok(());
+        }
         wants.nodes.only.retain(is_own);
         let idle: Vec<_> = self.idle_pools(id, wants, &step).collect();
         if let Bind::Fixed(masks) = spec.bind() {
@@ -229,28 +271,71 @@ impl Cluster {
     /// Gives a step all its cores, or none.
     pub(super) fn serve_step(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> Served {
         let spec = self.jobs.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
-        let (Some((_, wants, step)), Some(spec)) = (self.step_wants(id), spec) else {
+        let (Some(((script, _), wants, step)), Some(spec)) = (self.step_wants(id), spec) else {
             return Served::Nothing;
         };
-        let (shares, runs) = (
-            Share::all(spec, wants, step),
-            slurm::runs(spec.options.ranks, wants.nodes.nodes_min, step.plane),
-        );
+        let shares = Share::all(spec, wants, step);
         let is_left = |node: &NodeId| {
-            self.durable.nodes.get(node).is_some_and(|seen| seen.up) && !self.cannot_run(*node, id)
+            self.durable.nodes.get(node).is_some_and(|seen| seen.up)
+                && self.holds_node(script, *node)
+                && !self.cannot_run(*node, id)
         };
         if self.named_nodes(wants).filter(is_left).count() < shares.len() {
+            // A forgotten node has no number.
+            let lost = self.named_nodes(wants).find(|node| !is_left(node)).unwrap_or(0);
+            if self.interrupt_script(id, lost, out) {
+                // The signal has to reach the script before its srun fails.
+                self.stop_interrupted_runs(now, script, out);
+            }
             self.stop_job(now, id, StopReason::Error, "a node of its script has failed".to_owned(), out);
             return Served::Some;
         }
         let ready = self.named_nodes(wants).filter(|node| is_left(node) && self.is_usable_for(id, *node));
         let pools = ready.filter_map(|node| Some((node, self.pool(id, node)?)));
         let Some(chosen) = choose(&shares, spec.options.oversubscribe, pools) else { return Served::Waits };
+        let events = self.take_step_cores(now, id, &shares, |at| chosen.get(at).copied());
+        self.step_job_all(now, id, events, out);
+        Served::Some
+    }
+
+    /// After a restart of the scheduler: the parts for a step's tasks on one node. `nodes`: the node of each task.
+    pub(super) fn take_step_cores_again(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        nodes: &[NodeId],
+    ) -> Vec<JobEvent> {
+        self.open_pools(id);
+        let spec = self.job(id).and_then(|view| view.job()).map(Job::spec);
+        let (Some((_, wants, step)), Some(spec)) = (self.step_wants(id), spec) else { return Vec::new() };
+        let shares = Share::all(spec, wants, step);
+        let own = crate::job::order::in_order(nodes).iter().position(|it| *it == node);
+        let cores =
+            own.and_then(|at| shares.get(at)?.cores_in(self.pool(id, node)?, spec.options.oversubscribe));
+        self.take_step_cores(now, id, &shares, |at| {
+            cores.filter(|_| own == Some(at)).map(|cores| (node, cores))
+        })
+    }
+
+    /// Takes the cores of a step's shares. `chosen` gives the node and the number of cores of the share at an index.
+    fn take_step_cores(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        shares: &[Share],
+        chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
+    ) -> Vec<JobEvent> {
+        let Some((_, wants, step)) = self.step_wants(id) else { return Vec::new() };
+        let runs =
+            slurm::runs(shares.iter().map(|share| share.tasks).sum(), wants.nodes.nodes_min, step.plane);
         let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
         let (mut events, mut served) = (Vec::new(), BTreeSet::new());
         // Ranks are seated in the order of the parts, so each run of tasks is a part.
         for (at, tasks) in runs {
-            let ((node, all), share) = (chosen[at as usize], &shares[at as usize]);
+            let Some(((node, all), share)) = chosen(at as usize).zip(shares.get(at as usize)) else {
+                continue;
+            };
             let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
             let Some(pool) = self.pool_mut(id, node).filter(|pool| pool.free() >= count) else { continue };
             let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
@@ -268,8 +353,7 @@ impl Cluster {
                 events.push(event);
             }
         }
-        self.step_job_all(now, id, events, out);
-        Served::Some
+        events
     }
 
     /// Whether a step has devices that all its tasks on a node share.
@@ -284,13 +368,20 @@ impl Cluster {
     }
 
     pub(super) fn enter_script(&mut self, id: JobId) {
-        let Some((script, number)) = self.step_wants(id).map(|(script, _, step)| (script, step.number))
-        else {
-            return;
-        };
-        self.steps.open.insert((script, id));
-        let count = self.steps.counts.entry(script).or_default();
-        *count = number.saturating_add(1).max(*count);
+        if let Some((script, ..)) = self.step_wants(id) {
+            self.steps.open.insert((script, id));
+            self.count_step(id);
+        }
+    }
+
+    /// Keeps a step's number from being used again while its script runs.
+    pub(super) fn count_step(&mut self, id: JobId) {
+        let Some((script, _, step)) = self.step_wants(id) else { return };
+        let next = step.number.saturating_add(1);
+        if self.durable.jobs.get(&script.0).is_some_and(|kept| kept.over.is_none()) {
+            let count = self.steps.counts.entry(script).or_default();
+            *count = next.max(*count);
+        }
     }
 
     /// A job has ended: a step, or a script whose steps end with it.
@@ -298,7 +389,7 @@ impl Cluster {
         if let Some((script, ..)) = self.step_wants(id) {
             self.steps.open.remove(&(script, id));
             self.steps.pools.remove(&(script, Some(id)));
-            if self.steps.open.range((script, 0)..=(script, JobId::MAX)).next().is_none() {
+            if self.steps.of_run(script).next().is_none() {
                 self.steps.pools.remove(&(script, None));
             }
         }
@@ -329,8 +420,7 @@ impl Cluster {
     fn end_steps(&mut self, now: Tick, (id, task): Script, out: &mut Vec<Action>) {
         self.steps.counts.remove(&(id, task));
         // An allocation stops its jobs itself.
-        let steps = self.steps.open.range(((id, task), 0)..=((id, task), JobId::MAX));
-        for step in steps.filter(|_| task.is_some()).map(|(_, step)| *step).collect::<Vec<_>>() {
+        for step in self.steps.of_run((id, task)).filter(|_| task.is_some()).collect::<Vec<_>>() {
             self.stop_job(now, step, KILLED, format!("its task of array {id} has ended"), out);
         }
     }

@@ -29,7 +29,8 @@ impl Cluster {
             ));
             return;
         }
-        if self.durable.jobs.len() - self.ended.len() >= self.config.jobs_max {
+        // A running script would go on without the work of a refused srun.
+        if job.wants.step.is_none() && self.durable.jobs.len() - self.ended.len() >= self.config.jobs_max {
             out.push(refused(
                 "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later",
             ));

@@ -60,6 +60,13 @@ impl<'a> JobView<'a> {
         self.kept.incidents().interruptions.get(&subtask).copied()
     }
 
+    /// The node whose loss under an srun step has ended this run of a script.
+    #[must_use]
+    pub fn node_of_lost_step(&self, subtask: SubtaskId, attempt: dc_model::Attempt) -> Option<NodeId> {
+        let (lost, node) = *self.kept.incidents().lost_steps.get(&subtask)?;
+        (lost == attempt).then_some(node)
+    }
+
     #[must_use]
     pub fn preemptions(&self) -> &'a super::Preemptions {
         &self.kept.incidents().preemptions

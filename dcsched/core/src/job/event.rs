@@ -149,6 +149,10 @@ pub enum Event {
         attempt: Attempt,
         node: u32,
     },
+    /// The launch of a gang's ranks has never reached this node.
+    Relaunch {
+        node: u32,
+    },
     /// Every node has reported or is lost: attempts still unknown since [`Event::TakeUp`] are not running.
     GiveUpUnknown {
         /// Only attempts whose launch on this node is in the journal; `None`: all.
@@ -239,6 +243,10 @@ pub enum Action {
     Interrupted {
         subtask: SubtaskId,
         attempt: Attempt,
+        node: u32,
+    },
+    /// Tasks of an srun step are lost with this node or its starter. Only in a cluster.
+    TasksLost {
         node: u32,
     },
     StartStarter,

@@ -337,6 +337,11 @@ impl Job {
         if flight.ends.len() < count {
             return self.begin_gang_anew(out);
         }
+        // A task that has failed by itself explains the stop of the others, whichever was reported first.
+        let has_failure = flight.ends.values().any(|end| !end.stopped && !end.outcome.success());
+        if let Some(task) = flight.lost.filter(|_| self.spec.options.is_step && !has_failure) {
+            out.push(Action::TasksLost { node: self.durable.entries[task.index()].node });
+        }
         let is_stopping = self.durable.phase != JobPhase::Running || self.is_paused;
         let why = flight.given_up.unwrap_or(if is_stopping { GiveUp::Stopped } else { GiveUp::Gang });
         let mut may_go_on = true;

@@ -119,6 +119,9 @@ impl Job {
     /// nodes will report it. If only some are, nothing of it runs: a gang is launched when all its grants are
     /// on disk, and its ends are recorded when all have ended. Then it begins anew.
     pub(super) fn take_up_gang(&mut self, out: &mut Vec<Action>) -> bool {
+        if self.requeue_unlaunched_step(out) {
+            return true;
+        }
         let Some(gang) = &mut self.gang else { return false };
         let subtasks: Vec<SubtaskId> = gang.lists.iter().flatten().copied().collect();
         let entry = |subtask: &SubtaskId| &self.durable.entries[subtask.index()];
@@ -202,12 +205,26 @@ impl Job {
         true
     }
 
-    /// No node has reported these subtasks of the gang: the rest of it is stopped, which does not count as a
+    /// These subtasks of the gang are lost with `node`: the rest of it is stopped, which does not count as a
     /// failure. It waits again when all that was found of it has ended.
-    pub(super) fn give_up_gang(&mut self, unknown: Vec<SubtaskId>, why: GiveUp, out: &mut Vec<Action>) {
+    pub(super) fn give_up_gang(
+        &mut self,
+        unknown: Vec<SubtaskId>,
+        node: u32,
+        why: GiveUp,
+        out: &mut Vec<Action>,
+    ) {
+        let is_step = self.spec.options.is_step;
+        if is_step && self.rules.no_kill && self.spec.options.failure.keep_going {
+            let failed = End { outcome: Outcome::NODE_FAILED, stopped: false, ..End::lost() };
+            return unknown.into_iter().for_each(|task| self.on_gang_ended(task, failed.clone(), out));
+        }
         let Some(gang) = &mut self.gang else { return };
         let count = gang.lists.iter().map(Vec::len).sum::<usize>();
         let Some(flight) = &mut gang.flight else { return };
+        if is_step {
+            out.push(Action::TasksLost { node });
+        }
         flight.given_up.get_or_insert(why);
         for subtask in unknown {
             self.live.unknown.remove(subtask);

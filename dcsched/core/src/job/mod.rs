@@ -27,6 +27,7 @@ mod parts;
 mod past;
 mod pause;
 mod queue;
+mod relaunch;
 mod requeue;
 mod resize;
 mod restart;
@@ -272,6 +273,7 @@ impl Job {
             Event::Reinstated { subtask, attempt, node, is_last_sent } => {
                 self.on_reinstated(subtask, attempt, node, is_last_sent, out)
             }
+            Event::Relaunch { node } => self.on_relaunch(node, out),
             Event::GiveUpUnknown { node } => self.on_give_up_unknown(node, out),
         }
     }

@@ -139,9 +139,10 @@ impl Job {
     pub(super) fn on_part_lost(&mut self, part: u32, why: GiveUp, out: &mut Vec<Action>) {
         if let Some(gang) = &mut self.gang {
             let running = gang.running_in(part);
+            let node = gang.node_of(part).unwrap_or(0);
             if gang.lose(part) {
                 if self.spec.may_spread() {
-                    self.give_up_gang(running, why, out);
+                    self.give_up_gang(running, node, why, out);
                 } else {
                     self.lose_gang(why, out);
                 }

@@ -9,6 +9,8 @@ use std::sync::Arc;
 pub(crate) struct Rules {
     pub is_script: bool,
     pub no_requeue: bool,
+    /// A step's tasks on a lost node fail, and its other tasks run on.
+    pub no_kill: bool,
     /// Nothing is launched and free cores are released; running attempts go on.
     pub is_held: bool,
     /// Lower numbers may have been used before a restore.

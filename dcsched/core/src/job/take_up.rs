@@ -122,8 +122,9 @@ impl Job {
     /// Gives up attempts that no node has reported: those launched on this node, or all.
     pub(super) fn on_give_up_unknown(&mut self, node: Option<u32>, out: &mut Vec<Action>) {
         let given_up = self.live.unknown.of(node);
-        if self.gang.is_some() && !given_up.is_empty() {
-            return self.give_up_gang(given_up, GiveUp::NodeLost, out);
+        if let Some(first) = given_up.first().filter(|_| self.gang.is_some()) {
+            let node = self.durable.entries[first.index()].node;
+            return self.give_up_gang(given_up, node, GiveUp::NodeLost, out);
         }
         for subtask in given_up {
             let attempt = self.durable.entries[subtask.index()].attempt;

@@ -5,6 +5,7 @@ mod audit;
 mod faults;
 mod outage;
 mod reboot;
+mod steps;
 mod upgrade;
 mod work;
 

@@ -64,7 +64,11 @@ impl<C: Channel> Job<C> {
                 match self.closing {
                     None => wants.push(Want::Leftovers(ends)),
                     Some(Closing { is_silent: true, .. }) => {}
-                    Some(_) => wants.push(Want::Tell(FromNode::Closed { job: self.uuid, asked: true })),
+                    Some(_) => wants.push(Want::Tell(FromNode::Closed {
+                        job: self.uuid,
+                        asked: true,
+                        is_unused: false,
+                    })),
                 }
             }
             Err(why) => {

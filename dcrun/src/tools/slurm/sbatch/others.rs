@@ -39,7 +39,6 @@ const OPTIONS: &[(&str, Option<char>, Takes, Fate)] = &[
     ("delay-boot", None, Value, Met),
     ("get-user-env", None, Optional, Met),
     ("gres-flags", None, Value, Met),
-    ("no-kill", Some('k'), Optional, Met),
     ("oversubscribe", Some('s'), Nothing, Met),
     ("prefer", None, Value, Met),
     ("time-min", None, Value, Met),

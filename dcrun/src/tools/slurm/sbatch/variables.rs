@@ -8,7 +8,7 @@ const REGULAR: &str = "account acctg-freq batch clusters constraint container co
     mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
     threads-per-core wckey";
 /// Such options without a value.
-const FLAGS: &str = "exclusive ignore-pbs no-requeue overcommit requeue spread-job wait";
+const FLAGS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";
 const IRREGULAR: [(&str, &str); 5] = [
     ("SLURM_CLUSTERS", "clusters"),
     ("SLURM_HINT", "hint"),

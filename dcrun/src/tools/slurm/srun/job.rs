@@ -31,12 +31,19 @@ impl Job {
         let [names, cpus] = NEEDED.map(text);
         let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
         let cpus = cpus.and_then(|list| slurm::parse_counts(list, NODES_MAX));
-        let (names, cpus) =
+        let (mut names, mut cpus) =
             names.zip(cpus).ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
         // A job holds whole nodes, or equally many cores on each.
         let most = cpus.iter().copied().max().unwrap_or(1);
         let sizes: std::collections::BTreeMap<_, _> = rows.iter().map(|row| (&row.name, row.cores)).collect();
-        let held = |name: &String| sizes.get(name).map_or(most, |cores| most.min(*cores).max(1));
+        if text(slurm::NO_KILL).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
+            // As in Slurm, such a job has shrunk by the nodes that it has lost.
+            (names, cpus) = names.into_iter().zip(cpus).filter(|(name, _)| sizes.contains_key(name)).unzip();
+        }
+        // A node that has not registered since the scheduler's restart is listed without cores.
+        let held = |name: &String| {
+            sizes.get(name).filter(|cores| **cores > 0).map_or(most, |cores| most.min(*cores))
+        };
         Ok(Self {
             nodes: names.iter().map(|name| (name.clone(), held(name))).collect(),
             cores: cpus.iter().copied().map(u64::from).sum(),

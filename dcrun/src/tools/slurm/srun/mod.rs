@@ -83,7 +83,7 @@ fn run() -> Result<u8, Failed> {
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
     let is_described = job::NEEDED.iter().all(|name| at.var(name).is_some());
     if Some(id) != own || !is_described {
-        let variables = holder::variables(&mut Connection::dial(&holder::target(&at, None)?)?, id);
+        let variables = holder::variables(&holder::target(&at, None)?, id, &signals);
         let variables =
             variables.map_err(|why| error(format!("Unable to confirm allocation for job {id}: {why}")))?;
         if Some(id) == own {
@@ -128,7 +128,7 @@ fn job_options(cli: &mut Cli) -> crate::tools::batch::options::Options {
 
 fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Result<u8, Failed> {
     let target = holder::target(at, Some(job_and_task(id).0))?;
-    exclude_unlike(&mut cli, &target, at)?;
+    exclude_unlike(&mut cli, &target, at, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());
     let view =
         request::view(&crate::cli::Cli { label, unbuffered, time, ..Default::default() }, at.var("DC_GRACE"));
@@ -153,14 +153,20 @@ fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Resul
 }
 
 /// Turns `-C` into the job's nodes that lack the features.
-fn exclude_unlike(cli: &mut Cli, target: &Target, at: &Surroundings) -> Result<(), Failed> {
+fn exclude_unlike(
+    cli: &mut Cli,
+    target: &Target,
+    at: &Surroundings,
+    signals: &Signals,
+) -> Result<(), Failed> {
     let Some(constraint) = cli.options.policy.constraint.clone() else { return Ok(()) };
     let asked =
         crate::tools::batch::policy::PolicyOptions { constraint: Some(constraint), ..Default::default() };
     let queue = at.var("SLURM_JOB_PARTITION").and_then(|it| it.to_str());
     let (ticket, policy) =
         asked.read(queue, at.var("SLURM_JOB_ACCOUNT").and_then(|it| it.to_str())).map_err(error)?;
-    let like = Connection::dial(target)?.queue_nodes(&ticket, policy.as_deref(), &[], &())?;
+    let ask = |connection: &mut Connection| connection.queue_nodes(&ticket, policy.as_deref(), &[], signals);
+    let (_, like) = Connection::until_answered(None, target, dc_client::PATIENCE_BEFORE, signals, ask)?;
     let all = job::Job::read(at, &[]).map_err(error)?.nodes.into_iter().map(|(name, _)| name);
     let unlike = all.filter(|name| like.iter().all(|row| row.name != *name));
     let excluded: Vec<String> = cli.options.exclude.take().into_iter().chain(unlike).collect();

@@ -120,9 +120,10 @@ const OF_NEW_JOB: [(&str, &str); 8] = [
     ("SLURM_RESERVATION", "reservation"),
     ("SLURM_TIMELIMIT", "time"),
 ];
-const FLAGS: [(&str, &str); 5] = [
+const FLAGS: [(&str, &str); 6] = [
     ("SLURM_EXACT", "exact"),
     ("SLURM_LABELIO", "label"),
+    ("SLURM_NO_KILL", "no-kill"),
     ("SLURM_OVERCOMMIT", "overcommit"),
     ("SLURM_OVERLAP", "overlap"),
     ("SLURM_UNBUFFEREDIO", "unbuffered"),

@@ -108,6 +108,7 @@ pub fn make(
         wait_ns: cli.wait.filter(|seconds| *seconds > 0).map(|seconds| u64::from(seconds) * SECOND_NS),
         patience_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
         is_quiet: cli.quiet,
+        no_kill: cli.options.no_kill == Some(true),
     });
     let vars = variables(&cli, &plan, &cwd, rows, at);
     let name = cli.options.job_name.unwrap_or(program);

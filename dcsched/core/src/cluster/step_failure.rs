@@ -1,0 +1,139 @@
+//! Scripts whose srun steps lose tasks with a node. Such a run of the script is stopped, and counts as interrupted
+//! whatever its status. docs/cluster-states.md has the table.
+
+use super::{Action, Cluster, JobId, NodeId};
+use crate::job::{Action as JobAction, JobPhase};
+use dc_model::cluster::ClusterRecord;
+use dc_model::wire::FromStarter;
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::BTreeMap;
+
+const SIGTERM: u8 = 15;
+/// Reruns after which a step fails instead, unless its node is lost: a task may kill its own starter each time.
+const RERUNS_MAX: u32 = 8;
+
+/// Reported ends of scripts whose steps still have tasks on other nodes. mpirun exits as soon as one of its nodes dies,
+/// long before that node's lease ends.
+#[derive(Default, Debug)]
+pub(super) struct DeferredEnds(BTreeMap<(JobId, SubtaskId), DeferredEnd>);
+
+#[derive(Clone, Debug)]
+struct DeferredEnd {
+    node: NodeId,
+    received: Tick,
+    report: FromStarter,
+}
+
+impl DeferredEnds {
+    pub fn has_job(&self, script: JobId) -> bool {
+        self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
+    }
+}
+
+impl Cluster {
+    /// A step has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped for that.
+    pub(super) fn interrupt_script(&mut self, step: JobId, node: NodeId, out: &mut Vec<Action>) -> bool {
+        let Some(((id, task), ..)) = self.step_wants(step) else { return false };
+        let Some((subtask, attempt)) = self.current_run(id, task) else { return false };
+        if self.has_lost_step(id, subtask, attempt) {
+            return true;
+        }
+        let Some(script) = self.job(id) else { return false };
+        let is_lost = !self.is_in_service(node) || !self.holds_node(id, node);
+        let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
+        if script.wants().no_kill || !is_lost && (reruns >= RERUNS_MAX || self.cannot_run(node, step)) {
+            return false;
+        }
+        self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        let why = format!("its step {step} has lost node {}", self.name_of(node));
+        self.jobs.entry(id).and_modify(|live| live.faults_mut().trouble = why);
+        self.unsettled_scripts.insert(id);
+        true
+    }
+
+    /// The attempt of a script or task that runs, or may run, and is not being ended.
+    fn current_run(&self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
+        let job = self.job(script).filter(|view| view.phase() == JobPhase::Running)?.job()?;
+        let subtask = super::step::subtask_of(job, task)?;
+        let attempt = job.durable().entries.get(subtask.index())?.attempt;
+        (job.is_heard(subtask, attempt) && !self.is_requeued(script)).then_some((subtask, attempt))
+    }
+
+    /// Whether this run of a script has lost a step.
+    pub(super) fn has_lost_step(&self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.job(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
+    }
+
+    /// Signals the runs of a script that have lost a step, once each: a run may be adopted only later.
+    pub(super) fn stop_interrupted_runs(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let (Some(kept), Some(job)) = (self.durable.jobs.get(&id), self.job(id).and_then(|view| view.job()))
+        else {
+            return;
+        };
+        let stop = |(&subtask, &(attempt, _)): (&SubtaskId, &(Attempt, NodeId))| {
+            let at = &job.running(subtask).filter(|running| running.attempt == attempt)?.placement;
+            let stops = self.nodes.get(&at.node)?.stops.get(&id);
+            let is_stopped = stops.is_some_and(|stops| stops.contains_key(&(subtask, attempt)));
+            (!is_stopped).then_some(JobAction::Stop { subtask, attempt, part: at.part, signal: SIGTERM })
+        };
+        for stop in kept.incidents().lost_steps.iter().filter_map(stop).collect::<Vec<_>>() {
+            self.carry_out(now, id, stop, out);
+        }
+    }
+
+    /// The srun steps of a script's task that have tasks on other nodes than `node`.
+    fn remote_steps(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+        let Some(job) = self.job(script).filter(|view| !view.wants().no_kill).and_then(|view| view.job())
+        else {
+            return Vec::new();
+        };
+        let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
+        let is_remote = |step: &JobId| {
+            let job = self.job(*step).and_then(|view| view.job());
+            job.is_some_and(|job| !job.is_idle() && job.durable().nodes.iter().any(|other| *other != node))
+        };
+        self.steps.of_run((script, task)).filter(is_remote).collect()
+    }
+
+    /// Puts the end of a script aside, and stops its steps, if these may turn out to be lost. Returns whether it did.
+    pub(super) fn defer_end(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        report: &FromStarter,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
+        let steps = if self.steps.has_any_of(id) { self.remote_steps(id, subtask, node) } else { Vec::new() };
+        let is_current =
+            || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.is_heard(subtask, attempt));
+        if steps.is_empty() || !is_current() {
+            return false;
+        }
+        self.deferred_ends
+            .0
+            .insert((id, subtask), DeferredEnd { node, received: now, report: report.clone() });
+        for step in steps {
+            self.stop_job(now, step, super::allocation::STOPPED, format!("its script {id} has ended"), out);
+        }
+        true
+    }
+
+    /// Handles the deferred ends of scripts whose steps are over.
+    pub(super) fn want_deferred_ends(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let deferred = self.deferred_ends.0.iter();
+        let due =
+            deferred.filter(|((id, subtask), end)| self.remote_steps(*id, *subtask, end.node).is_empty());
+        for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
+            let report = end.report.aged(now.saturating_sub(end.received));
+            if let FromStarter::Ended { usage, .. } = report {
+                out.push(Action::DeferredUsage(usage));
+            }
+            self.on_told(now, end.node, id, report, out);
+            // Until here the entry has held back the acknowledgement.
+            self.deferred_ends.0.remove(&key);
+            self.acknowledge_gang(id, out);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Steps of srun and mpirun under restarts of the daemons, and under the loss of a node. The states after a loss are
+//! those of Slurm 22.05.
+
+use crate::{read, submit};
+use dc_integration::cluster::field;
+use dc_integration::random::{Random, count};
+use dc_integration::{Cluster, DEADLINE, Plan, until};
+use std::fs;
+use std::time::Duration;
+
+/// A shell expression for the number of a task, whichever launcher has started it.
+pub const TASK: &str = "${OMPI_COMM_WORLD_RANK:-${PMI_RANK:-$SLURM_PROCID}}";
+pub const MPIRUNS: [&str; 2] = ["mpirun.mpich", "mpirun.openmpi --allow-run-as-root --bind-to none"];
+
+fn touch(cluster: &Cluster, file: &str) {
+    fs::write(cluster.net.shared().join(file), "").unwrap();
+}
+
+/// The state and the reruns of the job with this name, by the books.
+fn booked(cluster: &Cluster, name: &str) -> (String, u64) {
+    let rows = cluster.books().unwrap();
+    let row = rows.iter().find(|row| row["name"] == name && row["tasks"].is_null()).unwrap();
+    (field(row, "state"), row["restarts"].as_u64().unwrap())
+}
+
+/// Launchers in a script of two nodes with two cores each, and the number of their tasks.
+const LAUNCHERS: [(&str, usize); 8] = [
+    ("srun", 4),
+    ("srun -m cyclic", 4),
+    ("srun -n 2 --exact --cpu-bind=none", 2),
+    ("srun -O -n 6 --cpu-bind=none", 6),
+    ("srun --overlap --cpu-bind=sockets", 4),
+    ("srun -N 1 -n 1 -r 1", 1),
+    (MPIRUNS[0], 4),
+    (MPIRUNS[1], 4),
+];
+
+#[test]
+fn restarts_of_daemons_fail_no_step() {
+    let what = "steps under restarts";
+    let Some(mut cluster) = Cluster::start(what, Plan::new(3, 6).lease_ms(60_000)) else { return };
+    let mut random = Random::of_this_run(what);
+    let steps = |launchers: &[(&str, usize)]| {
+        let step = |(launcher, tasks): &(&str, usize)| {
+            format!(
+                "step=$((step + 1)); echo $step {tasks} >>$name.asked
+                 {launcher} sh -c 'echo $1 {TASK} >>$0.ran; sleep 0.1; echo $1' $name $step || echo '{launcher} failed'\n"
+            )
+        };
+        let body: String = launchers.iter().map(step).collect();
+        format!("name=$SLURM_JOB_NAME step=0; until [ -e stop ]; do {body} done")
+    };
+    submit(&cluster, "first", "-N 2 -n 4 -x n1", &steps(&LAUNCHERS[..4]));
+    submit(&cluster, "second", "-N 2 -n 4 -x n1", &steps(&LAUNCHERS[4..]));
+    submit(&cluster, "task", "-a 0 -n 2 -x n1", &steps(&[("srun", 2)]));
+
+    let restarts = count("DC_RESTARTS", 16);
+    for _ in 0..restarts {
+        // A step is on its way when its script has just asked for it.
+        let file = ["first.asked", "second.asked", "task.asked"][random.below(3) as usize];
+        let asked = read(&cluster, file).len();
+        until("the next step", || (read(&cluster, file).len() > asked).then_some(()));
+        std::thread::sleep(Duration::from_millis(random.below(120)));
+        let node = 1 + random.below(2) as usize;
+        match random.below(4) {
+            0 => cluster.restart_dcsched(),
+            1 => cluster.restart_dcd(node),
+            2 => {
+                cluster.kill_dcsched();
+                cluster.start_dcsched();
+            }
+            _ => {
+                cluster.kill_dcd(node);
+                cluster.start_dcd(node);
+            }
+        }
+        cluster.until_up(&[1, 2]);
+    }
+    touch(&cluster, "stop");
+    cluster.all_end(3, 2 * DEADLINE);
+
+    let mut all = 0;
+    for name in ["first", "second", "task"] {
+        let (mut ran, mut printed) = (Vec::new(), String::new());
+        for line in read(&cluster, &format!("{name}.asked")).lines() {
+            let (step, tasks) = line.split_once(' ').unwrap();
+            ran.extend((0..tasks.parse().unwrap()).map(|task: usize| format!("{step} {task}")));
+            printed += &format!("{step}\n").repeat(tasks.parse().unwrap());
+            all += 1;
+        }
+        let out = read(&cluster, &format!("{name}.0.out"));
+        let is_notice = |line: &&str| line.starts_with("srun: ") && !line.contains("error");
+        let shown: String = out.lines().filter(|it| !is_notice(it)).map(|line| format!("{line}\n")).collect();
+        assert!(shown == printed, "{name}: {out}\n{}", cluster.said());
+        let mut found: Vec<_> = read(&cluster, &format!("{name}.ran")).lines().map(str::to_owned).collect();
+        found.sort();
+        ran.sort();
+        assert_eq!((found, booked(&cluster, name)), (ran, ("completed".to_owned(), 0)), "{name}");
+    }
+    cluster.ends_clean();
+    println!("trust: {what}, seed {}: {restarts} restarts under {all} steps", random.seed());
+}
+
+#[test]
+fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
+    let Some(mut cluster) = Cluster::start("steps on a lost node", Plan::new(3, 16).lease_ms(4000)) else {
+        return;
+    };
+    let task = format!(
+        "sh -c 'echo >>$SLURM_JOB_NAME.begun; until [ -e go ]; do sleep 0.1; done; echo {TASK} >>$SLURM_JOB_NAME.done'"
+    );
+    let (srun, pause) =
+        (format!("srun {task}"), "echo >>$SLURM_JOB_NAME.begun; echo >>$SLURM_JOB_NAME.begun");
+    let waits = "until [ -e go ]; do sleep 0.1; done";
+    // The name, the options, the script; the state, the reruns, the tasks that finish, and the script's last line.
+    let jobs = [
+        ("srun", "", srun.clone(), "completed", 1, "0 1", "status 0"),
+        ("array", "-a 0", srun.clone(), "completed", 1, "0 1", "status 0"),
+        ("mpich", "", format!("{} {task}", MPIRUNS[0]), "completed", 1, "0 1", "status 0"),
+        ("openmpi", "", format!("{} {task}", MPIRUNS[1]), "completed", 1, "0 1", "status 0"),
+        ("later", "", format!("{pause}; {waits}; {srun}"), "completed", 1, "0 1", "status 0"),
+        ("no-step", "", format!("{pause}; {waits}"), "completed", 0, "", "status 0"),
+        ("no-requeue", "--no-requeue", srun.clone(), "node-failed", 0, "", ""),
+        ("no-kill", "--no-kill", srun.clone(), "completed", 0, "", "status 137"),
+        ("shrunk", "-k", format!("{pause}; {waits}; srun -n 1 {task}"), "completed", 0, "0", "status 0"),
+        ("survivors", "-k", format!("srun -k {task}"), "completed", 0, "0", "status 1"),
+    ];
+    cluster.ask(0, "dcctl").words("drain n1").run().ends_with(0);
+    for (name, options, text, ..) in &jobs {
+        submit(&cluster, name, &format!("{options} -N 2 -n 2"), &format!("set +e; {text}; echo status $?"));
+    }
+    for (name, ..) in &jobs {
+        until(name, || (read(&cluster, &format!("{name}.begun")).len() == 2).then_some(()));
+    }
+    // The node's processes die before its network does, so mpirun notices at once.
+    cluster.kill_dcd(2);
+    cluster.kill_starters(2);
+    cluster.until_state(&[2], "lost");
+    cluster.ask(0, "dcctl").words("resume n1").run().ends_with(0);
+    for name in ["srun", "array", "mpich", "openmpi"] {
+        until(name, || (read(&cluster, &format!("{name}.begun")).len() == 4).then_some(()));
+    }
+    cluster.start_dcd(2);
+    cluster.until_up(&[2]);
+    touch(&cluster, "go");
+    cluster.all_end(jobs.len(), DEADLINE);
+
+    for (name, _, _, state, reruns, done, last) in jobs {
+        let out = read(&cluster, &format!("{name}.0.out"));
+        let mut finished: Vec<_> =
+            read(&cluster, &format!("{name}.done")).lines().map(str::to_owned).collect();
+        finished.sort();
+        let said = out.lines().rfind(|line| line.starts_with("status")).unwrap_or_default();
+        let found = (booked(&cluster, name), finished.join(" "), said);
+        assert_eq!(found, ((state.to_owned(), reruns), done.to_owned(), last), "{name}: {out}");
+        let is_stopped = out.contains("is stopped: an srun step has lost n3");
+        assert!(is_stopped || !["srun", "later", "no-requeue"].contains(&name), "{name}: {out}");
+    }
+    cluster.ends_clean();
+}
