@@ -1,7 +1,7 @@
 //! Random jobs. `cores` are those of each node, the largest first.
 
 use crate::run::{MS, SECOND};
-use crate::work::{Kind, Work};
+use crate::work::{Kind, Launcher, Work};
 use dc_model::cluster::{AllocationWants, Hold, NodeWants, Wants, When};
 use dc_model::{Attempt, JobUuid, Tick};
 use dcsched::sim::Random;
@@ -14,8 +14,8 @@ pub struct Wanted {
     pub wants: Wants,
     /// The job that it depends on.
     pub after: Option<(When, usize)>,
-    /// Each run of this script submits a step, and waits for it.
-    pub has_step: bool,
+    /// Each run of this script submits so many steps, one after another.
+    pub steps: u32,
     /// The run of a script that has submitted this step.
     pub step_of: Option<(usize, Attempt)>,
     /// The status with which its first subtask exits.
@@ -24,18 +24,18 @@ pub struct Wanted {
     /// Set once the submission is acknowledged.
     pub id: Option<u64>,
     pub status: Option<u8>,
-    /// A step whose script has died before the scheduler stored the submission.
+    /// A step that was refused, or whose script has died before the scheduler stored the submission.
     pub is_abandoned: bool,
 }
 
 impl Wanted {
-    fn new(uid: u32, work: Work) -> Self {
+    pub fn new(uid: u32, work: Work) -> Self {
         Self {
             uid,
             work,
             wants: Wants::default(),
             after: None,
-            has_step: false,
+            steps: 0,
             step_of: None,
             exits: 0,
             submitted: None,
@@ -59,13 +59,13 @@ pub fn index(job: JobUuid) -> usize {
     u128::from_le_bytes(job.0) as usize - 1
 }
 
-fn any_work(random: &mut Random, kind: Kind, subtasks_max: u64) -> Work {
+pub fn any_work(random: &mut Random, kind: Kind, subtasks_max: u64) -> Work {
     let subtasks = random.between(1, subtasks_max);
     let need = |_| Need { cells: random.between(1, 20_000), cores: 1, mem_bytes: 0 };
     let needs = (0..subtasks).map(need).collect();
     let ranks = if kind == Kind::Gang || random.chance(300) { subtasks } else { random.between(1, subtasks) };
     let ranks_min = if random.chance(400) { random.between(1, ranks) } else { ranks };
-    Work { kind, ranks: ranks as u32, ranks_min: ranks_min as u32, needs }
+    Work { kind, launcher: Launcher::Dc, ranks: ranks as u32, ranks_min: ranks_min as u32, needs }
 }
 
 /// `has_limits`: scripts get a time limit that is enough if pauses do not count.
@@ -90,12 +90,13 @@ pub fn any_job(random: &mut Random, at: usize, cores: &[u64], has_limits: bool) 
         job.wants.nodes.exclusive = random.chance(100);
     }
     if kind == Kind::Script {
-        let count = if random.chance(300) { cores.len().min(2) } else { 1 };
+        let count = if random.chance(600) { random.between(1, cores.len() as u64) as usize } else { 1 };
         let nodes = NodeWants { nodes_min: count as u32, ..NodeWants::default() };
         let need = &mut job.work.needs[0];
         (need.cells, need.cores) = (2 * need.cells, random.between(1, cores[count - 1]) as u32);
-        job.has_step = random.chance(400);
-        let time_limit_ns = (has_limits && !job.has_step).then_some(3 * need.cells * MS + 30 * SECOND);
+        job.steps = if random.chance(700) { random.between(1, 4) as u32 } else { 0 };
+        job.wants.no_kill = random.chance(150);
+        let time_limit_ns = (has_limits && job.steps == 0).then_some(3 * need.cells * MS + 30 * SECOND);
         job.wants.holds = Some(std::sync::Arc::new(AllocationWants {
             nodes,
             cores: need.cores,
@@ -115,10 +116,4 @@ pub fn any_job(random: &mut Random, at: usize, cores: &[u64], has_limits: bool) 
         }
     }
     job
-}
-
-pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt)) -> Wanted {
-    let cores = script.wants.holds.as_ref().map_or(1, |holds| holds.cores * holds.nodes.nodes_min);
-    let (kind, subtasks_max) = if random.chance(300) { (Kind::Gang, cores.into()) } else { (Kind::Plain, 4) };
-    Wanted { step_of: Some(run), ..Wanted::new(script.uid, any_work(random, kind, subtasks_max)) }
 }

@@ -24,6 +24,11 @@ pub struct Run {
     /// A user has requeued its job.
     pub is_requeued: bool,
     pub is_preempted: bool,
+    /// The nodes that a script's variables name.
+    pub script_nodes: Vec<String>,
+    pub has_lost_node: bool,
+    /// The scheduler has stopped the script for the loss of a step.
+    pub has_lost_step: bool,
     /// Its starter has dropped the report of its end: no fault can lose that any more.
     pub is_acknowledged: bool,
     /// The journal's length once the scheduler had received its end in time.
@@ -99,7 +104,8 @@ impl Checker {
         let is_broken =
             |(other, run): (&Key, &Run)| other.2 == earlier.2 && (run.is_excused || !run.has_begun);
         let may_repeat = match job.work.kind {
-            Kind::Gang => self.of_job(key.0).any(is_broken),
+            Kind::Gang => job.wants.step.is_none() && self.of_job(key.0).any(is_broken),
+            _ if run.has_lost_step => true,
             // A script that fails while a user requeues it runs again.
             kind if kind.is_script() && run.is_requeued && run.exit.is_some_and(|it| it != 0) => true,
             _ => run.is_excused && run.reported.is_none(),

@@ -4,7 +4,7 @@ use crate::any::{Wanted, index};
 use crate::check::Run;
 use crate::run::{FAULTS_END, LEASE, SECOND, World};
 use crate::violation::Violation;
-use crate::work::Kind;
+use crate::work::{Kind, Launcher};
 use dc_model::cluster::{ClusterRecord, When};
 use dc_model::{Outcome, SubtaskId, Tick, exit};
 use dcd::starter::rules::STORY_LEASES;
@@ -47,6 +47,8 @@ impl World {
         let job = &self.jobs[at];
         let Some(status) = job.status else { return };
         self.checker.count(match job.work.kind {
+            _ if job.work.launcher == Launcher::Mpirun => "mpirun steps",
+            _ if job.wants.step.is_some() => "srun steps",
             _ if job.step_of.is_some() => "steps",
             Kind::Plain => "plain jobs",
             Kind::Gang => "MPI jobs",
@@ -91,6 +93,10 @@ impl World {
         runs().any(|run| run.exit == Some(status))
             || is_unmet && [exit::DC_ERROR, exit::CANCELLED].contains(&status)
             || is_orphan
+            || job.wants.step.is_some()
+                && job.step_of.is_some_and(|(script, attempt)| {
+                    self.has_fault_hit_steps((script, SubtaskId(0), attempt))
+                })
             || job.wants.no_requeue && status == exit::CANCELLED && runs().any(|run| run.is_preempted)
             || is_interrupted && status == Outcome::NODE_FAILED.status()
             || !must_move && runs().any(|run| run.has_failed_to_start)

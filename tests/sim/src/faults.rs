@@ -13,6 +13,8 @@ pub const BY_OPERATOR: &str = "maintenance";
 #[derive(Clone, Copy, Debug)]
 pub struct Faults {
     pub scheduler_killed: u32,
+    /// The scheduler stops cleanly, and another one goes on at once.
+    pub handed_over: u32,
     /// A dcd is killed; its starters survive.
     pub dcd_killed: u32,
     /// A starter is killed, and its ranks with it.
@@ -50,6 +52,7 @@ pub struct Faults {
 impl Faults {
     pub const NONE: Self = Self {
         scheduler_killed: 0,
+        handed_over: 0,
         dcd_killed: 0,
         starter_killed: 0,
         node_killed: 0,
@@ -71,12 +74,17 @@ impl Faults {
     /// Only the scheduler fails, and ranks are paused: no attempt may be lost.
     pub const OUTAGES: Self = Self { scheduler_killed: 80, isolated: 20, aimed: 20, ..Self::NONE };
 
+    /// Only daemons are replaced, mostly just as something is launched or ends.
+    pub const RESTARTS: Self =
+        Self { scheduler_killed: 30, handed_over: 60, dcd_killed: 30, aimed: 60, ..Self::NONE };
+
     /// Only starts on one node fail.
     pub const BAD_NODE: Self = Self { bad_node: 1000, ..Self::NONE };
 
     /// Everything fails now and then.
     pub const ALL: Self = Self {
         scheduler_killed: 30,
+        handed_over: 15,
         dcd_killed: 30,
         starter_killed: 20,
         node_killed: 10,
@@ -147,8 +155,9 @@ impl World {
         }
         self.within(4 * SECOND, What::Chance);
         let (at, rates) = (self.random.below(self.nodes.len() as u64) as usize, self.faults);
-        let faults: [(u32, Fault); 11] = [
+        let faults: [(u32, Fault); 12] = [
             (rates.scheduler_killed, |world, _| world.kill_scheduler()),
+            (rates.handed_over, |world, _| world.hand_over()),
             (rates.isolated, |world, _| world.isolate()),
             (rates.disk_full, |world, _| world.fill_disk()),
             (rates.changed, |world, _| world.change_any()),
@@ -193,6 +202,7 @@ impl World {
             0 | 1 if self.faults.dcd_killed > 0 => self.inject(Self::kill_dcd, at),
             2 if self.faults.starter_killed > 0 => self.inject(Self::kill_starter, at),
             3 if self.faults.link_cut > 0 => self.inject(Self::cut, at),
+            4 if self.faults.handed_over > 0 => self.hand_over(),
             _ => self.kill_scheduler(),
         }
     }
@@ -232,6 +242,24 @@ impl World {
         self.note("schedulers killed", self.disk.durable);
         // If its host dies too, no connection is closed.
         let is_silent = self.random.chance(300);
+        self.close_links(is_silent);
+        let length = self.outage_length();
+        self.queue.after(length, What::StartScheduler);
+    }
+
+    /// All records reach the disk, and messages on their way are lost.
+    fn hand_over(&mut self) {
+        if self.scheduler.take().is_none() {
+            return;
+        }
+        self.note("handovers", self.disk.records.len());
+        self.disk.make_durable(self.disk.records.len(), &mut self.checker);
+        self.close_links(false);
+        self.within(500 * MS, What::StartScheduler);
+    }
+
+    /// `is_silent`: the nodes do not learn of it.
+    fn close_links(&mut self, is_silent: bool) {
         for at in 0..self.nodes.len() {
             self.links[at] = None;
             self.stall(at, true, is_silent);
@@ -239,8 +267,6 @@ impl World {
                 self.deliver(at, link.number, None);
             }
         }
-        let length = self.outage_length();
-        self.queue.after(length, What::StartScheduler);
     }
 
     /// The scheduler can tell its own isolation from a dead node only if it was in contact with several nodes.
@@ -270,6 +296,18 @@ impl World {
         let drain = self.random.chance(500);
         self.step(Event::Drain { node, drain, reason: BY_OPERATOR.to_owned() });
         self.step(Event::Forget { node });
+    }
+
+    /// Now and then dcd dies between making a job's directory and starting its starter. Returns whether it has.
+    pub fn maybe_kill_opening_dcd(&mut self, at: usize, job: JobUuid) -> bool {
+        let is_due = self.faults.dcd_killed > 0
+            && self.queue.now < self.faults_end
+            && self.random.chance(self.faults.aimed / 2);
+        if is_due {
+            self.nodes[at].machine.directories.entry(job).or_default();
+            self.kill_dcd(at);
+        }
+        is_due
     }
 
     fn kill_dcd(&mut self, at: usize) {

@@ -19,6 +19,7 @@ mod ranks;
 mod run;
 mod scheduler;
 mod starter;
+mod steps;
 mod users;
 mod violation;
 mod work;

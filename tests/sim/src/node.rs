@@ -178,6 +178,7 @@ impl World {
             let starter = match machine.starters.contains_key(&job) {
                 true => Inherited::Alive { number: Some(directory.number), had_reader: false },
                 false if directory.has_remains => Inherited::Dead,
+                false if directory.number == 0 => Inherited::NeverStarted,
                 false => Inherited::Absent(directory.load_ends(clock)),
             };
             agent.inherit(machine, job_dir, starter, clock);
@@ -209,6 +210,9 @@ impl World {
     }
 
     fn work(&mut self, at: usize, task: Task) {
+        if matches!(task, Task::Open(job, _) if self.maybe_kill_opening_dcd(at, job)) {
+            return;
+        }
         if let Task::CleanUp(cleanup) = &task
             && cleanup.by_force
         {
@@ -340,7 +344,8 @@ impl World {
         let known = self.jobs.len();
         if self.with_starter(at, job, Starter::turn) == Some(false) {
             // After its lease, a starter keeps its reports only for some time.
-            if self.faults.loses_nodes() && !self.nodes[at].machine.starters[&job].has_lease() {
+            let starter = &self.nodes[at].machine.starters[&job];
+            if self.faults.loses_nodes() && starter.has_hello && !starter.has_lease() {
                 self.excuse_unsaved(at, job);
             }
             self.remove_starter(at, job);

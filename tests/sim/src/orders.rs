@@ -46,11 +46,14 @@ impl World {
         let (job, subtask, attempt) = key;
         self.check_holds(node, id, cpus);
         self.check_waits(id, key);
+        self.check_script_nodes(node, id, key);
         self.checker.on_ordered(key, self.numbers[&node], node, cpus, self.queue.now);
         let is_rerun =
             |cluster: &Cluster| cluster.job(id).is_some_and(|view| view.interruption(subtask).is_some());
         if let Some(scheduler) = &mut self.scheduler
-            && (self.jobs[job].wants.no_requeue || is_rerun(&scheduler.cluster))
+            && (self.jobs[job].wants.no_requeue
+                || self.jobs[job].wants.step.is_some()
+                || is_rerun(&scheduler.cluster))
         {
             scheduler.marks.insert(uuid(job), self.disk.records.len());
         }

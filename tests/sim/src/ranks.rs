@@ -1,10 +1,11 @@
 //! A model of a starter's ranks: their launches, stops and ends.
 
-use crate::any::any_step;
 use crate::faults::Plant;
 use crate::run::{MS, SECOND, SIGKILL};
 use crate::starter::{Context, Starter};
+use crate::steps::{any_step, has_mpirun_aborted};
 use crate::violation::Key;
+use crate::work::Launcher;
 use dc_model::wire::{FromStarter, Known, KnownPhase, Launch};
 use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick};
 
@@ -20,6 +21,25 @@ pub struct Process {
     signal: Option<u8>,
     /// The step that this script waits for.
     pub step: Option<usize>,
+    steps_left: u32,
+}
+
+impl Process {
+    /// Lets a script submit its next step; returns whether it has one.
+    fn begin_step(&mut self, key @ (script, _, attempt): Key, cx: &mut Context) -> bool {
+        let Some(left) = self.steps_left.checked_sub(1) else { return false };
+        (self.step, self.steps_left) = (Some(cx.jobs.len()), left);
+        let nodes = &cx.checker.run(key).script_nodes;
+        cx.jobs.push(any_step(cx.random, &cx.jobs[script], (script, attempt), nodes));
+        true
+    }
+
+    /// Whether a script waits for a step.
+    fn runs_on(&mut self, key: Key, cx: &mut Context) -> bool {
+        let Some(step) = self.step else { return false };
+        !has_mpirun_aborted(cx.checker, cx.jobs, step)
+            && (!cx.jobs[step].is_over() || self.begin_step(key, cx))
+    }
 }
 
 pub fn known(launch: &Launch, phase: KnownPhase) -> Known {
@@ -63,7 +83,10 @@ impl Starter {
             launch.after = Some((next.launch.subtask, next.launch.attempt));
         }
         let waits = launch.after.is_some();
-        self.processes.insert(subtask, Process { launch, ends: None, signal: None, step: None });
+        self.processes.insert(
+            subtask,
+            Process { launch, ends: None, signal: None, step: None, steps_left: cx.jobs[self.job].steps },
+        );
         if !waits {
             self.begin(subtask, cx);
         }
@@ -80,10 +103,7 @@ impl Starter {
         }
         process.ends = Some(cx.clock + process.launch.cells * MS * cx.slowness_permille / 1000);
         cx.checker.on_start(key, cx.jobs);
-        if cx.jobs[self.job].has_step {
-            process.step = Some(cx.jobs.len());
-            cx.jobs.push(any_step(cx.random, &cx.jobs[self.job], (self.job, attempt)));
-        }
+        process.begin_step(key, cx);
         self.tell(FromStarter::Started { subtask, attempt, pid: 1, from: None }, None);
     }
 
@@ -116,10 +136,13 @@ impl Starter {
             let Some(process) = self.processes.get_mut(&subtask) else { continue };
             let outcome = if let Some(signal) = process.signal {
                 Outcome::Signalled(signal)
-            } else if process.step.is_some_and(|step| !cx.jobs[step].is_over()) {
+            } else if process.runs_on(key, cx) {
                 process.ends = Some(cx.clock + 2 * SECOND);
                 continue;
-            } else if !cx.jobs[job].work.kind.is_script() && cx.random.chance(cx.rank_killed) {
+            } else if !cx.jobs[job].work.kind.is_script()
+                && cx.jobs[job].work.launcher == Launcher::Dc
+                && cx.random.chance(cx.rank_killed)
+            {
                 cx.checker.run(key).is_excused = true;
                 if cx.plant == Plant::KilledEndedWell {
                     Outcome::Exited(0)

@@ -169,9 +169,9 @@ impl World {
                     (self.jobs[at].id, self.jobs[at].status) = (Some(job), Some(status));
                 }
             }
-            // Commands repeat refused requests, and no job has a merge.
-            Action::Refused { .. }
-            | Action::Merge { .. }
+            Action::Refused { request, .. } => self.on_refused(request),
+            // No job has a merge.
+            Action::Merge { .. }
             | Action::Sync
             | Action::DeferredUsage(_)
             | Action::Granted { .. }
@@ -186,7 +186,10 @@ impl World {
                 self.numbers.remove(node);
                 self.checker.count("nodes forgotten");
             }
-            ClusterRecord::Requeued { job } => {
+            ClusterRecord::Job { job, record: dc_model::Record::Stopping { .. } }
+                if self.index_of(*job).is_some_and(|at| self.jobs[at].wants.step.is_none()) => {}
+            ClusterRecord::Requeued { job }
+            | ClusterRecord::Job { job, record: dc_model::Record::Stopping { .. } } => {
                 if let (Some(at), Some(scheduler)) = (self.index_of(*job), &mut self.scheduler) {
                     scheduler.marks.insert(uuid(at), self.disk.records.len() + 1);
                 }
@@ -203,15 +206,21 @@ impl World {
             _ => {}
         }
         self.check_preemption(&record);
+        self.check_steps(&record);
         self.checker.on_decided(&record, &self.jobs);
         self.disk.records.push(record);
     }
 
-    /// All ranks of a gang are launched together, on whatever nodes.
+    /// All ranks of a gang are launched together, on whatever nodes. A launch that was lost may be repeated alone.
     fn check_gangs(&mut self, actions: &[Action]) {
         let mut launched = BTreeMap::new();
         for action in actions {
             if let Action::LaunchGang { job, attempt, members, nodes, .. } = action {
+                let key = self.index_of(*job).map(|at| (at, members[0].subtasks[0], *attempt));
+                if key.and_then(|key| self.checker.runs.get(&key)).is_some_and(|run| !run.has_begun) {
+                    self.checker.count("lost launches repeated");
+                    continue;
+                }
                 let count = launched.entry((*job, *attempt)).or_insert((0, nodes.len()));
                 count.0 += members.len();
             }
@@ -275,12 +284,14 @@ impl World {
                     _ => None,
                 };
                 let in_time = ended.filter(|key| self.checker.is_in_time(*key, self.jobs[key.0].work.kind));
+                let in_time = in_time.filter(|key| !self.has_open_steps(*key));
                 self.step(Event::Report { node, job, starter, seq, report: Box::new(report) });
                 if let Some(key) = in_time {
                     self.maybe_crash_soon(self.numbers[&node]);
                     self.checker.run(key).reported.get_or_insert(self.disk.records.len());
                 }
             }
+            FromNode::Closed { job, is_unused: true, .. } => self.step(Event::UnusedDirectory { node, job }),
             FromNode::Closed { job, asked, .. } => {
                 if !asked && self.faults.loses_nodes() {
                     // Launches that were on their way to a dead starter are lost with it.

@@ -46,7 +46,7 @@ pub struct Starter {
     /// When attempts ended: the ledger's own clock is not virtual.
     pub ended: BTreeMap<(SubtaskId, Attempt), Tick>,
     pub save_due: Option<Tick>,
-    has_hello: bool,
+    pub has_hello: bool,
     has_bye: bool,
     state: State,
     terms: LeaseTerms,

@@ -40,6 +40,9 @@ impl World {
                 return;
             }
             self.jobs[at].wants.allocation = self.id_of(script);
+            if self.scheduler.as_ref().is_some_and(|it| it.cluster.must_step_wait(&self.jobs[at].wants)) {
+                return;
+            }
         }
         let job = &mut self.jobs[at];
         job.submitted.get_or_insert(self.queue.now);

@@ -39,6 +39,12 @@ pub enum Violation {
     RerunForbidden(Key),
     /// A rank of a step ran beside a later run of its script.
     StepOutlived(Key),
+    /// A script was launched with fewer nodes than it has asked for.
+    NodesMissing(Key),
+    /// This run of a script has completed, although tasks of that step have not run to their end.
+    WorkMissing(Key, usize),
+    /// A script was stopped for a lost step, although no fault had hit one.
+    StoppedInVain(Key),
     /// It was launched while its job was held, or before its dependency was met.
     TooEarly(Key),
     /// dcd closed a working connection to the scheduler, with this reason.

@@ -2,7 +2,7 @@
 
 use dc_model::codec::{Reader, Writer};
 use dc_model::job::Array;
-use dc_model::{MpiFamily, RestartOn};
+use dc_model::{Distribution, MpiFamily, RestartOn};
 use dcsched_core::job::{JobSpec, Need};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,9 +19,22 @@ impl Kind {
     }
 }
 
+/// The command that submits a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Launcher {
+    Dc,
+    /// srun, for tasks that may fail singly.
+    Srun,
+    /// srun, for the ranks of an MPI program.
+    SrunMpi,
+    /// mpirun, whose step has one daemon on each node.
+    Mpirun,
+}
+
 #[derive(Clone, Debug)]
 pub struct Work {
     pub kind: Kind,
+    pub launcher: Launcher,
     pub ranks: u32,
     /// The fewest ranks of a gang.
     pub ranks_min: u32,
@@ -32,7 +45,9 @@ pub struct Work {
 impl Work {
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
-        [self.kind as u32, self.ranks, self.ranks_min].into_iter().for_each(|value| w.u32(value));
+        [self.kind as u32, self.launcher as u32, self.ranks, self.ranks_min]
+            .into_iter()
+            .for_each(|value| w.u32(value));
         for need in &self.needs {
             w.u64(need.cells);
             w.u32(need.cores);
@@ -43,9 +58,11 @@ impl Work {
     pub fn decode(record: &[u8]) -> Option<Self> {
         let mut r = Reader::new(record);
         let kind = *[Kind::Plain, Kind::Gang, Kind::Script, Kind::Array].get(r.u32().ok()? as usize)?;
+        let launchers = [Launcher::Dc, Launcher::Srun, Launcher::SrunMpi, Launcher::Mpirun];
+        let launcher = *launchers.get(r.u32().ok()? as usize)?;
         let (ranks, ranks_min) = (r.u32().ok()?, r.u32().ok()?);
         let need = || Some(Need { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
-        Some(Self { kind, ranks, ranks_min, needs: std::iter::from_fn(need).collect() })
+        Some(Self { kind, launcher, ranks, ranks_min, needs: std::iter::from_fn(need).collect() })
     }
 
     pub fn spec(&self) -> JobSpec {
@@ -57,6 +74,11 @@ impl Work {
         options.failure.restarts = 20;
         if self.kind.is_script() {
             (options.failure.restarts, options.failure.restart_on) = (0, RestartOn::NONE);
+        }
+        if self.launcher != Launcher::Dc {
+            (options.is_step, options.failure.restarts) = (true, 0);
+            options.distribution = Distribution::Block;
+            options.failure.keep_going = self.launcher != Launcher::SrunMpi;
         }
         match self.kind {
             Kind::Gang => (options.mpi, options.ranks_min) = (Some(MpiFamily::Pmi), Some(self.ranks_min)),

@@ -40,7 +40,16 @@ fn check(name: &str, seeds: Range<u64>, faults: Faults, expected: &[&str]) {
 
 #[test]
 fn without_faults_nothing_runs_twice() {
-    let kinds = ["plain jobs", "MPI jobs", "scripts", "steps", "arrays", "launches after a dependency"];
+    let kinds = [
+        "plain jobs",
+        "MPI jobs",
+        "scripts",
+        "steps",
+        "srun steps",
+        "mpirun steps",
+        "arrays",
+        "launches after a dependency",
+    ];
     check("without faults", seeds(40), Faults::NONE, &kinds);
 }
 
@@ -48,6 +57,16 @@ fn without_faults_nothing_runs_twice() {
 fn an_outage_of_the_scheduler_loses_no_attempt() {
     let expected = ["outages of up to 12 leases", "schedulers isolated", "ranks resumed"];
     check("with outages", seeds(80), Faults::OUTAGES, &expected);
+}
+
+#[test]
+fn a_restart_of_any_daemon_fails_no_step() {
+    check(
+        "with restarts",
+        seeds(80),
+        Faults::RESTARTS,
+        &["handovers", "dcds killed", "lost launches repeated", "srun steps", "mpirun steps"],
+    );
 }
 
 #[test]
@@ -76,6 +95,7 @@ fn every_promise_holds_whatever_dies() {
         "ranks killed at a lease's end",
         "saved ends reported",
         "scripts rerun",
+        "scripts stopped for a lost step",
         "jobs held",
         "jobs requeued",
     ];
