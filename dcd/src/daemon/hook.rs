@@ -1,7 +1,7 @@
 //! Runs one of the operator's programs to its end or its deadline.
 
 use dc_host::launch::{Launcher, Plan};
-use dc_host::process::calls::{End, PidFd, Whose, reap, reap_blocking, signal_group};
+use dc_host::process::calls::{End, PidFd, Whose, bytes_readable, reap, reap_blocking, signal_group};
 use dc_model::CpuSet;
 use dc_model::shown::shown;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -18,8 +18,6 @@ use std::time::{Duration, Instant};
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How much of the end of its output is kept.
 const TAIL_BYTES: usize = 300;
-/// The capacity of a pipe: one read empties it.
-const READ_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub struct Hook {
@@ -81,21 +79,44 @@ impl Hook {
 
     fn wait(&self, pid: Pid, output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<Option<End>> {
         let (process, deadline) = (PidFd::open(pid)?, Instant::now() + self.timeout);
-        let mut bytes = vec![0; READ_BYTES];
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let mut fds = [process.as_fd(), output.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             // After an error nothing is ready, and the loop goes on.
             let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
             let [has_ended, has_output] = fds.map(|fd| fd.any() == Some(true));
             if has_output {
-                let count = output.read(&mut bytes)?;
-                tail.extend_from_slice(&bytes[..count]);
-                tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+                read_tail(output, tail)?;
             }
             if has_ended {
                 return Ok(reap(Whose::Pid(pid))?.map(|(_, end)| end));
             }
         }
         Ok(None)
+    }
+}
+
+/// Empties the pipe, whose capacity depends on the host's page size, and keeps the last bytes.
+fn read_tail(output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<()> {
+    let waiting = bytes_readable(&*output)?;
+    output.take(waiting as u64).read_to_end(tail)?;
+    tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::fcntl::{FcntlArg, fcntl};
+    use std::io::Write;
+
+    #[test]
+    fn the_last_line_is_found_in_a_large_pipe() {
+        let (mut output, mut input) = io::pipe().unwrap();
+        // The usual capacity with pages of 64 KiB.
+        fcntl(&input, FcntlArg::F_SETPIPE_SZ(1 << 20)).unwrap();
+        input.write_all(("early\n".repeat(100_000) + "last\n").as_bytes()).unwrap();
+        let mut tail = Vec::new();
+        read_tail(&mut output, &mut tail).unwrap();
+        assert!(tail.len() == TAIL_BYTES && tail.ends_with(b"early\nlast\n"));
     }
 }

@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A rank's pipe holds one page: it becomes writable only when everything in it was read.
+/// The kernel rounds this up to one page, so a rank's pipe becomes writable only when everything in it was read.
 const PIPE_BYTES: usize = 4096;
 /// After this many bytes the pipe is enlarged, so as not to wait for the rank at each page.
 const EXACT_BYTES: u64 = 1 << 20;

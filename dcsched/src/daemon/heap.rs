@@ -5,7 +5,6 @@
 
 use nix::libc;
 
-const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The heap is moved to huge pages each time it has grown by this much.
 const GROWTH_BYTES: usize = 8 << 20;
 /// Linux has it from 6.1 on, and refuses it before.
@@ -19,19 +18,26 @@ const MADV_COLLAPSE: libc::c_int = 25;
 pub struct HugePages {
     /// The address up to which that is done; `None` where the system uses huge pages always or never.
     end: Option<usize>,
+    /// 2 MiB on a host with pages of 4 KiB, and up to 512 MiB with larger ones.
+    page_bytes: usize,
 }
 
 impl HugePages {
     /// For all that is allocated from now on.
     #[must_use]
     pub fn from_here() -> Self {
-        let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
-        Self { end: mode.contains("[madvise]").then(|| heap_end() + HUGE_PAGE_BYTES) }
+        let read = |name| {
+            std::fs::read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}")).unwrap_or_default()
+        };
+        let page_bytes = read("hpage_pmd_size").trim().parse().unwrap_or(0);
+        let is_wanted = page_bytes > 0 && read("enabled").contains("[madvise]");
+        Self { end: is_wanted.then(|| heap_end(page_bytes) + page_bytes), page_bytes }
     }
 
     /// Collapses what the heap has grown by, in a thread of its own. Makes no system call otherwise.
     pub fn follow(&mut self) {
-        let (Some(from), to) = (self.end, heap_end()) else { return };
+        let Some(from) = self.end else { return };
+        let to = heap_end(self.page_bytes);
         if to < from + GROWTH_BYTES {
             return;
         }
@@ -44,10 +50,10 @@ impl HugePages {
 }
 
 /// The end of the heap's last whole huge page.
-fn heap_end() -> usize {
+fn heap_end(huge_page_bytes: usize) -> usize {
     // SAFETY: an increment of 0 only reads the address.
     let end = unsafe { libc::sbrk(0) } as usize;
-    end - end % HUGE_PAGE_BYTES
+    end - end % huge_page_bytes
 }
 
 /// Without a thread the work is left out: nothing depends on it.

@@ -13,7 +13,7 @@ use nix::libc;
 use nix::unistd::Pid;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
@@ -192,10 +192,10 @@ pub fn copy_pipe(from: BorrowedFd<'_>, to: BorrowedFd<'_>, bytes_max: usize) -> 
 }
 
 /// How many bytes can be read from a pipe at once.
-pub fn bytes_readable(pipe: &OwnedFd) -> nix::Result<usize> {
+pub fn bytes_readable(pipe: &impl AsFd) -> nix::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: an open descriptor, and a place for the one number that is written.
-    Errno::result(unsafe { libc::ioctl(pipe.as_raw_fd(), libc::FIONREAD, &raw mut bytes) })?;
+    Errno::result(unsafe { libc::ioctl(pipe.as_fd().as_raw_fd(), libc::FIONREAD, &raw mut bytes) })?;
     Ok(usize::try_from(bytes).unwrap_or(0))
 }
 

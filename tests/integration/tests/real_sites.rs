@@ -168,3 +168,30 @@ fn the_check_of_an_archive_names_what_is_too_new() {
     fs::copy(built("dc-starter"), place.path("starter")).unwrap();
     check("2.999").ends_with(1).says(&["starter needs [libgcc_s.so.1]"]);
 }
+
+#[test]
+fn jobs_run_with_large_pages() {
+    for page_bytes in [16 << 10, 64 << 10] {
+        let place = Scratch::new();
+        let gcc = place.ask("gcc").words(&format!("-shared -fPIC -DPAGE={page_bytes} -o pages.so"));
+        gcc.arg(root().join("tests/integration/fixtures/large_pages.c")).arg("-ldl").run().ends_with(0);
+        let dcrun = |line| place.dcrun(line).env("LD_PRELOAD", place.path("pages.so"));
+        assert_eq!(dcrun("-n 2 echo ran").run().ends_with(0).out(), "ran\nran\n");
+        // More than the largest pipe holds, in both directions.
+        let lines: String = (0..400_000).map(|number| format!("{number}\n")).collect();
+        assert!(dcrun("-n 1 cat").run_with(lines.as_bytes()).ends_with(0).out() == lines);
+    }
+}
+
+#[test]
+fn the_check_of_an_archive_names_what_needs_small_pages() {
+    let place = Scratch::new();
+    let check = || place.ask(root().join("tools/fits-pages")).arg("65536").arg(place.path("")).run();
+    check().ends_with(1).says(&["has no program"]);
+    place.write("main.c", "int main(void) { return 0; }");
+    let link = |bytes| place.ask("gcc").words(&format!("main.c -Wl,-z,max-page-size={bytes} -o for{bytes}"));
+    link(65536).run().ends_with(0);
+    check().ends_with(0);
+    link(4096).run().ends_with(0);
+    check().ends_with(1).says_in_a_line(&["for4096 is aligned to 4096 bytes"]);
+}
