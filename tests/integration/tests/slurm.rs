@@ -130,6 +130,10 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
         status == 0 && out.contains("only 1 of the allocation's 2 nodes") && out.contains("n3: HWLOC"),
         "{out}"
     );
+    // Slurm 24.11 and later take the step's policy from this variable. Ranks keep the user's value.
+    slurm.script("bin/srun", "echo $SLURM_OOM_KILL_STEP >$0.policy; PATH=${PATH#*:}; exec srun \"$@\"");
+    let script = "SLURM_OOM_KILL_STEP=1 PATH=$PWD/bin:$PATH dcrun -q -n 1 printenv SLURM_OOM_KILL_STEP";
+    assert_eq!(said("-N2", &format!("{script}; cat bin/srun.policy")).0, "1\n0\n");
     slurm.script("bin/srun", "echo srun: error: closed >&2; exit 1");
     let (out, status) = said("-N2", "PATH=$PWD/bin:$PATH dcrun -n 1 echo ran");
     assert!(

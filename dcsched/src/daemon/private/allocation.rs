@@ -210,6 +210,8 @@ impl Component {
                 srun.env_remove(name);
             }
         }
+        // A subtask that runs out of memory must not end every dcd. Slurm before 24.11 would refuse --oom-kill-step.
+        srun.env("SLURM_OOM_KILL_STEP", "0");
         srun.envs(is_suspendable.then_some((SUSPENDABLE_VARIABLE, "1")));
         srun
     }
