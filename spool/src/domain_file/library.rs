@@ -4,11 +4,11 @@
 #![allow(unsafe_code)]
 
 use dc_model::domain::DomainError;
-use dc_model::shown::shown;
-use nix::libc::{self, c_void};
-use std::ffi::{CStr, CString, OsStr};
+use dc_model::shown::{plain, shown};
+use nix::libc::{self, c_int, c_void};
+use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A library, and what a user without it is told.
 #[derive(Debug)]
@@ -22,6 +22,17 @@ pub struct Wanted {
     pub variable: &'static str,
     /// Its packages.
     pub install: &'static str,
+    pub dependency: Option<Dependency>,
+}
+
+/// A library that some builds of another one use without being linked to it.
+#[derive(Debug)]
+pub struct Dependency {
+    pub name: &'static str,
+    pub versions: &'static [u32],
+    /// Parts of the loader's reason that show that it is missing.
+    pub signs: &'static [&'static str],
+    pub remedy: &'static str,
 }
 
 /// A loaded library. It is never unloaded.
@@ -36,35 +47,101 @@ impl Wanted {
     /// `PATH`, as conda and environment modules have it.
     ///
     /// # Errors
-    /// Says how to get it.
+    /// Says how to get it, or why the loader refuses it.
     pub fn load(&self) -> Result<Library, DomainError> {
         let Self { purpose, name, variable, install, .. } = self;
-        let given = std::env::var_os(variable).filter(|file| !file.is_empty());
-        let handle = given.as_deref().map_or_else(|| self.search(), open);
-        handle.map(|handle| Library { handle, name }).ok_or_else(|| {
-            let why = given.map_or("is not found".to_owned(), |file| format!("cannot be loaded from {}", shown(&file)));
-            DomainError::Unreadable(format!(
-                "{purpose} needs {name}, which {why}: install it ({install}), load its module, or set {variable} to its file"
-            ))
-        })
+        let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
+        let files =
+            given.clone().map_or_else(|| candidates(name, self.versions, directories()), |file| vec![file]);
+        let mut refusal = None;
+        for file in files {
+            match self.open_with_dependency(&file) {
+                Ok(handle) => return Ok(Library { handle, name }),
+                Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+                Err(LoadError::NotFound) => {}
+            }
+        }
+        let why = match refusal {
+            Some(reason) => {
+                let remedy =
+                    self.dependency.as_ref().filter(|it| it.signs.iter().any(|it| reason.contains(it)));
+                let remedy = remedy.map_or("load the module that it was built with", |it| it.remedy);
+                format!("cannot be loaded ({}): {remedy}, or set {variable} to another file", plain(&reason))
+            }
+            None => {
+                let at = given.map(|file| format!(" at {}", shown(&file))).unwrap_or_default();
+                format!(
+                    "is not found{at}: install it ({install}), load its module, or set {variable} to its file"
+                )
+            }
+        };
+        Err(DomainError::Unreadable(format!("{purpose} needs {name}, which {why}")))
     }
 
-    fn search(&self) -> Option<*mut c_void> {
-        let versions = self.versions.iter().map(|version| format!("{}.so.{version}", self.name));
-        let names: Vec<String> = versions.chain([format!("{}.so", self.name)]).collect();
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let prefixes = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
-        let beside = prefixes.flat_map(|bin| ["lib", "lib64"].map(|lib| bin.with_file_name(lib)));
-        let in_directory = |dir: &Path| names.iter().find_map(|name| open(dir.join(name).as_os_str()));
-        std::iter::once("".into()).chain(beside).find_map(|dir| in_directory(&dir))
+    /// The dependency is loaded only after a failure: its symbols would replace those of a build that has its own.
+    fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LoadError> {
+        let opened = open(file, libc::RTLD_LOCAL);
+        let (Err(LoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
+            return opened;
+        };
+        let own = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(beside(dir)));
+        let files = candidates(dependency.name, dependency.versions, near.chain(directories()).collect());
+        if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
+            return open(file, libc::RTLD_LOCAL);
+        }
+        opened
     }
 }
 
-fn open(file: &OsStr) -> Option<*mut c_void> {
-    let file = CString::new(file.as_bytes()).ok()?;
+/// The directories of libraries beside this one.
+fn beside(dir: &Path) -> [PathBuf; 2] {
+    ["lib", "lib64"].map(|lib| dir.with_file_name(lib))
+}
+
+/// The directories to search. The first is empty, and stands for the system's.
+fn directories() -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let bins = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
+    [PathBuf::new()].into_iter().chain(bins.flat_map(|bin| beside(&bin))).collect()
+}
+
+fn candidates(name: &str, versions: &[u32], directories: Vec<PathBuf>) -> Vec<PathBuf> {
+    let versions = versions.iter().map(|version| format!("{name}.so.{version}"));
+    let names: Vec<String> = versions.chain([format!("{name}.so")]).collect();
+    directories.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))).collect()
+}
+
+/// Why a library was not loaded.
+#[derive(Debug)]
+pub enum LoadError {
+    NotFound,
+    /// The file exists; this is the loader's reason.
+    Refused(String),
+}
+
+/// Loads a path, or a name that the system looks up. `scope` is `RTLD_LOCAL` or `RTLD_GLOBAL`.
+///
+/// # Errors
+/// Tells a missing file from one that cannot be used.
+pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LoadError> {
+    let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LoadError::NotFound)?;
+    if name.as_bytes().contains(&b'/') && !file.exists() {
+        return Err(LoadError::NotFound);
+    }
     // SAFETY: a C string.
-    let handle = unsafe { libc::dlopen(file.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
-    (!handle.is_null()).then_some(handle)
+    let handle = unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | scope) };
+    if !handle.is_null() {
+        return Ok(handle);
+    }
+    // SAFETY: after a failure dlerror has a text for this thread, and strerror has one for each known number.
+    let [reason, no_file] = unsafe {
+        [libc::dlerror(), libc::strerror(libc::ENOENT)]
+            .map(|it| CStr::from_ptr(it).to_string_lossy().into_owned())
+    };
+    // The reason begins with the name of what is missing, which may be a library that this one needs.
+    let is_missing = reason.starts_with(&format!("{}: ", file.display())) && reason.ends_with(&no_file);
+    Err(if is_missing { LoadError::NotFound } else { LoadError::Refused(reason) })
 }
 
 impl Library {

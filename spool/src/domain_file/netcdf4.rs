@@ -14,12 +14,14 @@ use std::fs::File;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::ptr::null_mut;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const LIBRARY: Wanted = Wanted {
     purpose: "a NetCDF-4 file",
     name: "libnetcdf",
     versions: &[23, 22, 19, 18, 15, 13, 11, 7],
     variable: "DC_NETCDF_LIBRARY",
+    dependency: None,
     install: "apt install netcdf-bin, dnf install netcdf, conda install libnetcdf",
 };
 const GLOBAL: c_int = -1;
@@ -32,6 +34,12 @@ const SLAB_BYTES: u64 = 32 << 20;
 const CACHE_BYTES: usize = 256 << 20;
 /// Groups that contain each other are followed so far.
 const DEPTH_MAX: usize = 16;
+
+/// libnetcdf is not thread-safe, even for different files. Every call of it is made with this lock.
+fn lock_library() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 type Ids = unsafe extern "C" fn(c_int, *mut c_int, *mut c_int) -> c_int;
 
@@ -72,6 +80,8 @@ pub(super) struct NetCdf4 {
 pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>, DomainError> {
     let mut it =
         NetCdf4 { api: Api::load(&LIBRARY)?, root: None, memory: Vec::new(), ids: Vec::new(), cached: None };
+    // Declared after `it`, so that an error releases the lock before `drop` takes it.
+    let _lock = lock_library();
     silence_hdf5();
     let mut root = 0;
     let status = match path {
@@ -110,6 +120,7 @@ fn silence_hdf5() {
 
 impl Drop for NetCdf4 {
     fn drop(&mut self) {
+        let _lock = lock_library();
         // SAFETY: the file is open; nothing was written that could be lost.
         self.root.map(|root| unsafe { (self.api.nc_close)(root) });
     }
@@ -253,6 +264,7 @@ impl Slabs for NetCdf4 {
     /// Rows of the last two axes.
     fn slab(&mut self, header: &Header, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
+        let _lock = lock_library();
         if self.cached.replace(nth) != Some(nth) {
             // SAFETY: plain numbers. Without the cache reading is only slower.
             unsafe { (self.api.nc_set_var_chunk_cache)(group, id, CACHE_BYTES, 10_007, 0.75) };

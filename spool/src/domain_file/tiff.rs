@@ -13,12 +13,14 @@ use std::ffi::CStr;
 use std::fs::File;
 use std::os::fd::{AsRawFd, IntoRawFd};
 use std::ptr::null;
+use std::sync::{Mutex, PoisonError};
 
 const LIBRARY: Wanted = Wanted {
     purpose: "a TIFF file",
     name: "libtiff",
     versions: &[6, 5],
     variable: "DC_TIFF_LIBRARY",
+    dependency: None,
     install: "apt install libtiff-tools, dnf install libtiff, conda install libtiff",
 };
 const VARIABLE: &str = "values";
@@ -69,6 +71,9 @@ crate::functions! {
 impl Api {
     /// Keeps the library's messages off standard error. A kernel's own handlers are put back.
     fn quietly<T>(&self, call: impl FnOnce() -> T) -> T {
+        // The handlers are global: a second thread would save the first one's null, and restore that.
+        static HANDLERS: Mutex<()> = Mutex::new(());
+        let _lock = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner);
         let setters = [self.TIFFSetWarningHandler, self.TIFFSetErrorHandler];
         // SAFETY: null means no handler.
         let before = setters.map(|set| unsafe { set(null()) });

@@ -5,6 +5,7 @@
 
 use dc_integration::installed::{Installed, blocks};
 use dc_integration::{Ask, Cluster, Plan, Scratch, built, root};
+use dc_model::domain::{Meaning, Selection};
 use std::time::Duration;
 
 /// Lets Python find xarray, netCDF4, rasterio and dcspool; `None` if the first three are not installed.
@@ -119,3 +120,64 @@ fn meshes_and_halos_go_with_the_other_options() {
 }
 
 const ONE_VARIABLE: &str = "echo 'netcdf sea { dimensions: y = 2, x = 2; variables: byte sea(y, x); data: sea = 1, 1, 0, 1; }' | ncgen -o sea.nc";
+
+/// dcweb draws maps in several threads, and a kernel may ask for its mask in several.
+#[test]
+fn threads_take_turns_in_libnetcdf_and_libtiff() {
+    const PREPARE: &str = r#"
+        echo 'netcdf a { dimensions: y = 2; x = 2; variables: byte sea(y, x); data: sea = 1, 0, 1, 1; }' | ncgen -4 -o sea.nc
+        head -c 100 sea.nc >cut.nc
+        printf 'P5\n2 2\n255\n\1\0\1\1' >sea.pgm; ppm2tiff sea.pgm sea.tif
+        real=$(ldd $(which ncgen ppm2tiff) | awk '/lib(netcdf|tiff)\./ { print $3 }')
+        gcc -shared -fPIC -o front.so "$0" -Wl,--no-as-needed $real -ldl"#;
+    let place = Scratch::new();
+    if place.ask("which").words("ncgen ppm2tiff").run().code() != 0 {
+        return dc_kit::skip!("needs netcdf-bin and libtiff-tools");
+    }
+    let source = root().join("tests/integration/fixtures/one_thread.c");
+    place.ask("sh").arg("-ec").arg(PREPARE).arg(source).run().ends_with(0);
+    let this = place.ask(std::env::current_exe().unwrap()).words("--ignored --exact threads_read_domains");
+    let this =
+        this.env("DC_NETCDF_LIBRARY", place.path("front.so")).env("DC_TIFF_LIBRARY", place.path("front.so"));
+    assert!(this.run().ends_with(0).out().contains("1 passed"));
+}
+
+#[test]
+#[ignore = "threads_take_turns_in_libnetcdf_and_libtiff runs it"]
+fn threads_read_domains() {
+    for (file, effective) in [("sea.nc", Some(3)), ("cut.nc", None), ("sea.tif", Some(3))] {
+        let read = || dc_spool::domain_file::read(file.as_ref(), Meaning::Mask, Selection::default());
+        let read_often =
+            || (0..10).for_each(|_| assert_eq!(read().ok().map(|it| it.domain.effective()), effective));
+        std::thread::scope(|threads| (0..4).for_each(|_| drop(threads.spawn(read_often))));
+    }
+}
+
+#[test]
+fn a_metis_that_lacks_gklib_gets_it_or_says_so() {
+    const METIS: &str = "int gk_part(int cell);
+        int METIS_SetDefaultOptions(void *options) { return 1; }
+        int METIS_PartGraphKway(int *cells, void *b, void *c, void *d, void *e, void *f, void *g, void *h, void *i,
+                                void *j, void *k, void *l, int *parts) {
+            for (int cell = 0; cell < *cells; cell++) parts[cell] = gk_part(cell);
+            return 1;
+        }";
+    let place = Scratch::new();
+    place.write("metis.c", METIS);
+    place.write("gk.c", "int gk_part(int cell) { return cell % 2; }");
+    place.write("ring", "4 4\n2 4\n1 3\n2 4\n3 1\n");
+    let sh = |line: &str| drop(place.ask("sh").arg("-ec").arg(line).run().ends_with(0));
+    sh("mkdir lib lib64
+        gcc -shared -fPIC gk.c -Wl,-soname,libGKlib.so.0 -o libGKlib.so.0
+        gcc -shared -fPIC metis.c -o lib/unlinked.so
+        gcc -shared -fPIC metis.c libGKlib.so.0 -o lib/linked.so");
+    let plan =
+        |file| place.dcrun("--plan -n 2 --domain ring").env("DC_METIS_LIBRARY", place.path(file)).run();
+    plan("lib/none.so").ends_with(125).says_in_a_line(&["is not found at", "install it"]);
+    plan("metis.c").ends_with(125).says_in_a_line(&["cannot be loaded", "invalid ELF header"]);
+    plan("lib/unlinked.so").ends_with(125).says_in_a_line(&["undefined symbol: gk_part", "install GKlib"]);
+    plan("lib/linked.so").ends_with(125).says_in_a_line(&["libGKlib.so.0: cannot open", "install GKlib"]);
+    sh("mv libGKlib.so.0 lib64");
+    plan("lib/unlinked.so").ends_with(0);
+    plan("lib/linked.so").ends_with(0);
+}

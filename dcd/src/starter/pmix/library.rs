@@ -9,9 +9,10 @@ use super::abi::{
 use super::calls::{self, FUNCTIONS};
 use super::locality;
 use super::protocol::{Begin, FromServer, Member, Reply, SESSION, World};
+use dc_spool::domain_file::library::{LoadError, open};
 use nix::libc::{self, c_char, c_int, c_void};
 use std::collections::BTreeSet;
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -71,16 +72,25 @@ fn encoded(generate: Generate, list: &[u8]) -> Result<CString, String> {
     Ok(made.to_owned())
 }
 
+/// Loads the job's own libpmix, whose path may be empty; else the system's.
+fn load(own: &[u8]) -> Result<*mut c_void, String> {
+    let mut refusal = None;
+    for file in [own, LIBRARY.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
+        match open(Path::new(OsStr::from_bytes(file)), libc::RTLD_GLOBAL) {
+            Ok(handle) => return Ok(handle),
+            Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+            Err(LoadError::NotFound) => {}
+        }
+    }
+    let name = LIBRARY.to_string_lossy();
+    Err(refusal
+        .map_or(format!("{name} is not installed"), |reason| format!("{name} cannot be loaded: {reason}")))
+}
+
 impl Library {
     pub fn begin(job: Begin, socket: UnixStream) -> Result<Self, String> {
         let functions = calls::begin(&job.nspace, job.node, socket);
-        let own = CString::new(&*job.library).ok().filter(|path| !path.is_empty());
-        // SAFETY: the name is a C string.
-        let open = |name: &CStr| unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | libc::RTLD_GLOBAL) };
-        let Some(handle) = own.as_deref().into_iter().chain([LIBRARY]).map(open).find(|it| !it.is_null())
-        else {
-            return Err(format!("{} is not installed", LIBRARY.to_string_lossy()));
-        };
+        let handle = load(&job.library)?;
         let find = |name: &CStr| {
             // SAFETY: the library is open.
             let found = unsafe { libc::dlsym(handle, name.as_ptr()) };

@@ -5,7 +5,7 @@
 
 use dc_model::domain::DomainError;
 use dc_model::domain::mesh::Mesh;
-use dc_spool::domain_file::library::Wanted;
+use dc_spool::domain_file::library::{Dependency, Wanted};
 use nix::libc::{self, c_int, c_void};
 use std::os::fd::AsFd;
 use std::ptr::null_mut;
@@ -16,6 +16,13 @@ const LIBRARY: Wanted = Wanted {
     versions: &[5, 0],
     variable: "DC_METIS_LIBRARY",
     install: "apt install libmetis5, dnf install metis, conda install metis",
+    // METIS 5.2 as its own makefile builds it.
+    dependency: Some(Dependency {
+        name: "libGKlib",
+        versions: &[0],
+        signs: &["gk_", "libGKlib"],
+        remedy: "install GKlib beside it as a shared library (make config shared=1)",
+    }),
 };
 const OK: c_int = 1;
 const OPTIONS: usize = 40;
