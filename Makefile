@@ -74,7 +74,7 @@ install:
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
-	install -m 755 contrib/systemd/dc-certificates $(LIBEXECDIR)
+	install -m 755 contrib/systemd/dc-certificates contrib/systemd/dc-etcd $(LIBEXECDIR)
 	install -m 644 contrib/systemd/dc-setup-etcd contrib/systemd/dc-setup-heads $(LIBEXECDIR)
 	tools/slurm-links ../../../bin/dcrun $(LIBEXECDIR)/slurm
 	for mpi in mpich openmpi; do \
