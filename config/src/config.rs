@@ -92,7 +92,9 @@ pub struct Scheduler {
     pub ended_jobs_bytes_max: u64,
     /// How long ended jobs are remembered.
     pub ended_jobs_keep: Duration,
-    /// The program that sends the mails of `--mail-type`.
+    /// The SMTP server for `--mail-type` and `dcsched mail`.
+    pub mail_server: Option<HostPort>,
+    /// The program that sends the mails of `--mail-type` in its place.
     pub mail_command: Option<PathBuf>,
     /// The base of scripts' temporary directories.
     pub job_tmp_dir: Option<PathBuf>,
@@ -280,6 +282,7 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         tokens: section.path(&keys::TOKENS, state.join("tokens")),
         books: section.path(&keys::BOOKS, state.join("books.sqlite")),
         metrics: section.value(&keys::METRICS),
+        mail_server: section.value(&keys::MAIL_SERVER),
         mail_command: section.value(&keys::MAIL_COMMAND),
         job_tmp_dir: section.value(&keys::JOB_TMP_DIR),
         lease: ms(section.value(&keys::LEASE)),

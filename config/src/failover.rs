@@ -1,11 +1,13 @@
 //! The table `[failover]`.
 
+use crate::choices::Choice;
 use crate::config::{Config, Entry, Scheduler};
 use crate::key::Key;
 use crate::keys::{S, fixed, path};
-use crate::kinds::{File, Kind, NameOf, Time, not, other_type, text, written};
+use crate::kinds::{File, Kind, NameOf, OneOf, Time, not, other_type, text, written};
 use crate::place::{HostPort, Place};
 use crate::reader::Reader;
+use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use toml::de::DeValue;
@@ -20,6 +22,21 @@ pub struct Failover {
     /// This member's name; `None` for the host's name.
     pub name: Option<String>,
     pub takeover: Duration,
+    pub compact: CompactionPolicy,
+}
+
+/// When the leader discards etcd's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CompactionPolicy {
+    /// While etcd has only dc's keys.
+    Auto,
+    Always,
+    Never,
+}
+
+impl Choice for CompactionPolicy {
+    const ALL: &'static [(&'static str, Self)] =
+        &[("auto", Self::Auto), ("always", Self::Always), ("never", Self::Never)];
 }
 
 /// The addresses of etcd's members.
@@ -80,6 +97,8 @@ pub static NAME: Key<NameOf> = Key {
     is_live: false,
 };
 pub static TAKEOVER: Key<Time> = fixed(TABLE, "takeover", Time { min_ms: S, max_ms: 600 * S }, 3 * S);
+pub static COMPACT: Key<OneOf<CompactionPolicy>> =
+    fixed(TABLE, "compact", OneOf(PhantomData), CompactionPolicy::Auto);
 
 pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Option<Failover> {
     if !reader.has(TABLE) {
@@ -106,6 +125,7 @@ pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Option<Fai
         key: section.value(&KEY).unwrap_or_default(),
         name: section.has(&NAME).then(|| section.value(&NAME)),
         takeover: Duration::from_millis(section.value(&TAKEOVER)),
+        compact: section.value(&COMPACT),
     };
     section.finish();
     Some(found)

@@ -5,7 +5,7 @@ use crate::failover;
 use crate::key::{AnyKey, Key};
 use crate::kinds::{
     AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
-    RelayOf, Resources, SchedulerPlace, Size, Time, Told, TopologyOf,
+    RelayOf, Resources, SchedulerPlace, ServerAddress, Size, Time, Told, TopologyOf,
 };
 use crate::operation::{RemoteDir, ShellLine};
 use crate::order::keys as order;
@@ -111,6 +111,7 @@ pub static METRICS: Key<LocalPlace> = Key {
     follows: Some("none"),
     is_live: false,
 };
+pub static MAIL_SERVER: Key<ServerAddress> = optional("scheduler", "mail_server", ServerAddress);
 pub static MAIL_COMMAND: Key<File> = live_path("scheduler", "mail_command", "none");
 pub static JOB_TMP_DIR: Key<File> = live_path("scheduler", "job_tmp_dir", "/tmp");
 pub static LEASE: Key<Time> = live("scheduler", "lease", Time { min_ms: S, max_ms: H }, M);
@@ -264,6 +265,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &TOKENS,
     &BOOKS,
     &METRICS,
+    &MAIL_SERVER,
     &MAIL_COMMAND,
     &JOB_TMP_DIR,
     &LEASE,
@@ -284,6 +286,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &failover::KEY,
     &failover::NAME,
     &failover::TAKEOVER,
+    &failover::COMPACT,
     &order::PRIORITY_AGE,
     &order::PRIORITY_SIZE,
     &order::PRIORITY_FAIR_SHARE,

@@ -33,7 +33,7 @@ pub use choices::{Keep, Kill, Partner, Relay, Topology, Users};
 pub use config::{Checkpoints, Client, Cluster, Config, Entry, Scheduler, Streams, Submit};
 pub use diff::{Diff, diff};
 pub use error::{ConfigError, Mistake};
-pub use failover::Failover;
+pub use failover::{CompactionPolicy, Failover};
 pub use find::{CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_FILE, find, load, read};
 pub use key::{AnyKey, Key};
 pub use node::{Hooks, NODES_MAX, Node};

@@ -7,4 +7,5 @@ pub mod own_host;
 pub mod relay;
 pub mod rules;
 pub mod sim;
+pub mod smtp;
 pub mod vouch;

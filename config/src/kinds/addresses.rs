@@ -30,6 +30,28 @@ impl Kind for Listen {
     }
 }
 
+/// The address of a server to connect to.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerAddress;
+
+impl Kind for ServerAddress {
+    type Value = Option<HostPort>;
+
+    fn says(&self) -> String {
+        "\"HOST:PORT\"".to_owned()
+    }
+
+    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
+        let found = text(self, value)?;
+        let server = HostPort::parse(found).ok().filter(|it| !it.is_any() && it.port != 0);
+        server.map(Some).ok_or_else(|| not(self, found))
+    }
+
+    fn show(&self, value: &Option<HostPort>) -> String {
+        Listen.show(value)
+    }
+}
+
 /// An address that other hosts cannot reach.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalPlace;

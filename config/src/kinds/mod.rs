@@ -3,7 +3,7 @@
 mod addresses;
 mod numbers;
 
-pub use addresses::{Listen, LocalPlace, RelayOf, SchedulerPlace, Told};
+pub use addresses::{Listen, LocalPlace, RelayOf, SchedulerPlace, ServerAddress, Told};
 pub use numbers::{AllOrSize, Count, Factor, Size, Time};
 
 use crate::choices::{Choice, Partner, Topology};

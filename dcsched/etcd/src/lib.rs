@@ -1,6 +1,7 @@
 //! A blocking client of etcd's JSON gateway, with a client certificate. A call asks one endpoint once; after an
 //! error the next call asks the next endpoint.
 
+mod space;
 mod tls;
 mod txn;
 
@@ -23,6 +24,32 @@ const REASON_CHARS_MAX: usize = 200;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
 pub struct Error(String);
+
+/// etcd's words for a write that its space alarm refuses, from 3.4 to 3.7.
+const NO_SPACE: &str = "database space exceeded";
+const NO_GATEWAY: &str = "it does not serve /v3/";
+
+/// The kind of trouble behind an [`Error`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ErrorCause {
+    /// etcd has reached its quota, and refuses writes until its alarm is disarmed.
+    Full,
+    /// etcd is older than 3.4, or its gateway is off.
+    NoGateway,
+    /// Anything else, such as a member that is down or has no leader.
+    Unavailable,
+}
+
+impl Error {
+    #[must_use]
+    pub fn cause(&self) -> ErrorCause {
+        match &self.0 {
+            text if text.ends_with(NO_SPACE) => ErrorCause::Full,
+            text if text.ends_with(NO_GATEWAY) => ErrorCause::NoGateway,
+            _ => ErrorCause::Unavailable,
+        }
+    }
+}
 
 #[derive(Clone, Debug)]
 pub struct Etcd {
@@ -124,6 +151,7 @@ impl Etcd {
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         match response.status() {
             status if status.is_success() => Ok(answer),
+            ureq::http::StatusCode::NOT_FOUND if answer.is_null() => Err(NO_GATEWAY.to_owned()),
             status => Err(answer["message"].as_str().map_or_else(|| status.to_string(), str::to_owned)),
         }
     }

@@ -21,6 +21,11 @@ pub enum Op<'a> {
         to: &'a str,
         limit: u32,
     },
+    /// The first key, without its value. A `to` of one zero byte means no end.
+    FirstKey {
+        from: &'a str,
+        to: &'a str,
+    },
     Put(&'a str, &'a [u8]),
     Delete {
         from: &'a str,
@@ -56,6 +61,11 @@ pub(crate) fn request(guard: Option<Guard<'_>>, then: &[Op<'_>], otherwise: &[Op
         Op::List { from, to, limit } => {
             json!({ "request_range": { "key": encoded(from), "range_end": encoded(to), "limit": limit } })
         }
+        Op::FirstKey { from, to } => {
+            let range =
+                json!({ "key": encoded(from), "range_end": encoded(to), "limit": 1, "keys_only": true });
+            json!({ "request_range": range })
+        }
         Op::Put(key, value) => json!({ "request_put": { "key": encoded(key), "value": encoded(value) } }),
         Op::Delete { from, to } => {
             json!({ "request_delete_range": { "key": encoded(from), "range_end": encoded(to) } })
@@ -76,6 +86,6 @@ pub(crate) fn reply(answer: &Value) -> Option<Reply> {
     })
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

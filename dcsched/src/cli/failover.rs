@@ -82,7 +82,9 @@ fn status(member: &mut Member, out: &mut dyn Write) -> Result<u8, Failed> {
         writeln!(out, "{name:<width$}  {role:<7}  {:>12}  {:>8}  {version}", it.record, it.behind)?;
     }
     if !leads {
-        say(&format!("no member leads; the last leader was {}", shown(&head.member)));
+        let is_full = persist(|| member.log.is_full()).unwrap_or(false);
+        let why = if is_full { format!("; {}", failover::FULL_TEXT) } else { String::new() };
+        say(&format!("no member leads; the last leader was {}{why}", shown(&head.member)));
     }
     Ok(u8::from(!leads))
 }

@@ -7,6 +7,7 @@ mod dump;
 mod failover;
 mod fsck;
 mod init;
+mod mail;
 mod place;
 mod private;
 mod relay;
@@ -79,6 +80,8 @@ enum Command {
     Peers(trust::PeersArgs),
     /// Make a token with which a node or client joins the cluster
     Token(token::Args),
+    /// Send standard input as a mail, through mail_server of dc.toml
+    Mail(mail::Args),
 }
 
 /// Reads the arguments, or ends.
@@ -112,6 +115,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Untrust(args)) => trust::untrust(&args, &mut out),
         Some(Command::Peers(args)) => trust::peers(&args, &mut out),
         Some(Command::Token(args)) => token::run(&args, &mut out),
+        Some(Command::Mail(args)) => mail::run(&args),
     };
     dc_command::end(NAME, &mut out, ended)
 }

@@ -1,8 +1,10 @@
-//! `--mail-type`: mails about a job, sent by the site's mail command on this host. A mail is handed over once its event is
+//! `--mail-type`: mails about a job, sent by SMTP or by the site's mail command. A mail is handed over once its event is
 //! on disk, and is not repeated after a restart.
 
 use super::Daemon;
 use super::site_command::{Call, Runner};
+use crate::smtp;
+use dc_config::HostPort;
 use dc_model::cluster::{ClusterRecord, MailOn, is_mail_address};
 use dc_model::shown::plain;
 use dc_model::{EndState, Record, SubtaskId, exit};
@@ -14,9 +16,25 @@ use std::path::PathBuf;
 /// The most characters of a job's name in a mail.
 const NAME_CHARS_MAX: usize = 100;
 
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Mailer {
+    Command(PathBuf),
+    Server(HostPort),
+}
+
+impl Mailer {
+    pub fn of(config: &dc_config::Scheduler) -> Option<Self> {
+        config
+            .mail_command
+            .clone()
+            .map(Self::Command)
+            .or_else(|| config.mail_server.clone().map(Self::Server))
+    }
+}
+
 #[derive(Debug)]
 struct Mail {
-    command: PathBuf,
+    mailer: Mailer,
     job: JobId,
     uid: u32,
     /// Addresses with commas between; empty: the user's name.
@@ -34,16 +52,25 @@ pub struct Mails {
 }
 
 impl Mail {
-    /// Looks up the user's name, which may block.
-    fn call(self) -> Result<Call, String> {
+    /// Blocks.
+    fn send(self) -> Result<(), String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
         if !to.split(',').all(is_mail_address) {
             return Err(format!("{} is not an address", plain(&to)));
         }
-        let words = [self.command.into(), "-s".into(), self.subject.into()];
-        let words = words.into_iter().chain(to.split(',').map(Into::into)).collect();
-        Ok(Call { words, input: self.body, ..Call::default() })
+        let to: Vec<&str> = to.split(',').collect();
+        match self.mailer {
+            Mailer::Server(server) => smtp::send(
+                &server,
+                &smtp::MailMessage { to: &to, subject: &self.subject, body: self.body.as_bytes() },
+            ),
+            Mailer::Command(command) => {
+                let words = [command.into(), "-s".into(), self.subject.into()];
+                let words = words.into_iter().chain(to.into_iter().map(Into::into)).collect();
+                Call { words, input: self.body, ..Call::default() }.run()
+            }
+        }
     }
 }
 
@@ -59,8 +86,11 @@ impl Daemon {
     pub(super) fn mail_warning(&self, job: JobId) -> Option<String> {
         let notes =
             self.core.job(job)?.wants().notes.as_ref().filter(|notes| notes.mail_on != MailOn::NONE)?;
-        if self.settings.mail_command.is_none() {
-            return Some("no mail will be sent: the cluster's dc.toml has no mail_command".to_owned());
+        if self.settings.mailer.is_none() {
+            return Some(
+                "no mail will be sent: the cluster's dc.toml has no mail_server and no mail_command"
+                    .to_owned(),
+            );
         }
         let wrong = notes.mail_user.split(',').find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
         wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", plain(to)))
@@ -73,7 +103,7 @@ impl Daemon {
         else {
             return;
         };
-        let on = if self.settings.mail_command.is_some() { self.mail_on(job) } else { MailOn::NONE };
+        let on = if self.settings.mailer.is_some() { self.mail_on(job) } else { MailOn::NONE };
         let Some(view) = self.core.job(job).filter(|_| on != MailOn::NONE) else { return };
         let is_array = self.known.arrays.contains_key(&job);
         let of_tasks = is_array && on.has(MailOn::ARRAY_TASKS);
@@ -108,8 +138,8 @@ impl Daemon {
 
     /// Queues a mail about a job, or a task of it.
     pub(super) fn mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
-        let (Some(command), Some(described), Some(view)) =
-            (self.settings.mail_command.clone(), self.known.described(&self.core, job), self.core.job(job))
+        let (Some(mailer), Some(described), Some(view)) =
+            (self.settings.mailer.clone(), self.known.described(&self.core, job), self.core.job(job))
         else {
             return;
         };
@@ -122,7 +152,7 @@ impl Daemon {
             body += &format!("Reason: {}\n", plain(view.reason_of_end()));
         }
         let to = view.wants().notes.as_ref().map(|notes| notes.mail_user.clone()).unwrap_or_default();
-        let mail = Mail { command, job, uid: view.uid(), to, subject, body };
+        let mail = Mail { mailer, job, uid: view.uid(), to, subject, body };
         self.mails.undurable.push_back((self.journal.mark(), mail));
     }
 
@@ -132,7 +162,7 @@ impl Daemon {
         while undurable.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
             && let Some((_, mail)) = undurable.pop_front()
         {
-            runner.push(format!("a mail was not sent for job {}", mail.job), || mail.call());
+            runner.push(format!("a mail was not sent for job {}", mail.job), || mail.send());
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The daemon's settings from dc.toml.
 
+use super::mail::Mailer;
 use crate::rules::Rules;
 use dc_config::{Config, Users};
 use dc_link::{Caps, LocalPolicy, PeersFile};
@@ -29,7 +30,7 @@ pub struct Settings {
     pub tokens: PathBuf,
     pub books: PathBuf,
     pub metrics: Option<dc_config::Place>,
-    pub mail_command: Option<PathBuf>,
+    pub mailer: Option<Mailer>,
     pub alarms: Option<dc_config::Alarms>,
     pub job_tmp_dir: Option<PathBuf>,
     /// Times and limits of the core.
@@ -83,7 +84,7 @@ impl Settings {
             tokens: it.tokens.clone(),
             books: it.books.clone(),
             metrics: it.metrics.clone(),
-            mail_command: it.mail_command.clone(),
+            mailer: Mailer::of(it),
             alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
             rules: Rules::of(config),
@@ -142,7 +143,7 @@ impl Settings {
         self.submit_bytes_max = new.submit_bytes_max;
         self.subtasks_max = new.subtasks_max;
         self.caps = new.caps;
-        self.mail_command.clone_from(&new.mail_command);
+        self.mailer.clone_from(&new.mailer);
         self.alarms.clone_from(&new.alarms);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
     }

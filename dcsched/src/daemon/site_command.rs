@@ -1,4 +1,4 @@
-//! Runs a site's commands, for mails and alarms, one at a time in a thread. Failures are logged and not repeated.
+//! Runs a site's commands, and sends mails, in order and beside the loop. Failures are logged and not repeated.
 
 use dc_model::notify::LIMIT_S;
 use nix::errno::Errno;
@@ -21,8 +21,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// The most calls that wait for their turn.
+/// The most tasks that wait for their turn.
 const WAITING_MAX: usize = 10_000;
+/// How long a task holds up the next. With the time limit this bounds the number that run at once.
+const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
 /// The interval of looks at a running command.
 pub const POLL: Duration = Duration::from_millis(10);
 
@@ -61,8 +63,18 @@ impl Call {
         Ok(posix_spawn(program.as_c_str(), &actions, &attributes, &words, &env)?)
     }
 
+    pub fn run(&self) -> Result<(), String> {
+        self.run_within(Duration::from_secs(LIMIT_S)).map_err(|why| {
+            if nix::sys::prctl::get_no_new_privs() == Ok(true) {
+                format!("{why}; a mailer that is setuid or setgid cannot work in this service: see MAIL in dcsched(8)")
+            } else {
+                why
+            }
+        })
+    }
+
     /// After `limit` the command is killed with its process group.
-    fn run(&self, limit: Duration) -> Result<(), String> {
+    fn run_within(&self, limit: Duration) -> Result<(), String> {
         let program = self.words.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
         let began = Instant::now();
@@ -86,8 +98,8 @@ impl Call {
     }
 }
 
-/// The start of the log line for a failure, and a function that builds the call; it may block.
-type Task = (String, Box<dyn FnOnce() -> Result<Call, String> + Send>);
+/// The start of the log line for a failure, and the work, which may block.
+type Task = (String, Box<dyn FnOnce() -> Result<(), String> + Send>);
 
 #[derive(Default, Debug)]
 struct Counts {
@@ -105,7 +117,7 @@ impl Counts {
     }
 }
 
-/// A queue of calls. Its thread starts with the first one.
+/// A queue of tasks. Its thread starts with the first one.
 #[derive(Default, Debug)]
 pub struct Runner {
     sender: Option<SyncSender<Task>>,
@@ -113,14 +125,14 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Queues a call, and never blocks. `failure` begins the log line if the call fails.
-    pub fn push(&mut self, failure: String, call: impl FnOnce() -> Result<Call, String> + Send + 'static) {
+    /// Queues a task, and never blocks. `failure` begins the log line if the task fails.
+    pub fn push(&mut self, failure: String, work: impl FnOnce() -> Result<(), String> + Send + 'static) {
         self.counts.unfinished.fetch_add(1, SeqCst);
         self.sender = self.sender.take().or_else(|| self.start());
-        let why = match self.sender.as_ref().map(|sender| sender.try_send((failure.clone(), Box::new(call))))
+        let why = match self.sender.as_ref().map(|sender| sender.try_send((failure.clone(), Box::new(work))))
         {
             Some(Ok(())) => return,
-            Some(Err(_)) => format!("{WAITING_MAX} others wait for the command"),
+            Some(Err(_)) => format!("{WAITING_MAX} others are waiting"),
             None => "no thread can be started".to_owned(),
         };
         self.counts.on_end(&failure, Err(why));
@@ -129,8 +141,16 @@ impl Runner {
     fn start(&self) -> Option<SyncSender<Task>> {
         let ((sender, tasks), counts) = (sync_channel::<Task>(WAITING_MAX), Arc::clone(&self.counts));
         let run_all = move || {
-            for (failure, call) in tasks {
-                counts.on_end(&failure, call().and_then(|call| call.run(Duration::from_secs(LIMIT_S))));
+            for (failure, work) in tasks {
+                let ((done, wait), what, shared) = (sync_channel(1), failure.clone(), Arc::clone(&counts));
+                let run = move || {
+                    shared.on_end(&what, work());
+                    let _ = done.send(());
+                };
+                match std::thread::Builder::new().spawn(run) {
+                    Ok(_) => wait.recv_timeout(OVERTAKEN_AFTER).unwrap_or_default(),
+                    Err(error) => counts.on_end(&failure, Err(format!("no thread can be started: {error}"))),
+                }
             }
         };
         std::thread::Builder::new().name("site command".to_owned()).spawn(run_all).ok().map(|_| sender)
@@ -159,14 +179,17 @@ mod tests {
         let lock = dir.path().join("lock");
         let call =
             Call { input: "x".repeat(1 << 20), ..shell(&format!("flock {} sleep 600; :", lock.display())) };
-        assert_eq!(call.run(Duration::from_millis(200)), Err("/bin/sh was killed after 200ms".to_owned()));
-        assert_eq!(shell(&format!("flock {} true", lock.display())).run(Duration::from_secs(30)), Ok(()));
+        assert_eq!(
+            call.run_within(Duration::from_millis(200)),
+            Err("/bin/sh was killed after 200ms".to_owned())
+        );
+        assert_eq!(shell(&format!("flock {} true", lock.display())).run(), Ok(()));
     }
 
     #[test]
     fn a_command_does_not_inherit_blocked_signals() {
         SigSet::from(Signal::SIGTERM).thread_block().unwrap();
         let words = ["/bin/grep", "-q", "^SigBlk:.0*$", "/proc/self/status"].map(Into::into).into();
-        assert_eq!(Call { words, ..Call::default() }.run(Duration::from_secs(30)), Ok(()));
+        assert_eq!(Call { words, ..Call::default() }.run(), Ok(()));
     }
 }

@@ -25,7 +25,7 @@ pub struct Doorman {
 }
 
 impl Doorman {
-    /// Listens at the Unix socket. `at_ports`: this member has no quorum, and listens at the TLS ports too.
+    /// Listens at the Unix socket. `at_ports`: etcd lets no member lead, and this one listens at the TLS ports too.
     pub fn start(
         settings: &Settings,
         cluster: ClusterId,

@@ -1,31 +1,29 @@
 //! The leader's thread beside the loop: reads the members' reports, deletes the entries that all have, and compacts
 //! etcd's history. It ends with the leadership.
 
+use super::compaction::HistoryCompactor;
 use super::leader::Leader;
 use super::log::{LogError, Overview};
 use super::member::Member;
 use crate::daemon::clock;
-use dc_model::Tick;
+use dc_config::CompactionPolicy;
 use dcsched_core::failover::{self, Limits, Term};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
-/// The time between two compactions, and the least age of what they discard.
-const COMPACT_NS: u64 = 30_000_000_000;
-
 struct Keeper {
     member: Member,
     leader: Arc<Leader>,
-    /// The revision for the next compaction, and when that is due.
-    compaction: Option<(u64, Tick)>,
+    compactor: HistoryCompactor,
     /// The lines about members that were logged and still hold.
     logged: BTreeSet<String>,
 }
 
-pub fn start(member: Member, leader: Arc<Leader>) -> std::io::Result<()> {
-    let mut keeper = Keeper { member, leader, compaction: None, logged: BTreeSet::new() };
+pub fn start(member: Member, leader: Arc<Leader>, compact: CompactionPolicy) -> std::io::Result<()> {
+    let mut keeper =
+        Keeper { member, leader, compactor: HistoryCompactor::new(compact), logged: BTreeSet::new() };
     let run = move || {
         loop {
             // Also before the first round: the standbys report to a new leader meanwhile.
@@ -70,13 +68,7 @@ impl Keeper {
         if retention.steps != steps {
             self.member.log.trim(&steps, &retention.steps, retention.delete)?;
         }
-        let now = clock::since_boot();
-        if self.compaction.is_none_or(|(_, due)| due <= now)
-            && let Some((revision, _)) = self.compaction.replace((revision, now + COMPACT_NS))
-        {
-            self.member.log.compact(revision)?;
-        }
-        Ok(())
+        self.compactor.maybe_compact(&mut self.member.log, revision, clock::since_boot())
     }
 
     fn log_members(&mut self, members: &[dc_model::cluster::members::Member], blocked_by: Option<&str>) {

@@ -4,7 +4,7 @@ use dc_model::cluster::members::HostFacts;
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Text, Writer};
 use dc_model::layouts;
 use dcsched_core::failover::{Head, Point, Position, Report, Span, Term};
-use dcsched_etcd::{Etcd, Guard, Op, Pair, Reply};
+use dcsched_etcd::{ErrorCause, Etcd, Guard, Op, Pair, Reply};
 use std::time::Duration;
 use thiserror::Error;
 
@@ -14,6 +14,7 @@ const VERSION: u8 = 1;
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 /// Sorts after all names and numbers.
 const LAST: &str = "~";
+pub const FULL_TEXT: &str = "etcd is full: make room as in A FULL ETCD of dc-failover(7)";
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LogError {
@@ -21,6 +22,24 @@ pub enum LogError {
     Etcd(#[from] dcsched_etcd::Error),
     #[error("a value in etcd {0}: a newer dcsched may have written it, so upgrade this one")]
     Value(#[from] DecodeError),
+}
+
+impl LogError {
+    pub fn cause(&self) -> ErrorCause {
+        match self {
+            Self::Etcd(error) => error.cause(),
+            Self::Value(_) => ErrorCause::Unavailable,
+        }
+    }
+
+    /// The cause and its remedy, for an error that has lasted.
+    pub fn explained(&self) -> String {
+        match self.cause() {
+            ErrorCause::Full => format!("{FULL_TEXT} ({self})"),
+            ErrorCause::NoGateway => format!("etcd must be 3.4 or later, with its gRPC gateway on ({self})"),
+            ErrorCause::Unavailable => format!("no quorum of etcd answers ({self})"),
+        }
+    }
 }
 
 /// Consecutive records, as type and payload.
@@ -215,6 +234,23 @@ impl Log {
 
     pub fn compact(&mut self, revision: u64) -> Result<(), LogError> {
         Ok(self.etcd.compact(revision, self.timeout)?)
+    }
+
+    /// A key that belongs to no cluster of dc, if etcd has any.
+    pub fn foreign_key(&mut self) -> Result<Option<String>, LogError> {
+        // "0" follows "/".
+        let ops = [Op::FirstKey { from: "\0", to: "dc/" }, Op::FirstKey { from: "dc0", to: "\0" }];
+        let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;
+        Ok(reply.read.iter().flatten().next().map(|pair| String::from_utf8_lossy(&pair.key).into_owned()))
+    }
+
+    pub fn is_full(&mut self) -> Result<bool, LogError> {
+        Ok(self.etcd.is_full(self.timeout)?)
+    }
+
+    /// Lets a full etcd take writes again if it has room; gives whether it was full and does.
+    pub fn disarm_if_room(&mut self) -> Result<bool, LogError> {
+        Ok(self.etcd.disarm_if_room(self.timeout)?)
     }
 }
 

@@ -2,6 +2,7 @@
 //! when it takes over. A leader that steps down executes itself again, since its memory holds decisions that were
 //! never committed. The rules are in `dcsched_core::failover` and docs/failover-states.md.
 
+mod compaction;
 mod copy;
 pub mod doorman;
 mod follower;
@@ -13,6 +14,7 @@ mod member;
 mod off;
 mod standby;
 
+pub use log::FULL_TEXT;
 pub use member::Member;
 pub use off::{force_off, persist, turn_off};
 
@@ -63,7 +65,7 @@ pub(crate) fn run(mut start: Start, failover: &Failover) -> Result<(), Failed> {
     let leader = Leader::new(&member, &claimed);
     let store = Store::start(replica, Some(Box::new(ToLog(Arc::clone(&leader)))))?;
     let leading = Leading::new(Arc::clone(&leader), keys, previous.filter(|name| *name != member.name));
-    keeper::start(member, Arc::clone(&leader))
+    keeper::start(member, Arc::clone(&leader), failover.compact)
         .map_err(|error| Failed::System(format!("a thread: {error}")))?;
     let opened = Opened {
         store,

@@ -15,7 +15,7 @@ const TRIES: usize = 6;
 /// Repeats a request that fails.
 pub fn persist<T>(mut request: impl FnMut() -> Result<T, LogError>) -> Result<T, String> {
     let answer = (1..TRIES).find_map(|_| request().ok()).map_or_else(request, Ok);
-    answer.map_err(|error| format!("no quorum of etcd answers ({error})"))
+    answer.map_err(|error| error.explained())
 }
 
 fn ended(member: &Member, own: Own) -> Head {
@@ -37,6 +37,8 @@ pub fn turn_off(mut member: Member, settings: &Settings) -> Result<u64, Failed> 
         |why| Failed::Begin(format!("{why}; if etcd is lost for good, add --force on the last leader"));
     let copy = StateCopy::open(settings)?;
     let head = persist(|| member.log.overview()).map_err(no_quorum)?.head;
+    // If etcd stays full, the write below says so.
+    let _ = member.log.disarm_if_room();
     let is_ended_here = head.as_ref() == Some(&ended(&member, copy.own()));
     let is_off = is_ended_here || (!copy.own().is_member && head.is_none_or(|head| head.term == Term::Ended));
     let mut follower = Follower::new(member, copy)?;
@@ -66,7 +68,7 @@ fn wait_for_head(follower: &mut Follower) -> Result<Option<Head>, Failed> {
                 caught_up = clock::since_boot();
                 continue;
             }
-            Polled::NoAnswer(error) => format!("no quorum of etcd answers ({error})"),
+            Polled::NoAnswer(error) => error.explained(),
             Polled::Behind | Polled::Waits => {
                 has_caught_up = true;
                 let leader = follower.standby.head().map_or("a member", |head| &head.member);

@@ -6,10 +6,11 @@ use super::log::LogError;
 use crate::daemon::{Failed, Metrics, Settings, Signals, Wish, clock, cluster_id};
 use dc_model::Tick;
 use dcsched_core::failover::Term;
+use dcsched_etcd::ErrorCause;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use std::os::fd::AsFd;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum State {
@@ -17,7 +18,8 @@ enum State {
     CatchesUp,
     /// This member leads, or did.
     Follows(String),
-    NoQuorum,
+    /// etcd lets no member lead.
+    Blocked(ErrorCause),
 }
 
 pub struct Loop<'a> {
@@ -26,12 +28,14 @@ pub struct Loop<'a> {
     state: State,
     /// The first of the requests that have failed in a row.
     failing_since: Option<Tick>,
+    /// The next look at the space of a full etcd.
+    disarm_due: Tick,
     doorman: Option<Doorman>,
 }
 
 impl<'a> Loop<'a> {
     pub fn new(follower: &'a mut Follower, settings: &'a Settings) -> Self {
-        Self { follower, settings, state: State::Starting, failing_since: None, doorman: None }
+        Self { follower, settings, state: State::Starting, failing_since: None, disarm_due: 0, doorman: None }
     }
 
     /// Runs until this member leads; `None` if a signal ends it.
@@ -62,7 +66,8 @@ impl<'a> Loop<'a> {
                 return Ok(None);
             }
             let host = self.follower.member.host.get().unwrap_or_default();
-            metrics.answer_as_standby(self.health(), self.state != State::NoQuorum, host);
+            let has_quorum = !matches!(self.state, State::Blocked(cause) if cause != ErrorCause::Full);
+            metrics.answer_as_standby(self.health(), has_quorum, host);
         }
     }
 
@@ -70,7 +75,9 @@ impl<'a> Loop<'a> {
         match self.state {
             State::Follows(_) => Ok(()),
             State::Starting | State::CatchesUp => Err("this standby has not caught up".to_owned()),
-            State::NoQuorum => Err("this standby has no quorum of etcd".to_owned()),
+            State::Blocked(ErrorCause::Full) => Err("etcd is full".to_owned()),
+            State::Blocked(ErrorCause::NoGateway) => Err("etcd is too old, or its gateway is off".to_owned()),
+            State::Blocked(ErrorCause::Unavailable) => Err("this standby has no quorum of etcd".to_owned()),
         }
     }
 
@@ -103,23 +110,55 @@ impl<'a> Loop<'a> {
     }
 
     fn on_failure(&mut self, began: Tick, error: &LogError) {
-        // One endpoint may be down, or etcd may be electing its own leader.
-        let failing_ns = clock::since_boot() - *self.failing_since.get_or_insert(began);
-        if self.state != State::NoQuorum && failing_ns >= self.follower.member.timing.takeover_ns {
+        let cause = error.cause();
+        let is_lasting = if cause == ErrorCause::Full {
+            // Only a quorum refuses for that reason.
+            self.failing_since = None;
+            !self.maybe_disarm()
+        } else {
+            // One endpoint may be down, or etcd may be electing its own leader.
+            clock::since_boot() - *self.failing_since.get_or_insert(began)
+                >= self.follower.member.timing.takeover_ns
+        };
+        // Endpoints fail in turn, and one that is down says less than one that is too old.
+        let is_known = self.state == State::Blocked(cause)
+            || (cause == ErrorCause::Unavailable && self.state == State::Blocked(ErrorCause::NoGateway));
+        if is_lasting && !is_known {
             let name = &self.follower.member.name;
-            let text = format!(
-                "{name} has no quorum of etcd: most of its members must run and be reachable ({error})"
-            );
+            let text = match cause {
+                ErrorCause::Unavailable => {
+                    format!(
+                        "{name} has no quorum of etcd: most of its members must run and be reachable ({error})"
+                    )
+                }
+                ErrorCause::Full | ErrorCause::NoGateway => {
+                    format!("{name} cannot lead: {}", error.explained())
+                }
+            };
             warn!("{text}");
-            self.enter(State::NoQuorum, text);
+            self.enter(State::Blocked(cause), text);
         }
+    }
+
+    /// Gives whether etcd takes writes again.
+    fn maybe_disarm(&mut self) -> bool {
+        let (member, now) = (&mut self.follower.member, clock::since_boot());
+        if now < self.disarm_due {
+            return false;
+        }
+        self.disarm_due = now + member.timing.takeover_ns;
+        let answer = member.log.disarm_if_room().inspect_err(|error| debug!("etcd is not disarmed: {error}"));
+        if answer == Ok(true) {
+            info!("etcd has room again: its space alarm is disarmed");
+        }
+        answer == Ok(true)
     }
 
     fn enter(&mut self, state: State, text: String) {
         // Frees the sockets.
         self.doorman = None;
         let cluster = cluster_id(self.follower.copy.replica.cluster());
-        let started = Doorman::start(self.settings, cluster, state == State::NoQuorum, text);
+        let started = Doorman::start(self.settings, cluster, matches!(state, State::Blocked(_)), text);
         self.doorman = started
             .inspect_err(|why| warn!("commands are not told why this member does not lead: {why}"))
             .ok();

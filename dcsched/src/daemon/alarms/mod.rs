@@ -154,7 +154,7 @@ impl Daemon {
             Some(alarm) => warn!("alarm of {summary}: {}", alarm.text),
             None => info!("alarm of {summary}"),
         }
-        self.alarms.runner.push(format!("the alarm command failed for {summary}"), || Ok(call));
+        self.alarms.runner.push(format!("the alarm command failed for {summary}"), move || call.run());
         self.alarms.running = alarms;
     }
 

@@ -11,6 +11,8 @@ pub struct Etcd {
     /// The hosts of its members.
     hosts: Vec<usize>,
     running: BTreeMap<usize, Inside>,
+    /// More options for the members that are started from here on.
+    pub options: String,
 }
 
 impl Etcd {
@@ -30,7 +32,7 @@ impl Etcd {
     /// Makes the certificates for members on these hosts, and starts none.
     #[must_use]
     pub fn new(net: &Net, hosts: &[usize]) -> Self {
-        let etcd = Self { hosts: hosts.to_vec(), running: BTreeMap::new() };
+        let etcd = Self { hosts: hosts.to_vec(), running: BTreeMap::new(), options: String::new() };
         etcd.make_certificates(net, &Self::certificates(net));
         etcd
     }
@@ -97,7 +99,7 @@ impl Etcd {
                  {side}key-file member.key"
             );
         }
-        let etcd = net.host(host).ask("etcd").dir(Self::certificates(net)).words(&words);
+        let etcd = net.host(host).ask("etcd").dir(Self::certificates(net)).words(&words).words(&self.options);
         self.running.insert(host, etcd.arg("--data-dir").arg(Self::data(net)).start());
     }
 

@@ -1,4 +1,4 @@
-//! The alarm command, the rules for Prometheus, and backups that are sent to another host.
+//! The alarm command, mail, the rules for Prometheus, and backups that are sent to another host.
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
@@ -7,6 +7,7 @@
 mod booted;
 mod command;
 mod failover;
+mod mail;
 mod offsite;
 mod prometheus;
 mod services;

@@ -10,7 +10,9 @@ mod mistakes;
 mod operation;
 mod outages;
 mod rounds;
+mod space;
 mod takeover;
+mod versions;
 mod work;
 
 use dc_integration::cluster::HEADS;

@@ -191,6 +191,7 @@ impl Cluster {
         self.types("UPGRADES", 0);
         assert_eq!(self.has_three_heads(), "head2");
         self.types("UPGRADES", 1);
+        self.types("A FULL ETCD", 0);
         self.has_three_heads();
         self.serves(&["head1", "head2"]);
     }

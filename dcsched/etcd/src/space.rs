@@ -1,0 +1,64 @@
+//! etcd's space alarm. A member that reaches its quota raises it, and it stays until a client disarms it.
+
+use crate::txn::items;
+use crate::{Error, Etcd};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// A member has room if a tenth of its quota is free, or this much.
+const ROOM_BYTES: f64 = (16 << 20) as f64;
+
+/// Reads a member's page of metrics: before 3.6 no other answer has its quota.
+fn has_room(metrics: &str) -> Option<bool> {
+    let value = |name: &str| {
+        metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok())
+    };
+    let (size, quota) =
+        (value("etcd_mvcc_db_total_size_in_bytes")?, value("etcd_server_quota_backend_bytes")?);
+    // A negative quota is none.
+    Some(quota < 0.0 || quota - size >= ROOM_BYTES.min(quota / 10.0))
+}
+
+impl Etcd {
+    /// The space alarms, each with its member's id.
+    fn space_alarms(&mut self, timeout: Duration) -> Result<Vec<Value>, Error> {
+        self.post("maintenance/alarm", &json!({ "action": "GET" }), timeout, |answer| {
+            Some(items(&answer["alarms"]).filter(|it| it["alarm"] == "NOSPACE").cloned().collect())
+        })
+    }
+
+    pub fn is_full(&mut self, timeout: Duration) -> Result<bool, Error> {
+        self.space_alarms(timeout).map(|alarms| !alarms.is_empty())
+    }
+
+    /// Disarms the space alarms, and no others, if all members that answer have room; gives whether it did. A full
+    /// member that has not answered raises the alarm again when it applies a write.
+    pub fn disarm_if_room(&mut self, timeout: Duration) -> Result<bool, Error> {
+        let alarms = self.space_alarms(timeout)?;
+        if alarms.is_empty() {
+            return Ok(false);
+        }
+        let metrics = |endpoint: &String| {
+            let request = self.agent.get(format!("https://{endpoint}/metrics"));
+            request
+                .config()
+                .timeout_global(Some(timeout))
+                .build()
+                .call()
+                .ok()?
+                .body_mut()
+                .read_to_string()
+                .ok()
+        };
+        let answers: Vec<bool> = self.endpoints.iter().filter_map(|it| has_room(&metrics(it)?)).collect();
+        if answers.is_empty() || answers.contains(&false) {
+            return Ok(false);
+        }
+        for alarm in alarms {
+            let request =
+                json!({ "action": "DEACTIVATE", "memberID": alarm["memberID"], "alarm": "NOSPACE" });
+            self.post("maintenance/alarm", &request, timeout, |_| Some(()))?;
+        }
+        Ok(true)
+    }
+}
