@@ -22,8 +22,8 @@ pub struct Connection {
     place: String,
     /// The allocation whose nodes are asked for.
     pub(super) allocation: Option<u64>,
-    /// Set if there are several schedulers, so that another may take over.
-    pub(super) several: Option<Arc<Target>>,
+    /// Set if it is dialled again after a loss: another scheduler may take over, or an outage is waited out.
+    pub(super) redials: Option<Arc<Target>>,
     /// Whether it has asked to follow a job, which a new connection would not do.
     pub(super) is_following: bool,
     /// Since when an answer is awaited, and nothing has come.
@@ -42,17 +42,21 @@ impl Connection {
     }
 
     pub(super) fn dial_unless(target: &Target, signals: &impl Interrupt) -> Result<Self, ClusterError> {
-        let mut connection =
-            Self::of(target, leader::find(target, &target.places, || signals.interrupted())?);
+        let mut connection = Self::of(
+            target,
+            leader::find(target, &target.places, target.outage_wait, || signals.interrupted())?,
+        );
         if target.has_several() {
             super::enrol::for_other_leaders(&mut connection, target);
-            connection.several = Some(Arc::new(target.clone()));
+        }
+        if target.has_several() || target.outage_wait.is_some() {
+            connection.redials = Some(Arc::new(target.clone()));
         }
         Ok(connection)
     }
 
     pub(super) fn dial_one(target: &Target, place: Place) -> Result<Self, ClusterError> {
-        Ok(Self::of(target, leader::find(target, &[place], || None)?))
+        Ok(Self::of(target, leader::find(target, &[place], None, || None)?))
     }
 
     fn of(target: &Target, Found { conn, place }: Found) -> Self {
@@ -61,7 +65,7 @@ impl Connection {
             place: place.to_string(),
             at: place,
             allocation: target.allocation,
-            several: None,
+            redials: None,
             is_following: false,
             awaited: None,
             lookout: None,
@@ -78,7 +82,7 @@ impl Connection {
 
     /// Notes that an answer is due. If nothing comes and another scheduler leads, [`Connection::turn`] fails.
     pub(super) fn await_answer(&mut self) {
-        if self.several.is_some() {
+        if self.redials.as_ref().is_some_and(|target| target.has_several()) {
             self.awaited.get_or_insert_with(Instant::now);
         }
     }
@@ -100,7 +104,7 @@ impl Connection {
         if self.lookout.is_none() && self.awaited.is_some_and(|since| since.elapsed() >= SILENCE) {
             let epoch = self.epoch();
             self.lookout =
-                self.several.clone().and_then(|target| Lookout::start(target, self.at.clone(), epoch));
+                self.redials.clone().and_then(|target| Lookout::start(target, self.at.clone(), epoch));
         }
         Ok(())
     }

@@ -143,6 +143,18 @@ impl ClusterError {
         matches!(self, Self::Local(LocalError::Nobody(_)))
     }
 
+    /// Whether the scheduler has accepted the connection, and has not answered in time.
+    #[must_use]
+    pub fn is_silence(&self) -> bool {
+        match self {
+            Self::Link { source, .. } => {
+                matches!(source, LinkError::HandshakeTimeout | LinkError::Idle(_) | LinkError::Stalled(_))
+            }
+            Self::Unknown(error) => error.is_silence(),
+            other => matches!(other, Self::Silent { .. }),
+        }
+    }
+
     /// Whether this side has no key, or no peers file.
     pub(super) fn is_without_files(&self) -> bool {
         match self {

@@ -2,7 +2,7 @@
 
 use crate::{ClusterError, Target};
 use dc_config::Place;
-use dc_leader::{Failure, Found, Missed, Search, Tls};
+use dc_leader::{Failure, Found, Missed, SILENCE, Search, Tls};
 use dc_link::{Endpoint, LinkError, Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::SUBMIT_BYTES_MAX;
 use dc_model::cluster::client::TO_CLIENT;
@@ -13,13 +13,15 @@ use std::time::{Duration, Instant};
 
 /// How much may be queued: a submission, and the messages beside it.
 const OUTBOX_BYTES_MAX: usize = SUBMIT_BYTES_MAX + (1 << 20);
-/// The pause before the service that vouches for this user is asked again.
+/// The pause before a scheduler that is down, or the service that vouches for this user, is asked again.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Connects to the scheduler at one of these places. `interrupted` gives a signal that ends the search.
+/// Connects to the scheduler at one of these places, and waits for one that is down for `outage_wait`.
+/// `interrupted` gives a signal that ends the search.
 pub(crate) fn find(
     target: &Target,
     places: &[Place],
+    outage_wait: Option<Duration>,
     interrupted: impl Fn() -> Option<u8>,
 ) -> Result<Found, ClusterError> {
     let (began, is_several) = (Instant::now(), dc_config::are_several(places));
@@ -29,14 +31,21 @@ pub(crate) fn find(
         signal.get().is_some()
     };
     loop {
-        let patience = dc_leader::PATIENCE.saturating_sub(began.elapsed());
-        let search = Search { patience, is_stopped: &is_stopped, ..search(target, places)? };
+        let longest = outage_wait.unwrap_or_default().max(if is_several {
+            dc_leader::PATIENCE
+        } else {
+            Duration::ZERO
+        });
+        let left = || longest.saturating_sub(began.elapsed());
+        let timeout = outage_wait.map_or(target.timeout, |_| target.timeout.min(left().max(SILENCE)));
+        let search = Search { patience: left(), timeout, is_stopped: &is_stopped, ..search(target, places)? };
         return Err(match search.run(|| keys(target)) {
             Ok(found) => return Ok(found),
-            Err(Missed::NoTls(error, _)) if is_several && error.is_transient() && patience > PAUSE => {
+            Err(missed) if may_pass(&missed) && left() > PAUSE && !is_stopped() => {
                 std::thread::sleep(PAUSE);
                 continue;
             }
+            Err(_) if signal.get().is_some() => ClusterError::Signal(signal.get().unwrap_or_default()),
             Err(Missed::NoTls(error, None)) => error,
             Err(Missed::NoTls(error, Some(here))) => {
                 ClusterError::LeadsElsewhere { here, source: Box::new(error) }
@@ -47,6 +56,14 @@ pub(crate) fn find(
             }
             Err(Missed::At(place, failure)) => error_of(place.to_string(), failure),
         });
+    }
+}
+
+fn may_pass(missed: &Missed<ClusterError>) -> bool {
+    match missed {
+        Missed::At(_, failure) => failure.is_transient(),
+        Missed::NoTls(error, _) => error.is_transient(),
+        Missed::Stopped => false,
     }
 }
 

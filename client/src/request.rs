@@ -57,8 +57,8 @@ impl Connection {
         self.exchange(question, signals, |connection, request| connection.answer(request, signals))
     }
 
-    /// Sends a request with a new number; `read` takes its answers. If one of several schedulers is lost meanwhile, a
-    /// request that is safe to repeat goes to the next leader.
+    /// Sends a request with a new number; `read` takes its answers. If the scheduler is lost meanwhile, a
+    /// request that is safe to repeat goes to the next leader, or waits for [`Target::outage_wait`].
     pub(crate) fn exchange<T>(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
@@ -69,9 +69,13 @@ impl Connection {
         let question = question(request);
         loop {
             let answer = self.send(&question).and_then(|()| read(self, request));
-            match (answer, self.several.clone()) {
+            match (answer, self.redials.clone()) {
                 (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
                     return Err(ClusterError::Unknown(Box::new(error)));
+                }
+                // The only scheduler has had its time.
+                (Err(error @ ClusterError::Silent { .. }), Some(target)) if !target.has_several() => {
+                    return Err(error);
                 }
                 (Err(error), Some(target))
                     if error.is_transient() && !self.is_following && repeats < REPEATS_MAX =>

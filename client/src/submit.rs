@@ -92,7 +92,7 @@ impl Submission {
     }
 }
 
-/// Repeats a submission. Among several schedulers, the error says if the job may exist all the same.
+/// Repeats a submission. Among several schedulers, and with [`Target::outage_wait`], the error says if the job may exist all the same.
 fn until_accepted<T>(
     connection: Connection,
     target: &Target,
@@ -106,7 +106,9 @@ fn until_accepted<T>(
     Connection::until_answered(Some(connection), target, PATIENCE, signals, submit).map_err(|error| {
         match error {
             ClusterError::Refused { .. } | ClusterError::Signal(_) => error,
-            error if was_lost.get() && target.has_several() => ClusterError::Unknown(Box::new(error)),
+            error if was_lost.get() && (target.has_several() || target.outage_wait.is_some()) => {
+                ClusterError::Unknown(Box::new(error))
+            }
             error => error,
         }
     })

@@ -32,6 +32,9 @@ pub struct Target {
     pub vouches: PathBuf,
     /// How long connecting may take.
     pub timeout: Duration,
+    /// If set, a scheduler that is down is dialled for this long, also when it is lost during a request that is safe
+    /// to repeat.
+    pub outage_wait: Option<Duration>,
     /// The relay for nodes that cannot be reached directly.
     pub relay: Option<HostPort>,
     /// Whether an option or a variable names it, and not dc.toml.
@@ -149,6 +152,7 @@ impl Target {
             peers: client.peers,
             vouches: config.submit.socket,
             timeout: client.connect_timeout,
+            outage_wait: None,
             relay,
             is_named,
             is_private: false,

@@ -92,6 +92,8 @@ pub struct Scheduler {
     pub ended_jobs_bytes_max: u64,
     /// How long ended jobs are remembered.
     pub ended_jobs_keep: Duration,
+    /// How long squeue and scontrol know an ended job.
+    pub min_job_age: Duration,
     /// The SMTP server for `--mail-type` and `dcsched mail`.
     pub mail_server: Option<HostPort>,
     /// The program that sends the mails of `--mail-type` in its place.
@@ -297,6 +299,7 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         ended_jobs_max: section.value(&keys::ENDED_JOBS_MAX),
         ended_jobs_bytes_max: section.value(&keys::ENDED_JOBS_BYTES_MAX),
         ended_jobs_keep: ms(section.value(&keys::ENDED_JOBS_KEEP)),
+        min_job_age: ms(section.value(&keys::MIN_JOB_AGE)),
         listen,
         addresses,
         socket,

@@ -138,6 +138,8 @@ pub static ENDED_JOBS_BYTES_MAX: Key<Size> =
     live("scheduler", "ended_jobs_bytes_max", Size { min_bytes: MIB, max_bytes: 2 * GIB }, 64 * MIB);
 pub static ENDED_JOBS_KEEP: Key<Time> =
     live("scheduler", "ended_jobs_keep", Time { min_ms: 0, max_ms: 3650 * D }, 7 * D);
+pub static MIN_JOB_AGE: Key<Time> =
+    live("scheduler", "min_job_age", Time { min_ms: S, max_ms: 3650 * D }, 5 * M);
 
 pub static NODE_SCHEDULER: Key<SchedulerPlace> = Key {
     table: "node",
@@ -280,6 +282,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &ENDED_JOBS_MAX,
     &ENDED_JOBS_BYTES_MAX,
     &ENDED_JOBS_KEEP,
+    &MIN_JOB_AGE,
     &failover::ETCD,
     &failover::CA,
     &failover::CERTIFICATE,

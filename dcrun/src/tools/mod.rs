@@ -45,6 +45,9 @@ pub struct SchedArgs {
     /// The scheduler's address, instead of DC_SCHED or dc.toml
     #[arg(long, global = true, value_name = "ADDRESS")]
     sched: Option<String>,
+    /// [`Target::outage_wait`].
+    #[arg(skip)]
+    outage_wait: Option<std::time::Duration>,
 }
 
 impl SchedArgs {
@@ -56,7 +59,8 @@ impl SchedArgs {
     fn find(&self, surroundings: &Surroundings) -> Result<Option<Target>, Failed> {
         let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        Ok(Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?)
+        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
+        Ok(found.map(|target| Target { outage_wait: self.outage_wait, ..target }))
     }
 
     fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
@@ -74,7 +78,8 @@ impl SchedArgs {
         let surroundings = Surroundings::of_environment();
         let target = match self.find(&surroundings)? {
             Some(target) => target,
-            None => Self { sched: crate::remote::socket_of_allocation().map_err(Failed::own)? }.target()?,
+            None => Self { sched: crate::remote::socket_of_allocation().map_err(Failed::own)?, ..*self }
+                .target()?,
         };
         Ok(Connection::dial(&target)?)
     }

@@ -219,12 +219,13 @@ impl Daemon {
     pub(super) fn setup(&self, uid: u32) -> Setup {
         Setup {
             name: self.settings.name.clone(),
-            keep_ms: self.settings.core.ended_ns / 1_000_000,
+            keep_ms: self.settings.min_job_age.as_millis() as u64,
             lease_ms: self.settings.lease_ms(),
             jobs_max: self.settings.core.jobs_max as u64,
             tasks_max: self.settings.subtasks_max.min(SUBTASKS_MAX.into()),
             accounts: self.core.accounts_of(uid),
             queue: self.core.default_queue(uid),
+            now_ms: clock::unix_ms(),
         }
     }
 }

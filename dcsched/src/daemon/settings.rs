@@ -33,6 +33,8 @@ pub struct Settings {
     pub mailer: Option<Mailer>,
     pub alarms: Option<dc_config::Alarms>,
     pub job_tmp_dir: Option<PathBuf>,
+    /// How long squeue and scontrol know an ended job.
+    pub min_job_age: Duration,
     /// Times and limits of the core.
     pub core: cluster::Config,
     pub rules: Rules,
@@ -87,6 +89,7 @@ impl Settings {
             mailer: Mailer::of(it),
             alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
+            min_job_age: it.min_job_age.min(it.ended_jobs_keep),
             rules: Rules::of(config),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
@@ -146,6 +149,7 @@ impl Settings {
         self.mailer.clone_from(&new.mailer);
         self.alarms.clone_from(&new.alarms);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
+        self.min_job_age = new.min_job_age;
     }
 }
 

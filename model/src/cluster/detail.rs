@@ -85,7 +85,7 @@ pub struct Run {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Setup {
     pub name: String,
-    /// How long an ended job is remembered.
+    /// How long an ended job is listed: Slurm's MinJobAge.
     pub keep_ms: u64,
     pub lease_ms: u64,
     pub jobs_max: u64,
@@ -95,6 +95,8 @@ pub struct Setup {
     pub accounts: Vec<String>,
     /// That user's default queue; `None`: the user has no queue.
     pub queue: Option<String>,
+    /// The scheduler's date, in ms since 1970; 0 before version 7.
+    pub now_ms: u64,
 }
 
 type Cut = CutText<4096>;
@@ -107,5 +109,5 @@ layouts! { Wire;
     }
     struct Files { program: Cut, cwd: Cut, tasks, stdin: Cut, stdout: Cut, stderr: Cut }
     struct Run { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
-    struct Setup { name, keep_ms, lease_ms, jobs_max, tasks_max, accounts, queue }
+    struct Setup { name, keep_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
 }

@@ -3,6 +3,9 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
+#[path = "slurm_queries/outage.rs"]
+mod outage;
+
 use dc_integration::small::Small;
 use dc_integration::wait::within;
 use dc_integration::{DEADLINE, built, root};

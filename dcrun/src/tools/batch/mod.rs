@@ -50,7 +50,7 @@ pub struct Cli {
     pub(super) wait: bool,
     /// Say whether the script could run, and what it would get; submit nothing
     #[arg(long)]
-    test_only: bool,
+    pub(super) test_only: bool,
     /// Print only the job's number
     #[arg(long)]
     pub(super) parsable: bool,
@@ -93,7 +93,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     if !cli.wait {
         return Ok(0);
     }
-    let wait::Ended { status, reason, .. } = until_ended(target, id)?;
+    let wait::Ended { status, reason, .. } = until_ended(target, id, || {})?;
     // A single script's own status needs no explanation.
     let is_array = cli.options.array.is_some();
     if !reason.is_empty() && (is_array || matches!(status, DC_ERROR | TIME_LIMIT | OUT_OF_MEMORY)) {

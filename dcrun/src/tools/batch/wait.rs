@@ -2,12 +2,15 @@
 
 use super::Failed;
 use dc_client::follow::{FollowError, Follower, Update};
-use dc_client::{Connection, Target};
+use dc_client::{Connection, PATIENCE, Target};
 use dc_model::cluster::client::WhichJob;
 use dc_model::codec::Reader;
 use dcsched_core::job::Durable;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// As in Slurm's sbatch.
+const OUTAGE_TOLD: Duration = Duration::from_secs(18);
 
 pub struct Ended {
     pub status: u8,
@@ -17,12 +20,16 @@ pub struct Ended {
     pub reason: String,
 }
 
-pub fn until_ended(target: Target, id: u64) -> Result<Ended, Failed> {
+/// `tell_outage` is called each time that an outage has lasted another [`OUTAGE_TOLD`].
+pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<Ended, Failed> {
+    // A follower has its own pauses between two tries.
+    let target = Target { outage_wait: None, ..target };
     let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(id), &());
     let (connection, attached) = Connection::until_answered(None, &target, Duration::MAX, &(), attach)?;
     let job = attached.record().map_err(|error| connection.invalid(error))?.uuid;
     let target = Arc::new(target);
     let mut follower = Follower::new(connection, Arc::clone(&target), job, attached)?;
+    let mut silent_since = Instant::now();
     loop {
         for update in follower.turn() {
             match update {
@@ -37,14 +44,21 @@ pub fn until_ended(target: Target, id: u64) -> Result<Ended, Failed> {
                 _ => {}
             }
         }
+        if follower.is_connected() {
+            silent_since = Instant::now();
+        } else if silent_since.elapsed() >= OUTAGE_TOLD {
+            silent_since = Instant::now();
+            tell_outage();
+        }
         follower.wait();
     }
 }
 
 /// [`Ended::own_status`] and [`Ended::reason`] of a job that has failed.
 fn failure(target: &Target, id: u64) -> Option<(u8, String)> {
-    let mut connection = Connection::dial(target).ok()?;
-    let row = connection.jobs(vec![id], true, &()).ok()?.pop()?;
+    let list = |connection: &mut Connection| connection.jobs(vec![id], true, &());
+    let (mut connection, mut rows) = Connection::until_answered(None, target, PATIENCE, &(), list).ok()?;
+    let row = rows.pop()?;
     let state = connection.attach(WhichJob::Id(id), &()).map(|attached| attached.state).unwrap_or_default();
     connection.close();
     let entries = Durable::decode(&mut Reader::new(&state)).map(|state| state.entries);

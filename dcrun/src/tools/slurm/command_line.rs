@@ -1,7 +1,7 @@
 //! What the command lines of srun and salloc have in common with each other and with sbatch's.
 
-use super::VERSION;
 use super::sbatch::{error, others, with_others, wrong_option};
+use super::{VERSION, outage};
 use crate::tools::Failed;
 use crate::tools::batch::options::{Options, one_line};
 use clap::{ArgMatches, Command};
@@ -42,7 +42,7 @@ pub fn unsupported(what: &str) -> Failed {
 /// Ends a command; errors of dc's own become Slurm's, with `doing` before them.
 pub fn end(name: &str, doing: &str, ended: Result<u8, Failed>) -> ExitCode {
     let ended = ended.map_err(|failed| match failed {
-        Failed::Own(why) => error(format!("{doing}: {why}")),
+        Failed::Own(_) => error(format!("{doing}: {}", outage::reason(&failed))),
         other => other,
     });
     dc_command::end(name, &mut std::io::stdout(), ended)

@@ -65,7 +65,8 @@ pub fn target(at: &Surroundings, allocation: Option<u64>) -> Result<Target, Fail
         None => at.var(name).map(ToOwned::to_owned),
     };
     let found = Target::find(Named::Elsewhere, &dc_config::Surroundings::of(var), var, &at.cwd)?;
-    found.map_or_else(|| SchedArgs::default().target(), Ok)
+    let target = found.map_or_else(|| SchedArgs::default().target(), Ok)?;
+    Ok(Target { outage_wait: Some(super::outage::WAIT), ..target })
 }
 
 /// The variables of a command in the running job with this `SLURM_JOB_ID`.

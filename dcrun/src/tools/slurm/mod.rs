@@ -2,6 +2,7 @@
 
 mod command_line;
 mod holder;
+mod outage;
 mod query;
 mod salloc;
 mod sbatch;

@@ -97,7 +97,9 @@ fn at_schedulers(
     let sockets = private_sockets().into_iter().filter(|_| sched.sched.is_none());
     // A socket may be another host's, or that of a scheduler that was killed.
     let private = sockets.filter_map(|socket| {
-        ask(SchedArgs { sched: Some(socket.to_str()?.to_owned()) }.target().ok()?).ok().flatten()
+        ask(SchedArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.target().ok()?)
+            .ok()
+            .flatten()
     });
     let mut found: Vec<_> = private.collect();
     match usual {

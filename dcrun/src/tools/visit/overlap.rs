@@ -56,7 +56,7 @@ fn try_run(cli: Cli, signals: &Signals) -> Result<u8, Failed> {
         cli.kernel.splice(..0, ["/usr/bin/env".into(), format!("TERM={terminal}").into()]);
     }
     let argv: Vec<Vec<u8>> = cli.kernel.into_iter().map(OsStringExt::into_vec).collect();
-    let (sched, word) = (SchedArgs { sched: cli.sched }, cli.overlap.unwrap_or_default());
+    let (sched, word) = (SchedArgs { sched: cli.sched, outage_wait: None }, cli.overlap.unwrap_or_default());
     let jobs = signals::let_end(|| find::named(&sched, &word))?;
     let chosen = choose(&jobs, cli.nodelist.as_ref())?;
     if cli.pty && chosen.len() > 1 {

@@ -36,9 +36,10 @@ fn without_a_quorum_commands_say_so_and_no_work_is_lost() {
     commands.push(sh(&heads, last, "dcqueue").start());
     commands.push(sh(&heads, last, "dcsched failover status").start());
     for ended in commands.into_iter().map(|command| command.finish()) {
-        // Slurm's commands have Slurm's status.
+        // Slurm's commands have Slurm's status and words.
         let is_right = matches!(ended.code, 1 | 125) && ended.err.lines().count() == 1;
-        assert!(is_right && ended.err.contains("quorum"), "{ended:?}\n{}", heads.said());
+        let is_slurms = ended.code == 1 && ended.err.contains("Unable to contact slurm controller");
+        assert!(is_right && (is_slurms || ended.err.contains("quorum")), "{ended:?}\n{}", heads.said());
         print!("{}", ended.err);
     }
     is_refused(&sh(&heads, last, "dcsched token").run(), 125, "quorum");

@@ -60,6 +60,11 @@ impl Ids {
         both
     }
 
+    /// The ids of the jobs that these are, or are parts of.
+    pub fn whole_jobs(&self) -> Self {
+        Self(self.0.keys().map(|job| (*job, vec![Id { job: *job, tasks: None, step: None }])).collect())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

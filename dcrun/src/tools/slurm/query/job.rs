@@ -57,6 +57,30 @@ pub fn list(
     Ok(jobs)
 }
 
+/// As [`list`], without jobs and tasks that ended before Slurm's MinJobAge.
+pub fn list_recent(
+    connection: &mut Connection,
+    setup: Setup,
+    selection: Selection,
+    ids: &Ids,
+) -> Result<Vec<Job>, Failed> {
+    let now_ms = if setup.now_ms > 0 { setup.now_ms } else { jiff::Timestamp::now().as_millisecond() as u64 };
+    let oldest_ms = now_ms.saturating_sub(setup.keep_ms);
+    let mut jobs = list(connection, setup, selection, ids)?;
+    jobs.retain(|job| !job.state.has_ended() || job.run.ended_ms == 0 || job.run.ended_ms >= oldest_ms);
+    Ok(jobs)
+}
+
+/// Whether Slurm would still know one of these jobs, or any task of one of these arrays.
+pub fn is_known(connection: &mut Connection, setup: Setup, ids: &Ids) -> Result<bool, Failed> {
+    let rows = connection.jobs(ids.jobs(), true, &())?;
+    if rows.is_empty() || rows.iter().any(|row| row.status.is_none()) {
+        return Ok(!rows.is_empty());
+    }
+    let selection = Selection { ended: true, ..Selection::default() };
+    Ok(!list_recent(connection, setup, selection, &ids.whole_jobs())?.is_empty())
+}
+
 /// The books' entries for any number of jobs.
 pub fn entries(connection: &mut Connection, query: &Query) -> Result<Vec<Entry>, Failed> {
     if query.ids.is_empty() {

@@ -18,6 +18,7 @@ mod state;
 mod table;
 mod values;
 
+use super::outage::{self, SchedulerOutage};
 use crate::tools::{Failed, Said, SchedArgs};
 use clap::Parser;
 use dc_client::Connection;
@@ -26,6 +27,7 @@ use dc_model::shown::{plain, shown};
 use dc_model::slurm::ONLY_PARTITION;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// Slurm's status for any error.
 const ERROR: u8 = 1;
@@ -73,10 +75,28 @@ fn run<C: Parser>(name: &'static str, work: fn(C, &mut Said<'_>) -> Result<u8, F
 }
 
 /// Prints one of Slurm's error messages that lack the command's name.
-fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> {
+pub(super) fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> {
     said.out.flush()?;
     let _ = writeln!(io::stderr(), "{}", plain(text));
     Ok(ERROR)
+}
+
+/// Reports an outage by the lines of `words`, which also gives the status. Other results pass.
+fn in_outage(
+    ended: Result<u8, Failed>,
+    said: &mut Said<'_>,
+    words: impl FnOnce(SchedulerOutage) -> (String, u8),
+) -> Result<u8, Failed> {
+    let Some(outage) = ended.as_ref().err().and_then(SchedulerOutage::of) else { return ended };
+    let (lines, status) = words(outage);
+    lines.lines().try_for_each(|line| bare_error(said, line).map(drop))?;
+    outage.caution().iter().try_for_each(|caution| said.complain(caution))?;
+    Ok(status)
+}
+
+/// The usual words of an outage: the call of Slurm's library that has failed, and why.
+fn failed_call(call: &str) -> impl FnOnce(SchedulerOutage) -> (String, u8) {
+    move |outage| (format!("{call}: {outage}"), ERROR)
 }
 
 // The options that all these commands have; a doc comment would replace their descriptions.
@@ -108,7 +128,20 @@ struct Common {
 
 impl Common {
     fn dial(&self) -> Result<(Connection, Setup), Failed> {
-        let mut connection = self.sched.dial()?;
+        self.dial_within(Some(outage::WAIT))
+    }
+
+    /// Slurm's words when its accounting daemon is down, which is the scheduler in dc.
+    fn books_outage(&self, name: &str) -> String {
+        let place = self.sched.target().map_or_else(|_| "localhost".to_owned(), |target| target.shown());
+        format!(
+            "{name}: error: slurm_persist_conn_open_without_init: failed to open persistent connection to \
+             host:{place}: Connection refused\n{name}: error: Sending PersistInit msg: Connection refused"
+        )
+    }
+
+    fn dial_within(&self, outage_wait: Option<Duration>) -> Result<(Connection, Setup), Failed> {
+        let mut connection = SchedArgs { outage_wait, ..self.sched.clone() }.dial()?;
         let setup = connection.setup(nix::unistd::getuid().as_raw())?;
         match items(self.clusters.as_deref()).find(|name| !["all", "-1", &setup.name].contains(name)) {
             Some(name) => {
@@ -140,16 +173,19 @@ fn partition(queue: &str) -> &str {
     if queue.is_empty() { ONLY_PARTITION } else { queue }
 }
 
-/// Runs `show` once, or every so many seconds.
+/// Runs `show` once, or every so many seconds, also through an outage, in which `call` is said to fail.
 fn repeat(
     seconds: Option<u32>,
+    call: &str,
     said: &mut Said<'_>,
     mut show: impl FnMut(&mut Said<'_>) -> Result<u8, Failed>,
 ) -> Result<u8, Failed> {
     loop {
-        let status = show(said)?;
-        let Some(seconds) = seconds.filter(|_| status == 0) else { return Ok(status) };
+        let shown = show(said);
+        let is_outage = shown.is_err();
+        let status = in_outage(shown, said, failed_call(call))?;
+        let Some(seconds) = seconds.filter(|_| status == 0 || is_outage) else { return Ok(status) };
         said.text("\n")?;
-        std::thread::sleep(std::time::Duration::from_secs(seconds.max(1).into()));
+        std::thread::sleep(Duration::from_secs(seconds.max(1).into()));
     }
 }

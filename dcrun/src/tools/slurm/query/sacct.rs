@@ -6,7 +6,7 @@ use super::sacct_fields::{FIELDS, OF_FILES, OF_SCHEDULER, Row};
 use super::state::{COMPLETING, PENDING, RUNNING, State};
 use super::table::{Style, Table};
 use super::values::{self, Unit};
-use super::{Common, accepts, items, partition};
+use super::{Common, ERROR, accepts, in_outage, items, partition};
 use crate::tools::{Failed, Said, acct, filter};
 use clap::Parser;
 use dc_client::Connection;
@@ -98,6 +98,14 @@ pub struct Cli {
 }
 
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+    let listed = list(&cli, said);
+    in_outage(listed, said, |_| {
+        let last = "sacct: error: Problem talking to the database: Connection refused";
+        (format!("{}\n{last}", cli.common.books_outage("sacct")), ERROR)
+    })
+}
+
+fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     if cli.helpformat {
         for names in FIELDS.chunks(4) {
             said.line(&names.iter().map(|field| format!("{:20}", field.name)).collect::<String>())?;

@@ -1,7 +1,7 @@
 //! `sacctmgr list`: a user's accounts, the QOS and the cluster. It changes nothing: dc.toml has the accounts.
 
 use super::table::{Field, Style, Table, field};
-use super::{Common, accepts, values};
+use super::{Common, ERROR, accepts, in_outage, values};
 use crate::tools::{Failed, Said, filter};
 use clap::Parser;
 use dc_model::shown::shown;
@@ -43,6 +43,11 @@ const FIELDS: &[Field<Row>] = &[
 ];
 
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+    let listed = list(&cli, said);
+    in_outage(listed, said, |_| (cli.common.books_outage("sacctmgr"), ERROR))
+}
+
+fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let abbreviates = |word: &str, known: &str| word.len() >= 3 && known.starts_with(&word.to_lowercase());
     let entity = match &cli.words[..] {
         [verb, entity, ..] if abbreviates(verb, "list") || abbreviates(verb, "show") => {

@@ -3,7 +3,8 @@
 use super::ids::Ids;
 use super::job::{self, Job};
 use super::state::{PENDING, State};
-use super::{Common, ERROR, bare_error, default_from};
+use super::{Common, ERROR, bare_error, default_from, failed_call, in_outage};
+use crate::tools::slurm::outage::{LONG_WAIT, WAIT};
 use crate::tools::{Failed, Said, cancel, filter};
 use clap::Parser;
 use dc_client::{ClusterError, Connection};
@@ -81,6 +82,18 @@ type Errors = Vec<(String, String)>;
 
 pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     cli.read_variables();
+    let ended = cancel_selected(&cli, said);
+    in_outage(ended, said, |outage| {
+        if !cli.names_jobs_only() {
+            return failed_call("slurm_load_jobs error")(outage);
+        }
+        let words = cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::items);
+        let line = |id| format!("scancel: error: Kill job error on job id {}: {outage}\n", shown(id));
+        (words.map(line).collect(), outage.code())
+    })
+}
+
+fn cancel_selected(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let ids = Ids::parse(&cli.jobs).map_err(|word| Failed::own(format!("Invalid job id {}", shown(word))))?;
     let signal = match cli.signal.as_deref().map(|given| crate::signal::parse(given).ok_or(given)).transpose()
     {
@@ -101,15 +114,14 @@ pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         (&cli.reservation, 'v'),
         (&cli.wckey, 'w'),
     ];
-    let has_filter = filters.iter().any(|(given, _)| given.is_some())
-        || [&cli.name, &cli.state, &cli.nodelist].iter().any(|given| given.is_some())
-        || uids.is_some();
+    let has_filter = cli.has_filter();
     let is_named = !ids.is_empty();
     // `scancel --me "$UNSET"` must not cancel everything.
     if !is_named && (!has_filter || !cli.jobs.is_empty()) {
         return Err(Failed::own("No job identification provided"));
     }
-    let (mut connection, setup) = cli.common.dial()?;
+    let (mut connection, setup) =
+        cli.common.dial_within(Some(if cli.names_jobs_only() { WAIT } else { LONG_WAIT }))?;
     crate::signals::outlive_own_stop();
     let is_cancel = signal.is_none_or(|signal| signal == SIGKILL && !cli.batch);
     let (mut errors, mut found) = (Errors::new(), BTreeSet::new());
@@ -198,6 +210,19 @@ fn cancel_jobs(
 }
 
 impl Cli {
+    fn has_filter(&self) -> bool {
+        let Self { account, partition, qos, reservation, wckey, name, state, nodelist, user, .. } = self;
+        self.me
+            || [account, partition, qos, reservation, wckey, name, state, nodelist, user]
+                .iter()
+                .any(|it| it.is_some())
+    }
+
+    /// Whether Slurm's scancel would cancel without listing the jobs first.
+    fn names_jobs_only(&self) -> bool {
+        !self.has_filter() && self.signal.is_none() && self.jobs.iter().all(|list| !list.contains('.'))
+    }
+
     fn read_variables(&mut self) {
         default_from(&mut self.account, "SCANCEL_ACCOUNT");
         default_from(&mut self.name, "SCANCEL_NAME");

@@ -4,7 +4,8 @@ use super::ids::{Id, Ids};
 use super::job::{self, Job};
 use super::node_fields;
 use super::state::PENDING;
-use super::{Common, bare_error, show, values};
+use super::{Common, ERROR, bare_error, failed_call, in_outage, show, values};
+use crate::tools::slurm::outage::{LONG_WAIT, WAIT};
 use crate::tools::{Failed, Said, change, filter};
 use clap::Parser;
 use dc_client::{ClusterError, Connection};
@@ -15,6 +16,8 @@ use dc_model::shown::shown;
 use dc_model::{hostlist, timespec};
 
 const INVALID: &str = "Invalid job id specified";
+/// Slurm's reason for any change of a job that its controller has not answered.
+const UNEXPECTED: &str = "Unexpected message received";
 /// In the order in which abbreviations are tried.
 const COMMANDS: &[&str] = &[
     "show",
@@ -79,23 +82,34 @@ fn keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let Some((command, rest)) = cli.words.split_first() else { return Ok(0) };
     let held = |held| Change { held: Some(held), ..Change::default() };
+    let change = |said: &mut Said<'_>, more: &str, change: Change| {
+        let ended = cli.change(rest, said, |_| Ok(change.clone()));
+        in_outage(ended, said, |_| (unchanged(rest, more), ERROR))
+    };
+    let suspend_error = format!("slurm_suspend error: {UNEXPECTED}\n");
     match keyword(command, COMMANDS) {
         Some("show") => cli.show(rest, said),
-        Some("hold" | "uhold") => cli.change(rest, said, |_| Ok(held(Hold::ByUser))),
-        Some("release") => cli.change(rest, said, |_| Ok(held(Hold::No))),
-        Some("requeue") => cli.change(rest, said, |_| Ok(Change { requeue: true, ..Change::default() })),
-        Some("requeuehold") => cli.change(rest, said, |_| Ok(Change { requeue: true, ..held(Hold::ByUser) })),
+        Some("hold" | "uhold") => change(said, &suspend_error, held(Hold::ByUser)),
+        Some("release") => change(said, &suspend_error, held(Hold::No)),
+        Some("requeue") => change(said, "", Change { requeue: true, ..Change::default() }),
+        Some("requeuehold") => change(said, "", Change { requeue: true, ..held(Hold::ByUser) }),
         Some("update") => cli.update(rest, said),
         Some("ping") => cli.ping(said),
         Some("reconfigure") => {
-            cli.common.dial()?.0.order(|request| FromClient::Reload { request })?;
-            Ok(0)
+            cli.order(said, "slurm_reconfigure error", |request| FromClient::Reload { request })
         }
         Some(_) => {
             Err(Failed::own("partitions and reservations are set in dc.toml: edit it, and run dcctl reload"))
         }
         None => bare_error(said, &format!("invalid keyword: {command}")),
     }
+}
+
+/// Slurm's lines for jobs that were not changed because of an outage; `more` follows each.
+fn unchanged(words: &[String], more: &str) -> String {
+    let jobs = words.iter().flat_map(|list| filter::items(list));
+    let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
+    jobs.map(|job| format!("{UNEXPECTED} for job {}\n{more}", shown(job))).collect()
 }
 
 /// `show hostnames`, `hostlist` and `hostlistsorted`: they need no scheduler.
@@ -130,6 +144,17 @@ fn changed_limit(job: &Job, value: &str) -> Result<String, String> {
 }
 
 impl Cli {
+    /// Sends one request; `call` is Slurm's name for it.
+    fn order(
+        &self,
+        said: &mut Said<'_>,
+        call: &str,
+        request: impl FnOnce(u64) -> FromClient,
+    ) -> Result<u8, Failed> {
+        let sent = self.common.dial().and_then(|(mut connection, _)| Ok(connection.order(request)?));
+        in_outage(sent.map(|_| 0), said, failed_call(call))
+    }
+
     fn show(&self, words: &[String], said: &mut Said<'_>) -> Result<u8, Failed> {
         let Some((first, rest)) = words.split_first() else {
             return bare_error(said, "too few arguments for keyword:show");
@@ -145,7 +170,21 @@ impl Cli {
         if entity.starts_with("host") {
             return show_hosts(entity, named, said);
         }
-        let (mut connection, setup) = self.common.dial()?;
+        let call = match entity {
+            "config" => "slurm_load_ctl_conf error",
+            "jobs" | "jobid" => "slurm_load_jobs error",
+            "nodes" | "nodename" => "slurm_load_node error",
+            "partitions" | "partitionname" => "slurm_load_partitions error",
+            "licenses" => "slurm_load_license error",
+            _ => "slurm_load_reservations error",
+        };
+        let shown = self.show_entity(entity, named, said);
+        in_outage(shown, said, failed_call(call))
+    }
+
+    fn show_entity(&self, entity: &str, named: Option<String>, said: &mut Said<'_>) -> Result<u8, Failed> {
+        let wait = if entity.starts_with("job") && named.is_some() { LONG_WAIT } else { WAIT };
+        let (mut connection, setup) = self.common.dial_within(Some(wait))?;
         let is_named = |name: &str| named.as_deref().is_none_or(|named| named == name);
         let (records, none): (Vec<_>, _) = match entity {
             "config" => {
@@ -160,9 +199,13 @@ impl Cli {
                 let ids = Ids::parse(&named)
                     .map_err(|word| Failed::own(format!("Invalid job id: {}", shown(word))))?;
                 let selection = Selection { ended: true, files: true, ..Selection::default() };
-                let mut jobs = job::list(&mut connection, setup, selection, &ids)?;
+                let mut jobs = job::list_recent(&mut connection, setup.clone(), selection, &ids)?;
                 jobs.sort_by_key(|job| (job.detail.id, job.task()));
-                if jobs.is_empty() && named.is_some() {
+                if let Some(name) = named.as_ref().filter(|_| jobs.is_empty()) {
+                    let is_task = ids.jobs().into_iter().any(|id| ids.names_tasks(id));
+                    if is_task && job::is_known(&mut connection, setup, &ids)? {
+                        return said.line(&format!("Job {name} not found")).map(|()| ERROR);
+                    }
                     return bare_error(said, &format!("slurm_load_jobs error: {INVALID}"));
                 }
                 (jobs.iter().map(show::job).collect(), "No jobs in the system")
@@ -172,7 +215,7 @@ impl Cli {
                 let names = filter::hosts(&named)?;
                 if let Some(name) = names.iter().find(|name| nodes.iter().all(|node| node.row.name != **name))
                 {
-                    return said.line(&format!("Node {name} not found")).map(|()| super::ERROR);
+                    return said.line(&format!("Node {name} not found")).map(|()| ERROR);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
                 (nodes.iter().map(|node| show::node(node, &partitions)).collect(), "No nodes in the system")
@@ -195,7 +238,7 @@ impl Cli {
             Some(name) => {
                 let kind =
                     ["Partition", "License", "Reservation"].into_iter().find(|it| entity[1..3] == it[1..3]);
-                said.line(&format!("{} {name} not found", kind.unwrap_or_default())).map(|()| super::ERROR)
+                said.line(&format!("{} {name} not found", kind.unwrap_or_default())).map(|()| ERROR)
             }
             None if records.is_empty() => said.line(none).map(|()| 0),
             None => records
@@ -206,7 +249,7 @@ impl Cli {
     }
 
     fn ping(&self, said: &mut Said<'_>) -> Result<u8, Failed> {
-        let answer = self.common.dial();
+        let answer = self.common.dial_within(None);
         let place = self.common.sched.target().map(|target| match &answer {
             Ok((leader, _)) if target.has_several() => leader.place().to_owned(),
             _ => target.shown(),
@@ -244,7 +287,13 @@ impl Cli {
                 Err(_) => vec![INVALID.to_owned()],
                 Ok(ids) => {
                     let jobs = job::list(&mut connection, setup.clone(), selection, &ids)?;
-                    apply(&mut connection, &jobs, &ids, &change_of)?
+                    match jobs.is_empty() {
+                        false => apply(&mut connection, &jobs, &ids, &change_of)?,
+                        true if !ids.is_empty() && job::is_known(&mut connection, setup.clone(), &ids)? => {
+                            vec!["Job has already finished".to_owned()]
+                        }
+                        true => vec![INVALID.to_owned()],
+                    }
                 }
             };
             for why in errors {
@@ -293,8 +342,12 @@ impl Cli {
                 }
             };
             let (nodes, reason) = (filter::hosts([&nodes])?, reason.unwrap_or_default());
-            self.common.dial()?.0.order(|request| FromClient::Drain { request, nodes, drain, reason })?;
-            return Ok(0);
+            return self.order(said, "slurm_update error", |request| FromClient::Drain {
+                request,
+                nodes,
+                drain,
+                reason,
+            });
         }
         let Some(jobs) = take(&["jobid", "job"]) else {
             return Err(Failed::own("update wants JobId=ID or NodeName=NODES; all else is set in dc.toml"));
@@ -302,13 +355,15 @@ impl Cli {
         if settings.is_empty() {
             return bare_error(said, "No changes specified");
         }
-        self.change(&[jobs], said, |job| {
+        let jobs = [jobs];
+        let ended = self.change(&jobs, said, |job| {
             settings.iter().try_fold(Change::default(), |change, (key, value)| {
                 let value = if key == "timelimit" { changed_limit(job, value)? } else { value.clone() };
                 let value = if key == "dependency" && value == "0" { "" } else { &value };
                 change::read(change, &format!("{key}={value}"))
             })
-        })
+        });
+        in_outage(ended, said, |_| (unchanged(&jobs, ""), ERROR))
     }
 }
 
@@ -319,10 +374,6 @@ fn apply(
     ids: &Ids,
     change_of: impl Fn(&Job) -> Result<Change, String>,
 ) -> Result<Vec<String>, Failed> {
-    if jobs.is_empty() {
-        let has_ended = !ids.jobs().is_empty() && !connection.jobs(ids.jobs(), true, &())?.is_empty();
-        return Ok(vec![if has_ended { "Job has already finished" } else { INVALID }.to_owned()]);
-    }
     let mut errors = Vec::new();
     for rows in jobs.chunk_by(|a, b| a.detail.id == b.detail.id) {
         let (job, id) = (&rows[0], rows[0].detail.id);

@@ -101,7 +101,8 @@ pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     if let Some(word) = items(cli.states.as_deref()).find(|word| !is_known(word)) {
         return Err(Failed::own(format!("Bad state string: \"{}\"", shown(word))));
     }
-    repeat(cli.iterate, said, |said| cli.show(said))
+    let call = if cli.reservation { "slurm_load_reservations" } else { "slurm_load_partitions" };
+    repeat(cli.iterate, call, said, |said| cli.show(said))
 }
 
 fn is_in(node: &Node, state: &str) -> bool {

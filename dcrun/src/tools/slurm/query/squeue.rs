@@ -7,6 +7,7 @@ use super::job_fields::{self, FIELDS, OF_FILES};
 use super::state::{PENDING, State};
 use super::values::{self, Unit};
 use super::{Common, accepts, bare_error, default_from, items, partition, repeat};
+use crate::tools::slurm::outage::{LONG_WAIT, WAIT};
 use crate::tools::{Failed, Said, filter};
 use clap::Parser;
 use dc_client::Connection;
@@ -99,7 +100,12 @@ pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let uids = filter::users(cli.user.as_deref(), cli.me)
         .map_err(|why| Failed::own(format!("Invalid user: {why}")))?;
     let uids: Vec<u32> = uids.into_iter().flatten().collect();
-    repeat(cli.iterate, said, |said| match cli.steps {
+    let call = match (&cli.nodelist, &cli.steps) {
+        (Some(_), _) => "slurm_load_node error",
+        (None, Some(_)) => "slurm_get_job_steps error",
+        (None, None) => "slurm_load_jobs error",
+    };
+    repeat(cli.iterate, call, said, |said| match cli.steps {
         Some(_) => cli.show_steps(&ids, &uids, said),
         None => cli.show_jobs(&ids, &uids, said),
     })
@@ -177,7 +183,9 @@ impl Cli {
             self.states.as_deref().or(self.start.then_some(PENDING.short)).map(State::list).transpose();
         let states =
             states.map_err(|word| Failed::own(format!("Invalid job state specified: {}", shown(word))))?;
-        let (mut connection, setup) = self.common.dial()?;
+        let is_single = ids.all().count() == 1;
+        let (mut connection, setup) =
+            self.common.dial_within(Some(if is_single { LONG_WAIT } else { WAIT }))?;
         let nodes = self.nodes(&mut connection)?;
         let selection = Selection {
             uids: uids.to_vec(),
@@ -187,8 +195,8 @@ impl Cli {
             ..Selection::default()
         };
         let cluster = setup.name.clone();
-        let mut jobs = job::list(&mut connection, setup, selection, ids)?;
-        if jobs.is_empty() && ids.all().count() == 1 && connection.jobs(ids.jobs(), true, &())?.is_empty() {
+        let mut jobs = job::list_recent(&mut connection, setup.clone(), selection, ids)?;
+        if jobs.is_empty() && is_single && !job::is_known(&mut connection, setup, ids)? {
             return bare_error(said, "slurm_load_jobs error: Invalid job id specified");
         }
         jobs.retain(|job| {
@@ -220,7 +228,7 @@ impl Cli {
         }
         let format = self.format(STEPS, STEP_FIELDS, "job step")?;
         let sort = Sort::parse(self.sort.as_deref().unwrap_or("P,i"), STEP_FIELDS)?;
-        let (mut connection, setup) = self.common.dial()?;
+        let (mut connection, setup) = self.common.dial_within(Some(LONG_WAIT))?;
         let nodes = self.nodes(&mut connection)?;
         let mut steps = job::steps(&mut connection, ids.jobs())?;
         steps.retain(|step| {

@@ -1,10 +1,13 @@
 //! `sshare`: shares and recent usage of accounts and their users.
 
 use super::table::{Field, Style, Table, field};
-use super::{Common, accepts, values};
+use super::{Common, accepts, in_outage, values};
 use crate::tools::{Failed, Said, filter};
 use clap::Parser;
 use dc_model::cluster::ShareRow;
+
+/// Slurm's status when the controller does not answer.
+const NO_SHARES: u8 = 255;
 
 #[derive(Parser, Debug)]
 #[command(name = "sshare", about = "Lists the shares of a dc cluster, as Slurm's sshare does")]
@@ -41,6 +44,11 @@ const FIELDS: &[Field<ShareRow>] = &[
 ];
 
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+    let listed = list(&cli, said);
+    in_outage(listed, said, |outage| (format!("Couldn't get shares from controller: {outage}"), NO_SHARES))
+}
+
+fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let table = Table::parse(&cli.format, FIELDS)?;
     let uids = filter::users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
     let mut rows = cli.common.dial()?.0.standing()?.1;

@@ -6,6 +6,7 @@ pub(super) mod others;
 pub(super) mod variables;
 
 use super::VERSION;
+use super::outage::{self, SchedulerOutage};
 use crate::tools::batch::script::{self, Mark, Script};
 use crate::tools::batch::{self, Cli, options};
 use crate::tools::{Failed, Said};
@@ -23,7 +24,7 @@ const WRONG_OPTION: u8 = 255;
 pub fn main() -> ExitCode {
     let mut out = io::stdout();
     let ended = run(&mut Said { name: NAME, out: &mut out }).map_err(|failed| match failed {
-        Failed::Own(why) => error(format!("Batch job submission failed: {why}")),
+        Failed::Own(_) => error(format!("Batch job submission failed: {}", outage::reason(&failed))),
         other => other,
     });
     dc_command::end(NAME, &mut out, ended)
@@ -80,9 +81,14 @@ fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
         warnings.extend(other_systems(&script, header.is_empty())?);
     }
     warnings.extend(meaning::apply(&mut cli.options, &script.name)?);
+    cli.sched.outage_wait = Some(if cli.test_only { outage::LONG_WAIT } else { outage::WAIT });
     let cluster = cluster(&matches, &cli)?;
     let vars = export::environment(cli.options.export.take().as_deref(), batch::login_environment());
-    let submitted = batch::submit(&cli, &script, vars)?;
+    let submitted = batch::submit(&cli, &script, vars);
+    if let Some(outage) = submitted.as_ref().err().and_then(SchedulerOutage::of).filter(|_| cli.test_only) {
+        return super::query::bare_error(said, &format!("allocation failure: {outage}"));
+    }
+    let submitted = submitted?;
     match submitted.id {
         Some(_) if matches.contains_id("quiet") => {}
         Some(id) if cli.parsable => {
@@ -102,7 +108,11 @@ fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
         .try_for_each(|text| said.complain(&format!("Warning: {text}")))?;
     match submitted.id.filter(|_| cli.wait) {
         Some(id) => {
-            Ok(batch::until_ended(submitted.target, id).map_err(|why| error(why.to_string()))?.own_status)
+            let retrying = "error: Currently unable to load job state information, retrying";
+            let tell = || dc_command::say(NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
+            Ok(batch::until_ended(submitted.target, id, tell)
+                .map_err(|why| error(why.to_string()))?
+                .own_status)
         }
         None => Ok(0),
     }

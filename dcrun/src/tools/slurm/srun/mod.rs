@@ -9,6 +9,7 @@ mod step;
 
 use super::command_line::{self, unsupported};
 use super::holder::{self, Holder};
+use super::outage;
 use super::sbatch::{error, wrong_option};
 use crate::console::Events;
 use crate::run::Session;
@@ -83,9 +84,9 @@ fn run() -> Result<u8, Failed> {
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
     let is_described = job::NEEDED.iter().all(|name| at.var(name).is_some());
     if Some(id) != own || !is_described {
-        let variables = holder::variables(&holder::target(&at, None)?, id, &signals);
-        let variables =
-            variables.map_err(|why| error(format!("Unable to confirm allocation for job {id}: {why}")))?;
+        let variables = holder::variables(&holder::target(&at, None)?, id, &signals).map_err(|why| {
+            error(format!("Unable to confirm allocation for job {id}: {}", outage::reason(&why.into())))
+        })?;
         if Some(id) == own {
             at.vars.retain(|(name, _)| !job::NEEDED.iter().any(|it| name == it));
             at.vars.extend(variables.into_iter().filter(|(name, _)| job::NEEDED.iter().any(|it| name == it)));
@@ -137,9 +138,9 @@ fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Resul
     let session = Session { view, events: Events::None, at, signals, began: Instant::now() };
     remote::submit_step(session, target, |rows, view| step::make(cli, id, rows, view, at)).map_err(|failed| {
         match failed {
-            Failed::Own(why) => {
+            Failed::Own(_) => {
                 // A scheduler without steps does not know their section of the job record.
-                let why = why.to_string();
+                let why = outage::reason(&failed);
                 let why = if why.contains("record cannot be read") {
                     "the scheduler must be upgraded for srun"
                 } else {
