@@ -100,6 +100,13 @@ impl Replica {
         self.nodes.get(&number)
     }
 
+    /// A node's row, or one without an address if the scheduler has not listed the node.
+    #[must_use]
+    pub fn node_or_stand_in(&self, number: u32) -> NodeRow {
+        let stand_in = || NodeRow { number, name: format!("node {number}"), ..NodeRow::default() };
+        self.node(number).cloned().unwrap_or_else(stand_in)
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRow> {
         self.nodes.values()
     }
@@ -119,8 +126,8 @@ impl Replica {
         }
     }
 
-    /// Replaces the state by that after decision `seq`, as encoded by the scheduler's core.
-    pub fn take_state(&mut self, state: &[u8], seq: u64) -> Result<(), Contradiction> {
+    /// Replaces the state by that after decision `seq`, as encoded by the scheduler's core; gives the old one.
+    pub fn take_state(&mut self, state: &[u8], seq: u64) -> Result<Durable, Contradiction> {
         let mut reader = Reader::new(state);
         let durable = Durable::decode(&mut reader).map_err(|_| Contradiction)?;
         let is_its = durable.seq == seq
@@ -136,8 +143,7 @@ impl Replica {
             (subtask, Runs { lane: Lane { subtask, attempt, rank, node }, cpus: CpuSet::new() })
         };
         self.running = runs.map(lane).collect();
-        self.durable = durable;
-        Ok(())
+        Ok(std::mem::replace(&mut self.durable, durable))
     }
 
     /// Applies the next record; gives the attempt that it ends, if that was seen running.

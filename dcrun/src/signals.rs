@@ -116,6 +116,11 @@ pub enum Wish {
     Pass(u8),
     /// Stop the ranks and dcrun, until it is told to go on.
     Hold,
+    /// Stop dcrun alone.
+    HoldSelf,
+    /// End dcrun alone, because of this signal.
+    Leave(u8),
+    Nothing,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

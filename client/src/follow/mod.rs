@@ -29,12 +29,13 @@ pub struct Attached {
     seq: u64,
     record: Vec<u8>,
     is_passive: bool,
+    keeps_times: bool,
 }
 
 impl Attached {
     pub(crate) fn of(answer: ToClient) -> Option<Self> {
         let ToClient::Attached { id, wants, record, seq, state, .. } = answer else { return None };
-        Some(Self { id, wants: *wants, state, seq, record, is_passive: false })
+        Some(Self { id, wants: *wants, state, seq, record, is_passive: false, keeps_times: false })
     }
 
     pub fn record(&self) -> Result<JobRecord, DecodeError> {
@@ -56,6 +57,22 @@ impl Connection {
             return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text: text.to_owned() });
         }
         let answer = self.ask(|request| FromClient::Watch { request, job, after: 0 }, &())?;
+        Attached::of(answer).map_or_else(
+            || self.unexpected(),
+            |it| Ok(Attached { is_passive: true, keeps_times: true, ..it }),
+        )
+    }
+
+    /// As [`Connection::attach`], but the scheduler does not count this command until [`Follower::offer_merge`].
+    pub fn attach_passively(
+        &mut self,
+        job: WhichJob,
+        signals: &impl Interrupt,
+    ) -> Result<Attached, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            return self.attach(job, signals);
+        }
+        let answer = self.ask(|request| FromClient::Watch { request, job, after: 0 }, signals)?;
         Attached::of(answer).map_or_else(|| self.unexpected(), |it| Ok(Attached { is_passive: true, ..it }))
     }
 }
@@ -115,7 +132,10 @@ enum Pending {
 /// Never blocks, except in [`Follower::wait`].
 pub struct Follower {
     job: JobUuid,
+    /// The scheduler does not count it as a command of the job, and does not ask it to merge.
     is_passive: bool,
+    /// Times in decisions stay on the scheduler's axis.
+    keeps_times: bool,
     link: Link,
     /// The number of the last request to follow the job again.
     attach_request: Option<u64>,
@@ -139,6 +159,7 @@ impl Follower {
         let mut follower = Self {
             job,
             is_passive: attached.is_passive,
+            keeps_times: attached.keeps_times,
             link: Link::new(connection, target)?,
             attach_request: None,
             pending: VecDeque::new(),
@@ -159,12 +180,7 @@ impl Follower {
             self.clock.on_connected();
             self.pending.clear();
             self.received_seq = self.given_seq;
-            let (job, after) = (WhichJob::Uuid(self.job), self.given_seq);
-            let is_passive = self.is_passive;
-            self.attach_request = Some(self.link.send_first(|request| match is_passive {
-                true => FromClient::Watch { request, job, after },
-                false => FromClient::Attach { request, job, after },
-            }));
+            self.attach_again();
         }
         let mut messages = Vec::new();
         let failure = self.link.receive(&mut messages);
@@ -172,6 +188,21 @@ impl Follower {
         self.give_durable();
         self.updates.extend(failure.map(Update::Failed));
         std::mem::take(&mut self.updates)
+    }
+
+    fn attach_again(&mut self) {
+        let (job, after, is_passive) = (WhichJob::Uuid(self.job), self.given_seq, self.is_passive);
+        self.attach_request = Some(self.link.send_first(|request| match is_passive {
+            true => FromClient::Watch { request, job, after },
+            false => FromClient::Attach { request, job, after },
+        }));
+    }
+
+    /// From here on the scheduler counts this as a command of the job, and may ask it to merge.
+    pub fn offer_merge(&mut self) {
+        if std::mem::take(&mut self.is_passive) && self.link.is_connected() {
+            self.attach_again();
+        }
     }
 
     /// Queues a message, which gets a new request number. It is sent on the next connection if this one is lost.
@@ -310,7 +341,7 @@ impl Follower {
         self.given_seq = seq;
         let mut status = None;
         match &mut record {
-            Record::Launched { .. } | Record::Measured { .. } if self.is_passive => {}
+            Record::Launched { .. } | Record::Measured { .. } if self.keeps_times => {}
             Record::Launched { subtask, rank, .. } => self.clock.on_launched(*subtask, *rank),
             Record::Measured { subtask, ended_ns, ran_ns, .. } => {
                 let now_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);

@@ -3,18 +3,21 @@
 mod node;
 mod owed;
 mod reader;
+mod skipped;
 
 pub use node::Missing;
 
 use crate::mailbox::Mailbox;
 use crate::nodes::{Reach, Unreached};
-use crate::replica::Lane;
+use crate::replica::{Lane, Replica};
 use dc_data::client::Stream;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::ToStarter;
-use dc_model::{Attempt, JobUuid, SubtaskId};
+use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
+use dcsched_core::job::Durable;
 use owed::Key;
 use reader::Reader;
+use skipped::SkippedEvent;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -24,8 +27,10 @@ pub enum Command {
     Node(NodeRow),
     /// A node that may have output from before this command attached.
     Ask(NodeRow),
-    /// An attempt was launched on a node; whether this command has seen its launch.
-    Runs(NodeRow, Key, bool),
+    /// An attempt was launched on a node.
+    Runs(NodeRow, Key),
+    /// Records were skipped: the job's nodes, and what has happened meanwhile.
+    Skipped(Vec<NodeRow>, Vec<SkippedEvent>),
     /// An attempt on a node has run and ended by itself.
     Ended(u32, Key),
     /// Nothing is expected of an attempt on a node.
@@ -54,6 +59,8 @@ pub enum Told {
     },
     /// Output of these nodes is lost or cannot be fetched: their names with addresses, and what is known of it.
     Missed(Vec<(String, Missing)>),
+    /// No node has given the output of this many attempts that have failed while records were skipped.
+    MissedFailures(usize),
     /// The job has ended, and these nodes have not given all output yet.
     Waits(Vec<String>),
     /// While the job runs: this node cannot be reached, and why.
@@ -76,6 +83,18 @@ pub struct Plan {
     pub is_gang: bool,
     /// How many nodes may be connected to at the same time.
     pub room: usize,
+    /// Whether this command has submitted the job. If not, it does not miss what was fetched before it came.
+    pub has_submitted: bool,
+}
+
+impl Plan {
+    fn key(&self, subtask: SubtaskId, attempt: Attempt, rank: Rank) -> Key {
+        (if self.is_gang { SubtaskId(rank.0) } else { subtask }, attempt)
+    }
+
+    fn key_of(&self, lane: Lane) -> Key {
+        self.key(lane.subtask, lane.attempt, lane.rank)
+    }
 }
 
 /// The way to the thread.
@@ -102,10 +121,6 @@ impl Streams {
         Ok(Self(commands, plan))
     }
 
-    fn key(&self, lane: Lane) -> Key {
-        (if self.1.is_gang { SubtaskId(lane.rank.0) } else { lane.subtask }, lane.attempt)
-    }
-
     /// Passes on the scheduler's current data of a node.
     pub fn node(&self, row: &NodeRow) {
         self.0.push(Command::Node(row.clone()));
@@ -117,23 +132,24 @@ impl Streams {
     }
 
     /// An attempt was launched on this node.
-    pub fn launched(&self, row: &NodeRow, lane: Lane) {
-        self.0.push(Command::Runs(row.clone(), self.key(lane), true));
+    pub fn launched(&self, row: NodeRow, lane: Lane) {
+        self.0.push(Command::Runs(row, self.1.key_of(lane)));
     }
 
-    /// An attempt ran on this node already when this command came.
-    pub fn runs_already(&self, row: &NodeRow, lane: Lane) {
-        self.0.push(Command::Runs(row.clone(), self.key(lane), false));
+    /// The job has got a state in the place of the records since `before`.
+    pub fn skipped(&self, before: &Durable, job: &Replica) {
+        let rows = job.durable().nodes.iter().map(|number| job.node_or_stand_in(*number)).collect();
+        self.0.push(Command::Skipped(rows, skipped::between(before, job.durable())));
     }
 
     /// An attempt has run and ended by itself.
     pub fn ended(&self, lane: Lane) {
-        self.0.push(Command::Ended(lane.node, self.key(lane)));
+        self.0.push(Command::Ended(lane.node, self.1.key_of(lane)));
     }
 
     /// An attempt never ran, or is repeated because its starter or node is lost.
     pub fn void(&self, lane: Lane) {
-        self.0.push(Command::Void(lane.node, self.key(lane)));
+        self.0.push(Command::Void(lane.node, self.1.key_of(lane)));
     }
 
     pub fn send(&self, node: u32, message: &ToStarter) {

@@ -63,6 +63,13 @@ pub struct Node {
     pub has_nothing: bool,
     /// Another command gets its output.
     pub is_elsewhere: bool,
+    /// All further output is this command's: it has submitted the job, or was attached to this node before.
+    pub expects_all: bool,
+    /// Another command has got output that this one expected.
+    pub has_gap: bool,
+    /// Its release does not say what was fetched before this command attached.
+    pub is_unaccountable: bool,
+    has_submitted: bool,
     /// When it is tried again.
     pub again_at: Instant,
     /// The pause before the try after that.
@@ -73,7 +80,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(row: NodeRow, now: Instant) -> Self {
+    pub fn new(row: NodeRow, has_submitted: bool, now: Instant) -> Self {
         Self {
             row,
             way: Way::Down,
@@ -83,6 +90,10 @@ impl Node {
             is_asked: false,
             has_nothing: false,
             is_elsewhere: false,
+            expects_all: has_submitted,
+            has_gap: false,
+            is_unaccountable: false,
+            has_submitted,
             again_at: now,
             pause: AGAIN_MIN,
             failing: None,
@@ -157,14 +168,25 @@ impl Node {
     }
 
     fn lost(&self, why: &str, is_kept: bool) -> Left {
-        Left::Lost(Missing { why: why.to_owned(), is_kept, is_certain: self.owed.misses() })
+        // An earlier command may have shown it.
+        let is_certain = self.has_submitted && self.owed.misses() && !self.is_elsewhere;
+        Left::Lost(Missing { why: why.to_owned(), is_kept, is_certain })
     }
 
     /// What the node still has. The job ended at `ended`; `is_blind`: it is unknown which nodes live.
     pub fn left(&self, ended: Instant, is_blind: bool, now: Instant) -> Left {
-        if self.has_nothing && self.owed.misses() {
-            return self.lost("the node does not have it any more", false);
+        match self.left_on_node(ended, is_blind, now) {
+            Left::Nothing if self.has_gap || self.is_elsewhere && self.owed.waits() => {
+                self.lost("another dcrun has attached to the job, and got it", false)
+            }
+            Left::Nothing if self.has_nothing && self.owed.misses() && !self.is_unaccountable => {
+                self.lost("the node does not have it any more", false)
+            }
+            left => left,
         }
+    }
+
+    fn left_on_node(&self, ended: Instant, is_blind: bool, now: Instant) -> Left {
         if !self.is_wanted() || self.is_elsewhere {
             return Left::Nothing;
         }

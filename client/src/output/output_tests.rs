@@ -11,7 +11,7 @@ use dc_link::{
     Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
 };
 use dc_model::cluster::NodeState;
-use dc_model::cluster::peer::{FROM_PEER, FromPeer, ToPeer};
+use dc_model::cluster::peer::{FROM_PEER, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FrameBuffer, OutputAt, ToStarter};
 use dc_model::{Attempt, JobUuid, Rank};
 use std::io::Read;
@@ -130,6 +130,10 @@ struct Stage {
 }
 
 fn stage(room: usize) -> Stage {
+    stage_of(room, true)
+}
+
+fn stage_of(room: usize, has_submitted: bool) -> Stage {
     let (sender, made) = channel();
     let (fails, tries) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(0)));
     let dir = tempfile::tempdir().unwrap();
@@ -138,7 +142,8 @@ fn stage(room: usize) -> Stage {
     let (ours, console) = UnixStream::pair().unwrap();
     console.set_read_timeout(Some(DEADLINE)).unwrap();
     let (tell, told) = channel();
-    let plan = Plan { job: JobUuid([1; 16]), streams: 1, has_input: false, is_gang: false, room };
+    let plan =
+        Plan { job: JobUuid([1; 16]), streams: 1, has_input: false, is_gang: false, room, has_submitted };
     let streams = Streams::start(Arc::new(made_by), plan, ours, move |what| drop(tell.send(what))).unwrap();
     Stage { streams, made, told, console, fails, tries }
 }
@@ -174,8 +179,8 @@ fn wait<T>(receiver: &Receiver<T>) -> T {
 
 #[test]
 fn a_new_connection_goes_on_from_what_was_taken() {
-    let mut stage = stage(9);
-    stage.streams.launched(&row(3), lane(3));
+    let mut stage = stage_of(9, false);
+    stage.streams.launched(row(3), lane(3));
     let mut node = wait(&stage.made);
     assert_eq!((node.number, node.attached()), (3, None));
     node.from(100);
@@ -200,7 +205,7 @@ fn a_new_connection_goes_on_from_what_was_taken() {
 #[test]
 fn a_silent_node_is_waited_for_after_the_jobs_end() {
     let mut stage = stage(9);
-    stage.streams.launched(&row(1), lane(1));
+    stage.streams.launched(row(1), lane(1));
     let mut node = wait(&stage.made);
     stage.streams.ended(lane(1));
     stage.streams.job_ended();
@@ -217,7 +222,7 @@ fn a_silent_node_is_waited_for_after_the_jobs_end() {
 #[test]
 fn a_node_that_has_lost_the_output_is_named() {
     let mut stage = stage(9);
-    stage.streams.launched(&row(1), lane(1));
+    stage.streams.launched(row(1), lane(1));
     let mut node = wait(&stage.made);
     stage.streams.ended(lane(1));
     stage.streams.job_ended();
@@ -233,7 +238,7 @@ fn a_lost_node_that_owes_nothing_is_not_waited_for() {
     let mut stage = stage(9);
     *stage.fails.lock().unwrap() = Some("no route to host".to_owned());
     for (number, is_repeated) in [(1, true), (2, false)] {
-        stage.streams.launched(&row(number), lane(number));
+        stage.streams.launched(row(number), lane(number));
         match is_repeated {
             true => stage.streams.void(lane(number)),
             false => stage.streams.ended(lane(number)),
@@ -251,7 +256,7 @@ fn a_lost_node_that_owes_nothing_is_not_waited_for() {
 fn a_node_that_cannot_be_reached_is_tried_with_pauses_and_named() {
     let mut stage = stage(9);
     *stage.fails.lock().unwrap() = Some("no such host".to_owned());
-    stage.streams.launched(&row(1), lane(1));
+    stage.streams.launched(row(1), lane(1));
     stage.streams.ended(lane(1));
     stage.streams.job_ended();
     let missing = Missing { why: "no such host".to_owned(), is_kept: true, is_certain: true };
@@ -267,7 +272,7 @@ fn a_node_that_cannot_be_reached_is_tried_with_pauses_and_named() {
 fn nodes_take_turns_where_descriptors_are_few() {
     let mut stage = stage(2);
     let nodes = 7;
-    (0..nodes).for_each(|number| stage.streams.launched(&row(number), lane(number)));
+    (0..nodes).for_each(|number| stage.streams.launched(row(number), lane(number)));
     let mut others = BTreeMap::new();
     let mut left: BTreeSet<u32> = (0..nodes).collect();
     // Each node gives its line on its second connection at the earliest, so that all have to wait for their turns.
@@ -291,7 +296,7 @@ fn nodes_take_turns_where_descriptors_are_few() {
 #[test]
 fn another_dcrun_that_attaches_gets_the_output() {
     let mut stage = stage(9);
-    stage.streams.launched(&row(1), lane(1));
+    stage.streams.launched(row(1), lane(1));
     let mut node = wait(&stage.made);
     node.attached();
     node.say(&ToPeer::Elsewhere);
@@ -299,7 +304,57 @@ fn another_dcrun_that_attaches_gets_the_output() {
     stage.streams.ended(lane(1));
     stage.streams.job_ended();
     assert_eq!(shown(&mut stage.console), None);
-    assert!(stage.told.try_recv().is_err(), "nothing is missing: the other one has it");
+    assert!(missed(&stage).why.contains("another dcrun"));
+}
+
+/// What is missing of the only node.
+fn missed(stage: &Stage) -> Missing {
+    let Told::Missed(mut nodes) = wait(&stage.told) else { panic!("it was to be missed") };
+    nodes.remove(0).1
+}
+
+#[test]
+fn output_that_another_dcrun_took_in_between_is_missed() {
+    let mut stage = stage(9);
+    stage.streams.launched(row(1), lane(1));
+    let mut node = wait(&stage.made);
+    node.attached();
+    node.from(0);
+    node.from(50);
+    node.print("rest\n", true);
+    assert_eq!(shown(&mut stage.console).as_deref(), Some("rest\n"));
+    stage.streams.job_ended();
+    assert_eq!(shown(&mut stage.console), None);
+    assert!(missed(&stage).why.contains("another dcrun"));
+}
+
+#[test]
+fn a_late_command_misses_only_what_nobody_has_fetched() {
+    let end = |attempt| StreamEnd { subtask: SubtaskId(0), attempt: Attempt(attempt), rank: Rank(0) };
+    let second = Lane { attempt: Attempt(2), ..lane(1) };
+    let why = "the node does not have it any more".to_owned();
+    let lost = vec![("n1 (host1:7701)".to_owned(), Missing { why, is_kept: false, is_certain: false })];
+    for (fetched, wanted) in [
+        (vec![end(1), end(2)], None),
+        (vec![end(1)], Some(Told::Missed(lost))),
+        (vec![end(2)], Some(Told::MissedFailures(1))),
+    ] {
+        let mut stage = stage_of(9, false);
+        let events = vec![
+            SkippedEvent::Launched(second),
+            SkippedEvent::Ended(second),
+            SkippedEvent::FailedBefore(second, 1),
+        ];
+        stage.streams.0.push(Command::Skipped(vec![row(1)], events));
+        stage.streams.ask(&row(1));
+        stage.streams.job_ended();
+        let mut node = wait(&stage.made);
+        node.hears(&FromPeer::JobEnded);
+        node.say(&ToPeer::Fetched(fetched));
+        node.say(&ToPeer::Nothing);
+        assert_eq!(shown(&mut stage.console), None);
+        assert_eq!(stage.told.try_iter().find(|told| !matches!(told, Told::Waits(_))), wanted);
+    }
 }
 
 #[test]
@@ -307,7 +362,7 @@ fn several_nodes_at_once_and_input_for_one() {
     let mut stage = stage(9);
     let mut nodes = BTreeMap::new();
     for number in [1, 2] {
-        stage.streams.launched(&row(number), lane(number));
+        stage.streams.launched(row(number), lane(number));
     }
     for _ in 0..2 {
         let mut node = wait(&stage.made);
@@ -332,7 +387,7 @@ fn several_nodes_at_once_and_input_for_one() {
 #[test]
 fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
     let mut stage = stage(9);
-    stage.streams.launched(&row(1), lane(1));
+    stage.streams.launched(row(1), lane(1));
     let mut node = wait(&stage.made);
     node.attached();
     node.from(0);
@@ -356,7 +411,7 @@ fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
 #[test]
 fn the_last_acknowledgement_is_repeated_after_a_lost_connection() {
     let mut stage = stage(9);
-    stage.streams.launched(&row(3), lane(3));
+    stage.streams.launched(row(3), lane(3));
     let mut node = wait(&stage.made);
     node.attached();
     node.from(0);

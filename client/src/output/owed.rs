@@ -13,8 +13,6 @@ struct Entry {
     left: i8,
     /// The attempt has run and ended by itself.
     has_ended: bool,
-    /// None of its output may have gone to another command.
-    is_whole: bool,
 }
 
 #[derive(Debug, Default)]
@@ -23,21 +21,12 @@ pub struct Owed(BTreeMap<Key, Entry>);
 impl Owed {
     /// An attempt was launched, with this many streams that come here.
     pub fn launched(&mut self, key: Key, streams: i8) {
-        let entry = self.0.entry(key).or_default();
-        (entry.left, entry.is_whole) = (entry.left + streams, true);
-        self.tidy(key);
-    }
-
-    /// An attempt ran already when this command came: a part of its output may have gone to another one.
-    pub fn runs_already(&mut self, key: Key, streams: i8) {
-        self.0.entry(key).or_insert(Entry { left: streams, ..Entry::default() });
-        self.tidy(key);
+        self.add(key, streams);
     }
 
     /// The last frame of one of its streams has come.
     pub fn on_last(&mut self, key: Key) {
-        self.0.entry(key).or_default().left -= 1;
-        self.tidy(key);
+        self.add(key, -1);
     }
 
     /// It has run and ended by itself: its streams have last frames.
@@ -50,25 +39,29 @@ impl Owed {
         self.0.remove(&key);
     }
 
-    /// Another command has got some of the output.
-    pub fn shared(&mut self) {
-        self.0.values_mut().for_each(|entry| entry.is_whole = false);
-    }
-
     /// Whether output may still come.
     #[must_use]
     pub fn waits(&self) -> bool {
         self.0.values().any(|entry| entry.left > 0)
     }
 
-    /// Whether output is missing for certain if nothing more comes.
+    /// Whether output of an attempt that ended by itself has not come.
     #[must_use]
     pub fn misses(&self) -> bool {
-        self.0.values().any(|entry| entry.left > 0 && entry.has_ended && entry.is_whole)
+        self.0.values().any(|entry| entry.left > 0 && entry.has_ended)
     }
 
-    fn tidy(&mut self, key: Key) {
-        if self.0.get(&key).is_some_and(|entry| entry.left == 0) {
+    /// The number of a subtask's attempts whose streams have all come, though no launch of theirs was reported.
+    #[must_use]
+    pub fn count_unreported(&self, subtask: SubtaskId, streams: i8) -> usize {
+        let attempts = self.0.range((subtask, Attempt(0))..=(subtask, Attempt(u32::MAX)));
+        attempts.filter(|(_, entry)| entry.left <= -streams).count()
+    }
+
+    fn add(&mut self, key: Key, frames: i8) {
+        let entry = self.0.entry(key).or_default();
+        entry.left = entry.left.saturating_add(frames);
+        if entry.left == 0 {
             self.0.remove(&key);
         }
     }

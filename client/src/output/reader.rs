@@ -8,6 +8,7 @@
 
 use super::node::{AGAIN_MIN, Left, Node, Way};
 use super::owed::Key;
+use super::skipped::SkippedEvent;
 use super::{Command, Plan, Told};
 use crate::mailbox::{LOOK_AGAIN, Mailbox};
 use crate::nodes::Reach;
@@ -50,6 +51,8 @@ pub struct Reader<F> {
     nodes: BTreeMap<u32, Node>,
     /// Ranks of a gang whose launch was reported: their other subtasks have no streams.
     gang: BTreeSet<Key>,
+    /// Failed attempts whose launches were skipped, counted by subtask.
+    skipped_failures: BTreeMap<SubtaskId, usize>,
     /// The node that is read first.
     next: u32,
     /// There are more nodes than descriptors.
@@ -78,6 +81,7 @@ impl<F: Fn(Told)> Reader<F> {
             commands,
             nodes: BTreeMap::new(),
             gang: BTreeSet::new(),
+            skipped_failures: BTreeMap::new(),
             next: 0,
             is_crowded: false,
             is_blind: false,
@@ -114,16 +118,13 @@ impl<F: Fn(Told)> Reader<F> {
                 }
             }
             Command::Ask(row) => self.node(row, now).is_asked = true,
-            Command::Runs(row, key, is_seen) => {
-                if self.plan.is_gang && !self.gang.insert(key) {
-                    return;
-                }
-                let streams = self.plan.streams;
-                let node = self.node(row, now);
-                match is_seen {
-                    true => node.owed.launched(key, streams),
-                    false => node.owed.runs_already(key, streams),
-                }
+            Command::Runs(row, key) => {
+                let id = self.node(row, now).row.number;
+                self.on_launched(id, key);
+            }
+            Command::Skipped(rows, events) => {
+                rows.into_iter().for_each(|row| _ = self.node(row, now));
+                events.into_iter().for_each(|event| self.on_skipped(event));
             }
             Command::Ended(id, key) => drop(self.nodes.get_mut(&id).map(|node| node.owed.ended(key))),
             Command::Void(id, key) => drop(self.nodes.get_mut(&id).map(|node| node.owed.void(key))),
@@ -156,8 +157,40 @@ impl<F: Fn(Told)> Reader<F> {
         }
     }
 
+    fn on_launched(&mut self, id: u32, key: Key) {
+        if (!self.plan.is_gang || self.gang.insert(key))
+            && let Some(node) = self.nodes.get_mut(&id)
+        {
+            node.owed.launched(key, self.plan.streams);
+        }
+    }
+
+    fn on_skipped(&mut self, event: SkippedEvent) {
+        let plan = self.plan;
+        match event {
+            SkippedEvent::Launched(lane) => self.on_launched(lane.node, plan.key_of(lane)),
+            SkippedEvent::Ended(lane) => self.on_command(Command::Ended(lane.node, plan.key_of(lane))),
+            SkippedEvent::Void(lane) => self.on_command(Command::Void(lane.node, plan.key_of(lane))),
+            SkippedEvent::FailedBefore(lane, count) => {
+                *self.skipped_failures.entry(plan.key_of(lane).0).or_default() += count as usize;
+            }
+        }
+    }
+
+    /// The number of failed attempts whose launches were skipped, and whose output no node has given.
+    fn count_missed_failures(&self) -> usize {
+        if self.plan.streams == 0 || self.nodes.values().any(|node| node.is_unaccountable) {
+            return 0;
+        }
+        let given = |subtask| -> usize {
+            self.nodes.values().map(|node| node.owed.count_unreported(subtask, self.plan.streams)).sum()
+        };
+        self.skipped_failures.iter().map(|(subtask, count)| count.saturating_sub(given(*subtask))).sum()
+    }
+
     fn node(&mut self, row: NodeRow, now: Instant) -> &mut Node {
-        let node = self.nodes.entry(row.number).or_insert_with(|| Node::new(row.clone(), now));
+        let new = || Node::new(row.clone(), self.plan.has_submitted, now);
+        let node = self.nodes.entry(row.number).or_insert_with(new);
         node.on_row(row);
         node
     }
@@ -246,6 +279,8 @@ impl<F: Fn(Told)> Reader<F> {
         }
         if !missed.is_empty() {
             (self.told)(Told::Missed(missed));
+        } else if let count @ 1.. = self.count_missed_failures() {
+            (self.told)(Told::MissedFailures(count));
         }
         true
     }
@@ -330,11 +365,14 @@ impl<F: Fn(Told)> Reader<F> {
             let Some(event) = stream.next_event()? else { return Ok(()) };
             (node.failing, node.pause) = (None, AGAIN_MIN);
             match event {
-                StreamEvent::From(at) => (node.have, node.is_elsewhere) = (Some(at), false),
+                StreamEvent::From(at) => {
+                    let had = node.have.filter(|have| have.starter_inc == at.starter_inc);
+                    node.has_gap |= node.expects_all && at.offset > had.map_or(0, |have| have.offset);
+                    (node.have, node.is_elsewhere, node.expects_all) = (Some(at), false, true);
+                }
                 StreamEvent::Output { frame, at } => {
                     if frame.last {
-                        let subtask = if self.plan.is_gang { SubtaskId(frame.rank.0) } else { frame.subtask };
-                        node.owed.on_last((subtask, frame.attempt));
+                        node.owed.on_last(self.plan.key(frame.subtask, frame.attempt, frame.rank));
                     }
                     if self.console.is_some() {
                         Output::encode(&frame, &mut self.unshown);
@@ -346,10 +384,17 @@ impl<F: Fn(Told)> Reader<F> {
                     (self.told)(Told::Wants { node: id, subtask, attempt, at, room });
                 }
                 StreamEvent::WantInput(_) => {}
-                StreamEvent::Nothing => node.has_nothing = true,
+                StreamEvent::Fetched(_) if self.plan.has_submitted => {}
+                StreamEvent::Fetched(ends) => {
+                    let keys = ends.iter().map(|end| self.plan.key(end.subtask, end.attempt, end.rank));
+                    keys.for_each(|key| node.owed.on_last(key));
+                }
+                StreamEvent::Nothing => {
+                    node.has_nothing = true;
+                    node.is_unaccountable = !self.plan.has_submitted && !stream.lists_fetched();
+                }
                 StreamEvent::Elsewhere => {
-                    node.is_elsewhere = true;
-                    node.owed.shared();
+                    (node.is_elsewhere, node.expects_all) = (true, true);
                     if !std::mem::replace(&mut self.has_told_elsewhere, true) {
                         (self.told)(Told::Elsewhere);
                     }

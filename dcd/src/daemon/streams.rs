@@ -108,6 +108,7 @@ impl System {
             copies: self.copy_store(),
             blobs: self.blobs(),
             known_nodes: self.copies.known_nodes().clone(),
+            receipts: Default::default(),
             events: EventSender::new(move |ask| answers.send(Answer::Peer(ask))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {

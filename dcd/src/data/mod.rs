@@ -4,7 +4,7 @@
 //!
 //! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.
 //! - `trust`: which keys are accepted. `access`: which user a connection belongs to, and what it may access.
-//! - `stream`: a job's output and standard input.
+//! - `stream`: a job's output and standard input. `receipts`: which of that output was fetched.
 //! - `requests`: everything else, namely `results`, `copies` of checkpoints, files of a `broadcast`, and a `visit`
 //!   to a running job.
 
@@ -15,6 +15,7 @@ mod events;
 pub(crate) mod mailbox;
 pub(crate) mod nodes;
 mod port;
+mod receipts;
 mod requests;
 mod results;
 mod serve;

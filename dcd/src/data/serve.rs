@@ -5,6 +5,7 @@ use super::broadcast::Blobs;
 use super::copies::Store;
 use super::events::EventSender;
 use super::nodes::Nodes;
+use super::receipts::OutputReceipts;
 use super::requests;
 use super::stream::{self, Attached};
 use crate::starter::client::privileged::Privileged;
@@ -26,6 +27,7 @@ pub struct Serving {
     pub(crate) copies: Store,
     pub(crate) blobs: Blobs,
     pub(crate) known_nodes: Nodes,
+    pub(crate) receipts: OutputReceipts,
     /// dc-exec, for access to other users' jobs.
     pub exec: Option<Privileged>,
     /// Sends messages to the daemon's loop.

@@ -6,16 +6,17 @@
 use super::access::may_have;
 use super::events::PortEvent;
 use super::mailbox::Mailbox;
+use super::receipts::OutputReceipts;
 use super::serve::{Over, Serving, next, wait};
 use crate::starter::client::privileged::Privileged;
 use crate::starter::client::{ConnectError, JobDir, Life, OutputEvent, OutputReader};
 use dc_data::{ALIVE_NS, clock};
 use dc_link::{Conn, Identity};
-use dc_model::cluster::peer::{FromPeer, ToPeer};
+use dc_model::cluster::peer::{FETCHED_MAX, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FromStarter, OutputAt, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use nix::poll::PollFlags;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -75,13 +76,20 @@ struct Stream<'a> {
     is_elsewhere: bool,
     /// The peer says that the job has ended, and waits for [`ToPeer::Nothing`].
     job_ended: bool,
+    /// The connection's number.
+    number: u64,
+    receipts: OutputReceipts,
+    /// Last frames that were sent and are not acknowledged yet, each with its end.
+    unacknowledged: VecDeque<(OutputAt, StreamEnd)>,
+    /// Receipts still to be sent before [`ToPeer::Nothing`]; `None` unless that is due.
+    unsent_receipts: Option<Vec<StreamEnd>>,
 }
 
 pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<(), Over> {
     let mailbox = Mailbox::new().map_err(|error| Over::Refused(format!("no descriptor is left: {error}")))?;
     let now = clock::boottime_ns();
     let (look_ns, job) = (LOOK_NS[0], at.job);
-    let mut registered = None;
+    let (number, mut registered) = (NUMBERS.fetch_add(1, Ordering::Relaxed), None);
     let mut stream = Stream {
         conn,
         at,
@@ -95,16 +103,20 @@ pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<
         is_allowed: false,
         is_elsewhere: false,
         job_ended: false,
+        number,
+        receipts: serving.receipts.clone(),
+        unacknowledged: VecDeque::new(),
+        unsent_receipts: None,
     };
     loop {
         stream.look(clock::boottime_ns())?;
         // Only after the access check, as it takes the streams from the command attached so far.
         if stream.is_allowed && registered.is_none() {
-            let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
             registered = Some(Registered { serving, job, number });
             serving.events.send(PortEvent::Attach { job, number, to: mailbox.clone() });
         }
         stream.pass_output()?;
+        stream.pass_receipts()?;
         for came in mailbox.take() {
             match came {
                 ToStream::Want(want) => stream.want(want)?,
@@ -221,7 +233,27 @@ impl Stream<'_> {
 
     /// The job has no starter here. Until the job has ended one may still appear.
     fn on_nothing(&mut self) -> Result<(), Over> {
-        if std::mem::take(&mut self.job_ended) { self.say(&ToPeer::Nothing) } else { Ok(()) }
+        if std::mem::take(&mut self.job_ended) {
+            let versions = self.conn.session().theirs();
+            let reads_receipts = versions.is_some_and(|it| it.newest >= dc_model::VERSION_7);
+            let receipts = reads_receipts.then(|| self.receipts.of_others(self.at.job, self.number));
+            self.unsent_receipts = Some(receipts.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Sends the receipts that are due as long as the peer reads them, then [`ToPeer::Nothing`].
+    fn pass_receipts(&mut self) -> Result<(), Over> {
+        while !self.conn.session().is_congested()
+            && let Some(mut receipts) = self.unsent_receipts.take()
+        {
+            if receipts.is_empty() {
+                return self.say(&ToPeer::Nothing);
+            }
+            self.say(&ToPeer::Fetched(receipts.split_off(receipts.len().saturating_sub(FETCHED_MAX))))?;
+            self.unsent_receipts = Some(receipts);
+        }
+        Ok(())
     }
 
     /// Forwards the starter's output as long as the peer reads it.
@@ -232,9 +264,18 @@ impl Stream<'_> {
                 Ok(None) => return Ok(()),
                 Ok(Some(OutputEvent::From(at))) => {
                     self.starter_inc = Some(at.starter_inc);
+                    // The starter sends these frames again.
+                    self.unacknowledged
+                        .retain(|(end, _)| end.starter_inc != at.starter_inc || end.offset <= at.offset);
                     self.say(&ToPeer::From(at))?;
                 }
-                Ok(Some(OutputEvent::Frame { frame, end })) => self.say(&ToPeer::Output { end, frame })?,
+                Ok(Some(OutputEvent::Frame { frame, end })) => {
+                    if let Some(starter_inc) = self.starter_inc.filter(|_| frame.last) {
+                        self.unacknowledged
+                            .push_back((OutputAt { starter_inc, offset: end }, (&frame).into()));
+                    }
+                    self.say(&ToPeer::Output { end, frame })?;
+                }
                 Err(_) => {
                     self.output = None;
                     self.look_soon();
@@ -246,6 +287,12 @@ impl Stream<'_> {
 
     fn on_taken(&mut self, at: OutputAt) {
         self.at.have = Some(at);
+        while let Some((sent, end)) = self.unacknowledged.front().copied()
+            && (sent.starter_inc, sent.offset) <= (at.starter_inc, at.offset)
+        {
+            self.unacknowledged.pop_front();
+            self.receipts.add(self.at.job, self.number, end);
+        }
         if let Some(output) = self.output.as_mut().filter(|_| self.starter_inc == Some(at.starter_inc)) {
             output.ack(at.offset);
         }

@@ -10,7 +10,9 @@ pub use event_file::EventFile;
 
 use crate::show::progress::Progress;
 use dc_client::mailbox::Mailbox;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -156,12 +158,19 @@ impl Console {
     }
 
     /// Writes what is left, removes the bar, and ends the thread. To be called when all output is reported as
-    /// written: if there was nothing else, this does not wait.
-    pub fn finish(self) {
+    /// written: if there was nothing else, this does not wait. With `patience`, it waits no longer for a reader.
+    pub fn finish(self, patience: Option<Duration>) {
         if !self.is_used.load(Ordering::Relaxed) {
             return;
         }
         self.commands.push(Command::Finish);
+        let began = Instant::now();
+        while let Some(patience) = patience.filter(|_| !self.thread.is_finished()) {
+            if began.elapsed() >= patience {
+                return;
+            }
+            std::thread::park_timeout(patience / 100);
+        }
         // A panic there has been told on standard error already.
         let _ = self.thread.join();
     }
@@ -174,9 +183,15 @@ pub fn can_draw() -> bool {
     !dumb && nix::unistd::isatty(std::io::stderr()).unwrap_or(false)
 }
 
+/// Whether standard output is a pipe or a terminal whose other end is closed.
+#[must_use]
+pub fn is_stdout_gone() -> bool {
+    let stdout = io::stdout();
+    matches!(poll(&mut [PollFd::new(stdout.as_fd(), PollFlags::empty())], PollTimeout::ZERO), Ok(1))
+}
+
 /// Writes to standard output at once, where no console is started.
 pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
-    use std::os::fd::AsFd;
     streams::write_all(io::stdout().as_fd(), bytes)
 }
 

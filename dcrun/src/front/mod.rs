@@ -5,6 +5,7 @@ mod gathered;
 mod limit;
 mod pulse;
 mod repeats;
+mod role;
 mod step;
 mod tally;
 mod tell;
@@ -13,6 +14,7 @@ mod watch;
 pub use gathered::{Gathered, NotByMpi};
 pub use limit::mind_limit;
 pub use pulse::Pulse;
+pub use role::FollowerRole;
 pub use step::{OnFailure, StepView, mind_step};
 pub use tally::Tally;
 pub use tell::{Ending, Verdict};
@@ -28,7 +30,7 @@ use dc_client::mailbox::Mailbox;
 use dc_client::replica::Replica;
 use dc_client::report::Account;
 use dc_model::job::{JobRecord, Source};
-use dc_model::{Attempt, Rank, StopReason, SubtaskId};
+use dc_model::{Attempt, Rank, StopReason, SubtaskId, exit};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -70,6 +72,9 @@ pub struct Front {
     pub account: Account,
     pub pulse: Pulse,
     pub presses: Presses,
+    pub role: FollowerRole,
+    /// The status with which dcrun is to end while the job goes on.
+    pub leaves_with: Option<u8>,
     /// The batch job is to be queued again when this job has stopped.
     pub is_requeue_due: bool,
     limit: limit::Limit,
@@ -152,6 +157,8 @@ impl Front {
             job,
             account,
             presses: Presses::default(),
+            role: FollowerRole::default(),
+            leaves_with: None,
             is_requeue_due: false,
             limit: limit::Limit::new(),
             step: step::Tasks::default(),
@@ -236,19 +243,22 @@ impl Front {
             // Slurm would also requeue a job that was cancelled.
             (self.is_requeue_due, self.view.requeues) = (false, false);
         }
-        wish
+        self.role.adapt(wish, self.view.dies_with_parent)
     }
 
-    /// Standard output cannot be written: gives the reason with which the job is to be stopped.
-    pub fn on_stdout_failed(&mut self, error: &std::io::Error) -> StopReason {
-        let reason = match error.kind() {
-            ErrorKind::BrokenPipe => StopReason::BrokenPipe,
+    /// Standard output cannot be written: gives the reason with which the job is to be stopped, if it is.
+    pub fn on_stdout_failed(&mut self, error: &std::io::Error) -> Option<StopReason> {
+        let is_watcher = self.role == FollowerRole::Watcher;
+        let (reason, status) = match error.kind() {
+            ErrorKind::BrokenPipe => (StopReason::BrokenPipe, exit::BROKEN_PIPE),
             _ => {
-                self.say(format!("cannot write standard output: {error}; the job is stopped"));
-                StopReason::Error
+                let then = if is_watcher { "" } else { "; the job is stopped" };
+                self.say(format!("cannot write standard output: {error}{then}"));
+                (StopReason::Error, exit::DC_ERROR)
             }
         };
         self.stdout_failed = Some(reason);
-        reason
+        self.leaves_with = self.leaves_with.or(is_watcher.then_some(status));
+        (!is_watcher).then_some(reason)
     }
 }

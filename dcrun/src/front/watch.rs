@@ -11,7 +11,7 @@ use crate::signals::{Wish, stop_self};
 use dc_client::replica::{Contradiction, Ended, Lane};
 use dc_model::job::Warning;
 use dc_model::wire::{FromStarter, Hello};
-use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason};
+use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, exit};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::sys::signal::Signal;
 
@@ -275,6 +275,11 @@ pub trait Driver {
                 self.tell_and_signal(signal);
             }
             Wish::Hold => self.hold(),
+            Wish::HoldSelf => stop_self(),
+            Wish::Leave(signal) => {
+                self.front().leaves_with.get_or_insert(exit::SIGNAL_BASE.saturating_add(signal));
+            }
+            Wish::Nothing => {}
         }
     }
 

@@ -85,10 +85,9 @@ impl Leash {
     /// Lets `launch` start a process; if the job is being stopped, fails with the signal's status.
     fn start(&self, launch: impl FnOnce() -> Result<Pid, Failed>) -> Result<Pid, Failed> {
         self.state(|state| match *state {
-            State::Stopped(signal) => Err(Failed {
-                status: exit::SIGNAL_BASE.saturating_add(signal),
-                text: "the job is stopped".to_owned(),
-            }),
+            State::Stopped(signal) => {
+                Err(Failed::of_job(exit::SIGNAL_BASE.saturating_add(signal), "the job is stopped"))
+            }
             _ => {
                 let pid = launch()?;
                 *state = State::Runs(pid);
@@ -182,15 +181,13 @@ pub fn run(
     match end {
         Some(End::Exited(0)) => Ok(()),
         Some(End::Exited(status)) => {
-            Err(Failed { status, text: format!("the command ended with status {status}") })
+            Err(Failed::of_job(status, format!("the command ended with status {status}")))
         }
-        Some(End::Signalled(signal)) => Err(Failed {
-            status: exit::SIGNAL_BASE.saturating_add(signal),
-            text: format!("the command was killed by signal {signal}"),
-        }),
-        None => {
-            Err(Failed { status: exit::DC_ERROR, text: "the command's exit status is unknown".to_owned() })
-        }
+        Some(End::Signalled(signal)) => Err(Failed::of_job(
+            exit::SIGNAL_BASE.saturating_add(signal),
+            format!("the command was killed by signal {signal}"),
+        )),
+        None => Err(Failed::of_job(exit::DC_ERROR, "the command's exit status is unknown")),
     }
 }
 

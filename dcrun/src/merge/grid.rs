@@ -46,7 +46,7 @@ impl Merge {
 }
 
 fn own(why: impl std::fmt::Display) -> Failed {
-    Failed { status: exit::DC_ERROR, text: why.to_string() }
+    Failed::of_job(exit::DC_ERROR, why.to_string())
 }
 
 /// What surrounds the results in the file.

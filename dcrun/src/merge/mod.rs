@@ -65,16 +65,28 @@ pub enum Merged {
 pub struct Failed {
     pub status: u8,
     pub text: String,
+    /// The cause is this process's files, streams or host, so that another dcrun may succeed.
+    pub is_local: bool,
 }
 
 impl Failed {
+    /// A failure that the job's results or command have caused.
+    pub fn of_job(status: u8, text: impl Into<String>) -> Self {
+        Self { status, text: text.into(), is_local: false }
+    }
+
+    pub fn local(text: String) -> Self {
+        Self { status: exit::DC_ERROR, text, is_local: true }
+    }
+
     /// Results or target are not as they should be.
     pub fn merge(error: MergeError) -> Self {
-        Self { status: exit::DC_ERROR, text: error.to_string() }
+        let is_local = matches!(error, MergeError::Target(_) | MergeError::Memory { .. });
+        Self { status: exit::DC_ERROR, text: error.to_string(), is_local }
     }
 
     pub fn own(what: &str, error: &std::io::Error) -> Self {
-        Self { status: exit::DC_ERROR, text: format!("cannot {what}: {error}") }
+        Self::local(format!("cannot {what}: {error}"))
     }
 }
 
@@ -164,7 +176,7 @@ impl Merge {
 
     fn table(&self, path: &Path, results: &Results) -> Result<Merged, Failed> {
         let separator = if has_ending(path, "tsv") { b'\t' } else { b',' };
-        let none = || Failed { status: exit::DC_ERROR, text: "a table needs the job's subtasks".to_owned() };
+        let none = || Failed::of_job(exit::DC_ERROR, "a table needs the job's subtasks");
         let sheet = self.sheet.as_ref().ok_or_else(none)?;
         match self.open_stream(path)? {
             Some(mut stream) => {

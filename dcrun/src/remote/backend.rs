@@ -3,7 +3,7 @@
 
 use super::descriptors;
 use super::home::Home;
-use crate::front::{Driver, Front};
+use crate::front::{Driver, FollowerRole, Front};
 use crate::journal;
 use crate::run::{Backend, Drain, Due, Finish, Left, Results, Verdict};
 use dc_client::Target;
@@ -18,6 +18,7 @@ use dc_model::job::Warning;
 use dc_model::shell::quoted;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, StopReason, SubtaskId, exit};
+use dcsched_core::job::JobPhase;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -61,8 +62,7 @@ pub struct Parts {
     pub streams: i8,
     /// Whether ranks may ask for standard input.
     pub has_input: bool,
-    /// Whether this process has submitted the job: then none of its output has gone elsewhere.
-    pub has_submitted: bool,
+    pub role: FollowerRole,
 }
 
 pub struct Remote {
@@ -112,12 +112,15 @@ impl Remote {
     /// Starts the threads.
     pub fn new(mut front: Front, parts: Parts) -> io::Result<Self> {
         let Parts { follower, target, reach, mailbox, id, results_dir, named_spool, home, .. } = parts;
-        let Parts { streams, has_input, has_submitted, .. } = parts;
+        let Parts { streams, has_input, role, .. } = parts;
+        let has_submitted = role == FollowerRole::Owner;
+        front.role = role;
         let files_max = descriptors::raise();
         let (ours, consoles) = std::os::unix::net::UnixStream::pair()?;
         front.attach(consoles);
         let (job, is_gang) = (front.record.uuid, front.job.spec().is_gang());
-        let plan = output::Plan { job, streams, has_input, is_gang, room: descriptors::room() };
+        let plan =
+            output::Plan { job, streams, has_input, is_gang, room: descriptors::room(), has_submitted };
         let told = mailbox.clone();
         let streams =
             Streams::start(Arc::clone(&reach), plan, ours, move |what| told.push(Notice::Streams(what)))?;
@@ -156,6 +159,16 @@ impl Remote {
     /// This job, as it is named to the scheduler.
     pub(super) fn which(&self) -> WhichJob {
         WhichJob::Uuid(self.front.record.uuid)
+    }
+
+    /// Whether the job needs this dcrun. A watcher stays passive until the merge: while it is stopped or blocked, the
+    /// scheduler must not wait for it.
+    fn is_needed(&self) -> bool {
+        match self.front.job.durable().phase {
+            JobPhase::Ended(_) => false,
+            JobPhase::Merging => true,
+            _ => self.front.role != FollowerRole::Watcher,
+        }
     }
 
     fn take_in(&mut self) {
@@ -208,6 +221,12 @@ impl Backend for Remote {
         self.take_in();
         self.serve_input();
         self.ask_how_it_stands();
+        if let Some(status) = self.front.leaves_with {
+            let farewell = self.front.role.farewell(self.id);
+            self.finish.get_or_insert(Finish::Abandoned(farewell, crate::error::outward(status)));
+        } else if self.is_needed() {
+            self.follower.offer_merge();
+        }
         self.follower.flush();
         if let Some(finish) = self.finish.take() {
             return Some(Due::Finish(finish));
@@ -278,11 +297,8 @@ impl Backend for Remote {
         if matches!(self.finish.take(), Some(Finish::Abandoned(..))) && !self.follower.is_connected() {
             self.streams.blind();
         }
-        if self.front.is_output_written() && self.merging != Merging::Under {
-            Drain::Done
-        } else {
-            Drain::Busy
-        }
+        let is_merging = self.merging == Merging::Under && self.front.leaves_with.is_none();
+        if self.front.is_output_written() && !is_merging { Drain::Done } else { Drain::Busy }
     }
 
     fn has_offered_to_leave(&self) -> bool {

@@ -27,9 +27,11 @@ pub use submit::{offer, submit, submit_step};
 pub use target::{find, find_for_directory, find_for_job, private, socket_of_allocation};
 
 use crate::error::Error;
+use crate::front::FollowerRole;
 use crate::run::{self, Session, Start};
 use crate::setup::cluster::{self, ClusterJob};
 use crate::setup::{self, SetupError};
+use crate::signals::has_terminal;
 use crate::words;
 use backend::{Notice, Parts, Remote};
 use dc_client::follow::{Attached, Follower};
@@ -89,7 +91,16 @@ impl Scheduler {
 /// When there is no such job, or it cannot be followed.
 pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result<u8, Error> {
     let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
-    let (scheduler, attached) = scheduler.ask(PATIENCE, &session, |it| it.attach(job, &session.signals))?;
+    let attach = |connection: &mut Connection| {
+        let attached = connection.attach_passively(job, &session.signals)?;
+        let is_open = !connection
+            .jobs(vec![attached.id], false, &session.signals)?
+            .iter()
+            .all(|row| row.status.is_some());
+        Ok((attached, is_open))
+    };
+    let (scheduler, (attached, is_open)) = scheduler.ask(PATIENCE, &session, attach)?;
+    let role = if attached.wants.detached { FollowerRole::Watcher } else { FollowerRole::Deputy };
     let invalid = |error| scheduler.connection.invalid(error);
     let record = attached.record().map_err(invalid)?;
     let inputs = RunInputs::decode(&attached.wants.inputs).map_err(invalid)?;
@@ -97,11 +108,15 @@ pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result
     let before = cluster::spec(&record).going_on(&state).map_err(invalid)?.before;
     let prepared = cluster::attached(record, inputs, before.as_deref(), &mut session.view)?;
     if session.view.verbosity > crate::request::Verbosity::Quiet {
+        role.greeting(attached.id, has_terminal())
+            .iter()
+            .filter(|_| is_open)
+            .for_each(|text| words::say(text));
         // A user who did not submit the job may not know where its output is.
         output_files(&prepared.record, attached.id).iter().for_each(|text| words::say(text));
     }
     let job = ClusterJob { prepared, wants, state, home: None, files: Vec::new() };
-    follow(session, scheduler, (job, attached), None, false)
+    follow(session, scheduler, (job, attached), None, role)
 }
 
 /// The files that a job's output goes to, if it comes to no dcrun: one line for people.
@@ -120,14 +135,15 @@ fn output_files(record: &JobRecord, id: u64) -> Option<String> {
         .then(|| format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
 }
 
-/// `spool`: the directory that the user has named. `has_submitted`: whether this process has, and has the job's input.
+/// `spool`: the directory that the user has named. Only an owner has the job's input.
 fn follow(
     session: Session<'_>,
     scheduler: Scheduler,
     (job, attached): (ClusterJob, Attached),
     spool: Option<&Path>,
-    has_submitted: bool,
+    role: FollowerRole,
 ) -> Result<u8, Error> {
+    let has_submitted = role == FollowerRole::Owner;
     let Scheduler { target, connection, nodes } = scheduler;
     let ClusterJob { mut prepared, state, home, .. } = job;
     let (record, at) = (&prepared.record, session.at);
@@ -172,7 +188,7 @@ fn follow(
         home,
         streams,
         has_input,
-        has_submitted,
+        role,
     };
     let start = Start { prepared, replica, slots, hello, directory, at_scheduler: Some((id, place)) };
     run::run(session, start, |front| Remote::new(front, parts))

@@ -80,16 +80,14 @@ impl Remote {
     /// The scheduler no longer keeps the decisions that this process lacks: its state replaces them.
     fn on_state(&mut self, seq: u64, state: &[u8]) {
         let front = &mut self.front;
-        if front.job.take_state(state, seq).is_err() {
+        let Ok(before) = front.job.take_state(state, seq) else {
             return self.abandon(&self.follower.contradiction(seq));
-        }
+        };
         front.tally.restart(front.job.spec(), front.job.durable());
         front.account.take_state(front.job.durable());
         self.stop_journal("the scheduler could not be reached for too long");
-        for lane in self.front.job.all_running() {
-            self.front.job.node(lane.node).into_iter().for_each(|row| self.streams.runs_already(row, lane));
-        }
-        // Attempts may have begun and ended meanwhile.
+        self.streams.skipped(&before, &self.front.job);
+        // The state does not name the nodes of all attempts that have begun and ended meanwhile.
         self.asks_nodes = self.has_output;
         self.ask_nodes(self.front.job.nodes());
     }
@@ -138,13 +136,8 @@ impl Remote {
             self.front.input.iter_mut().for_each(|input| input.on_ended(Some(lane.subtask)));
         }
         if let Record::Launched { subtask, attempt, rank, node, .. } = record {
-            if let Some(row) = self.front.job.node(node) {
-                self.streams.launched(row, Lane { subtask, attempt, rank, node });
-            } else {
-                // The node is not in the list yet.
-                self.asks_nodes = self.has_output;
-                self.ask_nodes(self.front.job.nodes());
-            }
+            self.streams
+                .launched(self.front.job.node_or_stand_in(node), Lane { subtask, attempt, rank, node });
             for (node, report) in self.early.remove(&(subtask, attempt)).unwrap_or_default() {
                 self.front.on_report(node, &report);
             }

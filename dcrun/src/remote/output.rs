@@ -1,6 +1,7 @@
 //! Messages of the thread of the streams: ranks that want input, and missing output.
 
 use super::backend::Remote;
+use crate::show::amount::counted;
 use dc_client::output::{Missing, Told};
 use dc_model::wire::{InputThen, ToStarter};
 
@@ -40,6 +41,13 @@ impl Remote {
                 ));
             }
             Told::Missed(nodes) => self.on_missed(&nodes),
+            Told::MissedFailures(count) => {
+                self.has_missed = true;
+                let attempts = counted(count as u64, "attempt that has", "attempts that have");
+                self.front.say(format!(
+                    "output of {attempts} failed while dcrun was away may be missing: no node has it"
+                ));
+            }
             Told::Elsewhere => self.front.say_if_not_quiet(
                 "another dcrun has attached to the job: the output goes there as long as that one runs",
             ),

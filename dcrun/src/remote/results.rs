@@ -8,7 +8,6 @@ use crate::run::Results;
 use crate::setup::Gatherer;
 use dc_client::fetch::{Fetch, FetchError, Located};
 use dc_gather::Part;
-use dc_model::exit;
 use dc_model::job::JobRecord;
 use dc_spool::spool::{Spool, SpoolError};
 use std::collections::BTreeSet;
@@ -72,7 +71,7 @@ fn sizes(results: &[Located]) -> Gathered {
 }
 
 fn failed(text: String) -> MergeEnd {
-    Failed { status: exit::DC_ERROR, text }.into()
+    Failed::local(text).into()
 }
 
 /// A new directory, or the one that this job has on this host already.

@@ -2,6 +2,7 @@
 
 use super::{Scheduler, follow, output_files, saved};
 use crate::error::Error;
+use crate::front::FollowerRole;
 use crate::history::Log;
 use crate::request::{NewJob, RequestError, Verbosity, View};
 use crate::run::{Session, announce};
@@ -141,7 +142,7 @@ pub(super) fn deliver(
         scheduler.connection.close();
         return detached(id, &job, &session);
     };
-    follow(session, scheduler, (job, attached), spool, true)
+    follow(session, scheduler, (job, attached), spool, FollowerRole::Owner)
 }
 
 /// The directory that was made for a domain from a pipe.

@@ -6,6 +6,11 @@ use crate::input::Input;
 use crate::signals::{Wish, let_end, stop_self};
 use crate::words;
 use dc_model::exit;
+use nix::libc::SIGKILL;
+use std::time::Duration;
+
+/// How long a dcrun that leaves its job waits for a reader of its last lines.
+const LAST_WORDS: Duration = Duration::from_secs(1);
 
 impl<B: Backend> Run<B> {
     /// Gives dcrun's exit status.
@@ -15,6 +20,11 @@ impl<B: Backend> Run<B> {
         front.pulse.stop();
         front.stop_limit();
         front.on_merge_ended();
+        let is_leaving = front.leaves_with.is_some() && matches!(finish, Finish::Abandoned(..));
+        if is_leaving {
+            // A merge command must not take the end of its input for the end of the results.
+            front.leash.stop(SIGKILL as u8);
+        }
         let (status, is_stuck) = match finish {
             Finish::Job(status) => self.end_job(status),
             Finish::Abandoned(text, status) => {
@@ -28,7 +38,7 @@ impl<B: Backend> Run<B> {
         if !is_stuck {
             while self.signals.next().is_some() {}
             let front = self.backend.into_front();
-            let_end(|| front.console.finish());
+            let_end(|| front.console.finish(is_leaving.then_some(LAST_WORDS)));
         }
         status
     }
@@ -61,7 +71,12 @@ impl<B: Backend> Run<B> {
         let front = self.backend.front();
         let is_unsaved = status == exit::OK && kept.unsaved.is_some();
         let status = front.last_status(if is_unsaved { exit::DC_ERROR } else { status });
-        let (status, advice) = front.end_step(status).map_or((status, advice), |status| (status, None));
+        let (status, advice) = match front.end_step(status) {
+            // The tasks' success does not make up for output that was given up.
+            Some(exit::OK) if cut.is_some() => (status, None),
+            Some(of_step) => (of_step, None),
+            None => (status, advice),
+        };
         self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept));
         front.tell_report();
         tell_kept(front, &kept);
@@ -83,9 +98,9 @@ impl<B: Backend> Run<B> {
             while let Some(signal) = self.signals.next() {
                 match self.backend.front().on_signal(signal) {
                     Wish::Tell if self.backend.has_offered_to_leave() => return Some(signal),
-                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd => {}
-                    Wish::Hold => stop_self(),
-                    Wish::Interrupt | Wish::End(_) | Wish::KillNow => return Some(signal),
+                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd | Wish::Nothing => {}
+                    Wish::Hold | Wish::HoldSelf => stop_self(),
+                    Wish::Interrupt | Wish::End(_) | Wish::Leave(_) | Wish::KillNow => return Some(signal),
                 }
             }
             match self.backend.drain() {

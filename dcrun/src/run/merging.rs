@@ -1,10 +1,11 @@
 //! The merge, in a thread of its own, and what its end means for the job.
 
 use super::{Backend, Results, Run, Verdict};
-use crate::front::Notice;
+use crate::front::{FollowerRole, Front, Notice};
 use crate::merge::{Failed, Merge, MergeEnd, parts, sheet};
 use dc_gather::Part;
 use dc_model::{SubtaskId, exit};
+use dcsched_core::job::JobPhase;
 
 /// How many subtasks a line names.
 const REFUSED_SHOWN_MAX: usize = 10;
@@ -43,6 +44,12 @@ impl<B: Backend> Run<B> {
         let front = self.backend.front();
         front.on_merge_ended();
         let verdict = match end {
+            // The job goes on waiting for a dcrun that can merge it.
+            MergeEnd::Ended(Err(failed), _) if is_watchers_own(front, &failed) => {
+                let status = if crate::console::is_stdout_gone() { exit::BROKEN_PIPE } else { failed.status };
+                front.leaves_with.get_or_insert(status);
+                return front.tell_merged(&Err(failed));
+            }
             MergeEnd::Ended(result, refused) => {
                 front.tell_merged(&result);
                 if refused.is_empty() {
@@ -67,6 +74,14 @@ impl<B: Backend> Run<B> {
         };
         self.backend.on_merged(verdict);
     }
+}
+
+/// Whether a watcher's merge has failed for a reason of its own, such as a closed pipe or a full disk.
+fn is_watchers_own(front: &Front, failed: &Failed) -> bool {
+    let is_local = failed.is_local || failed.status == exit::BROKEN_PIPE;
+    front.role == FollowerRole::Watcher
+        && front.job.durable().phase == JobPhase::Merging
+        && (is_local || crate::console::is_stdout_gone())
 }
 
 pub(super) fn results_are(count: usize) -> String {

@@ -186,7 +186,7 @@ impl<B: Backend> Run<B> {
                 Notice::Console(console::Told::OutputEnded) => front.on_output_ended(),
                 Notice::Console(console::Told::StdoutFailed(error)) => {
                     let reason = front.on_stdout_failed(&error);
-                    self.backend.stop(reason);
+                    reason.into_iter().for_each(|reason| self.backend.stop(reason));
                 }
                 Notice::Input(read) => {
                     let trouble = front.input.as_mut().and_then(|input| input.on_read(read));

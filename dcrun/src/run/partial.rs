@@ -64,9 +64,14 @@ impl<B: Backend> Run<B> {
             while let Some(signal) = self.signals.next() {
                 let front = self.backend.front();
                 match front.on_signal(signal) {
-                    Wish::Interrupt | Wish::End(_) => drop(front.leash.stop(signal)),
+                    Wish::Interrupt | Wish::End(_) | Wish::Leave(_) => drop(front.leash.stop(signal)),
                     Wish::KillNow => drop(front.leash.stop(nix::libc::SIGKILL as u8)),
-                    Wish::Tell | Wish::Pass(_) | Wish::SaveAndEnd | Wish::Hold => {}
+                    Wish::Tell
+                    | Wish::Pass(_)
+                    | Wish::SaveAndEnd
+                    | Wish::Hold
+                    | Wish::HoldSelf
+                    | Wish::Nothing => {}
                 }
             }
             // A scheduler tells which nodes are lost meanwhile.

@@ -8,7 +8,7 @@ use crate::relay::{Relay, Unreachable};
 use crate::{ALIVE_NS, clock};
 use dc_link::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
 use dc_model::JobUuid;
-use dc_model::cluster::peer::{FromPeer, TO_PEER, ToPeer};
+use dc_model::cluster::peer::{FromPeer, StreamEnd, TO_PEER, ToPeer};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FromStarter, Output, OutputAt, ToStarter};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -100,6 +100,8 @@ pub enum StreamEvent {
     Nothing,
     /// Another command has attached to the job and gets its output until it disconnects.
     Elsewhere,
+    /// Streams that were fetched to their end over other connections; precedes [`StreamEvent::Nothing`].
+    Fetched(Vec<StreamEnd>),
 }
 
 /// A job's streams on one node.
@@ -128,6 +130,11 @@ impl Stream {
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.is_up
+    }
+
+    /// Whether the node's release sends [`StreamEvent::Fetched`].
+    pub fn lists_fetched(&mut self) -> bool {
+        self.conn.session().theirs().is_some_and(|versions| versions.newest >= dc_model::VERSION_7)
     }
 
     /// Tells the node that the job has ended everywhere: [`StreamEvent::Nothing`] follows once it has no more
@@ -223,6 +230,7 @@ impl Stream {
                 ToPeer::WantInput(want) => StreamEvent::WantInput(want),
                 ToPeer::Nothing => StreamEvent::Nothing,
                 ToPeer::Elsewhere => StreamEvent::Elsewhere,
+                ToPeer::Fetched(ends) => StreamEvent::Fetched(ends),
                 ToPeer::Refused { text } => return Err(StreamError::Refused(text)),
                 ToPeer::Alive => continue,
             }));

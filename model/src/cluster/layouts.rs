@@ -7,6 +7,7 @@ use super::data::{BELOW_MAX, COPIES_MAX, NodeAddress, PIECE_BYTES_MAX, RESULTS_M
 use super::data::{Backtrace, FRAME_BYTES_MAX, FRAMES_MAX};
 use super::members::{HostFacts, Member, Order};
 use super::node::{Held, Incarnation, KillMode, LimitModes, Register};
+use super::peer::{FETCHED_MAX, StreamEnd};
 use super::policy::QUEUES_MAX;
 use super::waits::AFTER_MAX;
 use super::*;
@@ -306,8 +307,10 @@ layouts! { Wire;
         0x93 => Nothing,
         0x94 => Refused { text: Reason },
         0x95 => Elsewhere,
+        0x96 => Fetched(ends: List<Wire, FETCHED_MAX>),
         0x9f => Alive,
     }
+    struct StreamEnd { subtask, attempt, rank }
     enum FromData: u8, "message" {
         0xa0 => FetchResults { job, wanted: List<Wire, RESULTS_MAX> },
         0xa1 => PutCopy { job, subtask, restart, bytes },

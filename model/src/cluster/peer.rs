@@ -10,11 +10,14 @@
 //! are for data that is no stream.
 
 use super::Kind;
-use crate::JobUuid;
 use crate::wire::{FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, Output, OutputAt, ToStarter};
+use crate::{Attempt, JobUuid, Rank, SubtaskId};
 
 /// Upper bound of a starter frame's overhead beside its payload, in bytes.
 const FRAME_EXTRA_BYTES: usize = 64;
+
+/// The most streams in one [`ToPeer::Fetched`].
+pub const FETCHED_MAX: usize = 4096;
 
 /// What the connecting side may send.
 pub const FROM_PEER: &[Kind] = &[
@@ -33,6 +36,7 @@ pub const TO_PEER: &[Kind] = &[
     (0x93, "nothing", 0),
     (0x94, "refused", 8 << 10),
     (0x95, "elsewhere", 0),
+    (0x96, "fetched", 64 + 16 * FETCHED_MAX),
     (0x9f, "alive", 0),
 ];
 
@@ -59,6 +63,20 @@ pub enum FromPeer {
     Alive,
 }
 
+/// The last frame of one output stream of an attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StreamEnd {
+    pub subtask: SubtaskId,
+    pub attempt: Attempt,
+    pub rank: Rank,
+}
+
+impl From<&Output> for StreamEnd {
+    fn from(frame: &Output) -> Self {
+        Self { subtask: frame.subtask, attempt: frame.attempt, rank: frame.rank }
+    }
+}
+
 /// Messages from a node's dcd to the connecting side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToPeer {
@@ -77,6 +95,8 @@ pub enum ToPeer {
     /// Another command has attached to the job and gets its output. This one gets it again when the other is
     /// gone.
     Elsewhere,
+    /// Streams that were fetched to their end over other connections; precedes [`ToPeer::Nothing`]. Since version 7.
+    Fetched(Vec<StreamEnd>),
     /// This connection carries nothing, or nothing more, and why.
     Refused {
         text: String,

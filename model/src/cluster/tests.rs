@@ -350,7 +350,13 @@ fn every_message_is_what_it_was() {
     ];
     check(&[to_client(), added].concat(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
     check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
-    check(&to_peer(), TO_PEER, |m| (m.kind(), m.body()), ToPeer::decode);
+    let end = super::peer::StreamEnd { subtask: SubtaskId(1), attempt: Attempt(2), rank: Rank(3) };
+    check(
+        &[to_peer(), vec![ToPeer::Fetched(vec![end])]].concat(),
+        TO_PEER,
+        |m| (m.kind(), m.body()),
+        ToPeer::decode,
+    );
 }
 
 /// The encoding of this version: a change here requires a new version.

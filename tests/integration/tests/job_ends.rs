@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
+#[path = "job_ends/watchers.rs"]
+mod watchers;
+
 use dc_integration::{Small, until};
 use serde_json::Value;
 use std::fs;

@@ -1,0 +1,45 @@
+//! Which output streams commands have fetched to their end. A command that attaches later is told, so that it can
+//! tell output that was shown elsewhere from output that is lost. Receipts are in memory only, and the oldest are
+//! dropped: a stream without one counts as missing.
+
+use dc_model::JobUuid;
+use dc_model::cluster::peer::StreamEnd;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Limit of all receipts of a node: 10 MiB.
+const RECEIPTS_MAX: usize = 1 << 18;
+
+#[derive(Debug)]
+struct Receipt {
+    job: JobUuid,
+    connection: u64,
+    end: StreamEnd,
+}
+
+/// Shared by the threads of all connections.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OutputReceipts(Arc<Mutex<VecDeque<Receipt>>>);
+
+impl OutputReceipts {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Receipt>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, job: JobUuid, connection: u64, end: StreamEnd) {
+        let mut receipts = self.lock();
+        if receipts.len() == RECEIPTS_MAX {
+            receipts.pop_front();
+        }
+        receipts.push_back(Receipt { job, connection, end });
+    }
+
+    /// The job's streams that connections other than this one have fetched.
+    pub(super) fn of_others(&self, job: JobUuid, connection: u64) -> Vec<StreamEnd> {
+        self.lock()
+            .iter()
+            .filter(|it| it.job == job && it.connection != connection)
+            .map(|it| it.end)
+            .collect()
+    }
+}

@@ -1,0 +1,62 @@
+//! What a dcrun is to its job, and so which of its own ends are the job's too (docs/cluster-states.md).
+
+use crate::signals::Wish;
+use nix::libc::{SIGCONT, SIGHUP, SIGTERM};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum FollowerRole {
+    /// It has started the job.
+    #[default]
+    Owner,
+    /// It has attached to a job that needs a dcrun. The job's own may still run.
+    Deputy,
+    /// It has attached to a batch or detached job.
+    Watcher,
+}
+
+impl FollowerRole {
+    /// What a signal means in this role, given what it means to an owner.
+    #[must_use]
+    pub fn adapt(self, wish: Wish, dies_with_parent: bool) -> Wish {
+        let is = |signal: u8, number: i32| i32::from(signal) == number;
+        match (self, wish) {
+            (Self::Owner, _) => wish,
+            // The user has asked for the job to be stopped then.
+            (_, Wish::End(signal)) if dies_with_parent && is(signal, SIGTERM) => wish,
+            (Self::Deputy, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
+            (Self::Deputy, _) => wish,
+            (Self::Watcher, Wish::End(signal)) => Wish::Leave(signal),
+            (Self::Watcher, Wish::Hold) => Wish::HoldSelf,
+            // It follows Ctrl-Z and a hang-up, and would continue a job that somebody has stopped.
+            (Self::Watcher, Wish::Pass(signal)) if is(signal, SIGCONT) => Wish::Nothing,
+            (Self::Watcher, _) => wish,
+        }
+    }
+
+    /// The first line of `--attach` for a job that has not ended.
+    #[must_use]
+    pub fn greeting(self, id: u64, has_terminal: bool) -> Option<String> {
+        let twice = if has_terminal { " twice" } else { "" };
+        let leaves = if has_terminal { "Ctrl-\\ or closing the terminal" } else { "SIGTERM or SIGHUP" };
+        match self {
+            Self::Owner => None,
+            Self::Deputy => Some(format!(
+                "following job {id}: Ctrl-C{twice} stops the job; closing the terminal leaves it running as long \
+                 as another dcrun follows it"
+            )),
+            Self::Watcher => {
+                Some(format!("watching job {id}: Ctrl-C{twice} stops the job; {leaves} leaves it running"))
+            }
+        }
+    }
+
+    /// The last line of a dcrun that leaves its job.
+    #[must_use]
+    pub fn farewell(self, id: u64) -> String {
+        let until = match self {
+            Self::Watcher => "",
+            Self::Owner | Self::Deputy => " unless no dcrun follows it for client_lost (dc.toml)",
+        };
+        format!("job {id} goes on{until}: dcrun --attach {id} follows it again")
+    }
+}
