@@ -76,6 +76,8 @@ pub struct Scheduler {
     pub outage_max: Duration,
     /// How long the scheduler waits for a client that lost its connection.
     pub client_lost: Duration,
+    /// The longest time between the signal that stops a job and SIGKILL.
+    pub grace_max: Duration,
     /// The most jobs that wait or run.
     pub jobs_max: u64,
     /// The most unfinished subtasks of these jobs.
@@ -291,6 +293,7 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         on_lease_end: section.value(&keys::ON_LEASE_END),
         outage_max: ms(section.value(&keys::OUTAGE_MAX)),
         client_lost: ms(section.value(&keys::CLIENT_LOST)),
+        grace_max: ms(section.value(&keys::GRACE_MAX)),
         jobs_max: section.value(&keys::JOBS_MAX),
         subtasks_max: section.value(&keys::SUBTASKS_MAX),
         submit_bytes_max: section.value(&keys::SUBMIT_BYTES_MAX),

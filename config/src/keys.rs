@@ -119,6 +119,7 @@ pub static ON_LEASE_END: Key<OneOf<OnLeaseEnd>> =
     live("scheduler", "on_lease_end", words(), OnLeaseEnd::Pause);
 pub static OUTAGE_MAX: Key<Time> = live("scheduler", "outage_max", Time { min_ms: S, max_ms: 365 * D }, D);
 pub static CLIENT_LOST: Key<Time> = live("scheduler", "client_lost", Time { min_ms: 0, max_ms: D }, M);
+pub static GRACE_MAX: Key<Time> = live("scheduler", "grace_max", Time { min_ms: 0, max_ms: D }, 30 * S);
 pub static JOBS_MAX: Key<Count> = live("scheduler", "jobs_max", Count { min: 1, max: 10_000_000 }, 200_000);
 pub static SUBTASKS_MAX: Key<Count> =
     live("scheduler", "subtasks_max", Count { min: 1, max: 1_000_000_000 }, 10_000_000);
@@ -274,6 +275,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &ON_LEASE_END,
     &OUTAGE_MAX,
     &CLIENT_LOST,
+    &GRACE_MAX,
     &JOBS_MAX,
     &SUBTASKS_MAX,
     &SUBMIT_BYTES_MAX,

@@ -19,6 +19,7 @@ tests:
       - {series: 'dc_disk_used_ratio{job="dcsched", instance="a", disk="state"}', values: 0.89x200}
       - {series: 'dc_node_disk_used_ratio{job="dcsched", instance="a", node="n1"}', values: 0.89x200}
       - {series: 'dc_node_lost{job="dcsched", instance="a", node="n1"}', values: 1 stale}
+      - {series: 'dc_clock_error_seconds{job="dcsched", instance="a", member="a"}', values: 7200 30x199}
       - {series: 'dc_backup_time_seconds{job="dcsched", instance="a"}', values: 0x59 3600x59 7200x80}
       - {series: 'dc_idle_wait_seconds{job="dcsched", instance="a"}', values: 0+60x10 0x189}
       - {series: 'dc_command_failures_total{job="dcsched", instance="a", command="mail"}', values: 3x200}
@@ -39,6 +40,8 @@ tests:
       - {series: 'dc_node_disk_used_ratio{job="dcsched", instance="a", node="n1"}', values: 0.95x200}
       - {series: 'dc_node_lost{job="dcsched", instance="a", node="n2"}', values: 1x200}
       - {series: 'dc_node_drained{job="dcsched", instance="a", node="n3"}', values: 1x200}
+      - {series: 'dc_clock_error_seconds{job="dcsched", instance="a", member="b"}', values: -7200x200}
+      - {series: 'dc_node_clock_error_seconds{job="dcsched", instance="a", node="n1"}', values: 31x200}
       - {series: 'dc_backup_time_seconds{job="dcsched", instance="a"}', values: 60x200}
       - {series: 'dc_idle_wait_seconds{job="dcsched", instance="a"}', values: 0+60x200}
       - {series: 'dc_command_failures_total{job="dcsched", instance="a", command="alarm"}', values: 0x195 1x4}
@@ -50,6 +53,8 @@ tests:
         exp_samples:
           - {labels: '{alertname="DcNodeLost"}', value: 1}
           - {labels: '{alertname="DcNodeDrained"}', value: 1}
+          - {labels: '{alertname="DcClockWrong"}', value: 1}
+          - {labels: '{alertname="DcNodeClockWrong"}', value: 1}
           - {labels: '{alertname="DcNodeDiskFull"}', value: 1}
           - {labels: '{alertname="DcSchedulerDiskFull"}', value: 1}
           - {labels: '{alertname="DcStandbyLags"}', value: 1}

@@ -36,6 +36,22 @@ groups:
         annotations:
           summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
 
+      - alert: DcClockWrong
+        expr: max by (job, member) (abs(dc_clock_error_seconds)) > 30
+        for: 1m
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.member }} is off by {{ $value | humanizeDuration }}."
+
+      - alert: DcNodeClockWrong
+        expr: max by (job, node) (abs(dc_node_clock_error_seconds)) > 30
+        for: 1m
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of node {{ $labels.node }} is off by {{ $value | humanizeDuration }}."
+
       # It leads, and another member has led within five minutes.
       - alert: DcNewLeader
         expr: dc_leader == 1 and on (job) count by (job) (max_over_time(dc_leader[5m]) == 1) > 1

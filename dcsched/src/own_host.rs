@@ -16,6 +16,7 @@ pub fn watch(state: &Path, books: &Path) -> Sampler<HostFacts> {
         state_percent: used_percent(&state),
         books_percent: books.parent().map_or(0, used_percent),
         backup_s: last_backup_s(&state).unwrap_or(0),
+        clock_ahead_s: 0,
     })
 }
 

@@ -95,6 +95,7 @@ impl Host for System {
         let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
         hello.host.enforced.memory |= asked.enforced.memory;
         hello.host.is_script = asked.is_script;
+        hello.host.linger_ms = asked.linger_ms;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;
@@ -179,6 +180,10 @@ impl Host for System {
 
     fn spool_percent(&self) -> u8 {
         self.spool_percent.get().unwrap_or(0)
+    }
+
+    fn unix_ms(&self) -> u64 {
+        std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
     }
 
     fn store(&mut self, message: ToNode) -> Result<(), String> {

@@ -35,6 +35,8 @@ pub struct Job {
     broadcast_dir: Option<Vec<u8>>,
     /// The time between a signal and SIGKILL.
     pub grace: Duration,
+    /// How long processes that a rank leaves behind may work.
+    pub linger: Duration,
     /// The limits on open files for ranks, if the starter's own were raised for its pipes.
     pub files_max: Option<(u64, u64)>,
     /// How many ranks the limit on open files allows at once; those of a gang run all the same.
@@ -96,6 +98,7 @@ impl Job {
             env,
             broadcast_dir: hello.broadcast_dir.clone(),
             grace: Duration::from_millis(hello.grace_ms),
+            linger: Duration::from_millis(hello.grace_ms.max(hello.host.linger_ms)),
             files_max,
             ranks_at_once_max: ranks_at_once_max(&hello.streams),
             results_waiting_max: results_waiting_max(hello.ranks, &hello.streams),

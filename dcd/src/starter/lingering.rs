@@ -138,7 +138,7 @@ impl Starter {
     }
 
     fn grace(&self) -> Duration {
-        self.job.as_ref().map_or(PERIOD, |job| job.grace).max(PERIOD_MIN)
+        self.job.as_ref().map_or(PERIOD, |job| job.linger).max(PERIOD_MIN)
     }
 
     fn look_later(&mut self, key: AttemptKey, now: Instant) {

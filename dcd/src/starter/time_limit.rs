@@ -37,9 +37,13 @@ impl Starter {
             return self.limit_time(key);
         }
         self.on_children();
-        let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state == State::Running) else {
-            return;
-        };
+        // The limit of an array's task is the site's, so it also holds for the processes that the task has left.
+        let (is_task, outcome) = (self.is_script(), self.late_outcome(key));
+        let is_limited = |state| state == State::Running || is_task && state == State::Lingering;
+        let Some(entry) = self.table.get_mut(key).filter(|entry| is_limited(entry.state)) else { return };
+        if let Some((report, process)) = entry.report.as_mut().zip(entry.process) {
+            (report.outcome, report.ran_ns) = (outcome, process.since.elapsed().as_nanos() as u64);
+        }
         entry.is_late = true;
         entry.signal = SIGTERM as u8;
         self.remark(key, "the task has reached its time limit (-t), and is stopped");

@@ -1,6 +1,7 @@
 //! `--begin`: the time from which a job may begin, as sbatch takes it, in the user's time zone.
 
-use dc_model::timespec;
+use dc_model::cluster::Waits;
+use dc_model::{VERSION_7, timespec};
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
 
@@ -13,7 +14,22 @@ pub fn parse(given: &str, now: &Zoned) -> Result<u64, String> {
         )
     };
     let at = read(given, now).ok_or_else(form)?;
-    u64::try_from(at.timestamp().as_nanosecond()).map_err(|_| form())
+    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::DELAY - 1)).map_err(|_| form())
+}
+
+/// Turns the time of a `now+…` into a delay, since this host's clock may be wrong.
+pub fn as_delay(given: &str, at_ns: u64) -> u64 {
+    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY } else { at_ns }
+}
+
+/// A begin time in a form that a scheduler of this version knows.
+pub fn for_version(begin_ns: u64, version: u16) -> u64 {
+    let delay_ns = begin_ns.checked_sub(Waits::DELAY).filter(|_| version < VERSION_7);
+    delay_ns.map_or(begin_ns, |delay_ns| now_ns().saturating_add(delay_ns))
+}
+
+fn now_ns() -> u64 {
+    u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0)
 }
 
 fn read(given: &str, now: &Zoned) -> Option<Zoned> {

@@ -67,7 +67,8 @@ fn ask(sched: &SchedArgs, said: &mut Said<'_>, jobs: &[String], change: Change) 
     crate::signals::outlive_own_stop();
     let mut status = 0;
     for (jobs, change) in requests {
-        let change = Box::new(change);
+        let begin_ns = change.begin_ns.map(|ns| begin::for_version(ns, connection.version()));
+        let change = Box::new(Change { begin_ns, ..change });
         status =
             status.max(tell(said, connection.order(|request| FromClient::Change { request, jobs, change }))?);
     }
@@ -99,7 +100,9 @@ pub(super) fn read(mut change: Change, setting: &String) -> Result<Change, Strin
             let limit = timespec::parse(value).map_err(|error| wrong(error.to_string()))?;
             change.time_limit_ns = Some(limit.map_or(0, |limit| limit.ms.saturating_mul(1_000_000)));
         }
-        "begin" | "starttime" => change.begin_ns = Some(begin::parse(value, &Zoned::now())?),
+        "begin" | "starttime" => {
+            change.begin_ns = Some(begin::as_delay(value, begin::parse(value, &Zoned::now())?))
+        }
         "priority" => {
             let number = value.parse().map_err(|_| wrong(format!("wanted a number from 0 to {}", u32::MAX)));
             change.priority = Some(number?);

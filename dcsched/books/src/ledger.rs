@@ -2,8 +2,8 @@
 //! journal was cut. docs/books.md has the table.
 
 use crate::note::{Clock, Note, Used};
-use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::books::{Entry, NOT_ENDED};
+use dc_model::cluster::{ClusterRecord, corrected};
 use dc_model::codec::Absent;
 use dc_model::stored::Stored;
 use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
@@ -106,13 +106,28 @@ impl Ledger {
             {
                 self.tabs.entry(*allocation).or_default().nodes.insert(*node);
             }
-            ClusterRecord::Paused { job, ns, .. } => {
+            ClusterRecord::Paused { job, until, ns } => {
                 let Some(tab) = self.tabs.get_mut(job).filter(|tab| tab.counted > 0) else { return };
-                tab.counted = tab.counted.saturating_add(*ns);
-                tab.running
-                    .values_mut()
-                    .for_each(|running| running.since = running.since.saturating_add(*ns));
+                let ((elapsed_us, held_us), us) = (tab.at(*until), ns / 1000);
+                tab.elapsed_us = elapsed_us.saturating_sub(us);
+                tab.held_us = held_us.saturating_sub(us.saturating_mul(tab.held_cores));
+                tab.counted = tab.counted.max(*until);
+                for running in tab.running.values_mut().filter(|running| running.since < *until) {
+                    running.since = running.since.saturating_add(*ns).min(*until);
+                }
             }
+            ClusterRecord::NodeDown { job, ns, nodes, subtasks } => {
+                if self.tabs.get(job).is_none_or(|tab| tab.counted == 0) {
+                    return;
+                }
+                let tab = self.count(*job);
+                let down_us = (ns / 1000).saturating_mul(tab.held_cores) / u64::from(*nodes).max(1);
+                tab.held_us = tab.held_us.saturating_sub(down_us);
+                for subtask in subtasks {
+                    tab.running.entry(*subtask).and_modify(|it| it.since = it.since.saturating_add(*ns));
+                }
+            }
+            ClusterRecord::AxisGap { until, error_ns: Some(error_ns), .. } => self.correct(*until, *error_ns),
             ClusterRecord::Requeued { job } => {
                 let tab = self.count(*job);
                 (tab.counted, tab.held_cores) = (0, 0);
@@ -120,6 +135,25 @@ impl Ledger {
             }
             ClusterRecord::Job { job, record } => self.on_record(*job, record),
             _ => {}
+        }
+    }
+
+    /// Moves the times before a gap of the axis, and the dates after it.
+    fn correct(&mut self, until: Tick, error_ns: i64) {
+        let Clock { tick, unix_ms } = self.clock;
+        if tick >= until {
+            let first_ms = unix_ms.saturating_sub((tick - until).div_ceil(1_000_000) + 1);
+            let started = self.tabs.values_mut().map(|tab| &mut tab.started_ms);
+            let dates = self.submitted_ms.values_mut().chain(started).chain([&mut self.clock.unix_ms]);
+            dates
+                .filter(|ms| **ms >= first_ms)
+                .for_each(|ms| *ms = ms.saturating_add_signed(-(error_ns / 1_000_000)));
+        } else {
+            self.clock.tick = tick.saturating_add_signed(error_ns);
+        }
+        for tab in self.tabs.values_mut() {
+            tab.counted = corrected(tab.counted, until, error_ns);
+            tab.running.values_mut().for_each(|it| it.since = corrected(it.since, until, error_ns));
         }
     }
 
@@ -228,6 +262,18 @@ impl Ledger {
     /// Every node that a job has used.
     pub fn nodes(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
         self.tabs.get(&job).into_iter().flat_map(|tab| &tab.nodes).copied()
+    }
+
+    /// Whether a job's time counts.
+    #[must_use]
+    pub fn is_running(&self, job: u64) -> bool {
+        self.tabs.get(&job).is_some_and(|tab| tab.counted > 0)
+    }
+
+    /// Whether the time of any job counts.
+    #[must_use]
+    pub fn has_running(&self) -> bool {
+        self.tabs.values().any(|tab| tab.counted > 0)
     }
 
     /// Jobs that have had cores and have not ended.

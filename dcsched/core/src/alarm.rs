@@ -16,6 +16,7 @@ pub enum Condition {
     StandbyLags,
     BackupOld,
     IdleCores,
+    ClockWrong,
 }
 
 impl Condition {
@@ -29,6 +30,7 @@ impl Condition {
             Self::StandbyLags => "standby-lags",
             Self::BackupOld => "backup-old",
             Self::IdleCores => "idle-cores",
+            Self::ClockWrong => "clock-wrong",
         }
     }
 }
@@ -84,6 +86,7 @@ dc_model::layouts! { Stored;
     enum Phase: u8, "phase of an alarm" { 0 => Off, 1 => Beginning, 2 => On, 3 => Ending }
     enum Condition: u8, "condition" {
         1 => NodeLost, 2 => NodeDrained, 3 => DiskFull, 4 => NewLeader, 5 => StandbyLags, 6 => BackupOld, 7 => IdleCores,
+        8 => ClockWrong,
     }
 }
 

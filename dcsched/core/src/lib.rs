@@ -6,6 +6,7 @@ pub mod auto_cores;
 pub mod closing;
 pub mod cluster;
 pub mod cost;
+pub mod date;
 pub mod failover;
 pub mod field;
 pub mod job;

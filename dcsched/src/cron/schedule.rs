@@ -53,6 +53,11 @@ impl Schedule {
         self.next((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
     }
 
+    /// Whether it names its minutes and hours, and does not just follow the clock.
+    pub fn is_fixed(&self) -> bool {
+        matches!(self, Self::Fields(cron, _) if cron.determine_job_type() == croner::JobType::FixedTime)
+    }
+
     /// The first time after this one, both in seconds since 1970.
     pub fn next(&self, after_s: u64) -> Result<u64, String> {
         let next = || match self {

@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const INSTALLED: u16 = 61;
 pub const RAN: u16 = 62;
 
+/// As in cron(8), a date that is set by this much was wrong: no run is made up or left out for it.
+pub const CORRECTION_S: u64 = 3 * 3600;
+
 /// What has become of an entry's runs.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Past {
@@ -143,6 +146,25 @@ impl Tables {
             Some(ran(uid, index, &Past { until_s: now_s, job, note }))
         });
         notes.collect()
+    }
+
+    /// The notes that let entries go on after the date was set back. A run at a fixed time is not repeated.
+    pub fn rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
+        let mut notes = Vec::new();
+        for (uid, (table, all)) in &self.by_user {
+            for (index, (entry, Progress { past, .. })) in table.entries.iter().zip(all).enumerate() {
+                let ahead_s = past.until_s.saturating_sub(now_s);
+                let has_run = || {
+                    let is_fixed =
+                        Schedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed());
+                    is_fixed && past.job > 0 && past.note.is_empty() && ahead_s < CORRECTION_S
+                };
+                if ahead_s >= dcsched_core::date::TOLERANCE_NS / 1_000_000_000 && !has_run() {
+                    notes.push(ran(*uid, index, &Past { until_s: now_s, ..past.clone() }));
+                }
+            }
+        }
+        notes
     }
 
     /// As the notes that rebuild it.

@@ -57,6 +57,8 @@ pub struct Books {
     pub trouble: Option<String>,
     /// CPU time and memory of the report that the core is deciding on.
     pub reported: Usage,
+    /// The outcome and the run time of that report, in ns.
+    pub reported_run: Option<(dc_model::Outcome, u64)>,
     /// Entries of cancelled tasks that wait for the report with their usage.
     pub cancelled: BTreeMap<(u64, dc_model::SubtaskId), Entry>,
 }
@@ -73,6 +75,7 @@ impl Books {
             writing: Writing::Due(0),
             trouble: None,
             reported: Usage::default(),
+            reported_run: None,
             cancelled: BTreeMap::new(),
         })
     }

@@ -24,7 +24,7 @@ impl Daemon {
         let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
         change.task_time_s = None;
         if let Some(begin_ns) = &mut change.begin_ns {
-            *begin_ns = if *begin_ns > 0 { clock::of_day(*begin_ns) } else { 0 };
+            *begin_ns = if *begin_ns > 0 { clock::of_begin(*begin_ns) } else { 0 };
         }
         for id in jobs {
             if self.which(link, request, WhichJob::Id(*id)).is_none()

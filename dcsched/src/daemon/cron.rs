@@ -6,10 +6,12 @@ use super::links::LinkId;
 use super::{Daemon, Failed, clock, submission};
 use crate::cron::schedule::{self, Schedule};
 use crate::cron::tables::{self, Past, Previous, Verdict};
+use dc_model::Tick;
 use dc_model::cluster::cron::{Ask, ENTRIES_MAX, Entry, NextRun, Table};
 use dc_model::cluster::{After, ToClient, When};
 use dc_model::job::RunInputs;
 use dcsched_core::cluster::{Event, JobId};
+use std::ops::Range;
 use tracing::{info, warn};
 
 /// A run that is later than this counts as missed.
@@ -22,6 +24,32 @@ const TURN_MAX: usize = 64;
 const ROWS_MAX: usize = 1000;
 /// How far a node's clock may be behind the scheduler's, in ms.
 const CLOCKS_APART_MS: u64 = 1000;
+
+/// What decides whether a late run is missed.
+#[derive(Debug)]
+pub struct Punctuality {
+    started: Tick,
+    /// Since when the date is known; `None` before that.
+    ready: Option<Tick>,
+    /// The seconds that the date has skipped when it was last set forward.
+    skipped_s: Range<u64>,
+}
+
+impl Default for Punctuality {
+    fn default() -> Self {
+        Self { started: clock::now(), ready: None, skipped_s: 0..0 }
+    }
+}
+
+impl Punctuality {
+    fn is_missed(&self, due_s: u64, now_s: u64) -> bool {
+        let [started_s, ready_s] =
+            [self.started, self.ready.unwrap_or(0)].map(|at| clock::date_ms(at) / 1000);
+        let due_s =
+            if self.skipped_s.contains(&due_s) { self.skipped_s.end.max(started_s + 1) } else { due_s };
+        due_s <= started_s || now_s.saturating_sub(due_s.max(ready_s)) > LATE_S
+    }
+}
 
 fn check(table: &Table) -> Result<(), String> {
     if table.entries.len() > ENTRIES_MAX {
@@ -111,12 +139,30 @@ impl Daemon {
             .noted
             .cron
             .due_s()
+            .filter(|_| !self.core.is_time_guessed())
             .map(|s| clock::of_day(s.saturating_mul(1_000_000_000)).min(clock::now() + LOOK_NS));
         run.into_iter().chain(self.noted.owed.due()).min().filter(|_| self.journal.takes_jobs())
     }
 
-    pub(super) fn submit_runs(&mut self) -> Result<(), Failed> {
+    /// The cluster's date was set; it was `before_s` a moment ago.
+    pub(super) fn on_date_set(&mut self, before_s: u64) -> Result<(), Failed> {
         let now_s = clock::unix_ms() / 1000;
+        // Before the first look at the tables it is the end of an outage, whose runs are missed.
+        let is_small =
+            now_s.saturating_sub(before_s) < tables::CORRECTION_S && self.punctuality.ready.is_some();
+        self.punctuality.skipped_s = if is_small { before_s..now_s } else { 0..0 };
+        self.noted.cron.rewind(now_s).into_iter().try_for_each(|note| self.note(note))
+    }
+
+    pub(super) fn submit_runs(&mut self) -> Result<(), Failed> {
+        if self.core.is_time_guessed() {
+            return Ok(());
+        }
+        let now_s = clock::unix_ms() / 1000;
+        if self.punctuality.ready.is_none() {
+            self.on_date_set(now_s)?;
+            self.punctuality.ready = Some(clock::now());
+        }
         for _ in 0..TURN_MAX {
             let Some(due_s) =
                 self.noted.cron.due_s().filter(|due| *due <= now_s && self.journal.takes_jobs())
@@ -129,13 +175,13 @@ impl Daemon {
                 Some(view) if view.first_launch().is_none() => Previous::Waits,
                 Some(_) => Previous::Runs,
             };
-            let is_missed = due_s <= self.metrics.started_s || now_s - due_s > LATE_S;
+            let is_missed = self.punctuality.is_missed(due_s, now_s);
             let submitted = match tables::verdict(&entry, is_missed, previous) {
                 Verdict::Skip(why) => Err(why.to_owned()),
-                Verdict::Submit => self.submit_run(uid, due_s, entry)?,
+                Verdict::Submit => self.submit_run(uid, due_s, past.job, entry)?,
                 Verdict::Follow { cancels } => {
                     entry.wants.waits.after.push(After::new(When::AfterAny, past.job));
-                    let submitted = self.submit_run(uid, due_s, entry)?;
+                    let submitted = self.submit_run(uid, due_s, past.job, entry)?;
                     if cancels && submitted.is_ok() {
                         self.step(Event::Cancel { jobs: vec![past.job] })?;
                     }
@@ -153,6 +199,7 @@ impl Daemon {
         &mut self,
         uid: u32,
         due_s: u64,
+        last_job: JobId,
         mut entry: Entry,
     ) -> Result<Result<JobId, String>, Failed> {
         if let Ok(inputs) = RunInputs::decode(&entry.wants.inputs) {
@@ -162,7 +209,12 @@ impl Daemon {
         }
         // After a kill between the submission and its note, the same key gives the same job.
         let [a, b, c, d] = entry.line.to_le_bytes();
-        let key = [[b'c', b'r', b'o', b'n', a, b, c, d], due_s.to_le_bytes()];
+        let mut key = [[b'c', b'r', b'o', b'n', a, b, c, d], due_s.to_le_bytes()];
+        let same = self.core.job_by_key(uid, std::array::from_fn(|at| key.as_flattened()[at]));
+        if same.is_some_and(|job| job <= last_job) {
+            // The date was set back, and this second has come again.
+            key[1] = (!last_job).to_le_bytes();
+        }
         Ok(self.submit_for(uid, key, entry.wants, &entry.record)?.map_err(|why| {
             warn!(uid, line = entry.line, "a recurring job is refused: {why}");
             format!("refused: {why}")

@@ -27,7 +27,7 @@ fn add_role(text: &mut String, is_leader: bool, has_quorum: bool) {
 
 pub struct Metrics {
     /// When this dcsched started, in seconds since 1970.
-    pub started_s: u64,
+    started_s: u64,
     ended: BTreeMap<&'static str, u64>,
     requests: Option<Inbox<Request>>,
 }
@@ -39,7 +39,7 @@ impl Metrics {
                 .map_err(|why| format!("scheduler.metrics of dc.toml, {place}: {why}"))
         });
         let ended = EndState::ALL.map(|state| (state.word(), 0));
-        Ok(Self { started_s: clock::unix_ms() / 1000, ended: ended.into(), requests: requests.transpose()? })
+        Ok(Self { started_s: clock::own_unix_s(), ended: ended.into(), requests: requests.transpose()? })
     }
 
     pub fn ready_fd(&self) -> Option<BorrowedFd<'_>> {
@@ -190,6 +190,32 @@ impl Daemon {
         family(text, "node_drained", "1 for a drained node", "node", drained);
         family(text, "node_disk_used_ratio", "Used share of the disk of a node's spool", "node", spools);
         add_disks(text, self.own_host());
+        if let Some(errors) = self.clock_errors() {
+            let (seconds, members) = (|ns: i64| (ns as f64 / 1e9).round() as i64, self.members());
+            let standbys = members.iter().filter(|it| !it.is_leader && !it.is_lost);
+            let leader = members.iter().find(|it| it.is_leader).map_or("scheduler", |it| &it.name);
+            let heads =
+                standbys.map(|it| (it.name.as_str(), it.host.clock_ahead_s + seconds(errors.date_ns)));
+            let help = "How far a scheduler's clock is ahead of the cluster's time";
+            family(
+                text,
+                "clock_error_seconds",
+                help,
+                "member",
+                heads.chain([(leader, seconds(errors.own_ns))]),
+            );
+            let nodes =
+                self.own_nodes().filter_map(|node| Some((node.name(), *errors.nodes_ns.get(&node.id)?)));
+            let wrong = nodes.filter(|(_, ns)| !dcsched_core::date::agree(*ns, 0));
+            let help = "The same for a node whose clock is wrong";
+            family(
+                text,
+                "node_clock_error_seconds",
+                help,
+                "node",
+                wrong.map(|(name, ns)| (name, seconds(ns))),
+            );
+        }
         let help = "Start of the last good backup, since 1970; 0 if none is known";
         family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
         let waited_s = self.core.stuck(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);

@@ -13,12 +13,14 @@ pub(crate) mod books;
 mod change;
 mod clients;
 pub(crate) mod clock;
+mod clocks;
 mod cron;
 mod details;
 mod enrol;
 mod fences;
 mod follower;
 mod followers;
+mod grace;
 mod heap;
 mod http;
 mod inbox;
@@ -145,10 +147,11 @@ impl From<StoreError> for Failed {
 }
 
 /// A request that the core is deciding, and the link that waits for the answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct Asked {
     link: LinkId,
     request: u64,
+    grace_warning: Option<String>,
 }
 
 /// An answer that waits until its decision is on disk.
@@ -206,6 +209,8 @@ pub struct Daemon {
     warnings: Warnings,
     mails: mail::Mails,
     alarms: alarms::Watch,
+    clocks: clocks::ClockWatch,
+    punctuality: cron::Punctuality,
     /// Nodes that were not asked for a starter of a job, since they are too old for this option of it.
     outdated: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.
@@ -242,7 +247,7 @@ impl Daemon {
         self.core.step(clock::now(), event, &mut actions);
         let done = actions.drain(..).try_for_each(|action| self.perform(action));
         self.actions = actions;
-        self.books.reported = Default::default();
+        (self.books.reported, self.books.reported_run) = Default::default();
         done
     }
 

@@ -66,10 +66,11 @@ impl Daemon {
                 self.step(Event::Settled { node })?;
                 self.repeat_holds(node);
             }
-            FromNode::Heartbeat { number, load_centi, ranks, spool_percent, .. } => {
+            FromNode::Heartbeat { number, load_centi, ranks, spool_percent, up_ns, unix_ms, .. } => {
                 let facts = self.facts.entry(node).or_default();
                 (facts.load_centi, facts.ranks, facts.spool_percent) = (load_centi, ranks, spool_percent);
                 self.step(Event::Heard { node, number })?;
+                self.on_node_clock(node, up_ns, unix_ms)?;
                 self.tell_position(node);
             }
             FromNode::Report { job, starter, seq, frame } => {
@@ -166,8 +167,8 @@ impl Daemon {
         if is_new && is_for_people {
             self.pass_on(node, job, frame);
         }
-        if let FromStarter::Ended { subtask, usage, .. } = report {
-            self.books.reported = usage;
+        if let FromStarter::Ended { subtask, usage, outcome, ran_ns, .. } = report {
+            (self.books.reported, self.books.reported_run) = (usage, Some((outcome, ran_ns)));
             id.map_or(Ok(()), |id| self.close_cancelled_task(id, subtask))?;
         }
         self.step(Event::Report { node, job, starter, seq, report: Box::new(report) })?;
@@ -281,6 +282,7 @@ impl Daemon {
         let node = self.links.get(link).and_then(super::links::Link::node);
         let Some(node) = node else { return Ok(Err("the node was not accepted".to_owned())) };
         self.facts.insert(node, facts);
+        self.clocks.on_registered(node, register.up_ns);
         self.note_provided_nodes(clock::now());
         self.on_nodes_changed();
         self.followers.nodes.insert(node);

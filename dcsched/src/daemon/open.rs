@@ -136,8 +136,10 @@ impl Start {
         recovered.notes.iter().for_each(|note| warn!("{note}"));
         // The store's epoch record of this run is not among the recovered ones.
         let replay = Replay::of(settings.core, &settings.state, &recovered.state, &recovered.records)?;
-        let (snapshot_bytes, axis) =
-            (recovered.state.len() as u64, super::clock::set_axis(replay.core.axis(), 0));
+        let (snapshot_bytes, axis) = (
+            recovered.state.len() as u64,
+            super::clock::set_axis(replay.core.axis(), replay.noted.ledger.clock(), 0),
+        );
         drop(recovered);
         let (metrics, read_ms) = (Metrics::start(settings).map_err(Failed::Begin)?, self.elapsed_ms());
         self.begin(Opened { store, replay, snapshot_bytes, read_ms, axis, metrics, leading: None })
@@ -189,6 +191,8 @@ impl Start {
             warnings: super::warnings::Warnings::default(),
             mails: super::mail::Mails::default(),
             alarms: super::alarms::Watch::new(&settings),
+            clocks: super::clocks::ClockWatch::default(),
+            punctuality: super::cron::Punctuality::default(),
             outdated: Vec::new(),
             started: BTreeMap::new(),
             continued: Default::default(),
@@ -211,10 +215,13 @@ impl Start {
         };
         daemon.unknown_users().iter().for_each(|line| warn!("{line}"));
         daemon.renew_rules()?;
+        let is_guessed = daemon.core.axis().is_some_and(|(known, _)| known != boot);
+        daemon.step(Event::Resumed { last: daemon.noted.ledger.clock().tick, is_guessed })?;
         daemon.step(Event::Begin)?;
         daemon.step(Event::Axis { boot, offset_ns })?;
         // Finds out whether the disk is full already.
         daemon.on_journal()?;
+        daemon.keep_date()?;
         daemon.known.count(&daemon.core);
         if daemon.leading.is_some() {
             // dc.toml may have changed while this member was a standby.

@@ -30,10 +30,12 @@ impl Daemon {
             Action::Append { seq, job_seq, record } => self.append(seq, job_seq, &record)?,
             // Done at the end of the turn, for all its decisions together.
             Action::Sync => {}
-            Action::DeferredUsage(usage) => self.books.reported = usage,
+            Action::DeferredEnd { usage, outcome, ran_ns } => {
+                (self.books.reported, self.books.reported_run) = (usage, Some((outcome, ran_ns)));
+            }
             Action::Accepted { request, job, uuid } => {
                 if let Some(asked) = self.requests.remove(&request) {
-                    self.warn_submitter(asked.link, job);
+                    self.warn_submitter(asked.link, job, asked.grace_warning);
                     let message = ToClient::Accepted { request: asked.request, id: job, uuid };
                     self.send_client(asked.link, &message);
                 }
@@ -186,7 +188,11 @@ impl Daemon {
                 // A merge must not wait for results that were there.
                 self.followers.nodes.insert(*node);
             }
-            ClusterRecord::NodeForgotten { node } => drop(self.facts.remove(node)),
+            ClusterRecord::NodeForgotten { node } => {
+                self.facts.remove(node);
+                self.clocks.on_forgotten(*node);
+            }
+            ClusterRecord::AxisGap { error_ns: Some(ns), .. } if *ns != 0 => self.on_axis_corrected(*ns),
             ClusterRecord::NodeDrain { node, drain: true, reason } => {
                 warn!(node = self.node_name(*node), reason, "drained")
             }
@@ -209,6 +215,9 @@ impl Daemon {
             | ClusterRecord::WaitOver { .. }
             | ClusterRecord::FilesKept { .. }
             | ClusterRecord::Axis { .. }
+            | ClusterRecord::AxisGap { .. }
+            | ClusterRecord::NodeBooted { .. }
+            | ClusterRecord::NodeDown { .. }
             | ClusterRecord::Charged { .. }
             | ClusterRecord::Timed { .. }
             | ClusterRecord::LeaseTold { .. }
@@ -286,13 +295,21 @@ impl Daemon {
             None if view.is_script() => ScriptMemory::Own,
             None => ScriptMemory::None,
         };
-        let tmp_dir = self.settings.job_tmp_dir.as_deref();
+        let (tmp_dir, grace_max_ms) = (self.settings.job_tmp_dir.as_deref(), self.settings.grace_max_ms);
         let message = ToNode::Open {
             job: uuid,
             id: job,
             uid: view.uid(),
             record: dc_spool::job::encode(&described.record.of_node()),
-            hello: hello_frame(&described.record, &described.inputs, fresh, place, memory, tmp_dir),
+            hello: hello_frame(
+                &described.record,
+                &described.inputs,
+                fresh,
+                place,
+                memory,
+                tmp_dir,
+                grace_max_ms,
+            ),
         };
         self.send_orders(node, uuid);
         self.send_node(node, &message);

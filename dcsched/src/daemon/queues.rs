@@ -11,7 +11,8 @@ use dc_model::cluster::{Inquiry, PolicyWants, ReservationRow, Site, Ticket, ToCl
 use dc_model::codec::Writer;
 use dc_model::job::JobRecord;
 use dcsched_core::cluster::{Event, JobId};
-use jiff::Zoned;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Interval at which the calendar is made again, so that it follows a clock that was set.
@@ -68,7 +69,9 @@ impl Daemon {
             return Ok(());
         }
         self.queues.calendar_due = now.saturating_add(CALENDAR_NS);
-        self.step(self.settings.rules.event(&Zoned::now(), now))
+        let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
+        let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned(TimeZone::system());
+        self.step(self.settings.rules.event(&local, now))
     }
 
     /// One line for each reason for which the rules hold jobs that they once admitted.
@@ -121,10 +124,11 @@ impl Daemon {
         Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
     }
 
-    /// Tells the command that has submitted a job if the job will not end in time, or get no mail.
-    pub(super) fn warn_submitter(&mut self, link: LinkId, job: JobId) {
+    /// Tells the command that has submitted a job if the job will not end in time, or get no mail or less grace.
+    pub(super) fn warn_submitter(&mut self, link: LinkId, job: JobId, of_grace: Option<String>) {
         let of_time = self.core.job(job).and_then(|view| self.core.time_warning(view.wants()));
-        if let Some(text) = of_time.into_iter().chain(self.mail_warning(job)).reduce(|a, b| a + "; " + &b) {
+        let all = of_time.into_iter().chain(self.mail_warning(job)).chain(of_grace);
+        if let Some(text) = all.reduce(|a, b| a + "; " + &b) {
             self.send_client(link, &ToClient::Text { request: WARNING, text });
         }
     }
@@ -195,7 +199,7 @@ impl Daemon {
     }
 
     fn reservation_rows(&self) -> Vec<ReservationRow> {
-        let zone = jiff::tz::TimeZone::system();
+        let zone = TimeZone::system();
         let unix_ms = |time| zone.to_timestamp(time).map_or(u64::MAX, |at| at.as_millisecond().max(0) as u64);
         let row = |(at, it): (usize, &dc_config::order::Reservation)| ReservationRow {
             name: it.name.clone(),

@@ -54,6 +54,9 @@ layouts! { Journal;
         50 => AllocationDrops { allocation, node },
         53 => Preempted { job, subtask, by, at, lost_ms },
         68 => StepLost { job, subtask, attempt, node },
+        76 => NodeBooted { node, boot, at },
+        77 => AxisGap { from, until, error_ns },
+        78 => NodeDown { job, ns, nodes, subtasks },
     }
 }
 
@@ -223,6 +226,17 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             named("allocation-drops", vec![("allocation", json!(allocation)), ("node", json!(node))])
         }
         Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
+        Ok(ClusterRecord::AxisGap { from, until, error_ns }) => named(
+            "axis-gap",
+            vec![("from_ns", json!(from)), ("until_ns", json!(until)), ("error_ns", json!(error_ns))],
+        ),
+        Ok(ClusterRecord::NodeBooted { node, at, .. }) => {
+            named("node-booted", vec![("node", json!(node)), ("at_ns", json!(at))])
+        }
+        Ok(ClusterRecord::NodeDown { job, ns, subtasks, .. }) => named(
+            "node-down",
+            vec![("job", json!(job)), ("ns", json!(ns)), ("attempts", json!(subtasks.len()))],
+        ),
         Ok(ClusterRecord::Charged { account, uid, consumed, .. }) => named(
             "charged",
             vec![("account", json!(account)), ("uid", json!(uid)), ("core_ms", json!(consumed.total_ms))],

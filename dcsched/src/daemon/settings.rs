@@ -35,6 +35,8 @@ pub struct Settings {
     pub job_tmp_dir: Option<PathBuf>,
     /// How long squeue and scontrol know an ended job.
     pub min_job_age: Duration,
+    /// The longest grace period of a job.
+    pub grace_max_ms: u64,
     /// Times and limits of the core.
     pub core: cluster::Config,
     pub rules: Rules,
@@ -90,9 +92,12 @@ impl Settings {
             alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
             min_job_age: it.min_job_age.min(it.ended_jobs_keep),
+            grace_max_ms: ns(it.grace_max) / 1_000_000,
             rules: Rules::of(config),
             core: cluster::Config {
                 lease_ns: ns(it.lease),
+                // Three heartbeats.
+                silence_ns: (ns(it.lease) / 2).min(3 * HEARTBEAT_MAX_MS * 1_000_000),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
                 terms: dc_model::lease::LeaseTerms {
                     on_end: it.on_lease_end,
@@ -150,6 +155,7 @@ impl Settings {
         self.alarms.clone_from(&new.alarms);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
         self.min_job_age = new.min_job_age;
+        self.grace_max_ms = new.grace_max_ms;
     }
 }
 

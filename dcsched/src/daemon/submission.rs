@@ -166,7 +166,7 @@ pub fn check(
 }
 
 fn check_open(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
-    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None).len();
+    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None, 0).len();
     let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
     if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
         return Err(format!(
@@ -220,10 +220,15 @@ pub fn hello_frame(
     place: Option<Place>,
     memory: ScriptMemory,
     tmp_dir: Option<&Path>,
+    grace_max_ms: u64,
 ) -> Vec<u8> {
     let mut hello = Hello::of(record, Path::new(OsStr::from_bytes(&inputs.directory)), inputs);
     hello.streams.fresh = fresh;
     hello.place = place;
+    if hello.grace_ms > grace_max_ms {
+        // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
+        hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
+    }
     if !matches!(memory, ScriptMemory::OfParent(_)) {
         tmpdir::leave(&mut hello.env);
     }

@@ -51,7 +51,7 @@ impl Daemon {
         }
         (wants.waits.is_requeued, wants.waits.awaits_resume) = (false, false);
         if let Some(begin_ns) = &mut wants.waits.begin_ns {
-            *begin_ns = clock::of_day(*begin_ns);
+            *begin_ns = clock::of_begin(*begin_ns);
         }
         let (limits, sent) = (self.limits(uid, &wants), Sent { uid, key, wants, record });
         let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
@@ -137,7 +137,8 @@ impl Daemon {
         let Checked { submission, described } = checked;
         self.last_request += 1;
         let own = self.last_request;
-        self.requests.insert(own, Asked { link, request });
+        let grace_warning = self.grace_warning(&described.record.options);
+        self.requests.insert(own, Asked { link, request, grace_warning });
         let (uuid, uid) = (submission.uuid, submission.uid);
         let was_known = self.core.job_by_uuid(uuid);
         if was_known.is_some() {

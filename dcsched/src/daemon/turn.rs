@@ -112,6 +112,7 @@ impl Daemon {
 
     fn turn(&mut self, ready: &[Ready]) -> Result<Flow, Failed> {
         let mut flow = Flow::GoOn;
+        self.keep_date()?;
         for it in ready {
             match it.token {
                 JOURNAL => self.on_journal()?,

@@ -10,8 +10,7 @@ use dcsched_books::note::{Clock, Note, Used};
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::Durable;
 
-/// Resolution of the ledger's clock: it bounds the number of clock records.
-const CLOCK_NS: u64 = 10_000_000;
+const SIGKILL: u8 = 9;
 
 impl Daemon {
     /// Call before the decision is appended.
@@ -19,10 +18,21 @@ impl Daemon {
         match *decision {
             ClusterRecord::Submitted { .. }
             | ClusterRecord::JobBegan { .. }
+            | ClusterRecord::JobOver { .. }
+            | ClusterRecord::Paused { .. }
+            | ClusterRecord::NodeDown { .. }
+            | ClusterRecord::Preempted { .. }
             | ClusterRecord::Requeued { .. } => {
                 self.note_clock()?;
             }
             ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
+                self.note_holds(allocation, self.core.held(allocation).map(|(_, cores)| cores).sum())?;
+            }
+            // A script that runs on loses a node, or gets another in its place.
+            ClusterRecord::AllocationDrops { allocation, .. }
+            | ClusterRecord::AllocationHolds { allocation, .. }
+                if self.noted.ledger.is_running(allocation) && self.core.expected().is_empty() =>
+            {
                 self.note_holds(allocation, self.core.held(allocation).map(|(_, cores)| cores).sum())?;
             }
             ClusterRecord::Job { job, ref record } => {
@@ -50,7 +60,12 @@ impl Daemon {
                 let unreported = self.noted.ledger.attempt(job, subtask).filter(|it| it.used.is_none());
                 let Some(running) = unreported else { return Ok(()) };
                 let reported = self.take_reported();
-                let ran_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since);
+                let by_clock_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since);
+                // A killed attempt has left no processes, and the end of a lease may have killed it long ago.
+                let ran_ns = match self.books.reported_run {
+                    Some((Outcome::Signalled(SIGKILL), ran_ns)) => ran_ns.min(by_clock_ns),
+                    _ => by_clock_ns,
+                };
                 self.note_used(
                     job,
                     subtask,
@@ -83,10 +98,10 @@ impl Daemon {
 
     fn note_clock(&mut self) -> Result<(), Failed> {
         let tick = clock::now();
-        if tick.abs_diff(self.noted.ledger.clock().tick) < CLOCK_NS {
+        if tick.abs_diff(self.noted.ledger.clock().tick) < clock::NOTE_NS {
             return Ok(());
         }
-        self.note(Note::Clock(Clock { tick, unix_ms: clock::unix_ms() }).encode())
+        self.note(Note::Clock(Clock { tick, unix_ms: clock::date_ms(tick) }).encode())
     }
 
     fn note_holds(&mut self, job: JobId, cores: u32) -> Result<(), Failed> {
@@ -196,8 +211,18 @@ impl Daemon {
         let view = self.core.job(job)?;
         let age_ms = clock::now().saturating_sub(view.ended()?) / 1_000_000;
         entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);
-        if view.is_script() && status == exit::OK && entry.restarts == 0 && entry.lost_ms > 0 {
+        let was_given_up = entry.lost_ms > 0 || view.interruption(SubtaskId(0)).is_some();
+        let is_reinstated = view.is_script() && status == exit::OK && entry.restarts == 0 && was_given_up;
+        if is_reinstated {
             uncount_presumed_loss(&mut entry, view.wants().holds.is_some());
+        }
+        // The node knows best how long a script has run that ended while it was away.
+        let is_late = self.books.reported.age_ns > 0 && self.noted.ledger.entry(job, 0, 0).restarts == 0;
+        let is_one_script = view.wants().holds.is_some() && !self.known.arrays.contains_key(&job);
+        if let Some((_, ran_ns)) =
+            self.books.reported_run.filter(|_| is_one_script && (is_reinstated || is_late))
+        {
+            set_run_time(&mut entry, ran_ns / 1_000_000);
         }
         let cells =
             described.record.subtasks.iter().map(|it| u128::from(it.cells)).filter(|cells| *cells > 0);
@@ -231,4 +256,12 @@ fn uncount_presumed_loss(entry: &mut Entry, holds_cores: bool) {
         if holds_cores { entry.core_ms.saturating_sub(entry.elapsed_ms * entry.cores) } else { lost_ms };
     entry.core_ms = entry.core_ms.saturating_sub(excess_ms);
     entry.charged_ms = entry.charged_ms.saturating_sub(excess_ms);
+}
+
+/// Gives the entry of a script another run time, in which it has held its cores.
+fn set_run_time(entry: &mut Entry, ran_ms: u64) {
+    let core_ms =
+        entry.core_ms.saturating_add(ran_ms * entry.cores).saturating_sub(entry.elapsed_ms * entry.cores);
+    entry.charged_ms = entry.charged_ms.saturating_add(core_ms).saturating_sub(entry.core_ms);
+    (entry.elapsed_ms, entry.core_ms, entry.gpu_ms) = (ran_ms, core_ms, entry.gpus.saturating_mul(ran_ms));
 }

@@ -124,6 +124,10 @@ impl Daemon {
         while self.warnings.due().is_some_and(|due| due <= now)
             && let Some((_, key @ (job, task, kind))) = self.warnings.due.pop_first()
         {
+            if kind == Kind::Signal && self.core.may_stand_still(now, job) {
+                self.warnings.plan(key, Some(now + SECOND_NS / 4));
+                continue;
+            }
             self.warnings.planned.insert(key, None);
             match kind {
                 Kind::Signal => self.signal_before_limit(job, task),

@@ -5,6 +5,7 @@ use super::log::{Entry, LogError, Swapped, entry_bytes};
 use super::member::Member;
 use crate::daemon::{Failed, clock};
 use dc_model::Tick;
+use dcsched_core::date;
 use dcsched_core::failover::{Fault, Head, Point, Span, Standby, Step};
 use dcsched_store::{TYPE_EPOCH, epoch_payload};
 
@@ -110,7 +111,11 @@ impl Follower {
         let now = clock::since_boot();
         if let Some((has, head)) = self.has.zip(self.standby.head()).filter(|_| now >= self.report_due) {
             self.report_due = now + self.member.timing.beat_ns();
-            let _ = self.member.report(has, head.end.tick);
+            let date_ns = clock::offset_ns(self.copy.replay.noted.ledger.clock());
+            let own_ns = clock::own_offset_ns(self.standby.tick_min(now));
+            // An older leader cannot read a report that has this field, so a right clock leaves it out.
+            let ahead_ns = if date::agree(own_ns, date_ns) { 0 } else { own_ns.saturating_sub(date_ns) };
+            let _ = self.member.report(has, head.end.tick, ahead_ns / 1_000_000_000);
         }
     }
 
@@ -118,7 +123,8 @@ impl Follower {
     /// applied, this member reads the claim like another's.
     pub fn claim(&mut self, old: Option<&Head>) -> Result<Result<Option<Claimed>, LogError>, Failed> {
         let (own, sent) = (self.copy.own(), clock::since_boot());
-        let axis = clock::set_axis(self.copy.replay.core.axis(), self.standby.tick_min(sent));
+        let noted = self.copy.replay.noted.ledger.clock();
+        let axis = clock::set_axis(self.copy.replay.core.axis(), noted, self.standby.tick_min(sent));
         // A copy of this state that goes on alone never reaches the epochs of a new log.
         let first_epoch = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
         let mut head = self

@@ -50,7 +50,7 @@ impl Keeper {
             log.etcd.set_endpoints(self.member.log.etcd.endpoints().to_vec());
         }
         let own = self.leader.status().head.clone();
-        self.member.report(own.end, own.end.tick)?;
+        self.member.report(own.end, own.end.tick, 0)?;
         let Overview { head, reports, steps, revision } = self.member.log.overview()?;
         let Some(head) = head.filter(|head| head.run == own.run && head.term == Term::Held) else {
             return Ok(());

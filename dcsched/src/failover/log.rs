@@ -67,7 +67,7 @@ layouts! { InEtcd;
     enum Term: u8, "term" { 1 => Held, 2 => Released { to: Text<64> }, 3 => Ended }
     struct Head { cluster, member: Text<64>, run, commits, end, term, takeover_ns, deaf }
     struct Report { member: Text<64>, has, seen, version: Text<64>, settings, host }
-    struct HostFacts { state_percent, books_percent, backup_s }
+    struct HostFacts { state_percent, books_percent, backup_s; clock_ahead_s }
 }
 
 fn encode<T>(value: &T) -> Vec<u8>

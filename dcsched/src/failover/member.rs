@@ -45,9 +45,9 @@ impl Member {
     }
 
     /// Publishes how far its journal has got, and the time of the newest head that it has seen.
-    pub fn report(&mut self, has: Point, seen: Tick) -> Result<(), LogError> {
+    pub fn report(&mut self, has: Point, seen: Tick, clock_ahead_s: i64) -> Result<(), LogError> {
         let (member, version) = (self.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
-        let host = self.host.get().unwrap_or_default();
+        let host = HostFacts { clock_ahead_s, ..self.host.get().unwrap_or_default() };
         self.log.publish(&Report { member, has, seen, version, settings: self.settings, host })
     }
 

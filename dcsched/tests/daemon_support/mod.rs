@@ -441,6 +441,8 @@ impl Node {
             done: 0,
             memory_free_bytes: 0,
             spool_percent: 0,
+            up_ns: 0,
+            unix_ms: 0,
         })
     }
 

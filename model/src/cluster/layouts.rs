@@ -63,7 +63,7 @@ layouts! { Wire;
         0x10 => Register(register),
         0x11 => Running { job, starter, held },
         0x12 => Settled,
-        0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes; spool_percent },
+        0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes; spool_percent, up_ns, unix_ms },
         0x14 => Report { job, starter, seq, frame },
         0x15 => Closed { job, asked; is_unused },
         0x16 => CannotOpen { job, why: Reason, of_user },
@@ -230,7 +230,7 @@ layouts! { Wire;
     struct Member {
         name: Text<64>, is_leader, is_lost, record, behind, lag_ms, version: Text<64>, has_other_settings, host,
     }
-    struct HostFacts { state_percent, books_percent, backup_s }
+    struct HostFacts { state_percent, books_percent, backup_s, clock_ahead_s: crate::codec::Absent }
     struct RecordBytes { kind, payload }
     struct NodeRow {
         number, name: NodeName, state, reason: Reason, address: Address, fingerprint: Fingerprint, cores, cores_used,

@@ -38,6 +38,8 @@ pub struct HostFacts {
     pub books_percent: u8,
     /// The start of the last good backup there, in seconds since 1970.
     pub backup_s: u64,
+    /// How far a standby's time of day is ahead of the cluster's, if it is wrong. Only the leader is told.
+    pub clock_ahead_s: i64,
 }
 
 impl Member {

@@ -147,6 +147,9 @@ pub enum FromNode {
         memory_free_bytes: u64,
         /// How full the disk of the jobs' directories is; 0: unknown.
         spool_percent: u8,
+        /// Its CLOCK_BOOTTIME, and its time of day since 1970; 0 before version 7.
+        up_ns: u64,
+        unix_ms: u64,
     },
     /// A starter's frame: kind and body of a [`crate::wire::FromStarter`].
     Report {

@@ -43,6 +43,17 @@ pub enum ClusterRecord {
     },
     /// A job's ranks were paused for `ns`, up to `until` on the scheduler's axis. That time does not count.
     Paused { job: u64, until: u64, ns: u64 },
+    /// One of a job's `nodes` nodes was down for `ns`, with attempts of these subtasks. That time is not charged.
+    NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId> },
+    /// This boot of a node began at `at`. Its uptime tells a scheduler on another boot how much time has passed.
+    NodeBooted { node: u32, boot: [u8; 16], at: u64 },
+    /// The axis was continued from `from` at `until` by a host's time of day.
+    AxisGap {
+        from: u64,
+        until: u64,
+        /// By how much the gap is too long: times before it move by that. `None` until the nodes have told.
+        error_ns: Option<i64>,
+    },
     /// An attempt of a script has begun on this node, and is given up by the next record.
     Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
     /// An srun step of this attempt of a script has lost tasks on `node`. Any end of the attempt is an interruption.
@@ -132,4 +143,10 @@ pub enum ClusterRecord {
     },
     /// An operator drains a node (nothing new starts there), or puts it back into use.
     NodeDrain { node: u32, drain: bool, reason: String },
+}
+
+/// A past time after the correction of a [`ClusterRecord::AxisGap`]. 0 stands for never, and stays.
+#[must_use]
+pub fn corrected(at: u64, until: u64, error_ns: i64) -> u64 {
+    if (1..until).contains(&at) { at.saturating_add_signed(error_ns).clamp(1, until) } else { at }
 }

@@ -97,6 +97,8 @@ fn from_node() -> Vec<FromNode> {
             done: 7,
             memory_free_bytes: 8,
             spool_percent: 0,
+            up_ns: 0,
+            unix_ms: 0,
         },
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
         FromNode::Closed { job: JOB, asked: true, is_unused: false },

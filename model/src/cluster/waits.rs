@@ -130,7 +130,7 @@ pub struct Waits {
     pub after: Vec<After>,
     /// Whether all earlier jobs of its user with its name must have ended.
     pub is_singleton: bool,
-    /// Not before this time, in ns since 1970.
+    /// Not before this time, in ns since 1970; in a request it may be a delay, with [`Waits::DELAY`].
     pub begin_ns: Option<u64>,
     pub held: Hold,
     /// It is being stopped, to wait again.
@@ -161,6 +161,9 @@ pub enum WaitsError {
 }
 
 impl Waits {
+    /// The bit that marks a begin time as a delay, on which no host's time of day has a bearing. Since version 7.
+    pub const DELAY: u64 = 1 << 63;
+
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -128,7 +128,7 @@ macro_rules! numbers {
     )+};
 }
 
-numbers!(u16, u32, u64, u128, i32);
+numbers!(u16, u32, u64, u128, i32, i64);
 layout!([F: Format] F: bool, 1, |value, w| w.u8(u8::from(*value)), |r| r.bool());
 layout!([F: Format, const N: usize] F: [u8; N], N, |value, w| w.raw(value), |r| r.array());
 layout!([F: Format] F: Arc<[u8]>, 4, |value, w| w.bytes(value), |r| r.bytes().map(Arc::from));

@@ -49,7 +49,7 @@ layouts! { Wire;
     enum Sink: u8, "sink" { 0 => Dcrun, 1 => Null, 2 => File(pattern), 3 => Result }
     enum Source: u8, "source" { 0 => Null, 1 => File(pattern), 2 => At { path, offset, only }, 3 => Relay { only } }
     struct Place { job, host, node, ranks_max }
-    struct Host { enforced, step_bytes, gpus, are_gpus_amd, hides_gpus; is_script: IsOne }
+    struct Host { enforced, step_bytes, gpus, are_gpus_amd, hides_gpus; is_script: IsOne, linger_ms }
     struct Enforced { cores, memory, scripts }
     struct Gpu { id, file }
     struct Launch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, before, after }

@@ -45,6 +45,8 @@ pub struct Host {
     pub hides_gpus: bool,
     /// The job is a batch script or an array.
     pub is_script: bool,
+    /// How long processes that a rank leaves behind may work, if that is longer than the grace period.
+    pub linger_ms: u64,
 }
 
 impl Enforced {

@@ -18,6 +18,12 @@ pub fn linked_fixture(name: &str) -> PathBuf {
     compile(name, &[built("libdcspool.a")])
 }
 
+/// A library of `fixtures/` for LD_PRELOAD.
+#[must_use]
+pub fn library_fixture(name: &str) -> PathBuf {
+    compile_by("gcc", name, &format!("{name}.so"), &[])
+}
+
 /// The directory of the C library's header.
 #[must_use]
 pub fn include() -> PathBuf {
@@ -70,6 +76,9 @@ fn compile_by(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]
     }
     let mut gcc = Command::new(compiler);
     gcc.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(include());
+    if made_name.ends_with(".so") {
+        gcc.args(["-shared", "-fPIC"]);
+    }
     // Compiled under another name and renamed: a running program must not be written to.
     let unfinished = made.join(format!("{made_name}.unfinished"));
     gcc.arg("-o").arg(&unfinished).arg(&source).args(libraries).args(["-lm", "-ldl"]);

@@ -21,6 +21,7 @@ pub mod small;
 pub mod strace;
 pub mod stream;
 pub mod terminal;
+pub mod wrong_clock;
 
 pub use cluster::{Cluster, Heads, Job, Plan};
 pub use commands::{built, root};
@@ -35,3 +36,4 @@ pub use scratch::Scratch;
 pub use small::Small;
 pub use terminal::Terminal;
 pub use wait::{DEADLINE, until};
+pub use wrong_clock::WrongClock;

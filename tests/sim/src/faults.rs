@@ -45,6 +45,8 @@ pub struct Faults {
     pub bad_node: u32,
     /// Ranks are killed at the end of the lease, in a thousand worlds; as often, after a short pause.
     pub harsh_terms: u32,
+    /// The scheduler's host has rebooted with a wrong clock, in a thousand starts.
+    pub wrong_clocks: u32,
     /// Some jobs are in a queue that preempts the others.
     pub preempts: bool,
 }
@@ -68,6 +70,7 @@ impl Faults {
         aimed: 0,
         bad_node: 0,
         harsh_terms: 0,
+        wrong_clocks: 0,
         preempts: false,
     };
 
@@ -100,6 +103,7 @@ impl Faults {
         aimed: 20,
         bad_node: 200,
         harsh_terms: 300,
+        wrong_clocks: 0,
         preempts: false,
     };
 
@@ -133,6 +137,8 @@ pub enum Plant {
     LateLaunch,
     /// A restarted scheduler does not know what allocations hold.
     LostHold,
+    /// After a reboot the scheduler believes its host's time of day.
+    ClockTrusted,
     /// All nodes have one state directory: a twin takes the place of the node whose name it has.
     TwinTaken,
     /// A new lease alone resumes paused ranks.

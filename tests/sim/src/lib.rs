@@ -6,6 +6,7 @@
 mod allocations;
 mod any;
 mod check;
+mod clocks;
 mod disk;
 mod end;
 pub mod failover;

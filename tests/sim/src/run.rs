@@ -72,6 +72,7 @@ pub struct World {
     pub queue: Queue<What>,
     pub scheduler: Option<Scheduler>,
     pub epochs: u32,
+    pub clock: crate::clocks::HeadClock,
     pub disk: Disk,
     pub nodes: Vec<Node>,
     /// The connection of each node, as the scheduler has it.
@@ -153,6 +154,7 @@ impl World {
             queue: Queue::default(),
             scheduler: None,
             epochs: 0,
+            clock: Default::default(),
             disk: Disk::default(),
             numbers: BTreeMap::new(),
             registering: 0,

@@ -45,6 +45,7 @@ impl World {
             marks: BTreeMap::new(),
         });
         self.numbers.clear();
+        self.set_head_clock();
         if self.faults.preempts {
             self.step(crate::preempt::rules());
         }
@@ -60,9 +61,10 @@ impl World {
     }
 
     pub fn step(&mut self, event: Event) {
+        let now = self.axis_now();
         let Some(scheduler) = &mut self.scheduler else { return };
         let mut actions = Vec::new();
-        scheduler.cluster.step(self.queue.now, event, &mut actions);
+        scheduler.cluster.step(now, event, &mut actions);
         self.check_gangs(&actions);
         let mut doomed = Vec::new();
         for action in actions {
@@ -77,7 +79,9 @@ impl World {
     /// Plans the core's next deadline and the next sync.
     fn plan_turn(&mut self) {
         let Some(scheduler) = &mut self.scheduler else { return };
-        if let Some(due) = scheduler.cluster.due().filter(|due| *due < scheduler.due) {
+        if let Some(due) =
+            scheduler.cluster.due().map(|due| self.clock.true_time(due)).filter(|due| *due < scheduler.due)
+        {
             scheduler.due = due;
             self.queue
                 .after(due.saturating_sub(self.queue.now), What::Scheduler(self.epochs, OnScheduler::Due));
@@ -173,7 +177,7 @@ impl World {
             // No job has a merge.
             Action::Merge { .. }
             | Action::Sync
-            | Action::DeferredUsage(_)
+            | Action::DeferredEnd { .. }
             | Action::Granted { .. }
             | Action::AllocationEnded { .. }
             | Action::JobDurable { .. } => {}
@@ -205,6 +209,7 @@ impl World {
             }
             _ => {}
         }
+        self.check_time_limit(&record);
         self.check_preemption(&record);
         self.check_steps(&record);
         self.checker.on_decided(&record, &self.jobs);
@@ -244,7 +249,7 @@ impl World {
     }
 
     fn on_register(&mut self, at: usize, link: u64, registration: Box<Registration>) {
-        if self.scheduler.as_ref().is_some_and(|it| it.cluster.twin(&registration, self.queue.now).is_some())
+        if self.scheduler.as_ref().is_some_and(|it| it.cluster.twin(&registration, self.axis_now()).is_some())
         {
             self.checker.count("twins turned away");
             return self.deliver(at, link, None);
@@ -275,7 +280,10 @@ impl World {
                 self.send_orders(node, job);
             }
             FromNode::Settled => self.step(Event::Settled { node }),
-            FromNode::Heartbeat { number, .. } => self.step(Event::Heard { node, number }),
+            FromNode::Heartbeat { number, .. } => {
+                self.step(Event::Heard { node, number });
+                self.tell_boot_time(node);
+            }
             FromNode::Report { job, starter, seq, frame } => {
                 let Some(report) = read_report(&frame) else { panic!("an unreadable report: {frame:?}") };
                 self.trace(&report);

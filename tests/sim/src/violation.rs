@@ -57,6 +57,8 @@ pub enum Violation {
     SubtaskLost(usize, SubtaskId),
     /// A job ended with a status that nothing in the world explains.
     Failed(usize, u8),
+    /// The job of this number was stopped at a time limit that it had not reached.
+    TimedOutEarly(u64),
     /// Replaying the journal gives another state than the live one.
     ReplayDiffers,
     /// The journal does not replay.

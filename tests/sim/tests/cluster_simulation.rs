@@ -70,6 +70,21 @@ fn a_restart_of_any_daemon_fails_no_step() {
 }
 
 #[test]
+fn a_wrong_clock_times_out_no_job() {
+    let expected = ["clocks ahead", "clocks behind", "clocks corrected"];
+    let outages = Faults { wrong_clocks: 500, ..Faults::OUTAGES };
+    check("with wrong clocks and outages", seeds(60), outages, &expected);
+    check(
+        "with wrong clocks and all faults",
+        seeds(40),
+        Faults { wrong_clocks: 500, ..Faults::ALL },
+        &expected,
+    );
+    let is_early = |it| matches!(it, dc_sim::Violation::TimedOutEarly(_));
+    assert!((0..200).any(|seed| run(seed, outages, Plant::ClockTrusted).violation.is_some_and(is_early)));
+}
+
+#[test]
 fn jobs_leave_a_node_where_starts_fail() {
     check(
         "with a bad node",

@@ -62,6 +62,10 @@ pub trait Host {
     fn spool_percent(&self) -> u8 {
         0
     }
+    /// The time of day, in ms since 1970; 0: unknown.
+    fn unix_ms(&self) -> u64 {
+        0
+    }
     /// Stores the journal's position, the peers or the keys. An error ends the connection.
     fn store(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())

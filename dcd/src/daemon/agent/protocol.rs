@@ -36,6 +36,8 @@ impl<H: Host> Agent<H> {
             done: self.done,
             memory_free_bytes,
             spool_percent: host.spool_percent(),
+            up_ns: now,
+            unix_ms: host.unix_ms(),
         };
         if let Some((reason, behind)) = &mut self.unfit {
             *behind = Some(number);

@@ -141,6 +141,9 @@ pub(super) fn submit(
     if connection.version() < dc_model::VERSION_6 {
         warnings = fit_version_5(options, &mut request)?;
     }
+    if let Some((given, ns)) = options.begin.as_ref().zip(request.wants.waits.begin_ns.as_mut()) {
+        *ns = super::begin::for_version(super::begin::as_delay(given, *ns), connection.version());
+    }
     let Request { record, wants, layout, array } = request;
     let times = array.map(|array| {
         format!(", {} times, at most {} at once", array.indices.count(), layout.at_once(&array))

@@ -323,7 +323,7 @@ impl Cluster {
         if !self.is_overdue(now, id) || self.is_requeued(id) {
             return;
         }
-        if self.is_out_of_touch(now, id)
+        if self.is_run_time_open(now, id)
             || self.job(id).and_then(|it| it.job()).is_some_and(|job| job.is_idle())
         {
             self.due_jobs.insert((now + super::outage::DEFERRAL_NS, id));

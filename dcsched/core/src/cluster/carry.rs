@@ -51,6 +51,7 @@ impl Cluster {
         }
         self.scratch = actions;
         self.acknowledge_gang(id, out);
+        self.downtime.touch(id);
         self.note_appetite(id);
         if is_paused {
             self.look_again(id);
@@ -142,6 +143,7 @@ impl Cluster {
         let node = live.parts.node_of(part)?;
         live.parts.on_launch(part, now);
         live.window.on_launch();
+        self.downtime.on_launch(now, id);
         self.credit_delayed_launch(now, id, out);
         self.note_begun(now, id, out);
         if self.set_opened(id, node, true) {
@@ -363,6 +365,7 @@ impl Cluster {
         self.wait_for_followers(now, id);
         self.limit_time(now, id);
         self.uncertain.insert(id);
+        self.suspect_standstill(id, self.downtime.last_run.unwrap_or(now), Default::default());
         self.step_job(now, id, JobEvent::TakeUp, out);
     }
 

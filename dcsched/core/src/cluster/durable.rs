@@ -172,6 +172,7 @@ pub(super) struct Durable {
     pub lease_ns: u64,
     /// The boot of the scheduler's host, and the offset in ns from its CLOCK_BOOTTIME to the journal's times.
     pub axis: Option<([u8; 16], u64)>,
+    pub axis_check: super::axis::AxisCheck,
     /// Jobs stay undecoded until their first decision.
     pub keeps_bytes: bool,
     pub rename: Option<Rename>,
@@ -288,6 +289,12 @@ impl Durable {
                 }
             }
             ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
+            ClusterRecord::AxisGap { from, until, error_ns } => self.on_axis_gap(*from, *until, *error_ns),
+            ClusterRecord::NodeBooted { node, boot, at } => {
+                self.node(*node)?;
+                self.axis_check.boots.insert(*node, (*boot, *at));
+            }
+            ClusterRecord::NodeDown { job, .. } => _ = self.job(*job)?,
             ClusterRecord::Charged { account, uid, consumed, gpu_ms } => {
                 match gpu_ms {
                     0 => self.history.gpu_ms.remove(&(account.clone(), *uid)),
@@ -334,7 +341,10 @@ impl Durable {
                 self.insert_node(*node, Seen { name: name.clone(), up: false, drained: None, home: None });
             }
             ClusterRecord::NodeUp { node } => self.node(*node)?.up = true,
-            ClusterRecord::NodeLost { node } => self.node(*node)?.up = false,
+            ClusterRecord::NodeLost { node } => {
+                self.node(*node)?.up = false;
+                self.axis_check.boots.remove(node);
+            }
             ClusterRecord::NodeHome { node, home } => self.node(*node)?.home = Some(*home),
             ClusterRecord::NodeForgotten { node } => {
                 if self.node(*node)?.up {

@@ -38,6 +38,7 @@ impl Cluster {
     pub(super) fn note_over(&mut self, now: Tick, id: JobId, status: u8, out: &mut Vec<Action>) {
         const CHARS_MAX: usize = 500;
         let now = self.reported_end.unwrap_or(now);
+        self.end_standstill(now, id, out);
         let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
         let is_preempted = status != exit::OK && self.cannot_rerun(id) && self.is_preempted_script(id);
         let state = if is_preempted { Some(EndState::Preempted) } else { state };
@@ -116,6 +117,7 @@ impl Cluster {
     /// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
     /// oldest first.
     pub(super) fn forget_ended(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let now = self.sure_time(now);
         while let Some((since, id)) = self.ended.first().copied() {
             let is_old = since.saturating_add(self.config.ended_ns) <= now;
             let are_many = self.ended.len() > self.config.ended_max;

@@ -93,6 +93,17 @@ pub struct AllocationRequest {
 pub enum Event {
     /// The scheduler runs, after replay: comes once, first.
     Begin,
+    /// Precedes [`Event::Begin`]: the previous scheduler is known to have run until `last`.
+    Resumed {
+        last: dc_model::Tick,
+        /// The time since then is taken from this host's time of day.
+        is_guessed: bool,
+    },
+    /// A connected node's boot began at this time.
+    Booted {
+        node: NodeId,
+        at: dc_model::Tick,
+    },
     /// A point in time that [`super::Cluster::due`] named has come.
     Due,
     /// The scheduler's process has not run for a large part of a lease, so silence says nothing about the nodes.
@@ -241,8 +252,12 @@ pub enum Event {
 /// What the core asks the shell to do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// What a script has used whose end was reported in an earlier event. The records of that end follow.
-    DeferredUsage(dc_model::wire::Usage),
+    /// The end of a script that an earlier event has reported. Its records follow.
+    DeferredEnd {
+        usage: dc_model::wire::Usage,
+        outcome: dc_model::Outcome,
+        ran_ns: u64,
+    },
     /// Append this to the journal; the shell tells a job's decisions to its followers too.
     Append {
         /// Its number in the journal; each is one more than the last.

@@ -9,6 +9,9 @@ use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_model::wire::FromStarter;
 use dc_model::{EndState, JobUuid, LaunchStage, Outcome, RestartOn, SubtaskId};
 
+#[path = "time_tests.rs"]
+mod time;
+
 const FIRST: SubtaskId = SubtaskId(0);
 const NO_DIRECTORY: Outcome = Outcome::NotLaunched { stage: LaunchStage::Directory, errno: 2 };
 

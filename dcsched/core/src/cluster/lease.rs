@@ -112,7 +112,11 @@ impl Cluster {
         }
         node.outstanding.clear();
         node.lease_ns = 0;
-        let jobs: Vec<_> = node.jobs.union(&node.opened).copied().collect();
+        let jobs: BTreeSet<_> = node.jobs.union(&node.opened).copied().collect();
+        let since = self.last_contact(now, id);
+        for job in jobs.union(&self.uncertain).copied().collect::<Vec<_>>() {
+            self.credit_downtime(now, job, id, since, out);
+        }
         for job in jobs {
             self.lose_parts(now, job, id, dc_model::GiveUp::NodeLost, out);
         }

@@ -11,11 +11,13 @@ mod allocate;
 mod allocation;
 mod amount;
 mod asleep;
+mod axis;
 mod carry;
 mod cause;
 mod change;
 mod cores;
 mod counted;
+mod downtime;
 mod durable;
 mod ended;
 mod event;
@@ -123,6 +125,8 @@ pub struct Config {
     pub drift_permille: u32,
     /// Time on top of that before a lost node's work is given to others, in ns.
     pub margin_ns: u64,
+    /// After this silence, or a lease if that is shorter, a node may be down: its jobs' time limits wait, in ns.
+    pub silence_ns: u64,
     /// All nodes may be suspended together: while all are silent, none is lost.
     pub is_suspendable: bool,
     /// How long a job that is not detached waits for its command to come back, in ns.
@@ -147,6 +151,7 @@ impl Default for Config {
             terms: Default::default(),
             drift_permille: 1,
             margin_ns: 2 * SECOND,
+            silence_ns: u64::MAX,
             is_suspendable: false,
             client_lost_ns: 60 * SECOND,
             ended_max: 10_000,
@@ -188,6 +193,7 @@ pub struct Cluster {
     /// Nodes with a free core that may be given.
     rooms: BTreeSet<Room>,
     leases: Leases,
+    downtime: downtime::Downtime,
     on_demand: on_demand::OnDemand,
     acks: Acks,
     hungry: Hungry,
@@ -249,6 +255,7 @@ impl Cluster {
             order: Order::default(),
             rooms: BTreeSet::new(),
             leases: Leases::default(),
+            downtime: downtime::Downtime::default(),
             on_demand: on_demand::OnDemand::default(),
             acks: Acks::default(),
             hungry: Hungry::default(),
@@ -309,6 +316,8 @@ impl Cluster {
         match event {
             Event::Begin => self.on_begin(now, out),
             Event::Due => {}
+            Event::Resumed { last, is_guessed } => self.on_resumed(now, last, is_guessed, out),
+            Event::Booted { node, at } => self.on_booted(node, at, out),
             Event::Stalled => self.on_outage_over(now),
             Event::Policy(rules) => self.on_policy(rules.0, rules.1, out),
             Event::Durable { seq } => self.on_durable(now, seq, out),
@@ -369,6 +378,8 @@ impl Cluster {
         if self.has_begun {
             self.on_due(now, out);
             self.want_deferred_ends(now, out);
+            self.maybe_accept_guess(now, out);
+            self.settle_standstills(now, out);
             self.end_reservations(now, out);
             // How a job ended is not forgotten before those that wait for it are told.
             self.want_paired(now, out);
@@ -387,10 +398,10 @@ impl Cluster {
     #[must_use]
     pub fn due(&self) -> Option<Tick> {
         let ended = self.ended.first().map(|(since, _)| since.saturating_add(self.config.ended_ns));
-        let begin = self.waiting.due();
+        let [ended, begin] = [ended, self.waiting.due()].map(|due| due.filter(|_| !self.is_time_guessed()));
         [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), self.order.due(), ended, begin]
             .into_iter()
-            .chain([self.preemption.due()])
+            .chain([self.preemption.due(), self.downtime.due])
             .flatten()
             .chain(self.next_reservation_end().map(|(end, _)| end))
             .min()

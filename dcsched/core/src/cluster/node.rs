@@ -26,6 +26,8 @@ pub(super) struct LiveNode {
     pub incarnation: Incarnation,
     /// When it was heard last, on this connection or another; 0: not since this scheduler runs.
     pub heard: Tick,
+    /// From its registration until it has reported all it has: the last contact before.
+    pub away_since: Option<Tick>,
     /// The record that the node is up. Nothing is launched there before it is on disk, so that a restarted
     /// scheduler knows where something may run.
     pub up_seq: u64,
@@ -59,6 +61,7 @@ impl LiveNode {
             link: None,
             incarnation: Incarnation::default(),
             heard: 0,
+            away_since: None,
             up_seq: 0,
             lease_ns: 0,
             told_usable: (false, false),

@@ -1,9 +1,11 @@
 //! Time during an outage: pauses of ranks are credited, and deadlines wait for the nodes' reports.
 
+use super::limits::Load;
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
+use std::ops::Range;
 
 /// A repeated report of a pause differs by its time in transit; less than this is not a new pause.
 const PAUSE_MIN_NS: u64 = 50_000_000;
@@ -20,25 +22,44 @@ impl Cluster {
         (length_ns, age_ns): (u64, u64),
         out: &mut Vec<Action>,
     ) {
-        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
-        let has_cores = live.parts.cores_on(node) > 0;
-        // A crash may have lost the record of a script's launch.
-        let began = kept.began.or_else(|| self.durable.allocations.get(&id)?.began);
-        let Some(began) = began.filter(|_| has_cores || self.uncertain.contains(&id)) else { return };
-        let until = now.saturating_sub(age_ns);
-        let ns = length_ns.min(until.saturating_sub(began.max(kept.incidents().paused_until)));
-        if ns < PAUSE_MIN_NS {
+        let has_cores = self.jobs.get(&id).is_some_and(|live| live.parts.cores_on(node) > 0);
+        if !has_cores && !self.uncertain.contains(&id) {
             return;
         }
-        // Cores are charged from the time at which this run of the scheduler gave them.
-        let charged_ns = live.began.map_or(0, |since| ns.min(until.saturating_sub(since)));
+        let until = now.saturating_sub(age_ns);
+        if self.credit(now, id, until.saturating_sub(length_ns)..until, self.charged_load(id), out) {
+            for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
+                self.await_follower_anew(now, step);
+            }
+        }
+    }
+
+    /// Takes the part of a time that is not credited yet off a job's clock, and refunds this load for it. Returns
+    /// whether there was such a part.
+    pub(super) fn credit(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        time: Range<Tick>,
+        load: Load,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let Some(kept) = self.durable.jobs.get(&id) else { return false };
+        // A crash may have lost the record of a script's launch.
+        let Some(began) = kept.began.or_else(|| self.durable.allocations.get(&id)?.began) else {
+            return false;
+        };
+        let (since, until) = (time.start.max(began).max(kept.incidents().paused_until), time.end);
+        let ns = until.saturating_sub(since);
+        if ns < PAUSE_MIN_NS {
+            return false;
+        }
         self.commit(ClusterRecord::Paused { job: id, until, ns }, out);
-        self.refund(id, charged_ns, out);
+        self.downtime.on_credit(id, since..until);
+        self.refund(id, load, since..until, out);
         self.limit_time(now, id);
         self.limit_allocation(id);
-        for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
-            self.await_follower_anew(now, step);
-        }
+        true
     }
 
     /// A script's time limit counts from its launch, which an outage may have delayed or lost.
@@ -51,17 +72,28 @@ impl Cluster {
         }
     }
 
-    /// Whether the job may be paused, or may have ended, without the scheduler knowing.
+    /// Whether a node may be down without the scheduler knowing.
+    pub(super) fn is_silent(&self, now: Tick, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| {
+            node.link.is_none() || now.saturating_sub(node.heard) > node.lease_ns.min(self.config.silence_ns)
+        })
+    }
+
+    /// Whether the job may be paused, dead or done without the scheduler knowing.
+    pub(super) fn awaits_nodes(&self, now: Tick, id: JobId) -> bool {
+        let owes = |node: &super::LiveNode| !node.is_settled() || node.outstanding.contains_key(&id);
+        let is_away = |node: &NodeId| self.is_silent(now, *node) || self.nodes.get(node).is_some_and(owes);
+        self.uncertain.contains(&id) || self.jobs.get(&id).is_some_and(|live| live.opened.iter().any(is_away))
+    }
+
+    /// Whether it is open how long a job has run, so that its time limit cannot be judged.
+    pub(super) fn is_run_time_open(&self, now: Tick, id: JobId) -> bool {
+        self.is_time_guessed() || self.downtime.has_standstill(id) || self.awaits_nodes(now, id)
+    }
+
+    /// Whether the job may be paused without the scheduler knowing.
     pub(super) fn is_out_of_touch(&self, now: Tick, id: JobId) -> bool {
-        let is_away = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|node| {
-                !node.is_settled()
-                    || node.outstanding.contains_key(&id)
-                    || now.saturating_sub(node.heard) > node.lease_ns
-            })
-        };
-        let has_node_away = || self.jobs.get(&id).is_some_and(|live| live.opened.iter().any(is_away));
-        self.config.terms.keeps_ranks() && (self.uncertain.contains(&id) || has_node_away())
+        self.config.terms.keeps_ranks() && self.awaits_nodes(now, id)
     }
 
     /// Whether several nodes have fallen silent and none is heard: the fault is then more likely the scheduler's.

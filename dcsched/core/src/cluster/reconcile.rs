@@ -16,6 +16,7 @@ impl Cluster {
     /// After replay: takes up all jobs, and waits for the nodes that were up for as long as a lease.
     pub(super) fn on_begin(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.has_begun = true;
+        self.downtime.last_run.get_or_insert(now);
         let up = self.durable.nodes.iter().filter(|(_, seen)| seen.up).map(|(id, _)| *id);
         for id in up.collect::<Vec<_>>() {
             self.nodes.insert(id, LiveNode::unheard());
@@ -56,6 +57,9 @@ impl Cluster {
                 node
             }
         };
+        self.measure_gap(now, id, &registration, out);
+        let away_since = self.last_contact(now, id);
+        self.on_node_back(now, id, away_since);
         let live = self.nodes.entry(id).or_insert_with(LiveNode::unheard);
         let is_changed = !live.cores.is_same(&registration.topology);
         if is_changed || live.is_rebooted(&registration) {
@@ -63,6 +67,7 @@ impl Cluster {
             // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
                 if is_changed || !self.is_script(job) {
+                    self.credit_downtime(now, job, id, away_since, out);
                     self.lose_parts(now, job, id, GiveUp::NodeLost, out);
                 }
             }
@@ -72,6 +77,7 @@ impl Cluster {
         }
         if let Some(live) = self.nodes.get_mut(&id) {
             live.register(now, &registration, self.config.lease_ns);
+            live.away_since.get_or_insert(away_since);
         }
         self.hold_again(id);
         self.tell_withdrawn(now, id, out);
@@ -138,6 +144,9 @@ impl Cluster {
             let Some(job) = &live.job else { return };
             let (subtask, attempt) = (held.subtask, held.attempt);
             let running = job.running(held.subtask).filter(|running| running.attempt == held.attempt);
+            if !held.ended && (running.is_some() || job.is_unknown(subtask, attempt)) {
+                self.downtime.on_survivor(id);
+            }
             let is_here =
                 running.is_some_and(|running| live.parts.node_of(running.placement.part) == Some(node));
             if is_here || (held.ended && job.is_unknown(held.subtask, held.attempt)) {
@@ -257,13 +266,17 @@ impl Cluster {
         let booted = link.booted;
         let held = std::mem::take(&mut link.held);
         live.outstanding.retain(|id, _| held.contains_key(id));
+        let away_since = live.away_since.take().unwrap_or(now);
         let jobs: Vec<_> = live.jobs.union(&self.uncertain).copied().collect();
         for id in live.opened.clone().into_iter().filter(|id| !held.contains_key(id)) {
             self.set_opened(id, node, false);
         }
         for id in jobs {
-            if held.get(&id).is_none_or(BTreeSet::is_empty) && self.relaunch(now, id, node, booted, out) {
-                continue;
+            if held.get(&id).is_none_or(BTreeSet::is_empty) {
+                self.credit_lost_attempts(now, id, node, away_since, out);
+                if self.relaunch(now, id, node, booted, out) {
+                    continue;
+                }
             }
             let mut missing = self.attempts_on(id, node);
             missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));

@@ -120,6 +120,7 @@ impl Cluster {
                 {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
+                let last_run = self.note_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
                 // A script whose step was stopped may end before its own signal comes, with any status.
                 let stopped = stopped || self.is_preempted_script(id);
                 let stopped = stopped || self.has_lost_step(id, subtask, attempt);
@@ -136,7 +137,7 @@ impl Cluster {
                 if let Some(live) = self.jobs.get_mut(&id) {
                     live.has_checkpoints |= checkpoint.is_some();
                     live.started.remove(&subtask);
-                    live.last_end = live.last_end.max(now.saturating_sub(usage.age_ns));
+                    live.last_end = live.last_end.max(last_run);
                     self.reported_end = Some(live.last_end);
                 }
                 self.tell_node_memory(now, id, outcome, out);

@@ -6,6 +6,7 @@ use super::policy::SECOND_NS;
 use super::{Action, Cluster};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, Consumed};
+use std::ops::Range;
 
 const MS_NS: u128 = 1_000_000;
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -148,11 +149,18 @@ impl Cluster {
         }
     }
 
-    /// Takes back the charge for a job's cores during this time.
-    pub(super) fn refund(&mut self, id: super::JobId, ns: u64, out: &mut Vec<Action>) {
-        if let Some(member) = self.order.members.get(&id).filter(|member| ns > 0 && member.load.cores > 0) {
-            let refund_ms =
-                [member.load.cores, member.load.gpus].map(|it| it.saturating_mul(ns / MS_NS as u64));
+    /// What a job's payer is being charged for.
+    pub(super) fn charged_load(&self, id: super::JobId) -> Load {
+        self.order.members.get(&id).map_or_else(Load::default, |member| member.load)
+    }
+
+    /// Takes back the charge for this load of a job during this time.
+    pub(super) fn refund(&mut self, id: super::JobId, load: Load, time: Range<Tick>, out: &mut Vec<Action>) {
+        // Cores are charged from the time at which this run of the scheduler gave them.
+        let given = self.jobs.get(&id).and_then(|live| live.began);
+        let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
+        if let Some(member) = self.order.members.get(&id).filter(|_| ns > 0 && load.cores > 0) {
+            let refund_ms = [load.cores, load.gpus].map(|it| it.saturating_mul(ns / MS_NS as u64));
             self.charge(self.order.lines[member.line].payer, refund_ms, out);
         }
     }

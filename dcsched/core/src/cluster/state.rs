@@ -53,8 +53,12 @@ impl Cluster {
             }
         }
         Stored::put(&self.durable.allocations, state.writer());
-        if !self.durable.history.gpu_ms.is_empty() {
+        let has_axis_check = self.durable.axis_check != Default::default();
+        if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
             Stored::put(&self.durable.history.gpu_ms, state.writer());
+        }
+        if has_axis_check {
+            Stored::put(&self.durable.axis_check, state.writer());
         }
         state
     }
@@ -128,6 +132,7 @@ impl Cluster {
             durable.allocations = Stored::get(r)?;
         }
         durable.history.gpu_ms = r.appended(Stored::get)?.unwrap_or_default();
+        durable.axis_check = r.appended(Stored::get)?.unwrap_or_default();
         r.end()?;
         (durable.last_job, durable.last_node) = last;
         Ok(Self::with(config, durable))
@@ -144,6 +149,9 @@ impl Cluster {
             let _ = writeln!(text, "node {id} {seen:?}");
         }
         text += &self.durable.history.projection();
+        if self.durable.axis_check != Default::default() {
+            let _ = writeln!(text, "{:?}", self.durable.axis_check);
+        }
         for (id, allocation) in &self.durable.allocations {
             let _ = writeln!(text, "allocation {id} {allocation:?}");
         }

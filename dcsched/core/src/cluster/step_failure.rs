@@ -127,8 +127,8 @@ impl Cluster {
             deferred.filter(|((id, subtask), end)| self.remote_steps(*id, *subtask, end.node).is_empty());
         for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
             let report = end.report.aged(now.saturating_sub(end.received));
-            if let FromStarter::Ended { usage, .. } = report {
-                out.push(Action::DeferredUsage(usage));
+            if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+                out.push(Action::DeferredEnd { usage, outcome, ran_ns });
             }
             self.on_told(now, end.node, id, report, out);
             // Until here the entry has held back the acknowledgement.

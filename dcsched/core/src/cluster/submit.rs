@@ -135,7 +135,7 @@ impl Cluster {
 
     /// Handles a job's deadlines that have passed.
     pub(super) fn on_job_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
-        let may_be_paused = self.is_out_of_touch(now, id);
+        let may_be_paused = self.is_run_time_open(now, id);
         // A step's dcrun is paused with its script.
         let may_be_cut_off = self.is_isolated(now)
             || self.allocation_of(id).is_some_and(|script| self.is_out_of_touch(now, script));

@@ -186,8 +186,9 @@ impl Cluster {
 
     /// Lets jobs go whose wait is over, and ends those that wait for what can never be.
     pub(super) fn want_waiting(&mut self, now: Tick, out: &mut Vec<Action>) {
-        self.waiting.seen = now;
-        while let Some((_, id)) = self.waiting.begins.first().copied().filter(|(due, _)| *due <= now) {
+        let seen = self.sure_time(now);
+        self.waiting.seen = seen;
+        while let Some((_, id)) = self.waiting.begins.first().copied().filter(|(due, _)| *due <= seen) {
             self.waiting.begins.pop_first();
             self.waiting.again.insert(id);
         }

@@ -24,4 +24,9 @@ impl Job {
         let all = self.live.all_running().into_iter();
         all.filter(|running| is_meant(running.placement.part)).collect()
     }
+
+    /// The number of attempts that run, or were launched before the scheduler's restart and may run.
+    pub(crate) fn launched_count(&self) -> usize {
+        self.live.all_running().len() + self.live.unknown.launched_count()
+    }
 }

@@ -24,6 +24,10 @@ impl Unknown {
         self.by_node.insert((node, subtask));
     }
 
+    pub fn launched_count(&self) -> usize {
+        self.all.values().filter(|(node, _)| node.is_some()).count()
+    }
+
     pub fn contains(&self, subtask: SubtaskId) -> bool {
         self.all.contains_key(&subtask)
     }

@@ -1,5 +1,6 @@
 //! The conditions of dc-alarms(7), from the core's views and what hosts report. The metrics use the same facts.
 
+use super::super::clocks::error_text;
 use super::super::settings::ns;
 use super::super::{Daemon, clock};
 use dc_model::TimeSpec;
@@ -7,6 +8,7 @@ use dc_model::cluster::NodeState;
 use dc_model::cluster::members::{HostFacts, Member};
 use dcsched_core::alarm::{Condition, Finding, Key};
 use dcsched_core::cluster::NodeView;
+use dcsched_core::date::TOLERANCE_NS;
 use std::collections::BTreeMap;
 
 /// A disk's alarm ends this many percent below its threshold.
@@ -29,6 +31,14 @@ fn disk(limits: &dc_config::Alarms, percent: u8, what: &str) -> Option<Finding> 
     let good_below = limits.disk_percent.saturating_sub(DISK_MARGIN);
     Finding::of(percent.into(), good_below, limits.disk_percent, || {
         format!("the disk of {what} is {percent}% full")
+    })
+}
+
+/// `ahead_ns`: `None` is unknown.
+fn wrong_clock(ahead_ns: Option<i64>) -> Option<Finding> {
+    let Some(ns) = ahead_ns else { return Some(Finding::Unclear) };
+    Finding::of(ns.unsigned_abs(), TOLERANCE_NS / 2, TOLERANCE_NS + 1, || {
+        format!("its clock is {} the cluster's time: see timedatectl there", error_text(ns))
     })
 }
 
@@ -74,7 +84,10 @@ impl Daemon {
         let mut add = |condition, subject: &dyn std::fmt::Display, finding: Option<Finding>| {
             all.extend(finding.map(|finding| ((condition, subject.to_string()), finding)));
         };
+        let errors = self.clock_errors();
         for node in self.own_nodes() {
+            let ahead_ns = errors.as_ref().map(|it| it.nodes_ns.get(&node.id).copied().unwrap_or(0));
+            add(Condition::ClockWrong, &format_args!("{}:node", node.name()), wrong_clock(ahead_ns));
             let lost = match self.is_missed(&node) {
                 true => Some(Finding::Bad("its lease has ended".to_owned())),
                 false => (!node.is_connected()).then_some(Finding::Unclear),
@@ -89,6 +102,7 @@ impl Daemon {
         let leader =
             members.iter().find(|member| member.is_leader).map_or("scheduler", |member| &member.name);
         let mut hosts = vec![(leader, self.own_host())];
+        add(Condition::ClockWrong, &leader, wrong_clock(errors.as_ref().map(|it| it.own_ns)));
         for member in members.iter().filter(|member| !member.is_leader) {
             let limit_ms = ns(limits.standby_lag) / 1_000_000;
             let text = || {
@@ -104,6 +118,10 @@ impl Daemon {
                 &member.name,
                 Finding::of(member.lag_ms, limit_ms / 2, limit_ms, text),
             );
+            let of_date_ns = member.host.clock_ahead_s.saturating_mul(1_000_000_000);
+            let ahead_ns =
+                errors.as_ref().filter(|_| !member.is_lost).map(|it| it.date_ns.saturating_add(of_date_ns));
+            add(Condition::ClockWrong, &member.name, wrong_clock(ahead_ns));
             hosts.push((&member.name, if member.is_lost { HostFacts::default() } else { member.host }));
         }
         for (name, host) in hosts {

@@ -48,7 +48,8 @@ fn write(dir: &Path, name: &str, seats: Vec<&mut Seat>) -> Result<(), Box<dyn Er
     write_secret(&dir.join("peers"), &peers)?;
     let toml = format!(
         "[cluster]\nname = \"{name}\"\n[scheduler]\nlisten = \"*:0\"\nsocket = \"socket\"\naddress = \"./socket\"\n\
-         state = \"state\"\nkey = \"key\"\npeers = \"peers\"\nlease = \"15s\"\non_lease_end = \"kill\"\n"
+         state = \"state\"\nkey = \"key\"\npeers = \"peers\"\nlease = \"15s\"\non_lease_end = \"kill\"\n\
+         grace_max = \"1d\"\n"
     );
     Ok(write_secret(&dir.join("dc.toml"), &toml)?)
 }

@@ -118,7 +118,7 @@ impl Heads {
 
     /// Starts dcsched on a head, and does not wait.
     pub fn start_dcsched(&mut self, head: usize) {
-        let dcsched = self.ask(head, "dcsched").words(self.plan.dcsched_words).start();
+        let dcsched = self.dcsched_on(head).start();
         self.dcscheds.entry(head).or_default().push(dcsched);
     }
 

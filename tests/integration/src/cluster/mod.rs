@@ -160,9 +160,22 @@ impl Cluster {
         order.env("DC_CONFIG", self.config()).env("LEDGER", self.ledger.dir())
     }
 
+    /// The clock of the dcscheds on a host.
+    #[must_use]
+    pub fn clock(&self, index: usize) -> crate::WrongClock {
+        assert!(self.plan.has_wrong_clocks, "the plan needs has_wrong_clocks");
+        crate::WrongClock::at(self.net.shared().join(format!("clock-{index}")))
+    }
+
+    fn dcsched_on(&self, index: usize) -> Order<'_> {
+        let env = self.plan.has_wrong_clocks.then(|| self.clock(index).env()).into_iter().flatten();
+        let order = self.ask(index, "dcsched").words(self.plan.dcsched_words);
+        env.fold(order, |order, (name, value)| order.env(name, value))
+    }
+
     /// Starts dcsched on host 0, and waits until it accepts connections.
     pub fn start_dcsched(&mut self) {
-        let dcsched = self.ask(0, "dcsched").words(self.plan.dcsched_words).start();
+        let dcsched = self.dcsched_on(0).start();
         let port = self.plan.port;
         let listens = within(crate::DEADLINE, || {
             assert_eq!(dcsched.status(), None, "dcsched has ended\n{}", dcsched.said());

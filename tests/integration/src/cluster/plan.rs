@@ -28,6 +28,8 @@ pub struct Plan {
     pub first_node: usize,
     /// The hosts that may run dcsched.
     pub heads: Vec<usize>,
+    /// Each dcsched has the clock of [`Cluster::clock`](super::Cluster::clock).
+    pub has_wrong_clocks: bool,
 }
 
 impl Plan {
@@ -48,6 +50,7 @@ impl Plan {
             release: None,
             first_node: 0,
             heads: vec![0],
+            has_wrong_clocks: false,
         }
     }
 

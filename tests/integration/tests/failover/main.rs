@@ -2,6 +2,7 @@
 //! themselves, what commands were told, and the members' files.
 
 mod audit;
+mod clocks;
 mod disk;
 mod keys;
 mod load;

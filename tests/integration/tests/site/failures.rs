@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const LEASE: &str = "lease = \"3s\"";
 
 /// By SIGSTOP, or in the freezer.
-fn is_paused(pid: i32) -> bool {
+pub fn is_paused(pid: i32) -> bool {
     let file = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();
     let group = file("cgroup").lines().find_map(|line| Some(line.strip_prefix("0::")?.to_owned()));
     let is_frozen = |top: &str| {
@@ -19,7 +19,7 @@ fn is_paused(pid: i32) -> bool {
         || ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].into_iter().any(is_frozen)
 }
 
-fn outage_lasts(seconds: u64) {
+pub fn outage_lasts(seconds: u64) {
     let end = Instant::now() + Duration::from_secs(seconds);
     until("the outage's end", || (Instant::now() >= end).then_some(()));
 }

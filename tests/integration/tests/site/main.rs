@@ -1,7 +1,9 @@
 //! Batch scripts on a cluster whose scheduler, nodes and rules fail or change.
 
 mod changes;
+mod clocks;
 mod failures;
+mod limits;
 mod states;
 
 use dc_integration::{Small, until};

@@ -390,7 +390,9 @@ fn apply(
             }
             change => change,
         };
-        let sent = change.map(|change| {
+        let sent = change.map(|mut change| {
+            change.begin_ns =
+                change.begin_ns.map(|ns| crate::tools::begin::for_version(ns, connection.version()));
             connection.order(|request| FromClient::Change {
                 request,
                 jobs: vec![id],

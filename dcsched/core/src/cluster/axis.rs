@@ -1,0 +1,148 @@
+//! The time axis over a reboot or a fail-over. The new host's time of day only guesses how long no scheduler ran;
+//! the uptime of a node that stayed up tells it. docs/time-states.md has the table.
+
+use super::durable::Durable;
+use super::{Action, Cluster, NodeId, Registration};
+use dc_model::cluster::{ClusterRecord, corrected};
+use dc_model::stored::Stored;
+use dc_model::{Tick, layouts};
+use std::collections::BTreeMap;
+
+/// A node's boot time is journalled again once it has drifted this far.
+const DRIFT_NS_MAX: u64 = 1_000_000_000;
+/// A smaller error of a gap may be that drift, and a message's time in transit.
+const ERROR_NS_MIN: u64 = 2 * DRIFT_NS_MAX;
+
+/// The durable facts by which the axis is checked.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct AxisCheck {
+    /// The boot of each node that is up, and when it began.
+    pub boots: BTreeMap<NodeId, ([u8; 16], Tick)>,
+    /// The two ends of a gap whose length no node has told yet.
+    pub gap: Option<(Tick, Tick)>,
+}
+
+layouts! { Stored; struct AxisCheck { boots, gap } }
+
+impl Durable {
+    pub(super) fn on_axis_gap(&mut self, from: Tick, until: Tick, error_ns: Option<i64>) {
+        let Some(error_ns) = error_ns else {
+            self.axis_check.gap = Some((from, until));
+            return;
+        };
+        self.axis_check = AxisCheck::default();
+        if error_ns == 0 {
+            return;
+        }
+        let correct = |at: &mut Tick| *at = corrected(*at, until, error_ns);
+        for (id, held) in &mut self.allocations {
+            if self.jobs.get(id).is_none_or(|kept| kept.incidents().paused_until < until) {
+                held.began.iter_mut().for_each(correct);
+            }
+        }
+        for kept in self.jobs.values_mut() {
+            // A job that was credited with the gap has lost the error with it.
+            if kept.incidents().paused_until < until {
+                kept.began.iter_mut().for_each(correct);
+            }
+            kept.over.iter_mut().for_each(|over| correct(&mut over.at));
+            correct(&mut kept.wants.ticket.submitted);
+            if let Some(begin) = kept.wants.waits.begin_ns.as_mut().filter(|begin| **begin > 0) {
+                *begin = begin.saturating_add_signed(error_ns);
+            }
+            if let Some(incidents) = &mut kept.incidents {
+                correct(&mut incidents.paused_until);
+                correct(&mut incidents.preemptions.at);
+            }
+        }
+        self.history.consumed.values_mut().for_each(|consumed| correct(&mut consumed.at));
+    }
+}
+
+impl Cluster {
+    /// Whether the length of the last outage is still a guess. No time limit, begin time or age counts meanwhile.
+    #[must_use]
+    pub fn is_time_guessed(&self) -> bool {
+        self.durable.axis_check.gap.is_some()
+    }
+
+    /// The latest time that has surely come.
+    pub(super) fn sure_time(&self, now: Tick) -> Tick {
+        self.durable.axis_check.gap.map_or(now, |(from, _)| from)
+    }
+
+    /// Whether [`super::Event::Booted`] is wanted for a node, although its clock has not drifted.
+    #[must_use]
+    pub fn lacks_boot_time(&self, node: NodeId) -> bool {
+        let noted = self.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
+        noted != self.nodes.get(&node).map(|live| live.incarnation.boot)
+    }
+
+    pub(super) fn on_resumed(&mut self, now: Tick, last: Tick, is_guessed: bool, out: &mut Vec<Action>) {
+        self.downtime.last_run = Some(last.min(now));
+        if is_guessed && !self.durable.axis_check.boots.is_empty() {
+            let from = self.sure_time(last).min(now);
+            self.commit(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
+        }
+    }
+
+    pub(super) fn on_booted(&mut self, node: NodeId, at: Tick, out: &mut Vec<Action>) {
+        let Some(live) = self.nodes.get(&node).filter(|live| live.link.is_some()) else { return };
+        let (boot, noted) = (live.incarnation.boot, self.durable.axis_check.boots.get(&node));
+        let is_noted = noted.is_some_and(|noted| noted.0 == boot && noted.1.abs_diff(at) <= DRIFT_NS_MAX);
+        if !is_noted && self.has_space && !self.is_time_guessed() {
+            self.commit(ClusterRecord::NodeBooted { node, boot, at }, out);
+        }
+    }
+
+    /// Measures the gap by the uptime of a registering node, before anything that it reports is counted.
+    pub(super) fn measure_gap(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        told: &Registration,
+        out: &mut Vec<Action>,
+    ) {
+        let AxisCheck { boots, gap: Some((from, until)) } = &self.durable.axis_check else { return };
+        let Some((_, booted)) = boots.get(&node).filter(|(boot, _)| *boot == told.incarnation.boot) else {
+            return;
+        };
+        let error_ns = now.wrapping_sub(booted.saturating_add(told.up_ns)).cast_signed();
+        // No gap is shorter than nothing: the clock of such a node has stood still, as in a stopped virtual machine.
+        if error_ns <= until.saturating_sub(*from).saturating_add(ERROR_NS_MIN).cast_signed() {
+            self.close_axis_gap(now, if error_ns.unsigned_abs() < ERROR_NS_MIN { 0 } else { error_ns }, out);
+        }
+    }
+
+    /// The guess stands once no node is left that could tell better.
+    pub(super) fn maybe_accept_guess(&mut self, now: Tick, out: &mut Vec<Action>) {
+        let boots = &self.durable.axis_check.boots;
+        if self.is_time_guessed() && !self.expected.iter().any(|node| boots.contains_key(node)) {
+            self.close_axis_gap(now, 0, out);
+        }
+    }
+
+    fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<Action>) {
+        let Some((from, until)) = self.durable.axis_check.gap else { return };
+        self.commit(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
+        if error_ns == 0 {
+            return;
+        }
+        let correct = |at| corrected(at, until, error_ns);
+        self.downtime.correct(correct);
+        self.ended = self.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();
+        self.jobs.values_mut().for_each(|live| live.ended = live.ended.map(correct));
+        let open = self.durable.jobs.iter().filter(|(_, kept)| kept.over.is_none());
+        let timed = open.filter(|(_, kept)| kept.began.is_some() || !kept.wants.waits.is_empty());
+        for id in timed.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.limit_time(now, id);
+            if self.jobs.get(&id).is_some_and(|live| live.is_held_back) {
+                self.hold_back(id);
+            }
+        }
+        for id in self.durable.allocations.keys().copied().collect::<Vec<_>>() {
+            self.limit_allocation(id);
+        }
+        self.take_up_order(out);
+    }
+}

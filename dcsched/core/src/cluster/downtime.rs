@@ -1,0 +1,278 @@
+//! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time is
+//! neither limited nor charged. docs/time-states.md has the tables.
+
+use super::limits::Load;
+use super::outage::DEFERRAL_NS;
+use super::{Action, Cluster, JobId, NodeId};
+use crate::job::JobPhase;
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// A shorter standstill is the usual time between two attempts.
+const STANDSTILL_NS_MIN: u64 = 1_000_000_000;
+/// The credits of a job that are remembered; each is at most one outage of a node.
+const CREDITS_MAX: usize = 8;
+
+/// A time in which no attempt of a job is known to have run.
+#[derive(Clone, Copy, Debug)]
+struct Standstill {
+    since: Tick,
+    /// The first launch after it.
+    until: Option<Tick>,
+    /// The number of the job's last decision before it.
+    seq: u64,
+    /// What the job was charged for meanwhile.
+    load: Load,
+}
+
+/// A job that a fault has hit.
+#[derive(Default, Debug)]
+struct HitJob {
+    standstill: Option<Standstill>,
+    /// The latest times that were taken off its clock.
+    credits: Vec<Range<Tick>>,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Downtime {
+    /// The last time at which the previous scheduler is known to have run.
+    pub last_run: Option<Tick>,
+    jobs: BTreeMap<JobId, HitJob>,
+    /// Those jobs that have decided something in this step.
+    touched: BTreeSet<JobId>,
+    /// When standstills are next looked at.
+    pub due: Option<Tick>,
+}
+
+impl Downtime {
+    pub fn touch(&mut self, id: JobId) {
+        if self.jobs.contains_key(&id) {
+            self.touched.insert(id);
+        }
+    }
+
+    /// Whether a job's clock may be due for a credit.
+    pub fn has_standstill(&self, id: JobId) -> bool {
+        self.jobs.get(&id).is_some_and(|hit| hit.standstill.is_some())
+    }
+
+    fn standstill(&mut self, id: JobId) -> Option<&mut Standstill> {
+        self.jobs.get_mut(&id)?.standstill.as_mut()
+    }
+
+    pub fn on_launch(&mut self, now: Tick, id: JobId) {
+        self.standstill(id).map(|it| it.until.get_or_insert(now));
+    }
+
+    /// A node lists an attempt that has lived through its absence. If that was paused, its starter says so.
+    pub fn on_survivor(&mut self, id: JobId) {
+        self.jobs.entry(id).and_modify(|hit| hit.standstill = None);
+    }
+
+    pub fn on_credit(&mut self, id: JobId, time: Range<Tick>) {
+        let credits = &mut self.jobs.entry(id).or_default().credits;
+        match credits.last_mut().filter(|last| last.end == time.start) {
+            Some(last) => last.end = time.end,
+            None => credits.push(time),
+        }
+        credits.drain(..credits.len().saturating_sub(CREDITS_MAX));
+        self.touched.insert(id);
+    }
+
+    fn credited_ns(&self, id: JobId, since: Tick) -> u64 {
+        let credits = self.jobs.get(&id).into_iter().flat_map(|hit| &hit.credits);
+        credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
+    }
+
+    /// Moves its times with a corrected axis.
+    pub fn correct(&mut self, correct: impl Fn(Tick) -> Tick) {
+        self.last_run = self.last_run.map(&correct);
+        for standstill in self.jobs.values_mut().filter_map(|hit| hit.standstill.as_mut()) {
+            standstill.since = correct(standstill.since);
+        }
+    }
+}
+
+impl Cluster {
+    /// When a node was last known to work. After a restart that is the previous scheduler's last sign of life.
+    pub(super) fn last_contact(&self, now: Tick, node: NodeId) -> Tick {
+        let heard = self.nodes.get(&node).map(|live| live.heard).filter(|heard| *heard > 0);
+        heard.or(self.downtime.last_run).unwrap_or(now)
+    }
+
+    /// Whether a job's clock may stand still: no warning of its limit is given then.
+    #[must_use]
+    pub fn may_stand_still(&self, now: Tick, id: JobId) -> bool {
+        let opened = self.jobs.get(&id).map(|live| &live.opened).filter(|opened| !opened.is_empty());
+        self.downtime.has_standstill(id)
+            || opened.is_some_and(|opened| opened.iter().all(|node| self.is_silent(now, *node)))
+    }
+
+    /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
+    pub(super) fn suspect_standstill(&mut self, id: JobId, since: Tick, load: Load) {
+        let Some(seq) = self.job(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
+        else {
+            return;
+        };
+        let hit = self.downtime.jobs.entry(id).or_default();
+        let standstill = hit.standstill.get_or_insert(Standstill { since, until: None, seq, load });
+        standstill.since = standstill.since.max(since);
+        self.downtime.touched.insert(id);
+    }
+
+    /// A node registers again. Jobs that had only silent nodes may have run out of work meanwhile.
+    pub(super) fn on_node_back(&mut self, now: Tick, node: NodeId, since: Tick) {
+        for id in self.nodes.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
+            let is_away = |other: NodeId| other == node || self.is_silent(now, other);
+            if self.jobs.get(&id).is_some_and(|live| live.parts.iter().all(|(_, part)| is_away(part.node))) {
+                self.suspect_standstill(id, since, self.charged_load(id));
+            }
+        }
+    }
+
+    /// When an attempt whose end is reported has last run. Only an end that dc did not bring about has an age.
+    pub(super) fn note_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
+        let began = self.durable.jobs.get(&id).and_then(|kept| kept.began).unwrap_or(now);
+        let reported = now.saturating_sub(age_ns.unwrap_or(0));
+        let Some(standstill) = self.downtime.standstill(id) else { return reported };
+        let end = age_ns.map_or(began.saturating_add(ran_ns).max(standstill.since).min(now), |_| reported);
+        if standstill.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
+            standstill.since = standstill.since.max(end);
+        }
+        end
+    }
+
+    /// Nothing of a job has run on a node since this time. Call before its attempts there are given up.
+    pub(super) fn credit_downtime(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        since: Tick,
+        out: &mut Vec<Action>,
+    ) {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
+        let (Some(job), Some(began), None) = (&live.job, kept.began, &kept.over) else { return };
+        let has_cores = live.parts.cores_on(node) > 0;
+        let running = if has_cores {
+            job.launched_in(|part| live.parts.node_of(part) == Some(node))
+        } else {
+            Vec::new()
+        };
+        let unknown = job.unknown_on(node).into_iter().map(|(subtask, _)| subtask);
+        let subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
+        let holds = self.holds(id).filter(|holds| holds.contains_key(&node));
+        if subtasks.is_empty() && holds.is_none() {
+            return;
+        }
+        let nodes = holds.map_or(live.parts.nodes(), |holds| holds.len() as u32).max(1);
+        let held = self.held(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
+        let cores = u64::from(held.unwrap_or(live.parts.cores_on(node)));
+        let load = self.charged_load(id);
+        let share =
+            Load { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
+        // The other ranks of an MPI job only wait for the lost ones.
+        let stands_still =
+            !subtasks.is_empty() && (job.spec().is_gang() || job.launched_count() == subtasks.len());
+        let still_since = if job.spec().is_gang() { since } else { since.max(live.last_end) };
+        // Pauses have moved the job's begin, and are subtracted below.
+        let since = if kept.incidents().paused_until == 0 { since.max(began) } else { since };
+        if let Some(standstill) = self.downtime.standstill(id) {
+            standstill.since = standstill.since.max(since);
+        }
+        if stands_still {
+            if self.downtime.standstill(id).is_some_and(|it| it.until.is_some()) {
+                self.end_standstill(now, id, out);
+            }
+            self.credit(now, id, still_since..now, load, out);
+        }
+        self.downtime.jobs.entry(id).or_default();
+        let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
+        if ns > 0 {
+            self.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
+            self.refund(id, share, now.saturating_sub(ns)..now, out);
+        }
+    }
+
+    /// A node that is back lists no attempt of a job. It may only have held idle cores for it.
+    pub(super) fn credit_lost_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        since: Tick,
+        out: &mut Vec<Action>,
+    ) {
+        let has_unknown =
+            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unknown_on(node).is_empty());
+        if has_unknown || self.jobs.get(&id).is_some_and(|live| live.parts.cores_on(node) > 0) {
+            self.credit_downtime(now, id, node, since, out);
+        }
+    }
+
+    /// Credits a job's standstill, which ends at `end` unless a launch has ended it.
+    pub(super) fn end_standstill(&mut self, end: Tick, id: JobId, out: &mut Vec<Action>) {
+        let Some(standstill) = self.downtime.jobs.get_mut(&id).and_then(|hit| hit.standstill.take()) else {
+            return;
+        };
+        let time = standstill.since..standstill.until.unwrap_or(end);
+        let Some(view) = self.job(id).filter(|_| time.end.saturating_sub(time.start) >= STANDSTILL_NS_MIN)
+        else {
+            return;
+        };
+        // A gather's limit is all that ends the wait for a lost node.
+        let is_gather = view.wants().allocation.is_some_and(|of| self.gathers.contains_key(&of));
+        let has_survivor =
+            view.job().is_some_and(|job| job.all_running().iter().any(|it| it.number <= standstill.seq));
+        if !is_gather && !has_survivor {
+            self.credit(self.order.now, id, time, standstill.load, out);
+        }
+    }
+
+    /// Begins and ends the standstills of the jobs that faults have hit.
+    pub(super) fn settle_standstills(&mut self, now: Tick, out: &mut Vec<Action>) {
+        if self.downtime.due.take_if(|due| *due <= now).is_some() {
+            let Downtime { jobs, touched, .. } = &mut self.downtime;
+            touched.extend(jobs.iter().filter(|(_, hit)| hit.standstill.is_some()).map(|(id, _)| *id));
+        }
+        for id in std::mem::take(&mut self.downtime.touched) {
+            self.settle_standstill(now, id, out);
+            if self.downtime.has_standstill(id) {
+                self.downtime
+                    .due
+                    .get_or_insert(now.saturating_add(DEFERRAL_NS.max(self.config.lease_ns / 12)));
+            }
+        }
+        self.downtime.touched.clear();
+    }
+
+    fn settle_standstill(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let view = self.job(id).filter(|view| view.first_launch().is_some() && view.ended().is_none());
+        let Some((view, job)) = view.and_then(|view| Some((view, view.job()?))) else {
+            self.downtime.jobs.remove(&id);
+            return;
+        };
+        let is_idle = job.is_idle();
+        // A script is about to be requeued, and a merge is no standstill.
+        let waits =
+            is_idle && view.phase() == JobPhase::Running && view.wants().holds.is_none() && !job.is_paused();
+        match self.downtime.standstill(id).copied() {
+            None => {}
+            // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
+            Some(Standstill { until: None, since, .. }) if waits => {
+                if now.saturating_sub(since) >= self.config.lease_ns && self.has_space {
+                    self.end_standstill(now, id, out);
+                }
+            }
+            Some(_) if is_idle => self.end_standstill(now, id, out),
+            Some(_) if self.awaits_nodes(now, id) => {}
+            Some(Standstill { until: None, .. }) => self.downtime.on_survivor(id),
+            Some(_) => self.end_standstill(now, id, out),
+        }
+        if waits && !self.downtime.has_standstill(id) {
+            self.suspect_standstill(id, now, Load::default());
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Compares the clocks of this host and the nodes: keeps the cluster's date, gives the core the nodes' boot times, and
+//! notes the time in the journal while jobs run. The core's `date` decides; docs/time-states.md has the tables.
+
+use super::{Daemon, Failed, clock};
+use dc_model::cluster::NodeState;
+use dc_model::{Tick, TimeSpec};
+use dcsched_books::note::{Clock, Note};
+use dcsched_core::cluster::{Event, NodeId};
+use dcsched_core::date;
+use std::collections::BTreeMap;
+use tracing::{info, warn};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// The date follows this host's clock in steps of at least this much, so that it does not jitter.
+const STEP_NS_MIN: u64 = 1_000_000;
+/// Interval at which the nodes' clocks are counted while this host's is in question.
+const VOTE_NS: u64 = SECOND_NS / 10;
+/// Interval at which a node's boot time is given to the core again, since clocks drift.
+const BOOT_TIME_NS: u64 = 600 * SECOND_NS;
+/// While jobs run, the time is noted so often in a lease: no more than that is left uncharged if a node and the
+/// scheduler die together.
+const NOTES_IN_LEASE: u64 = 12;
+
+#[derive(Debug)]
+struct NodeClock {
+    /// Its time of day, as an offset from the axis; `None` before version 7.
+    offset_ns: Option<i64>,
+    /// The earliest boot time among its recent messages: their delay only makes it later.
+    booted: Tick,
+    booted_due: Tick,
+}
+
+#[derive(Default, Debug)]
+pub struct ClockWatch {
+    nodes: BTreeMap<NodeId, NodeClock>,
+    vote_due: Tick,
+    /// This host's clock was logged as wrong.
+    is_own_wrong: bool,
+}
+
+impl ClockWatch {
+    pub fn on_registered(&mut self, node: NodeId, up_ns: u64) {
+        let offset_ns = self.nodes.get(&node).and_then(|it| it.offset_ns);
+        self.nodes
+            .insert(node, NodeClock { offset_ns, booted: clock::now().saturating_sub(up_ns), booted_due: 0 });
+    }
+
+    pub fn on_forgotten(&mut self, node: NodeId) {
+        self.nodes.remove(&node);
+    }
+}
+
+/// How far each clock is ahead of the right time, in ns.
+pub struct ClockErrors {
+    pub own_ns: i64,
+    /// The cluster's date.
+    pub date_ns: i64,
+    pub nodes_ns: BTreeMap<NodeId, i64>,
+}
+
+/// Such as "2h ahead of".
+pub fn error_text(ahead_ns: i64) -> String {
+    let rounded = TimeSpec { ms: (ahead_ns.unsigned_abs() + SECOND_NS / 2) / SECOND_NS * 1000 };
+    format!("{rounded} {}", if ahead_ns < 0 { "behind" } else { "ahead of" })
+}
+
+impl Daemon {
+    /// Takes the clocks of a heartbeat.
+    pub(super) fn on_node_clock(&mut self, node: NodeId, up_ns: u64, unix_ms: u64) -> Result<(), Failed> {
+        let (now, Some(it)) = (clock::now(), self.clocks.nodes.get_mut(&node)) else { return Ok(()) };
+        it.offset_ns = (unix_ms > 0).then(|| clock::offset_ns(Clock { tick: now, unix_ms }));
+        let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { it.booted };
+        it.booted = it.booted.min(booted);
+        if now < it.booted_due && !self.core.lacks_boot_time(node) {
+            return Ok(());
+        }
+        it.booted_due = now + BOOT_TIME_NS;
+        let at = std::mem::replace(&mut it.booted, booted);
+        self.step(Event::Booted { node, at })
+    }
+
+    /// The times of day of the nodes that are not lost.
+    fn node_clocks(&self) -> impl Iterator<Item = (NodeId, i64)> {
+        let is_up = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.state != NodeState::Lost);
+        let up = self.clocks.nodes.iter().filter(move |(node, _)| is_up(node));
+        up.filter_map(|(node, it)| Some((*node, it.offset_ns?)))
+    }
+
+    /// Call before anything in a turn reads the date.
+    pub(super) fn keep_date(&mut self) -> Result<(), Failed> {
+        let now = clock::now();
+        let (kept, own) = (clock::date_offset_ns(), clock::own_offset_ns(now));
+        if date::agree(kept, own) {
+            if kept.abs_diff(own) >= STEP_NS_MIN {
+                clock::set_date_offset(own);
+            }
+            if std::mem::take(&mut self.clocks.is_own_wrong) {
+                info!("this host's clock agrees with the cluster's time again");
+            }
+        } else if now >= self.clocks.vote_due && self.core.expected().is_empty() {
+            self.clocks.vote_due = now + VOTE_NS;
+            self.vote_on_date(kept, own)?;
+        }
+        let noted = self.noted.ledger.clock();
+        let has_moved = clock::offset_ns(noted).abs_diff(clock::date_offset_ns()) > SECOND_NS;
+        let interval_ns = (self.settings.core.lease_ns / NOTES_IN_LEASE).max(SECOND_NS / 2);
+        // The note also stands for the last contact with every node.
+        let is_old = now.saturating_sub(noted.tick) >= interval_ns
+            && self.noted.ledger.has_running()
+            && self.core.expected().is_empty();
+        if (has_moved || is_old) && !self.journal.is_full() {
+            self.note(Note::Clock(Clock { tick: now, unix_ms: clock::date_ms(now) }).encode())?;
+        }
+        Ok(())
+    }
+
+    fn vote_on_date(&mut self, kept: i64, own: i64) -> Result<(), Failed> {
+        let mut nodes: Vec<_> = self.node_clocks().map(|(_, offset_ns)| offset_ns).collect();
+        if nodes.is_empty() {
+            nodes.extend(self.clocks.nodes.values().filter_map(|it| it.offset_ns));
+        }
+        let error = error_text(own.saturating_sub(kept));
+        if !date::follows_own(kept, own, &nodes) {
+            if !std::mem::replace(&mut self.clocks.is_own_wrong, true) {
+                warn!("this host's clock is {error} the cluster's time, and is ignored: set it");
+            }
+            return Ok(());
+        }
+        warn!("this host's clock is {error} the cluster's time, which follows it");
+        let before_s = clock::unix_ms() / 1000;
+        clock::set_date_offset(own);
+        self.queues.calendar_due = 0;
+        self.on_date_set(before_s)
+    }
+
+    /// The core has learnt that the last outage was shorter than this host's clock said, or longer.
+    pub(super) fn on_axis_corrected(&mut self, error_ns: i64) {
+        info!(
+            "by a node's uptime, this host's clock was {} the cluster's time at the start",
+            error_text(error_ns)
+        );
+        clock::set_date_offset(clock::date_offset_ns().saturating_sub(error_ns));
+        self.queues.calendar_due = 0;
+    }
+
+    /// `None` while nodes have yet to report after a restart.
+    pub(super) fn clock_errors(&self) -> Option<ClockErrors> {
+        if !self.core.expected().is_empty() {
+            return None;
+        }
+        let kept = clock::date_offset_ns();
+        let right = date::reference(kept, &mut self.node_clocks().map(|(_, it)| it).collect::<Vec<_>>());
+        Some(ClockErrors {
+            own_ns: clock::own_offset_ns(clock::now()).saturating_sub(right),
+            date_ns: kept.saturating_sub(right),
+            nodes_ns: self.node_clocks().map(|(node, it)| (node, it.saturating_sub(right))).collect(),
+        })
+    }
+}

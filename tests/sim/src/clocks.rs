@@ -1,0 +1,93 @@
+//! Wrong clocks: the scheduler starts on another boot, whose time of day is hours ahead or behind. The core gets the
+//! axis that the daemon would guess from it.
+
+use crate::faults::Plant;
+use crate::run::{SECOND, World};
+use crate::violation::Violation;
+use dc_model::cluster::ClusterRecord;
+use dc_model::{Record, StopReason, Tick};
+use dcsched_core::cluster::Event;
+use std::collections::BTreeMap;
+
+const HOUR: Tick = 3600 * SECOND;
+/// The axis at the world's beginning, so that it can be behind.
+const FIRST_OFFSET: Tick = 1000 * HOUR;
+/// The core leaves an error below 2 s uncorrected, and a run has several restarts.
+const EARLY_MAX: Tick = 5 * SECOND;
+
+#[derive(Default, Debug)]
+pub struct HeadClock {
+    boot: u128,
+    /// The axis minus the true time.
+    offset: Tick,
+    /// The time on the axis of each record.
+    times: Vec<Tick>,
+    /// The true time at which each job has first got its cores.
+    began: BTreeMap<u64, Tick>,
+}
+
+impl HeadClock {
+    /// The true time of a time on the axis.
+    pub fn true_time(&self, at: Tick) -> Tick {
+        at.saturating_sub(self.offset)
+    }
+}
+
+impl World {
+    /// The time on the scheduler's axis.
+    pub fn axis_now(&self) -> Tick {
+        self.queue.now + self.clock.offset
+    }
+
+    /// Continues the axis of the journal, before the core begins.
+    pub fn set_head_clock(&mut self) {
+        let Some(scheduler) = self.scheduler.as_ref().filter(|_| self.faults.wrong_clocks > 0) else {
+            return;
+        };
+        let (known_boot, known_offset) = scheduler.cluster.axis().unwrap_or(([0; 16], FIRST_OFFSET));
+        self.clock.times.truncate(self.disk.records.len());
+        let last = self.clock.times.last().copied().unwrap_or(0);
+        self.clock.boot += u128::from(self.random.chance(self.faults.wrong_clocks));
+        let boot = self.clock.boot.to_le_bytes();
+        self.clock.offset = known_offset;
+        if boot != known_boot {
+            let is_ahead = self.random.chance(600);
+            self.checker.count(if is_ahead { "clocks ahead" } else { "clocks behind" });
+            let guess = if is_ahead { known_offset + 2 * HOUR } else { known_offset - 2 * HOUR };
+            self.clock.offset = guess.max((last + 1).saturating_sub(self.queue.now));
+        }
+        self.step(Event::Resumed {
+            last,
+            is_guessed: boot != known_boot && self.plant != Plant::ClockTrusted,
+        });
+        self.step(Event::Axis { boot, offset_ns: self.clock.offset });
+    }
+
+    /// What the daemon makes of the uptime in a heartbeat.
+    pub fn tell_boot_time(&mut self, node: u32) {
+        if let Some(&at) = self.numbers.get(&node).filter(|_| self.faults.wrong_clocks > 0) {
+            self.step(Event::Booted { node, at: self.nodes[at].booted + self.clock.offset });
+        }
+    }
+
+    /// No job is timed out before it has had its cores for its limit. Call before the record is appended.
+    pub fn check_time_limit(&mut self, record: &ClusterRecord) {
+        let now = self.queue.now;
+        self.clock.times.push(self.axis_now());
+        match *record {
+            ClusterRecord::AllocationBegan { allocation: job, .. } | ClusterRecord::JobBegan { job, .. } => {
+                self.clock.began.entry(job).or_insert(now);
+            }
+            ClusterRecord::AxisGap { error_ns: Some(ns), .. } if ns != 0 => {
+                self.checker.count("clocks corrected")
+            }
+            ClusterRecord::Job { job, record: Record::Stopping { reason: StopReason::TimeLimit } } => {
+                let view = self.scheduler.as_ref().and_then(|it| it.cluster.job(job));
+                let due = view.and_then(|view| Some(self.clock.began.get(&job)? + view.time_limit_ns()?));
+                self.checker
+                    .require(due.is_none_or(|due| due <= now + EARLY_MAX), Violation::TimedOutEarly(job));
+            }
+            _ => {}
+        }
+    }
+}
