@@ -75,6 +75,23 @@ fn a_script_and_its_steps_are_charged_the_held_cores_once() {
 }
 
 #[test]
+fn a_wrong_guess_and_a_node_that_is_down_are_not_charged() {
+    const SECOND: u64 = 1_000_000_000;
+    let mut books = Books::default();
+    books.at(100);
+    books.note(&Note::Holds { job: 1, cores: 4 });
+    // The scheduler is back at 110, and its clock says 7310.
+    books.at(7310);
+    let error_ns = Some(7200 * SECOND.cast_signed());
+    books.decide(&ClusterRecord::AxisGap { from: 100 * SECOND, until: 7310 * SECOND, error_ns });
+    assert_eq!(books.0.clock.unix_ms, 110_000);
+    books.at(7330);
+    books.decide(&ClusterRecord::NodeDown { job: 1, ns: 20 * SECOND, nodes: 2, subtasks: Vec::new() });
+    let script = books.end(1, 0);
+    assert_eq!((script.started_ms, script.elapsed_ms, script.core_ms), (100_000, 30_000, 80_000));
+}
+
+#[test]
 fn an_entry_is_kept_from_its_jobs_end_until_it_is_booked() {
     let mut books = Books::default();
     // The journal was cut before the end of job 1.

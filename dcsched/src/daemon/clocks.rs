@@ -58,7 +58,7 @@ pub struct ClockErrors {
     pub nodes_ns: BTreeMap<NodeId, i64>,
 }
 
-/// Such as "2h ahead of".
+/// Such as "02:00:00 ahead of".
 pub fn error_text(ahead_ns: i64) -> String {
     let rounded = TimeSpec { ms: (ahead_ns.unsigned_abs() + SECOND_NS / 2) / SECOND_NS * 1000 };
     format!("{rounded} {}", if ahead_ns < 0 { "behind" } else { "ahead of" })

@@ -2,17 +2,17 @@
 //! message (`submission.rs`).
 
 use super::Daemon;
-use dc_model::TimeSpec;
 use dc_model::job::JobOptions;
 
 impl Daemon {
     /// A job with the default has asked for nothing.
     pub(super) fn grace_warning(&self, options: &JobOptions) -> Option<String> {
-        let (asked, most) = (TimeSpec { ms: options.grace_ms }, TimeSpec { ms: self.settings.grace_max_ms });
-        (asked.ms > most.ms && asked.ms != JobOptions::default().grace_ms).then(|| {
+        let (asked_ms, most_ms) = (options.grace_ms, self.settings.grace_max_ms);
+        (asked_ms > most_ms && asked_ms != JobOptions::default().grace_ms).then(|| {
+            let [asked_s, most_s] = [asked_ms, most_ms].map(|ms| ms as f64 / 1000.0);
             format!(
-                "DC_GRACE asks for {asked}, but this cluster kills a stopped job after {most} (grace_max in dc.toml): \
-                 --signal warns a job earlier"
+                "DC_GRACE is {asked_s} s, but this cluster kills a stopped job after {most_s} s (grace_max in dc.toml): \
+                 use --signal to be warned earlier"
             )
         })
     }

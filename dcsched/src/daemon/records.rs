@@ -231,10 +231,10 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             vec![("from_ns", json!(from)), ("until_ns", json!(until)), ("error_ns", json!(error_ns))],
         ),
         Ok(ClusterRecord::NodeBooted { node, at, .. }) => {
-            named("node-booted", vec![("node", json!(node)), ("at_ns", json!(at))])
+            named("boot-time", vec![("node", json!(node)), ("at_ns", json!(at))])
         }
         Ok(ClusterRecord::NodeDown { job, ns, subtasks, .. }) => named(
-            "node-down",
+            "downtime",
             vec![("job", json!(job)), ("ns", json!(ns)), ("attempts", json!(subtasks.len()))],
         ),
         Ok(ClusterRecord::Charged { account, uid, consumed, .. }) => named(

@@ -111,6 +111,26 @@ fn drawn() -> Vec<String> {
 }
 
 #[test]
+fn records_about_time_keep_their_bytes() {
+    let (long, short) = (|it: i64| it.to_le_bytes().to_vec(), |it: u32| it.to_le_bytes().to_vec());
+    let gap = |error_ns| ClusterRecord::AxisGap { from: 1, until: 2, error_ns };
+    let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)] };
+    for (record, kind, bytes) in [
+        (
+            ClusterRecord::NodeBooted { node: 3, boot: [4; 16], at: 9 },
+            76,
+            vec![short(3), vec![4; 16], long(9)],
+        ),
+        (gap(None), 77, vec![long(1), long(2), vec![0]]),
+        (gap(Some(-3)), 77, vec![long(1), long(2), vec![1], long(-3)]),
+        (down, 78, vec![long(7), long(9), short(2), short(1), short(5)]),
+    ] {
+        assert_eq!(encode(&record), [(kind, bytes.concat())]);
+        assert_eq!(decode(kind, &bytes.concat()).unwrap(), record);
+    }
+}
+
+#[test]
 fn bytes_stay_as_they_are_and_the_page_shows_them() {
     let mut made = Vec::new();
     for record in all() {

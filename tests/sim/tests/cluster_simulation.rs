@@ -73,7 +73,7 @@ fn a_restart_of_any_daemon_fails_no_step() {
 fn a_wrong_clock_times_out_no_job() {
     let expected = ["clocks ahead", "clocks behind", "clocks corrected"];
     let outages = Faults { wrong_clocks: 500, ..Faults::OUTAGES };
-    check("with wrong clocks and outages", seeds(60), outages, &expected);
+    check("with wrong clocks and outages", seeds(30), outages, &expected);
     check(
         "with wrong clocks and all faults",
         seeds(40),

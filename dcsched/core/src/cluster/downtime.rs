@@ -134,10 +134,13 @@ impl Cluster {
 
     /// When an attempt whose end is reported has last run. Only an end that dc did not bring about has an age.
     pub(super) fn note_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
-        let began = self.durable.jobs.get(&id).and_then(|kept| kept.began).unwrap_or(now);
-        let reported = now.saturating_sub(age_ns.unwrap_or(0));
+        let Some(kept) = self.durable.jobs.get(&id) else { return now };
+        let began = kept.began.unwrap_or(now);
+        // The age of an end that a node has saved rests on its time of day, which may have been set.
+        let earliest = kept.wants.ticket.submitted.saturating_add(ran_ns).min(now);
+        let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
         let Some(standstill) = self.downtime.standstill(id) else { return reported };
-        let end = age_ns.map_or(began.saturating_add(ran_ns).max(standstill.since).min(now), |_| reported);
+        let end = age_ns.map_or(began.saturating_add(ran_ns), |_| reported).max(standstill.since).min(now);
         if standstill.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
             standstill.since = standstill.since.max(end);
         }
@@ -261,7 +264,7 @@ impl Cluster {
         match self.downtime.standstill(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
-            Some(Standstill { until: None, since, .. }) if waits => {
+            Some(Standstill { until: None, since, load, .. }) if waits && load.cores == 0 => {
                 if now.saturating_sub(since) >= self.config.lease_ns && self.has_space {
                     self.end_standstill(now, id, out);
                 }

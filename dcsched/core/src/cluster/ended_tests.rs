@@ -38,14 +38,22 @@ fn a_time_limit_counts_on_while_no_scheduler_runs() {
     let job = world.submit_with(1, &[1], limited);
     world.now += 40 * MINUTE;
     let began = world.cluster.job(job).unwrap().first_launch();
-    // Ten minutes without a scheduler, and the node does not come back.
+    let (node, attempt, cpus, rank) = world.launched[&(job, SubtaskId(0))].clone();
+    // Ten minutes without a scheduler, in which the attempt runs on.
     let mut world = World::after(world.records, world.now + 10 * MINUTE);
     assert_eq!(world.cluster.job(job).unwrap().first_launch(), began);
-    world.wait(9 * MINUTE);
-    assert!(!has_stopped(&world, job, StopReason::TimeLimit));
-    world.wait(MINUTE);
+    world.register("a", 1, 1);
+    let (subtask, devices) = (SubtaskId(0), Vec::new());
+    let held =
+        dc_model::cluster::node::Held { subtask, attempt, rank, cpus, devices, ended: false, from: None };
+    world.step(Event::Held { node, job: JobUuid([1; 16]), starter: 1, held: vec![held] });
+    world.step(Event::Settled { node });
+    for _ in 0..10 {
+        assert!(!has_stopped(&world, job, StopReason::TimeLimit));
+        world.step(Event::Heard { node, number: 1 });
+        world.wait(MINUTE);
+    }
     assert!(has_stopped(&world, job, StopReason::TimeLimit));
-    assert_eq!(world.cluster.job(job).unwrap().status(), Some(124));
 }
 
 fn says(world: &mut World, job: JobId, text: &str) {

@@ -73,7 +73,7 @@ fn a_reboot_with_a_clock_that_is_ahead_changes_no_jobs_time() {
     clock.reboot();
     restart_with(&mut small, &clock);
     alarms_are(&small, "begin clock-wrong scheduler\n");
-    assert!(ok(&small, "dcctl", "alarms").contains("2h ahead"));
+    assert!(ok(&small, "dcctl", "alarms").contains(" ahead of the cluster's time"));
     assert_eq!(ok(&small, "dcqueue", &format!("-h -j {ended},{later} -o state")), "completed\nwaiting");
     // The correction lasts, whether or not the clock is right at the next start.
     clock.reboot();
@@ -120,8 +120,8 @@ fn a_clock_that_is_set_while_nodes_disagree_neither_fires_nor_silences_cron() {
     restart_with(&mut small, &clock);
     install(&small, &format!("#DC -J tick\n@every 1s true\n{}", daily_in(60, "daily")));
     two_more_runs(&small, "tick");
-    let next = || small.rows("dcqueue", &["--cron", "-n", "daily"], "runs");
-    let before = next();
+    let next = |small: &Small| small.rows("dcqueue", &["--cron", "-n", "daily"], "runs");
+    let before = next(&small);
     for ahead_s in [HOURS_2, -HOURS_2, 0] {
         clock.set(ahead_s);
         two_more_runs(&small, "tick");
@@ -129,7 +129,7 @@ fn a_clock_that_is_set_while_nodes_disagree_neither_fires_nor_silences_cron() {
         let soon = with_clock(&mut small, &clock, |small| submit(small, "--begin now+1", "true"));
         assert_eq!(end_of(&small, &soon), "completed|0");
     }
-    assert_eq!((next(), runs(&small, "daily")), (before, 0));
+    assert_eq!((next(&small), runs(&small, "daily")), (before, 0));
     alarms_are(&small, "begin clock-wrong scheduler\nend clock-wrong scheduler\n");
     ok(&small, "dccron", "-r");
 }

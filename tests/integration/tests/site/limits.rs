@@ -36,7 +36,7 @@ fn the_site_bounds_the_grace_and_says_so() {
     let with_step = submit(&small, "", &format!("{} -t 1s -o none sh kernel", built("dcrun").display()));
     let ((late, told), (cancelled, _)) = (detach(&small, "-t 1s"), detach(&small, ""));
     assert_eq!(
-        told.lines().filter(|line| line.contains("after 1s (grace_max in dc.toml)")).count(),
+        told.lines().filter(|line| line.contains("after 1 s (grace_max in dc.toml)")).count(),
         1,
         "{told}"
     );
@@ -100,7 +100,8 @@ fn a_pause_that_ends_in_a_kill_is_not_charged() {
     outage_lasts(4);
     go(&small);
     small.start_dcsched();
-    assert_eq!(jobs.each_ref().map(|job| end_of(&small, job)), ["completed|1", "node-failed|0"]);
+    assert_eq!(jobs.each_ref().map(|job| end_of(&small, job)), ["completed|0", "node-failed|0"]);
+    assert_eq!(read(&small, "began").lines().count(), 3);
     for job in jobs {
         let times = ["elapsed_ms", "core_ms"].map(|field| booked(&small, &job, field)[0]);
         assert!(times.iter().all(|ms| *ms < ran_ms + 3000), "job {job}: {times:?} of {ran_ms}");
