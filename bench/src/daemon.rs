@@ -60,6 +60,16 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster of `nodes` nodes with `cores` cores each, and a lease of `lease_s` seconds.
     pub fn start(setting: &Setting, nodes: usize, cores: u32, lease_s: u32) -> Result<Self, BenchError> {
+        Self::start_with(setting, (nodes, cores), lease_s, "")
+    }
+
+    /// The same with further tables in dc.toml.
+    pub fn start_with(
+        setting: &Setting,
+        (nodes, cores): (usize, u32),
+        lease_s: u32,
+        tables: &str,
+    ) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new()
             .prefix("c")
             .tempdir_in(&setting.dir)
@@ -67,7 +77,7 @@ impl Cluster {
         let mut this = Self { nodes: Vec::new(), scheduler: None, bin: setting.bin.clone(), dir };
         let text = format!(
             "[scheduler]\nstate = \"{0}/s\"\nlease = \"{lease_s}s\"\n[node]\nstate = \"{0}/%n\"\nspool = \"{0}/%n/j\"\n\
-             topology = \"synthetic:core:{cores} pu:1\"\n",
+             topology = \"synthetic:core:{cores} pu:1\"\n{tables}",
             this.dir.path().display()
         );
         fs::write(this.config(), text).map_err(BenchError::io("write", &this.config()))?;

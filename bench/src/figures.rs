@@ -12,6 +12,7 @@ pub mod gang;
 pub mod gather;
 pub mod held;
 pub mod items;
+pub mod keep;
 pub mod kills;
 pub mod launch;
 pub mod learned;

@@ -123,6 +123,8 @@ pub enum Figure {
     Gang,
     /// dcgather beside MPI_Gatherv, and beside dc's own connections
     Gather,
+    /// The default copies of checkpoints and results, beside keep = "local"
+    Keep,
     /// Balance of the split of the mask, and its time
     Split,
     /// The first and third run of a learned split beside the true weights, for plain ranks and an MPI job
@@ -230,6 +232,7 @@ fn run(cli: Cli) -> Result<(), BenchError> {
             Figure::Mpi => ("mpi", figures::mpi::measure(&setting)?),
             Figure::Gang => ("gang", figures::gang::measure(&setting)?),
             Figure::Gather => ("gather", figures::gather::measure(&setting)?),
+            Figure::Keep => ("keep", figures::keep::measure(&setting)?),
             Figure::Split => ("split", figures::split::measure(&setting)?),
             Figure::Learned => ("learned", figures::learned::measure(&setting)?),
             Figure::Mask => ("mask", figures::mask::measure(&setting)?),

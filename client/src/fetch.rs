@@ -1,4 +1,5 @@
-//! Copies a job's results from its nodes into a directory of this host.
+//! Copies a job's results into a directory of this host: from the nodes that made them, or else from the nodes that
+//! keep copies.
 
 use crate::nodes::Reach;
 use dc_data::client::NodeAt;
@@ -91,6 +92,7 @@ impl Fetch {
             (result.subtask, Missing { result: *result, at, why: "its node is unknown".to_owned() })
         };
         let mut missing: BTreeMap<_, _> = wanted.iter().map(missing).collect();
+        let mut has_searched = false;
         loop {
             let (nodes, mut lost) = (self.nodes.get(), BTreeMap::new());
             let wanted: Vec<Wanted> = missing.values().map(Missing::wanted).collect();
@@ -117,9 +119,50 @@ impl Fetch {
                     one.at.rotate_left(1);
                 }
             }
-            self.check_lost(&missing, began.elapsed() >= PATIENCE, is_stopped())?;
+            let is_overdue = began.elapsed() >= PATIENCE;
+            // At the first failure, and before a result is given up.
+            if !std::mem::replace(&mut has_searched, true)
+                || self.check_lost(&missing, is_overdue, false).is_err()
+            {
+                self.fetch_copies(&mut missing, &results, &is_stopped)?;
+                if missing.is_empty() {
+                    return Ok(());
+                }
+            }
+            self.check_lost(&missing, is_overdue, is_stopped())?;
             std::thread::park_timeout(ROUND / 4);
         }
+    }
+
+    /// Asks the nodes in turn for copies of the missing results. A node's partner is normally the next one by name.
+    fn fetch_copies(
+        &self,
+        missing: &mut BTreeMap<SubtaskId, Missing>,
+        results: &Results,
+        is_stopped: impl Fn() -> bool,
+    ) -> Result<(), FetchError> {
+        let nodes = self.nodes.get();
+        let first = missing.values().next().map_or("", |one| one.node_name(&nodes));
+        let mut ring: Vec<&NodeRow> = nodes.values().filter(|row| row.state != NodeState::Lost).collect();
+        ring.sort_by_key(|row| (*row.name <= *first, &row.name));
+        for row in ring.into_iter().take_while(|_| !is_stopped()) {
+            let of_others = missing.values().filter(|one| one.result.node != Some(row.number));
+            let wanted: Vec<Wanted> =
+                of_others.map(|one| Wanted { node: row.number, ..one.wanted() }).collect();
+            if wanted.is_empty() {
+                continue;
+            }
+            let Ok(at) = self.reach.at(row) else { continue };
+            let at = BTreeMap::from([(row.number, at)]);
+            let on_outcome = |one: Wanted, outcome| {
+                if outcome == Outcome::Fetched {
+                    missing.remove(&one.subtask);
+                }
+            };
+            fetch_results(self.job, &wanted, &at, results, Patience(ROUND), on_outcome)
+                .map_err(|error| FetchError::Failed(error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// The addresses of these nodes. If one has none, the reason is kept with its missing results.

@@ -53,7 +53,7 @@ impl Choice for dc_model::wire::Enforced {
     const ALL: &'static [(&'static str, Self)] = &Self::WORDS;
 }
 
-/// Where checkpoints are kept; this decides whether a lost node's subtasks can resume elsewhere.
+/// Where checkpoints and results are kept; this decides whether a lost node's subtasks can resume elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
     /// Only on the node: a lost node's subtasks start again from the beginning.

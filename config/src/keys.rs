@@ -190,7 +190,7 @@ pub static NODE_HEALTH_INTERVAL: Key<Time> =
     live("node", "health_interval", Time { min_ms: 100, max_ms: D }, 5 * M);
 pub static NODE_HOOK_TIMEOUT: Key<Time> = live("node", "hook_timeout", Time { min_ms: 100, max_ms: H }, M);
 
-pub static CHECKPOINTS_KEEP: Key<OneOf<Keep>> = live("checkpoints", "keep", words(), Keep::Local);
+pub static CHECKPOINTS_KEEP: Key<OneOf<Keep>> = live("checkpoints", "keep", words(), Keep::Partner);
 pub static SHARED_DIR: Key<File> = live_path("checkpoints", "shared_dir", "none");
 
 pub static STREAM_BUFFER: Key<Size> =

@@ -24,8 +24,17 @@ pub(super) fn compile(
     libraries: &str,
     setting: &Setting,
 ) -> Result<PathBuf, BenchError> {
+    compile_sources(compiler, &format!("bench/mpi/{name}.c {libraries}"), setting)
+}
+
+/// The same of any sources and libraries, as words for the shell.
+pub(super) fn compile_sources(
+    compiler: &str,
+    sources: &str,
+    setting: &Setting,
+) -> Result<PathBuf, BenchError> {
     let made = setting.dir.join(PROGRAM);
-    let line = format!("{compiler} -O3 -o \"$0\" bench/mpi/{name}.c {libraries}");
+    let line = format!("{compiler} -O3 -o \"$0\" {sources}");
     runner::took(Command::new("sh").args(["-c", &line]).arg(&made), DEADLINE)?;
     Ok(made)
 }

@@ -171,7 +171,8 @@ impl Account {
             }
             Record::GivenUp { subtask, .. } => self.lose(*subtask),
             Record::ResultLost { subtask, .. } => {
-                self.with(*subtask, |seen| seen.is_done = false);
+                // The attempt that made the result counts as lost.
+                self.with(*subtask, |seen| (seen.is_done, seen.runs) = (false, true));
                 self.lose(*subtask);
             }
             _ => {}

@@ -58,12 +58,13 @@ pub struct Opening {
 
 /// Creates the job's directory with its record, and starts a starter there. Returns the number of the job's
 /// starter. On failure nothing is left that was not there before.
-pub fn open(what: &Opening, files: &Files) -> Result<u64, Refusal> {
+pub fn open(what: &Opening, files: &Files, on_record: impl FnOnce(&JobRecord)) -> Result<u64, Refusal> {
     let record =
         job::decode(&what.record).map_err(|error| format!("its job record cannot be used: {error}"))?;
     if record.uuid != what.job_dir.job() {
         return Err("its job record is another job's".to_owned().into());
     }
+    on_record(&record);
     let bytes = files.fetch()?;
     if what.job_dir.is_other_users() {
         return begin_others(what, files, bytes);

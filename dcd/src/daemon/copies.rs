@@ -1,15 +1,16 @@
-//! Launches of restarted attempts wait a few seconds at most while checkpoints are fetched from other nodes.
+//! Launches of restarted attempts wait while checkpoints are fetched from other nodes.
 //! Further orders for the job queue behind them in order; an order that ends something cuts the wait short.
 //! If the connection to dcsched is lost the queue is dropped, like all orders that have not reached a
 //! starter.
 
 use super::uplink::Identities;
+use super::workers::ResultSender;
 use super::{Answer, Daemon, Settings, StateDir, System};
-use crate::data::copies::{Copies, Store};
+use crate::data::copies::{Copies, CopyTarget, FinishedResult, Store};
 use crate::data::nodes::Nodes;
 use crate::starter::client::JobDirs;
 use dc_config::{Keep, Partner};
-use dc_model::wire::{Launch, ToStarter};
+use dc_model::wire::{FromStarter, Launch, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ pub(super) struct Waiting {
     numbers: u64,
     /// Resumed and preempted jobs: their checkpoints are fetched from other nodes even if no copies are made.
     pub resumed: BTreeSet<JobUuid>,
+    /// Attempts that have failed here: no other node has a newer checkpoint for the next one.
+    failed_here: BTreeMap<JobUuid, BTreeSet<(SubtaskId, Attempt)>>,
 }
 
 #[derive(Debug)]
@@ -45,36 +48,45 @@ impl Waiting {
     /// Drops the waiting orders of one job.
     pub fn drop_job(&mut self, job: JobUuid) {
         self.resumed.remove(&job);
+        self.failed_here.remove(&job);
         if let Some(queue) = self.by_job.remove(&job) {
             queue.hurry.store(true, Ordering::Relaxed);
         }
     }
-}
 
-/// The launches in an order that can resume from a checkpoint.
-fn again(order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
-    let of = |launch: &Launch| (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt));
-    match order {
-        ToStarter::Launch(launch) => of(launch).into_iter().collect(),
-        ToStarter::Gang(gang) => gang.ranks.iter().flatten().filter_map(of).collect(),
-        _ => Vec::new(),
+    /// The launches in an order whose checkpoints may be on other nodes.
+    fn restarts_from_elsewhere(&mut self, job: JobUuid, order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
+        let of = |launch: &Launch| (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt));
+        let mut failed = self.failed_here.get_mut(&job);
+        let follows_none = |(subtask, attempt): &(SubtaskId, Attempt)| {
+            !failed.as_mut().is_some_and(|failed| failed.remove(&(*subtask, Attempt(attempt.0 - 1))))
+        };
+        match order {
+            ToStarter::Launch(launch) => of(launch).filter(follows_none).into_iter().collect(),
+            ToStarter::Gang(gang) => gang.ranks.iter().flatten().filter_map(of).collect(),
+            _ => Vec::new(),
+        }
     }
 }
 
-/// Starts the thread that copies checkpoints to other nodes.
+/// Starts the thread that copies checkpoints and results to other nodes.
 pub(super) fn begin(
     settings: &Settings,
     state: &StateDir,
     job_dirs: JobDirs,
     own: Option<&Identities>,
+    answers: ResultSender<Answer>,
 ) -> Copies {
-    let partner = match (settings.keep, &settings.partner) {
-        (Keep::Partner, Partner::Auto) => Some(None),
-        (Keep::Partner, Partner::Named(name)) => Some(Some(name.as_str().to_owned())),
-        _ => None,
+    let target = match (settings.keep, &settings.partner) {
+        (Keep::Shared, _) => None,
+        (Keep::Local, _) => Some(CopyTarget::Nowhere("checkpoints.keep is \"local\" in dc.toml")),
+        (Keep::Partner, Partner::None) => Some(CopyTarget::Nowhere("node.partner is \"none\" in dc.toml")),
+        (Keep::Partner, Partner::Auto) => Some(CopyTarget::NextNode),
+        (Keep::Partner, Partner::Named(name)) => Some(CopyTarget::Named(name.as_str().to_owned())),
     };
     let tls = own.map(|own| (own.endpoint.clone(), own.trust.clone()));
-    Copies::begin(Nodes::new(&settings.name, tls), state.path(), job_dirs, partner)
+    let notify = Box::new(move |job, text| answers.send(Answer::Notice { job, text }));
+    Copies::begin(Nodes::new(&settings.name, tls), state.path(), job_dirs, target, notify)
 }
 
 impl Daemon {
@@ -98,9 +110,19 @@ impl System {
         self.settings.shared_dir.clone().filter(|_| self.settings.keep == Keep::Shared)
     }
 
-    /// The store of checkpoint copies kept for other nodes.
+    /// The store of copies kept for other nodes.
     pub(super) fn copy_store(&self) -> Store {
         Store::new(self.state.path())
+    }
+
+    /// Has a result copied, or remembers a failure.
+    pub(super) fn note_ended(&mut self, job: JobUuid, report: &FromStarter) {
+        let FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, .. } = *report else { return };
+        if outcome.success() {
+            self.copies.on_result(job, FinishedResult { subtask, attempt, ran_ns });
+        } else if !stopped && !outcome.is_start_failure() {
+            self.waiting.failed_here.entry(job).or_default().insert((subtask, attempt));
+        }
     }
 
     /// Returns orders that need no checkpoints from other nodes, and queues the others.
@@ -109,8 +131,13 @@ impl System {
         job: JobUuid,
         orders: Vec<ToStarter>,
     ) -> Option<Vec<ToStarter>> {
+        for order in &orders {
+            if let ToStarter::Gang(gang) = order {
+                self.copies.on_gang(job, gang.ranks.iter().flatten().map(|launch| launch.subtask).collect());
+            }
+        }
         if let Some(queue) = self.waiting.by_job.get_mut(&job) {
-            // Launches, and the node lists sent for them, can wait; orders that end something should not.
+            // Launches, and what belongs to them, can wait; orders that end something should not.
             let waits = |order: &ToStarter| {
                 matches!(
                     order,
@@ -119,6 +146,8 @@ impl System {
                         | ToStarter::Remark { .. }
                         | ToStarter::Save { .. }
                         | ToStarter::Nodes { .. }
+                        | ToStarter::FenceWanted(_)
+                        | ToStarter::TimeLimit { .. }
                 )
             };
             if !orders.iter().all(waits) {
@@ -127,7 +156,8 @@ impl System {
             queue.orders.extend(orders);
             return None;
         }
-        let launches: Vec<_> = orders.iter().flat_map(again).collect();
+        let launches: Vec<_> =
+            orders.iter().flat_map(|order| self.waiting.restarts_from_elsewhere(job, order)).collect();
         let bring =
             if launches.is_empty() { None } else { self.copies.bring(self.waiting.resumed.contains(&job)) };
         let Some(bring) = bring else { return Some(orders) };

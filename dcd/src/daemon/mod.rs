@@ -76,6 +76,11 @@ enum Answer {
         job: JobUuid,
         number: u64,
     },
+    /// A line for a job's user.
+    Notice {
+        job: JobUuid,
+        text: String,
+    },
     /// A search for the scheduler has ended.
     Searched(Box<uplink::Searched>),
     /// The loop of an ephemeral node has an event of its own.
@@ -159,7 +164,7 @@ impl Daemon {
         let uplink = Uplink::new(&settings, seed)?;
         let workers = Workers::new().map_err(os("create an eventfd"))?;
         let job_dirs = JobDirs::new(state.jobs(), exec.as_ref());
-        let copies = copies::begin(&settings, &state, job_dirs, identities.as_ref());
+        let copies = copies::begin(&settings, &state, job_dirs, identities.as_ref(), workers.sender());
         let vouch = vouch::start(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = Agent::new(state.start(), facts.allowed(), close_wait_ns);
@@ -208,7 +213,7 @@ impl Daemon {
                     }
                 }
                 Life::Alive => {
-                    system.copies.on_job(&job_dir);
+                    system.copies.on_inherited(&job_dir);
                     Inherited::Alive {
                         number: blocking::number(&job_dir, &system.state.numbers_dir()),
                         had_reader: system.reader_note(job).exists(),

@@ -45,7 +45,7 @@ pub struct Settings {
     pub keep: Keep,
     /// The shared directory, if checkpoints are kept there.
     pub shared_dir: Option<PathBuf>,
-    /// The node that gets copies of checkpoints.
+    /// The node that gets copies of checkpoints and results.
     pub partner: Partner,
     /// Size limit of the store of files by content, in bytes.
     pub blobs_bytes_max: u64,
@@ -78,7 +78,7 @@ impl Settings {
             resources: Counts::NONE,
             enforce: Enforced::default(),
             kill: Kill::Auto,
-            keep: Keep::Local,
+            keep: Keep::Partner,
             shared_dir: None,
             partner: Partner::Auto,
             blobs_bytes_max: 16 << 30,

@@ -127,14 +127,15 @@ impl Host for System {
             shared: self.shared_dir().filter(|_| open.named.is_none()),
             named: open.named,
         };
-        if !job_dir.is_other_users() {
-            self.copies.on_job(&job_dir);
-        }
-        let (files, copies) = (self.files_of(open.files, open.uid), self.copies.clone());
+        // A job's own directory is shared by all nodes, and needs no copies.
+        let copies = opening.named.is_none().then(|| self.copies.clone());
+        copies.iter().for_each(|copies| copies.on_opening(&job_dir));
+        let files = self.files_of(open.files, open.uid);
         self.after_prolog(uuid, open.id, open.uid, move || {
-            let opened = blocking::open(&opening, &files);
-            if opened.is_ok() && opening.job_dir.is_other_users() {
-                copies.on_job(&opening.job_dir);
+            let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_record(record));
+            let opened = blocking::open(&opening, &files, on_record);
+            if let (Ok(_), Some(copies)) = (&opened, &copies) {
+                copies.on_starter(&opening.job_dir);
             }
             Answer::Opened { job: uuid, opened }
         });
@@ -215,6 +216,10 @@ impl Host for System {
 
     fn drop_orders(&mut self) {
         self.waiting.clear();
+    }
+
+    fn on_ended(&mut self, job: JobUuid, report: &FromStarter) {
+        self.note_ended(job, report);
     }
 
     fn on_close(&mut self, job: JobUuid, remove: bool) {

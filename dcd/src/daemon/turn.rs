@@ -178,6 +178,7 @@ impl Daemon {
                     self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
+                Answer::Notice { job, text } => self.agent.notify(&mut self.system, job, text, now),
                 Answer::Reached { job, reached } => {
                     let host = &self.system.facts.inventory.host;
                     let gate = self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_gate(host));

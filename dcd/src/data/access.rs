@@ -22,7 +22,11 @@ fn user_of(who: &Identity) -> Option<u32> {
 /// Whether the peer may access a job's directory: only the job's user and root may. `is_by_user`: jobs belong
 /// to several users.
 pub(super) fn may_have(who: &Identity, dir: &Path, is_by_user: bool) -> bool {
-    let Ok(owner) = std::fs::symlink_metadata(dir).map(|stat| stat.uid()) else { return false };
+    std::fs::symlink_metadata(dir).is_ok_and(|stat| may_have_files_of(who, stat.uid(), is_by_user))
+}
+
+/// The same for the files of this user's job, wherever they are.
+pub(super) fn may_have_files_of(who: &Identity, owner: u32, is_by_user: bool) -> bool {
     match who {
         Identity::Peer(_) if !is_by_user => true,
         _ => user_of(who).is_some_and(|uid| uid == owner || uid == 0),

@@ -1,24 +1,28 @@
 //! A connection for data transfers: handles one request after another until it is closed.
 
-use super::access::{is_node, may_have, owner_of_file};
+use super::access::{is_node, may_have, may_have_files_of, owner_of_file};
 use super::broadcast;
-use super::copies::Store;
+use super::copies::{ResultOwner, Store};
 use super::results;
 use super::serve::{Over, Serving};
 use super::visit;
 use crate::starter::client::JobDir;
 use crate::starter::transfer::answers;
-use crate::starter::transfer::location::{KEPT, Location};
+use crate::starter::transfer::location::Location;
 use dc_data::line::{Line, LineError};
 use dc_link::{Conn, Identity};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
 use dc_model::codec::DecodeError;
-use dc_model::{Restart, SubtaskId};
+use dc_model::{Attempt, Restart, SubtaskId};
+use dc_spool::layout;
 use tracing::warn;
 
 /// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
 const REQUEST_NS: u64 = 600_000_000_000;
+
+/// How many checkpoints of a subtask are kept as copies.
+const KEPT: usize = 2;
 
 /// Whether this message kind belongs to data transfers.
 pub(super) fn is_data(kind: u8) -> bool {
@@ -53,10 +57,19 @@ fn answer(
             }
             let shared =
                 serving.shared.as_ref().map(|shared| JobDir::new(job, shared.join(job.to_string()), None));
-            let job_dirs: Vec<JobDir> = job_dir.into_iter().chain(shared).collect();
+            let copies = serving.copies.results_of(job).filter(|(copies, owner)| match owner {
+                ResultOwner::User(uid) => may_have_files_of(who, *uid, true),
+                ResultOwner::OnlyUser => may_have(who, copies.dir(), serving.exec.is_some()),
+            });
+            let job_dirs: Vec<JobDir> =
+                job_dir.into_iter().chain(shared).chain(copies.map(|it| it.0)).collect();
+            if job_dirs.is_empty() {
+                return line.say(&ToData::No("the job is not on this node".to_owned()));
+            }
             results::serve(line, &job_dirs, job, &wanted)
         }
         FromData::PutCopy { .. }
+        | FromData::PutResult { .. }
         | FromData::ListCopies { .. }
         | FromData::GetCopy { .. }
         | FromData::Forget { .. }
@@ -66,6 +79,10 @@ fn answer(
         }
         FromData::PutCopy { job, subtask, restart, bytes } => {
             keep(line, &serving.copies, job, subtask, restart, bytes)
+        }
+        FromData::PutResult { job, subtask, attempt, uid, bytes } => {
+            let owner = uid.map_or(ResultOwner::OnlyUser, ResultOwner::User);
+            keep_result(line, &serving.copies, (job, owner), subtask, attempt, bytes)
         }
         FromData::ListCopies { job, below } => {
             serving.copies.touch(job);
@@ -155,5 +172,33 @@ fn keep(
             warn!(%job, "cannot store a checkpoint copy: {error}");
             line.say(&ToData::No(error.to_string()))
         }
+    }
+}
+
+/// Stores a result's copy for another node. It is not synced, as that would slow down the syncs of this node's ranks:
+/// the result is durable on its own node, and whoever fetches the copy verifies it.
+fn keep_result(
+    line: &mut Line<'_>,
+    store: &Store,
+    (job, owner): (JobUuid, ResultOwner),
+    subtask: SubtaskId,
+    attempt: Attempt,
+    bytes: u64,
+) -> Result<(), LineError> {
+    let mut file = match store.take_result(job, owner, bytes) {
+        Ok(file) => file,
+        Err(error) => return line.say(&ToData::No(error.to_string())),
+    };
+    line.say(&ToData::Length(Some(bytes)))?;
+    let mut appended = Ok(());
+    line.hear_pieces::<FromData>(bytes, answers::PIECE_NS, |piece| {
+        if appended.is_ok() {
+            appended = file.append(&piece);
+        }
+        Ok(())
+    })?;
+    match appended.and_then(|()| file.commit_hint(layout::result(subtask, attempt))) {
+        Ok(()) => line.say(&ToData::Done),
+        Err(error) => line.say(&ToData::No(error.to_string())),
     }
 }

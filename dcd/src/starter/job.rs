@@ -3,7 +3,7 @@
 use super::env::Environment;
 use super::files::{Files, shows_all};
 use super::lookups::Answers;
-use super::pruner::Pruner;
+use super::pruner::{GangSets, Pruner};
 use super::python;
 use dc_host::launch::Refused;
 use dc_host::limits;
@@ -52,6 +52,8 @@ pub struct Job {
     pub files: Files,
     /// The subtasks of a gang.
     pub gang: Vec<SubtaskId>,
+    /// See [`GangSets::awaits_copies`].
+    awaits_copies: bool,
     pub pruner: Pruner,
 }
 
@@ -107,6 +109,7 @@ impl Job {
             slots: slots.ok(),
             results: try_results(&spool, hello.job, missing),
             gang: Vec::new(),
+            awaits_copies: false,
             pruner: Pruner::Asleep,
             spool,
         })
@@ -137,7 +140,20 @@ impl Job {
 
     /// There are checkpoints, or may soon be: starts to prune them.
     pub fn wake_keeper(&mut self, answers: Answers) {
-        self.pruner.wake(&self.spool, self.uuid, &self.gang, answers);
+        if let Pruner::Asleep = self.pruner {
+            let sets = GangSets { subtasks: self.gang.clone(), awaits_copies: self.awaits_copies };
+            self.pruner.wake(&self.spool, self.uuid, &sets, answers);
+        }
+    }
+
+    /// A gang begins with these subtasks here. After the loss of a node they may be others than before.
+    pub fn set_gang(&mut self, subtasks: &[SubtaskId], has_other_nodes: bool) {
+        // Only a job's directory on a node has the starter's socket.
+        let awaits_copies = has_other_nodes && self.spool.join(super::client::SOCKET).exists();
+        if (subtasks, awaits_copies) != (&self.gang, self.awaits_copies) {
+            (self.gang, self.awaits_copies) = (subtasks.to_vec(), awaits_copies);
+            self.pruner.stop();
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use super::drains::Failed;
 use super::env::Origin;
 use super::table::AttemptKey;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Choice, Found};
+use dc_spool::checkpoint::{Checkpoints, Choice, Found, SETS_MAX};
 use dc_spool::files::{Dir, FileError};
 use dc_spool::layout;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -238,7 +238,8 @@ fn pick_set(
     answers: &Answers,
 ) -> Result<Answer, FileError> {
     let subtasks: Vec<SubtaskId> = of.iter().map(|(_, subtask)| *subtask).collect();
-    if let Err(e) = checkpoints.prune_sets(&subtasks, CHECKPOINTS_KEPT, true) {
+    // Any of the sets may be the only one that all nodes have.
+    if let Err(e) = checkpoints.prune_sets(&subtasks, SETS_MAX, true) {
         answers.send(Answer::Notice(format!("checkpoints were not pruned: {e}")));
     }
     let found = checkpoints.newest_sets(&subtasks, before, attempt)?;

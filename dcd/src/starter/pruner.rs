@@ -4,7 +4,7 @@
 
 use super::lookups::{Answer, Answers, CHECKPOINTS_KEPT};
 use dc_model::{JobUuid, SubtaskId};
-use dc_spool::checkpoint::Checkpoints;
+use dc_spool::checkpoint::{Checkpoints, SETS_MAX};
 use dc_spool::files::{Dir, FileError};
 use dc_spool::layout;
 use nix::errno::Errno;
@@ -27,6 +27,34 @@ const LOOKS_APART_MS: u16 = 10_000;
 /// How long the starter's end waits for the last pruning.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(2);
 
+/// How far the copies of one node's checkpoints may lag behind the checkpoints of the gang's other nodes.
+const COPY_LAG: Duration = Duration::from_secs(30);
+
+/// The subtasks of a gang on this node, whose checkpoints are kept by sets; none in other jobs.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct GangSets {
+    pub subtasks: Vec<SubtaskId>,
+    /// Other nodes have ranks too, and checkpoints on their own disks. After the loss of one the gang needs the set
+    /// that was last copied from there.
+    pub awaits_copies: bool,
+}
+
+impl GangSets {
+    /// How many sets to keep: where copies are awaited, those within [`COPY_LAG`] of the newest, and one more.
+    fn kept(&self, spool: &Path, checkpoints: &Checkpoints) -> usize {
+        let Some(first) = self.subtasks.first().filter(|_| self.awaits_copies) else {
+            return CHECKPOINTS_KEPT;
+        };
+        let dir = spool.join(layout::CKPT).join(layout::subtask_dir(*first));
+        let written = |restart| dir.join(layout::checkpoint(restart)).metadata().ok()?.modified().ok();
+        let times: Vec<_> =
+            checkpoints.list(*first).unwrap_or_default().into_iter().filter_map(written).collect();
+        let Some(newest) = times.last() else { return CHECKPOINTS_KEPT };
+        let recent = times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < COPY_LAG);
+        (recent.count() + 1).clamp(CHECKPOINTS_KEPT, SETS_MAX)
+    }
+}
+
 /// The loop's handle of the thread.
 #[derive(Debug)]
 pub enum Pruner {
@@ -41,7 +69,7 @@ pub enum Pruner {
 
 impl Pruner {
     /// Starts the thread unless it runs: there are checkpoints, or may soon be.
-    pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: &[SubtaskId], answers: Answers) {
+    pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: &GangSets, answers: Answers) {
         let Self::Asleep = self else { return };
         let Ok(bell) = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK) else { return };
         let bell = Arc::new(bell);
@@ -49,7 +77,7 @@ impl Pruner {
         let round = Round {
             spool: spool.to_owned(),
             job,
-            gang: gang.to_vec(),
+            gang: gang.clone(),
             inotify: None,
             bell: Arc::clone(&bell),
             answers,
@@ -75,6 +103,14 @@ impl Pruner {
         }
     }
 
+    /// Ends the thread without waiting for it; [`Pruner::wake`] starts another.
+    pub fn stop(&mut self) {
+        if let Self::Awake { at_rest, bell, .. } = std::mem::replace(self, Self::Asleep) {
+            drop(at_rest);
+            let _ = bell.write(1);
+        }
+    }
+
     /// Nothing runs any more: lets the thread prune once more.
     pub fn finish(self) {
         if let Self::Awake { at_rest, bell, done } = self {
@@ -92,8 +128,7 @@ fn made_or_moved() -> AddWatchFlags {
 struct Round {
     spool: PathBuf,
     job: JobUuid,
-    /// The subtasks of a gang, whose checkpoints are kept by sets.
-    gang: Vec<SubtaskId>,
+    gang: GangSets,
     inotify: Option<Inotify>,
     bell: Arc<EventFd>,
     answers: Answers,
@@ -184,9 +219,9 @@ impl Round {
             return Ok(());
         }
         let checkpoints = Checkpoints::open(&Dir::open(&self.spool)?, self.job)?;
-        if !self.gang.is_empty() {
-            let dirty = std::mem::take(&mut self.dirty);
-            return checkpoints.prune_sets(&self.gang, CHECKPOINTS_KEPT, false).map(drop).inspect_err(|_| {
+        if !self.gang.subtasks.is_empty() {
+            let (dirty, kept) = (std::mem::take(&mut self.dirty), self.gang.kept(&self.spool, &checkpoints));
+            return checkpoints.prune_sets(&self.gang.subtasks, kept, false).map(drop).inspect_err(|_| {
                 self.dirty.extend(dirty);
             });
         }

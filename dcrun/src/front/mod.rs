@@ -3,6 +3,7 @@
 
 mod gathered;
 mod limit;
+mod lost_checkpoints;
 mod pulse;
 mod repeats;
 mod role;
@@ -78,6 +79,7 @@ pub struct Front {
     /// The batch job is to be queued again when this job has stopped.
     pub is_requeue_due: bool,
     limit: limit::Limit,
+    lost_checkpoints: lost_checkpoints::LostCheckpoints,
     step: step::Tasks,
     /// Whether the report is shown without being asked for.
     pub has_costs: bool,
@@ -161,6 +163,7 @@ impl Front {
             leaves_with: None,
             is_requeue_due: false,
             limit: limit::Limit::new(),
+            lost_checkpoints: lost_checkpoints::LostCheckpoints::default(),
             step: step::Tasks::default(),
             has_costs,
             own_status: None,

@@ -9,6 +9,7 @@ use crate::request::Verbosity;
 use crate::show::{amount, failure};
 use crate::signals::{Wish, stop_self};
 use dc_client::replica::{Contradiction, Ended, Lane};
+use dc_model::cluster::data::NOT_COPIED;
 use dc_model::job::Warning;
 use dc_model::wire::{FromStarter, Hello};
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, exit};
@@ -93,6 +94,7 @@ impl Front {
         // The ranks of an MPI job are all given up for one lost node; the other nodes have reported their ends.
         let is_reported = self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt);
         if why == GiveUp::NodeLost && self.job.names_nodes() && !is_reported {
+            self.lost_checkpoints.on_node_lost(lane);
             let host = self.job.host(lane.node);
             self.say_if_not_quiet(format!(
                 "rank {} (subtask {}, attempt {}) was on {host}, which is lost; it starts again elsewhere",
@@ -108,6 +110,12 @@ impl Front {
     pub fn on_report(&mut self, node: u32, report: &FromStarter) {
         if self.take_for_step(node, report) {
             return;
+        }
+        if self.job.names_nodes() {
+            let line = self.lost_checkpoints.on_report(&self.job, node, report);
+            line.filter(|_| self.view.verbosity > Verbosity::Quiet)
+                .into_iter()
+                .for_each(|it| self.say_once(it));
         }
         match report {
             FromStarter::Started { subtask, attempt, pid, from } => {
@@ -126,6 +134,7 @@ impl Front {
                 let (stopped, memory_short) = (*stopped, *memory_short);
                 self.ends.insert(*subtask, End { attempt, outcome, ran_ns, stopped, memory_short });
             }
+            FromStarter::Notice { text } if text.starts_with(NOT_COPIED) => {}
             FromStarter::Notice { text } => {
                 let is_urgent = dcd::starter::is_urgent(text);
                 let text = match self.job.names_nodes() {

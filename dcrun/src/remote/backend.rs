@@ -258,6 +258,11 @@ impl Backend for Remote {
         Some(Arc::clone(&self.reach))
     }
 
+    /// An older scheduler would leave an MPI job waiting for its merge.
+    fn recomputes_results(&mut self) -> bool {
+        !self.front.job.spec().is_gang() || self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7)
+    }
+
     fn on_merged(&mut self, verdict: Verdict) {
         let is_lost = matches!(verdict, Verdict::Lost(_));
         self.has_recomputed |= is_lost;

@@ -158,6 +158,13 @@ fn follow(
     let mut replica = Replica::new(Arc::new(spec), prepared.outlook.seed());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);
+    if target.is_private
+        && home.is_none()
+        && has_submitted
+        && session.view.verbosity > crate::request::Verbosity::Quiet
+    {
+        stranded::warning(record, replica.spec(), &nodes).iter().for_each(|text| words::say(text));
+    }
     replica.on_nodes(nodes);
     let has_input = matches!(prepared.inputs.stdin, Source::Relay { .. });
     if !has_submitted {

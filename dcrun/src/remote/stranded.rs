@@ -6,12 +6,30 @@ use crate::front::Driver;
 use dc_client::JobState;
 use dc_model::StopReason;
 use dc_model::cluster::client::FromClient;
-use dc_model::cluster::{JobRow, NodeState};
+use dc_model::cluster::{JobRow, NodeRow, NodeState};
+use dc_model::job::JobRecord;
+use dcsched_core::job::{JobSpec, gang_spread};
 
 /// Answers of the scheduler in a row, a second apart, that must show the job stranded.
 const ANSWERS: u32 = 3;
 /// The scheduler's reasons that are about nodes, and not about a time, a hold or another job, have one of these.
 const OF_NODES: [&str; 4] = ["cores", "node", "memory", "resources"];
+
+/// The line for a job that the loss of a node would strand: its checkpoints would end with the private cluster.
+pub fn warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
+    let cores =
+        || nodes.iter().filter(|node| node.state != NodeState::Lost).map(|node| u64::from(node.cores));
+    if !record.has_work_to_keep() || !spec.is_gang() || spec.options.oversubscribe || cores().count() < 2 {
+        return None;
+    }
+    let needed: u64 =
+        gang_spread(spec)?.ranks.iter().map(|(ranks, each)| u64::from(*ranks) * u64::from(*each)).sum();
+    (needed > cores().sum::<u64>() - cores().max()?).then(|| {
+        "the job cannot spare a node, so the loss of one ends it and its checkpoints: with -n MIN-MAX it goes on, and \
+         --continue DIR keeps them"
+            .to_owned()
+    })
+}
 
 impl Remote {
     pub(super) fn stop_if_stranded(&mut self, row: &JobRow) {

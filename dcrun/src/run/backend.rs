@@ -91,6 +91,11 @@ pub trait Backend: Driver {
         None
     }
 
+    /// Whether [`Verdict::Lost`] makes the job compute its results again.
+    fn recomputes_results(&mut self) -> bool {
+        true
+    }
+
     fn on_merged(&mut self, verdict: Verdict);
 
     /// The command that resumes the job.

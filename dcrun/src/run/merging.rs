@@ -41,6 +41,7 @@ impl<B: Backend> Run<B> {
     }
 
     pub(super) fn on_merged(&mut self, end: MergeEnd) {
+        let recomputes = self.backend.recomputes_results();
         let front = self.backend.front();
         front.on_merge_ended();
         let verdict = match end {
@@ -59,14 +60,14 @@ impl<B: Backend> Run<B> {
                     Verdict::Refused(refused)
                 }
             }
-            // An MPI job cannot compute some of its subtasks alone.
-            MergeEnd::Lost(subtasks, why) if front.job.spec().is_gang() => {
+            MergeEnd::Lost(subtasks, why) if !recomputes => {
                 front.say(format!("cannot merge: {} lost: {why}", results_are(subtasks.len())));
                 Verdict::Refused(subtasks)
             }
             MergeEnd::Lost(subtasks, why) => {
+                let all = if front.job.spec().is_gang() { "; all ranks run again" } else { "" };
                 front.say_if_not_quiet(format!(
-                    "{} lost and computed again: {why}",
+                    "{} lost and computed again: {why}{all}",
                     results_are(subtasks.len())
                 ));
                 Verdict::Lost(subtasks)

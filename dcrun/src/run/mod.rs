@@ -97,6 +97,14 @@ pub fn run<B: Backend>(
     let Session { view, events, at, signals, began } = session;
     let Start { prepared, replica: job, slots, hello, directory, at_scheduler } = start;
     announce(&prepared, &view);
+    let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
+    let begins_anew = is_requeued && !view.continues && prepared.account.next_run() <= 1;
+    if begins_anew && prepared.record.has_work_to_keep() && view.verbosity > Verbosity::Quiet {
+        words::say(
+            "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
+             checkpoints and results",
+        );
+    }
     let Prepared { record, inputs, domain, outlook, account, has_costs, stdin_kept_bytes, .. } = prepared;
     let id = at_scheduler.as_ref().map(|(id, _)| *id);
     let spool = directory.clone().unwrap_or_default();

@@ -236,6 +236,9 @@ impl Stage {
                     other => panic!("stop {other}"),
                 },
             },
+            "results-lost" => Event::ResultsLost {
+                subtasks: words[1..].iter().map(|id| SubtaskId(id.parse().unwrap())).collect(),
+            },
             "results-refused" => Event::ResultsRefused {
                 subtasks: words[1..].iter().map(|id| SubtaskId(id.parse().unwrap())).collect(),
             },

@@ -1,5 +1,5 @@
 //! Messages between a command or node and a node's dcd, for data that is no stream: results that a command
-//! fetches, copies of checkpoints that nodes keep for each other, files that are passed on to all nodes,
+//! fetches, copies of checkpoints and results that nodes keep for each other, files that are passed on to all nodes,
 //! and visits to a running job: its ranks' stacks, or a command beside them.
 //!
 //! Long data comes in pieces ([`FromData::Piece`], [`ToData::Piece`]), one after another without a gap; the
@@ -26,6 +26,9 @@ pub const FRAME_BYTES_MAX: usize = 500;
 /// The longest body of [`FromData::Run`], in bytes.
 pub const RUN_BYTES_MAX: usize = 128 << 10;
 
+/// The beginning of a node's notice that it makes no copies for a job.
+pub const NOT_COPIED: &str = "checkpoints and results are not copied to another node";
+
 /// What the connecting side may send.
 pub const FROM_DATA: &[Kind] = &[
     (0xa0, "fetch results", 32 + RESULTS_MAX * 28),
@@ -43,6 +46,7 @@ pub const FROM_DATA: &[Kind] = &[
     (0xac, "signal", 64),
     (0xad, "written", 64),
     (0xae, "items", 64),
+    (0xaf, "put result", 128),
 ];
 
 /// What the accepting node may send.
@@ -117,7 +121,7 @@ pub enum FromData {
     },
     /// The next bytes of the announced data.
     Piece(Vec<u8>),
-    /// Asks for the two newest checkpoints that the node has of each of these subtasks, from attempts before
+    /// Asks for the newest checkpoints that the node has of each of these subtasks, from attempts before
     /// the given ones.
     ListCopies {
         job: JobUuid,
@@ -147,7 +151,7 @@ pub enum FromData {
         hash: [u8; 32],
         uid: u32,
     },
-    /// Copies of this job's checkpoints are no longer needed.
+    /// Copies of this job's checkpoints and results are no longer needed.
     Forget {
         job: JobUuid,
     },
@@ -185,6 +189,16 @@ pub enum FromData {
         job: JobUuid,
         is_framed: bool,
         deaths_max: u32,
+    },
+    /// Asks the node to keep a copy of a result's file; answered like [`FromData::PutCopy`]. Of version 7.
+    PutResult {
+        job: JobUuid,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        /// The job's user, where jobs belong to several users.
+        uid: Option<u32>,
+        /// Length of the whole file, in bytes.
+        bytes: u64,
     },
 }
 

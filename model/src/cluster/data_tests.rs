@@ -44,6 +44,9 @@ fn from_data_6() -> Vec<FromData> {
     vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written, items]
 }
 
+const PUT_RESULT: FromData =
+    FromData::PutResult { job: JOB, subtask: SubtaskId(1), attempt: Attempt(2), uid: Some(3), bytes: 4 };
+
 fn to_data_6() -> Vec<ToData> {
     let backtrace = Backtrace {
         rank: Rank(1),
@@ -59,13 +62,24 @@ fn to_data_6() -> Vec<ToData> {
 
 #[test]
 fn every_message_of_data_is_what_it_was() {
-    check(&[from_data(), from_data_6()].concat(), FROM_DATA, |m| (m.kind(), m.body()), FromData::decode);
+    check(
+        &[from_data(), from_data_6(), vec![PUT_RESULT]].concat(),
+        FROM_DATA,
+        |m| (m.kind(), m.body()),
+        FromData::decode,
+    );
     check(&[to_data(), to_data_6()].concat(), TO_DATA, |m| (m.kind(), m.body()), ToData::decode);
 }
 
 fn hex((kind, body): (u8, Vec<u8>)) -> String {
     let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{kind:02x} {digits}\n")
+}
+
+#[test]
+fn the_bytes_of_a_result_s_copy_are_these() {
+    let wanted = format!("af {}010000000200000001030000000400000000000000\n", "07".repeat(16));
+    assert_eq!(hex((PUT_RESULT.kind(), PUT_RESULT.body())), wanted);
 }
 
 #[test]

@@ -327,6 +327,7 @@ layouts! { Wire;
         0xac => Signal(signal),
         0xad => Written,
         0xae => Items { job, is_framed, deaths_max },
+        0xaf => PutResult { job, subtask, attempt, uid, bytes },
     }
     struct WantedResult { subtask, attempt, at, meta }
     enum ToData: u8, "message" {

@@ -33,6 +33,12 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
+    /// Whether checkpoints or results are to be expected: other jobs show that only by writing one.
+    #[must_use]
+    pub fn has_work_to_keep(&self) -> bool {
+        self.domain.is_some() || !self.options.merges.is_empty()
+    }
+
     /// The number of subtasks that run the kernel and are cut from the domain. They precede those of other programs.
     #[must_use]
     pub fn of_first_program(&self) -> usize {

@@ -1,12 +1,12 @@
 //! Copies checkpoints between directories of the same layout: a file arrives in pieces, is checked against
 //! header, name, job, length and CRC, and appears only when all of it is right.
 
-use super::{Checkpoints, list_in};
+use super::Checkpoints;
 use crate::files::{FileError, NewFile, ReadFile};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use crate::layout::{self, FILE_MODE};
 use crate::record_file::RecordError;
-use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_model::{JobUuid, Restart, SubtaskId};
 
 /// A checkpoint being received; dropped before [`Incoming::finish`] it leaves nothing.
 #[derive(Debug)]
@@ -39,18 +39,6 @@ impl Checkpoints {
         let front = Vec::with_capacity(HEADER_BYTES);
         let (header, crc, payload_bytes) = (None, 0, 0);
         Ok(Incoming { file, job: self.job, subtask, restart, bytes, front, header, crc, payload_bytes })
-    }
-
-    /// The newest valid checkpoints before attempt `below`, at most `count`, newest first. Reads each whole.
-    pub fn newest(
-        &self,
-        subtask: SubtaskId,
-        below: Attempt,
-        count: usize,
-    ) -> Result<Vec<Restart>, FileError> {
-        let Some(dir) = self.subtask_dir(subtask)? else { return Ok(Vec::new()) };
-        let all = list_in(&dir)?.into_iter().rev().filter(|restart| restart.attempt < below);
-        Ok(all.filter(|restart| self.verify_trying(&dir, subtask, *restart).is_ok()).take(count).collect())
     }
 }
 

@@ -3,6 +3,7 @@
 use super::super::Region;
 use super::*;
 use crate::files::Dir;
+use dc_model::Attempt;
 
 const JOB: JobUuid = JobUuid([3; 16]);
 const SUBTASK: SubtaskId = SubtaskId(4);
@@ -55,6 +56,5 @@ fn any_cut_of_a_right_one_and_nothing_else() {
         assert_eq!(bytes_of(&to), good);
         to.open_verified(SUBTASK, RESTART).unwrap();
     }
-    assert_eq!(to.newest(SUBTASK, Attempt(2), 2).unwrap(), vec![], "of attempts before it alone");
-    assert_eq!(to.newest(SUBTASK, Attempt(3), 2).unwrap(), vec![RESTART]);
+    assert_eq!(to.list(SUBTASK).unwrap(), vec![RESTART]);
 }

@@ -14,7 +14,7 @@ pub use copy::Incoming;
 pub use prune::Pruned;
 pub use read::Checkpoint;
 pub use regions::{Entry, REGIONS_MAX, Region, RegionMut};
-pub use set::SetChoice;
+pub use set::{SETS_MAX, SetChoice};
 
 use crate::files::{Dir, FileError, Op};
 use crate::layout;

@@ -7,16 +7,21 @@ use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::BTreeMap;
 
+/// The most sets that a node keeps, and that it offers at a restart.
+pub const SETS_MAX: usize = 8;
+/// Sets that are verified before an older one is removed.
+const VERIFIED_SETS: usize = 2;
+
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SetChoice {
-    /// The newest complete set, and the one before it; each with its files, in the order of the subtasks asked for.
+    /// The complete sets, newest first, at most [`SETS_MAX`]; each with its files, in the order of the subtasks asked for.
     pub sets: Vec<(Restart, Vec<Found>)>,
     /// One line for each file that is there and cannot be used.
     pub passed_over: Vec<String>,
 }
 
 impl Checkpoints {
-    /// Looks for the newest complete set written by an attempt before `below`, and the one before it. With `before`,
+    /// Looks for the newest complete sets written by attempts before `below`. With `before`,
     /// only those older than that one count. Every file of a candidate is read whole.
     ///
     /// # Errors
@@ -44,7 +49,7 @@ impl Checkpoints {
             }
             if files.len() == dirs.len() {
                 choice.sets.push((restart, files));
-                if choice.sets.len() == 2 {
+                if choice.sets.len() == SETS_MAX {
                     break;
                 }
             }
@@ -53,7 +58,7 @@ impl Checkpoints {
     }
 
     /// Keeps the newest `keep` (at least one) complete sets and every file newer than the last of them, in a
-    /// set or not; removes older files. Nothing is removed before `keep` sets were verified. `idle`: no rank
+    /// set or not; removes older files. Nothing is removed before two of the kept sets (or the only one) were verified. `idle`: no rank
     /// is alive. Returns how many files were removed.
     ///
     /// # Errors
@@ -67,16 +72,16 @@ impl Checkpoints {
             }
         }
         let Some(dirs) = self.dirs_of(subtasks)? else { return Ok(0) };
-        let (mut left, mut removed) = (keep.max(1), 0);
+        let (keep, mut kept, mut removed) = (keep.max(1), 0, 0);
         let all = common(&dirs)?;
-        if all.len() <= left {
+        if all.len() <= keep {
             return Ok(0);
         }
         for restart in all.into_iter().rev() {
-            let is_whole =
-                dirs.iter().all(|(subtask, dir)| self.verify_trying(dir, *subtask, restart).is_ok());
-            left -= usize::from(is_whole);
-            if left > 0 {
+            let is_whole = kept >= VERIFIED_SETS
+                || dirs.iter().all(|(subtask, dir)| self.verify_trying(dir, *subtask, restart).is_ok());
+            kept += usize::from(is_whole);
+            if kept < keep {
                 continue;
             }
             for (_, dir) in &dirs {

@@ -1,5 +1,7 @@
 //! MPI jobs over several hosts, with both MPIs: placement, several programs, a lost host, a long queue.
 
+#[path = "mpi_hosts/copies.rs"]
+mod copies;
 #[path = "mpi_hosts/gather.rs"]
 mod gather;
 #[path = "mpi_hosts/programs.rs"]

@@ -325,6 +325,23 @@ fn files_are_handed_out_to_a_users_jobs() {
 
 /// A node is lost with its disk: the other node continues from its copy of the checkpoints.
 #[test]
+fn a_result_s_copy_is_given_to_its_user() {
+    let Some(mut site) = Site::start_two("copies of other users' results") else { return };
+    let options = "-q --detach -n 1 -w n1 -e /dev/null --result=stdout --merge concat:all";
+    let id = site.dcrun("ann", options, "echo attempt $DC_ATTEMPT").finish().ends_with(0).out;
+    let is_copied = || site.host().sh("ls /var/lib/dc/n2/copies/*/result/*.result").run().code == 0;
+    until("a copy on the other node", || is_copied().then_some(()));
+    let owner = site.host().sh("cat /var/lib/dc/n2/copies/*/owner").run().out;
+    assert_eq!(owner, site.as_user("ann", "id").arg("-u").run().out);
+    site.kill_dcd("n1");
+    let merge = format!("dcrun --attach {} && cat all", id.trim());
+    assert_eq!(site.as_user("ann", "sh").arg("-c").arg(merge).run().ends_with(0).out, "attempt 1\n");
+    site.start_dcd("n1");
+    site.is_up(2);
+    site.ends_clean();
+}
+
+#[test]
 fn a_lost_nodes_checkpoints_are_gone_on_with_elsewhere() {
     let Some(mut site) = Site::start_two("copies of other users' checkpoints") else { return };
     let script = "if step=$(dcspool restore); then echo goes on from $step; exit; fi; echo seven | dcspool save --step 7; \

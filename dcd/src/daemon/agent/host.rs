@@ -76,6 +76,8 @@ pub trait Host {
     }
     /// Drops all orders that [`Host::admit`] has kept.
     fn drop_orders(&mut self) {}
+    /// An attempt has ended with a result, or has failed.
+    fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
     /// dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// No process of the job is left.

@@ -96,6 +96,11 @@ impl<H: Host> Agent<H> {
         self.with_job(host, uuid, now, |job, wants| job.on_cleaned_up(cleaned, did_remove, ends, now, wants));
     }
 
+    /// Sends the job's user a line.
+    pub fn notify(&mut self, host: &mut H, uuid: JobUuid, text: String, now: u64) {
+        self.with_job(host, uuid, now, |job, wants| job.tell(0, &FromStarter::Notice { text }, wants));
+    }
+
     /// Orders from dcsched, which the host may delay.
     pub fn on_ordered(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(orders) = host.admit(uuid, orders) {
@@ -170,6 +175,7 @@ impl<H: Host> Agent<H> {
                 }
                 Want::Log(line) => warn!(job = %uuid, "{}", plain(&line)),
                 Want::Done => self.done += 1,
+                Want::Ended(report) => host.on_ended(uuid, &report),
                 Want::Input(want) => host.want_input(uuid, want),
                 Want::Renew => {
                     self.lose(host, "reconnecting: a connection to a starter was lost".to_owned(), now)

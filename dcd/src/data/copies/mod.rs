@@ -1,42 +1,59 @@
-//! Copies of checkpoints on other nodes, so that work survives the loss of a node. Each node sends the newest
-//! checkpoint of each of its subtasks to the next node by name ([`watch`]). Before a restarted attempt is
-//! launched, all nodes are asked for newer checkpoints than the local ones ([`restore`]).
+//! Copies of checkpoints and results on other nodes, so that work survives the loss of a node. A thread ([`watch`])
+//! decides what is due ([`backlog`]) and sends it to this node's partner ([`partners`]), which keeps it in its
+//! [`store`]. Before a restarted attempt is launched, all nodes are asked for newer checkpoints than the local ones
+//! ([`restore`]); a command asks them for results that their own node does not give.
 //!
 //! Only checkpoints of earlier attempts are used, as the scheduler knows that those have ended. Every copy is
-//! verified on arrival and again when it is chosen; a damaged one counts as missing.
+//! verified before it is used; a damaged one counts as missing.
 
+mod backlog;
+mod partners;
 mod reported;
 pub(crate) mod restore;
 mod store;
 mod watch;
 
-pub(crate) use store::Store;
+pub(crate) use backlog::FinishedResult;
+pub(crate) use partners::CopyTarget;
+pub(crate) use store::{ResultOwner, Store};
 
 use super::nodes::Nodes;
 use crate::data::mailbox::Mailbox;
 use crate::starter::client::{JobDir, JobDirs, Life};
 use crate::starter::transfer::hear_changes;
 use dc_model::cluster::data::NodeAddress;
+use dc_model::job::JobRecord;
 use dc_model::{JobUuid, Restart, SubtaskId};
+use partners::Partners;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::debug;
 
-/// Delay before reconnecting to another user's starter for its checkpoint reports.
-const HEAR_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before connecting to another user's starter for its checkpoint reports: short jobs go without that.
+const HEAR_AFTER: Duration = Duration::from_millis(500);
 
 /// Limit of queued checkpoint reports; above it the reporting starters have to wait.
 const TOLD_MAX: usize = 4096;
+
+/// Sends a job's user a line.
+pub(crate) type UserNotifier = Box<dyn Fn(JobUuid, String) + Send>;
 
 /// A message to the copying thread.
 #[derive(Debug)]
 pub(crate) enum ToWatch {
     Peers,
-    /// A job of this user has a directory here, or will have one.
-    Job(JobUuid, PathBuf),
+    /// A job has a directory here, or will have one; with its path if dcd may read it.
+    Job(JobUuid, Option<PathBuf>),
+    /// An earlier dcd has opened the job, and may have made copies.
+    Inherited(JobUuid),
+    /// The job is expected to leave checkpoints or results.
+    Expected(JobUuid),
+    /// The subtasks of the job's gang on this node.
+    Gang(JobUuid, Vec<SubtaskId>),
     /// A subtask of another user's job has a new checkpoint.
     New(JobUuid, SubtaskId, Restart),
-    /// The job was closed; `true`: its checkpoints are no longer needed.
+    Result(JobUuid, FinishedResult),
+    /// The job was closed; `true`: its files are no longer needed.
     Gone(JobUuid, bool),
 }
 
@@ -46,30 +63,29 @@ pub(crate) struct Copies {
     store: Store,
     job_dirs: JobDirs,
     watch: Option<Mailbox<ToWatch>>,
+    are_made: bool,
 }
 
 impl Copies {
-    /// Starts the copying thread if there is a `partner`: `Some(None)` is the next node by name.
+    /// Starts the copying thread. `target` is `None` where jobs keep their files in a shared directory.
     pub fn begin(
         known_nodes: Nodes,
         state: &Path,
         job_dirs: JobDirs,
-        partner: Option<Option<String>>,
+        target: Option<CopyTarget>,
+        notify: UserNotifier,
     ) -> Self {
         let store = Store::new(state);
-        let watch = partner.and_then(|named| {
+        let are_made = matches!(target, Some(CopyTarget::NextNode | CopyTarget::Named(_)));
+        let watch = target.and_then(|target| {
             let mailbox = Mailbox::new().ok()?;
-            let thread = watch::Watch::new(
-                known_nodes.clone(),
-                store.clone(),
-                job_dirs.clone(),
-                named,
-                mailbox.clone(),
-            );
+            let partners = Partners::new(known_nodes.clone(), job_dirs.clone(), target);
+            let thread =
+                watch::Watch::new(partners, store.clone(), job_dirs.clone(), mailbox.clone(), notify);
             std::thread::Builder::new().name("copies".to_owned()).spawn(move || thread.serve()).ok()?;
             Some(mailbox)
         });
-        Self { known_nodes, store, job_dirs, watch }
+        Self { known_nodes, store, job_dirs, watch, are_made }
     }
 
     pub fn known_nodes(&self) -> &Nodes {
@@ -88,15 +104,35 @@ impl Copies {
         self.tell(ToWatch::Peers);
     }
 
-    /// A job has a starter here or is getting one. If it is another user's job, the starter must be running.
-    pub fn on_job(&self, job_dir: &JobDir) {
-        let Some(watch) = self.watch.clone() else { return };
-        if !job_dir.is_other_users() {
-            return watch.send(ToWatch::Job(job_dir.job(), job_dir.dir().to_owned()));
+    /// A job is getting a starter here.
+    pub fn on_opening(&self, job_dir: &JobDir) {
+        self.tell(ToWatch::Job(job_dir.job(), (!job_dir.is_other_users()).then(|| job_dir.dir().to_owned())));
+    }
+
+    /// If the job has work to keep, its user is told at once where no copies can be made.
+    pub fn on_record(&self, record: &JobRecord) {
+        if record.has_work_to_keep() {
+            self.tell(ToWatch::Expected(record.uuid));
         }
+    }
+
+    /// A job's starter has outlived an earlier dcd.
+    pub fn on_inherited(&self, job_dir: &JobDir) {
+        self.on_opening(job_dir);
+        self.tell(ToWatch::Inherited(job_dir.job()));
+        self.on_starter(job_dir);
+    }
+
+    /// A job's starter is running. That of another user has to report the checkpoints.
+    pub fn on_starter(&self, job_dir: &JobDir) {
+        let Some(watch) = self.watch.clone().filter(|_| job_dir.is_other_users()) else { return };
         let job_dir = job_dir.clone();
         let hear = move || {
             loop {
+                std::thread::sleep(HEAR_AFTER);
+                if !job_dir.dir().exists() {
+                    return;
+                }
                 let over = hear_changes(&job_dir, |subtask, restart| {
                     while watch.waiting() >= TOLD_MAX {
                         std::thread::sleep(Duration::from_millis(10));
@@ -107,11 +143,19 @@ impl Copies {
                 if !matches!(job_dir.life(), Ok(Life::Alive)) {
                     return;
                 }
-                std::thread::sleep(HEAR_AGAIN);
+                std::thread::sleep(HEAR_AFTER);
             }
         };
         // If no thread can be started, this job's checkpoints are not copied.
         let _ = std::thread::Builder::new().name("checkpoints".to_owned()).spawn(hear);
+    }
+
+    pub fn on_gang(&self, job: JobUuid, subtasks: Vec<SubtaskId>) {
+        self.tell(ToWatch::Gang(job, subtasks));
+    }
+
+    pub fn on_result(&self, job: JobUuid, result: FinishedResult) {
+        self.tell(ToWatch::Result(job, result));
     }
 
     /// The job was closed; `remove`: for good.
@@ -121,7 +165,7 @@ impl Copies {
 
     /// What fetches checkpoints from other nodes before a launch; `None` if copies are disabled, unless `always`.
     pub fn bring(&self, always: bool) -> Option<restore::Restore> {
-        let nodes = (always || self.watch.is_some()).then(|| self.known_nodes.ring())?;
+        let nodes = (always || self.are_made).then(|| self.known_nodes.ring())?;
         let (known_nodes, store, job_dirs) =
             (self.known_nodes.clone(), self.store.clone(), self.job_dirs.clone());
         Some(restore::Restore { known_nodes, nodes, store, job_dirs })

@@ -2,16 +2,9 @@
 //! and change the files at any time: so reports are bounded, nothing here waits for the user's processes, and
 //! the partner verifies what it receives.
 
-use crate::starter::client::JobDir;
 use crate::starter::transfer::changes::Key;
-use crate::starter::transfer::location::Location;
-use dc_data::line::LineError;
-use dc_model::cluster::data::PIECE_BYTES_MAX;
-use dc_model::{JobUuid, Restart, SubtaskId};
-use dc_spool::layout;
+use dc_model::{JobUuid, Restart};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 
 /// Limit of subtasks whose checkpoints are tracked: more than a node runs.
 const KNOWN_MAX: usize = 1 << 18;
@@ -44,55 +37,10 @@ impl Reported {
     }
 }
 
-/// Sends a checkpoint to a partner; `false` if it no longer exists or the partner rejects it.
-pub(super) fn give(
-    job_dir: &JobDir,
-    there: &mut Location<'_>,
-    subtask: SubtaskId,
-    restart: Restart,
-) -> Result<bool, LineError> {
-    let name = format!("{}/{}/{}", layout::CKPT, layout::subtask_dir(subtask), layout::checkpoint(restart));
-    let opened = job_dir.open_in_job(&name).and_then(|file| Ok((file.metadata()?.len(), file)));
-    let Ok((bytes, file)) = opened else { return Ok(false) };
-    let upload = there.write(subtask, restart, bytes, &mut |take| {
-        let mut at = 0;
-        while at < bytes {
-            let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);
-            let piece = read_or_zeroes(&file, at, left.min(PIECE_BYTES_MAX));
-            at += piece.len() as u64;
-            take(piece)?;
-        }
-        Ok(())
-    });
-    match upload {
-        Ok(()) => Ok(true),
-        Err(LineError::Refused(why)) => {
-            tracing::debug!(job = %job_dir.job(), %subtask, %restart, "a checkpoint is not copied: {}", why.escape_debug());
-            Ok(false)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Pads with zeros, so that the announced length is always sent and the connection stays usable for other
-/// jobs. The receiver detects the damage by the checksum.
-fn read_or_zeroes(file: &File, at: u64, bytes: usize) -> Vec<u8> {
-    let mut piece = vec![0; bytes];
-    let mut filled = 0;
-    while let Some(rest) = piece.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-        match file.read_at(rest, at + filled as u64) {
-            Ok(count) if count > 0 => filled += count,
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            _ => break,
-        }
-    }
-    piece
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_model::Attempt;
+    use dc_model::{Attempt, SubtaskId};
 
     #[test]
     fn only_news_count_and_not_without_end() {
@@ -105,13 +53,5 @@ mod tests {
         assert_eq!(taken, KNOWN_MAX - 1);
         others.close(bob);
         assert_eq!(others.keys().count(), 1);
-    }
-
-    #[test]
-    fn a_file_that_shrinks_keeps_its_announced_length() {
-        let tmp = tempfile::tempdir().unwrap();
-        let path = tmp.path().join("f");
-        std::fs::write(&path, "abc").unwrap();
-        assert_eq!(read_or_zeroes(&File::open(&path).unwrap(), 1, 4), *b"bc\0\0");
     }
 }

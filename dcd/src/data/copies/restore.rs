@@ -5,14 +5,14 @@
 use super::super::nodes::Nodes;
 use super::store::Store;
 use crate::starter::client::{JobDir, JobDirs};
-use crate::starter::transfer::location::{Location, copy};
+use crate::starter::transfer::location::{LISTED, Location, copy};
 use dc_data::clock;
 use dc_data::line::LineError;
 use dc_link::Conn;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::layout;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -35,7 +35,7 @@ type Where = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
 
 impl Restore {
     /// Fetches checkpoints newer than the local ones, from attempts before those in `launches`. `all`:
-    /// fetches the two newest of each subtask, as all ranks of a gang need the same step. Ends early when
+    /// fetches older ones too, as all ranks of a gang need the same step. Ends early when
     /// `stop` is set.
     pub fn bring(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
         let mut found = self.ask(job, launches);
@@ -48,16 +48,20 @@ impl Restore {
         }
         let mut conn = None;
         let Some(mut own) = self.own(job, &mut conn, stop) else { return };
-        let mut here: BTreeMap<SubtaskId, Restart> = BTreeMap::new();
+        let mut here: BTreeMap<SubtaskId, BTreeSet<Restart>> = BTreeMap::new();
         for (subtask, restart) in own.newest(launches, || Ok(())).unwrap_or_default() {
-            let newest = here.entry(subtask).or_insert(restart);
-            *newest = restart.max(*newest);
+            if !matches!(&own, Location::Local(own) if own.open_verified(subtask, restart).is_err()) {
+                here.entry(subtask).or_default().insert(restart);
+            }
         }
         for (subtask, below) in launches {
-            let newest_here = here.get(subtask).copied();
-            let from = found.get(subtask).into_iter().flatten().rev();
-            let newer = from.filter(|(restart, _)| Some(**restart) > newest_here).take(2);
-            for (restart, nodes) in newer {
+            let here = here.remove(subtask).unwrap_or_default();
+            let is_wanted = |restart: &Restart| match all {
+                true => !here.contains(restart) && Some(restart.attempt) >= here.first().map(|it| it.attempt),
+                false => Some(restart) > here.last(),
+            };
+            let newest = found.get(subtask).into_iter().flatten().rev().take(LISTED);
+            for (restart, nodes) in newest.filter(|(restart, _)| is_wanted(restart)) {
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }

@@ -1,11 +1,12 @@
-//! Checkpoint copies kept for other nodes: `copies/UUID/ckpt/` in the state directory, in the same format as
-//! a job's own checkpoints, the last two of each subtask. Removed when the job is forgotten, or after a day
+//! Copies kept for other nodes: `copies/UUID/` in the state directory, laid out like a job's own directory, with
+//! results and the last two checkpoints of each subtask. Removed when the job is forgotten, or after a day
 //! without a request.
 
+use crate::starter::client::JobDir;
 use dc_model::{JobUuid, Restart, SubtaskId};
 use dc_spool::Spool;
 use dc_spool::checkpoint::{Checkpoints, Incoming};
-use dc_spool::files::{Dir, FileError};
+use dc_spool::files::{Dir, FileError, NewFile};
 use dc_spool::layout;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,18 @@ use std::time::{Duration, SystemTime};
 
 /// A job's copies are removed after this time without a request for them.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The file that says who may fetch the results: a user id, or nothing where all jobs belong to one user.
+const OWNER: &str = "owner";
+const OWNER_BYTES_MAX: u64 = 16;
+
+/// The user whose job has made a result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ResultOwner {
+    /// All jobs of the result's node belong to one user.
+    OnlyUser,
+    User(u32),
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
@@ -46,13 +59,46 @@ impl Store {
         restart: Restart,
         bytes: u64,
     ) -> Result<(Checkpoints, Incoming), FileError> {
-        Spool::make_parents(&self.root.join("x"))?;
-        let dir = Dir::open(&self.root)?.subdir_or_make(job.to_string(), layout::DIR_MODE)?;
+        let dir = self.make(job)?;
         dir.subdir_or_make(layout::CKPT, layout::DIR_MODE)?;
         let copies = Checkpoints::open(&dir, job)?;
         let incoming = copies.take(subtask, restart, bytes)?;
         self.touch(job);
         Ok((copies, incoming))
+    }
+
+    fn make(&self, job: JobUuid) -> Result<Dir, FileError> {
+        Spool::make_parents(&self.root.join("x"))?;
+        Dir::open(&self.root)?.subdir_or_make(job.to_string(), layout::DIR_MODE)
+    }
+
+    /// Begins the file of a result's copy.
+    pub fn take_result(&self, job: JobUuid, owner: ResultOwner, bytes: u64) -> Result<NewFile, FileError> {
+        let dir = self.make(job)?;
+        if self.owner(job).is_none() {
+            let mut file = dir.new_file(layout::FILE_MODE)?;
+            let uid = if let ResultOwner::User(uid) = owner { uid.to_string() } else { String::new() };
+            file.append(format!("{uid}\n").as_bytes())?;
+            file.commit_hint(OWNER)?;
+        }
+        let mut file = dir.subdir_or_make(layout::RESULT, layout::DIR_MODE)?.new_file(layout::FILE_MODE)?;
+        file.allocate(bytes)?;
+        self.touch(job);
+        Ok(file)
+    }
+
+    /// `None` also if a crash has torn the file: then nobody gets the copies.
+    fn owner(&self, job: JobUuid) -> Option<ResultOwner> {
+        let bytes = Dir::open(&self.dir(job)).ok()?.read(OWNER, OWNER_BYTES_MAX).ok()?;
+        match std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')? {
+            "" => Some(ResultOwner::OnlyUser),
+            uid => uid.parse().ok().map(ResultOwner::User),
+        }
+    }
+
+    /// The directory with the copies of a job's results; `None` if there are none.
+    pub fn results_of(&self, job: JobUuid) -> Option<(JobDir, ResultOwner)> {
+        Some((JobDir::new(job, self.dir(job), None), self.owner(job)?))
     }
 
     /// The job is still needed: restarts the time until its copies are removed.
@@ -68,7 +114,7 @@ impl Store {
         let dir = self.dir(job);
         if dir.is_dir() {
             // What is left is removed when it is old enough.
-            let _ = Spool::remove_at(&dir, &[]);
+            let _ = Spool::remove_at(&dir, &[OWNER]);
         }
     }
 
@@ -78,7 +124,7 @@ impl Store {
             let age = entry.metadata().and_then(|stat| stat.modified()).map(|at| now.duration_since(at));
             let is_job = entry.file_name().to_str().is_some_and(|name| JobUuid::parse(name).is_some());
             if is_job && matches!(age, Ok(Ok(age)) if age > AGE_MAX) {
-                let _ = Spool::remove_at(&entry.path(), &[]);
+                let _ = Spool::remove_at(&entry.path(), &[OWNER]);
             }
         }
     }

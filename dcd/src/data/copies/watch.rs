@@ -1,69 +1,84 @@
-//! The thread that copies this node's checkpoints to its partner node. It learns of each new checkpoint,
-//! sends only the newest of a subtask, and never blocks other threads. If the partner is unreachable the next
-//! node takes its place.
+//! The thread that copies this node's checkpoints and results. No rank and no other thread waits for it. Checkpoints
+//! go at once; results go in rounds, so that many share one connection. docs/node-states.md has the rules.
 
-use super::super::nodes::Nodes;
-use super::reported::{Reported, give};
-use super::{Store, ToWatch};
+use super::backlog::{CopyItem, JobBacklog};
+use super::partners::{CopyOutcome, Partners};
+use super::reported::Reported;
+use super::{Store, ToWatch, UserNotifier};
 use crate::data::mailbox::Mailbox;
 use crate::starter::client::JobDirs;
 use crate::starter::transfer::changes::{Changes, Key};
-use crate::starter::transfer::location::{Location, copy};
 use dc_data::clock;
-use dc_data::dial::dial;
-use dc_data::line::{Line, LineError};
-use dc_model::cluster::data::{FromData, NodeAddress, ToData};
-use dc_model::{Attempt, JobUuid, Restart};
+use dc_model::JobUuid;
+use dc_model::cluster::data::{FromData, NOT_COPIED, NodeAddress};
+use dc_model::shown::plain;
+use dc_spool::checkpoint::Checkpoints;
+use dc_spool::files::Dir;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use std::collections::{BTreeMap, BTreeSet};
-use tracing::{debug, warn};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use tracing::warn;
 
-const UP_NS: u64 = 5_000_000_000;
-/// First and longest delay between attempts, in ns.
+/// Time from a result to the round that copies it, in ns.
+const ROUND_NS: u64 = 200_000_000;
+/// First and longest delay after no partner has answered, in ns.
 const AGAIN_NS: [u64; 2] = [200_000_000, 10_000_000_000];
+/// Rounds in a row without an answer after which users are told.
+const UNANSWERED_MAX: u32 = 3;
 /// Interval for telling partners that a job is still needed, and for removing old copies, in ns.
 const REFRESH_NS: u64 = 3_600_000_000_000;
 
+#[derive(Default, Debug)]
+struct WatchedJob {
+    backlog: JobBacklog,
+    /// Its directory, if dcd may read it.
+    dir: Option<PathBuf>,
+    is_open: bool,
+    is_inherited: bool,
+    is_user_told: bool,
+}
+
 pub(super) struct Watch {
-    known_nodes: Nodes,
+    partners: Partners,
+    /// The other nodes, as [`Partners::ring`] orders them.
+    ring: Vec<NodeAddress>,
     store: Store,
     job_dirs: JobDirs,
-    named: Option<String>,
     mailbox: Mailbox<ToWatch>,
+    notify: UserNotifier,
     /// New checkpoints of this user's jobs.
     changes: Changes,
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
     others: Reported,
-    dirty: BTreeSet<Key>,
-    sent: BTreeMap<Key, (String, Restart)>,
-    again_at_ns: u64,
-    again_ns: u64,
+    jobs: BTreeMap<JobUuid, WatchedJob>,
+    /// When the next round of results is due.
+    round_at_ns: Option<u64>,
+    /// Rounds in a row in which no partner has answered, and when the next one may begin.
+    unanswered: Option<(u32, u64)>,
     refresh_at_ns: u64,
-    told_away: bool,
 }
 
 impl Watch {
     pub fn new(
-        known_nodes: Nodes,
+        partners: Partners,
         store: Store,
         job_dirs: JobDirs,
-        named: Option<String>,
         mailbox: Mailbox<ToWatch>,
+        notify: UserNotifier,
     ) -> Self {
         Self {
-            known_nodes,
+            partners,
+            ring: Vec::new(),
             store,
             job_dirs,
-            named,
             mailbox,
+            notify,
             changes: Changes::default(),
             others: Reported::default(),
-            dirty: BTreeSet::new(),
-            sent: BTreeMap::new(),
-            again_at_ns: 0,
-            again_ns: AGAIN_NS[0],
+            jobs: BTreeMap::new(),
+            round_at_ns: None,
+            unanswered: None,
             refresh_at_ns: 0,
-            told_away: false,
         }
     }
 
@@ -72,10 +87,11 @@ impl Watch {
             for told in self.mailbox.take() {
                 self.on_told(told);
             }
-            self.dirty.extend(self.changes.take());
+            self.look_at_changes();
             let now = clock::boottime_ns();
-            if !self.dirty.is_empty() && now >= self.again_at_ns {
-                self.push();
+            if self.unanswered.is_none_or(|(_, again_at_ns)| now >= again_at_ns) {
+                let with_results = self.round_at_ns.take_if(|at| now >= *at).is_some();
+                self.push(with_results || self.unanswered.is_some());
             }
             if now >= self.refresh_at_ns {
                 self.refresh_at_ns = now.saturating_add(REFRESH_NS);
@@ -86,148 +102,151 @@ impl Watch {
         }
     }
 
-    fn wait(&self) {
+    fn wait(&mut self) {
         let now = clock::boottime_ns();
-        let mut at = self.refresh_at_ns.min(now.saturating_add(self.changes.look_again_ns()));
-        if !self.dirty.is_empty() {
-            at = at.min(self.again_at_ns);
-        }
+        let has_results = self.jobs.values().any(|job| job.backlog.has_results());
+        self.round_at_ns = has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(ROUND_NS)));
+        let push_at_ns = self.unanswered.map(|(_, again_at_ns)| again_at_ns).or(self.round_at_ns);
+        let look_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.look_again_ns()));
+        // Short subtasks must not wake this thread one by one: before a round their results stay in the mailbox.
+        let mail_at_ns = has_results.then(|| now.saturating_add(ROUND_NS));
+        let at = [push_at_ns, mail_at_ns].into_iter().flatten().fold(look_at_ns, u64::min);
         let ms = at.saturating_sub(now).div_ceil(1_000_000).min(60_000);
-        let mut fds = vec![PollFd::new(self.mailbox.as_fd(), PollFlags::POLLIN)];
-        fds.extend(self.changes.as_fd().map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
+        let fds = (!has_results).then(|| self.mailbox.as_fd()).into_iter().chain(self.changes.as_fd());
+        let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let _ = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX));
+    }
+
+    fn look_at_changes(&mut self) {
+        self.changes.take().into_iter().for_each(|key| self.on_changed(key));
+    }
+
+    fn on_changed(&mut self, (job, subtask): Key) {
+        self.with_open(job, |job| _ = job.backlog.changed.insert(subtask));
+    }
+
+    fn with_open(&mut self, job: JobUuid, change: impl FnOnce(&mut WatchedJob)) {
+        if let Some(job) = self.jobs.get_mut(&job).filter(|job| job.is_open) {
+            change(job);
+        }
     }
 
     fn on_told(&mut self, told: ToWatch) {
         match told {
             ToWatch::Peers => {
-                // The partner may have changed: send it the newest checkpoints of all subtasks.
-                self.again_at_ns = 0;
+                // The partner may have changed: it gets the newest checkpoints of all subtasks.
+                (self.ring, self.unanswered) = (self.partners.ring(), None);
+                let is_present = |name: &str| self.ring.iter().any(|node| node.name == name);
+                self.jobs.values_mut().for_each(|job| job.backlog.on_nodes(is_present));
                 self.changes.look_at_all();
-                self.dirty.extend(self.others.keys());
+                self.others
+                    .keys()
+                    .copied()
+                    .collect::<Vec<_>>()
+                    .into_iter()
+                    .for_each(|key| self.on_changed(key));
             }
-            ToWatch::Job(job, dir) => self.changes.open(job, dir),
+            ToWatch::Job(job, dir) => {
+                dir.iter().for_each(|dir| self.changes.open(job, dir.clone()));
+                let watched = self.jobs.entry(job).or_default();
+                (watched.dir, watched.is_open) = (dir, true);
+            }
+            ToWatch::Inherited(job) => self.with_open(job, |job| job.is_inherited = true),
+            ToWatch::Expected(job) => {
+                self.with_open(job, |job| job.backlog.needs_probe = true);
+                if self.partners.are_disabled() {
+                    self.round_at_ns = Some(0);
+                }
+            }
+            ToWatch::Gang(job, subtasks) => self.with_open(job, |job| job.backlog.gang = subtasks),
             ToWatch::New(job, subtask, restart) => {
-                if self.others.on_told((job, subtask), restart) {
-                    self.dirty.insert((job, subtask));
+                let is_open = self.jobs.get(&job).is_some_and(|job| job.is_open);
+                if is_open && self.others.on_told((job, subtask), restart) {
+                    self.on_changed((job, subtask));
                 }
             }
-            ToWatch::Gone(job, remove) => {
-                self.changes.close(job);
-                self.others.close(job);
-                self.dirty.retain(|(of, _)| *of != job);
-                let names: BTreeSet<String> = self
-                    .sent
-                    .iter()
-                    .filter(|((of, _), _)| *of == job)
-                    .map(|(_, (name, _))| name.clone())
-                    .collect();
-                self.sent.retain(|(of, _), _| *of != job);
-                if remove {
-                    self.store.forget(job);
-                    self.say_to(&names, &FromData::Forget { job });
-                }
-            }
+            ToWatch::Result(job, result) => self.with_open(job, |job| job.backlog.add_result(result)),
+            ToWatch::Gone(job, remove) => self.on_closed(job, remove),
         }
     }
 
-    /// The partner, followed by its substitutes.
-    fn partners(&self) -> Vec<NodeAddress> {
-        let mut ring = self.known_nodes.ring();
-        if let Some(named) = &self.named
-            && let Some(at) = ring.iter().position(|node| node.name == *named)
-        {
-            ring.rotate_left(at);
+    fn on_closed(&mut self, job: JobUuid, remove: bool) {
+        if !remove && self.unanswered.is_none() {
+            // The job may be resumed from what its ranks have saved last.
+            self.look_at_changes();
+            self.push(true);
         }
-        ring.truncate(4);
-        ring
-    }
-
-    fn push(&mut self) {
-        let mut why = "there is no other node".to_owned();
-        for node in self.partners() {
-            match self.push_to(&node) {
-                Ok(()) => {
-                    (self.again_at_ns, self.again_ns, self.told_away) = (0, AGAIN_NS[0], false);
-                    return;
-                }
-                Err(error) => why = format!("{}: {error}", node.name),
-            }
+        self.changes.close(job);
+        self.others.close(job);
+        let WatchedJob { mut backlog, is_inherited, .. } = self.jobs.remove(&job).unwrap_or_default();
+        if let Some(partner) = self.ring.first().filter(|_| is_inherited && !self.partners.are_disabled()) {
+            backlog.add_holder(&partner.name);
         }
-        if !self.told_away {
-            self.told_away = true;
-            warn!("checkpoints are not copied at the moment: {}", why.escape_debug());
-        }
-        self.again_at_ns = clock::boottime_ns().saturating_add(self.again_ns);
-        self.again_ns = (self.again_ns * 2).min(AGAIN_NS[1]);
-    }
-
-    /// Sends all new checkpoints to one node.
-    fn push_to(&mut self, node: &NodeAddress) -> Result<(), LineError> {
-        let mut conn = None;
-        // A placeholder: each checkpoint sets its own job.
-        let mut there = Location::of_node(self.known_nodes.at(node), JobUuid([0; 16]), &mut conn)?;
-        while let Some(key) = self.dirty.first().copied() {
-            // Removed first: if a newer checkpoint is written meanwhile, the subtask is marked again.
-            self.dirty.remove(&key);
-            if let Err(error) = self.give(&mut there, node, key) {
-                self.dirty.insert(key);
-                return Err(error);
-            }
-            there.maybe_say_alive()?;
-        }
-        there.close();
-        Ok(())
-    }
-
-    fn give(&mut self, there: &mut Location<'_>, node: &NodeAddress, key: Key) -> Result<(), LineError> {
-        let (job, subtask) = key;
-        // The job is no longer here, so there is nothing to copy.
-        let Ok(job_dir) = self.job_dirs.of(job) else { return Ok(()) };
-        let mut own = Location::here(job_dir.dir(), job).ok().filter(|_| !job_dir.is_other_users());
-        let newest = match &mut own {
-            Some(own) => own.newest(&[(subtask, Attempt(u32::MAX))], || Ok(())).unwrap_or_default(),
-            None => self.others.newest(key).map(|restart| (subtask, restart)).into_iter().collect(),
-        };
-        let Some((_, restart)) = newest.first().copied() else { return Ok(()) };
-        if self.sent.get(&key).is_some_and(|sent| sent.0 == node.name && sent.1 == restart) {
-            return Ok(());
-        }
-        there.turn_to(job);
-        // `false` if the checkpoint was removed meanwhile: a newer one exists and will be reported.
-        let is_copied = match &mut own {
-            Some(own) => copy(own, there, subtask, restart)?,
-            None => give(&job_dir, there, subtask, restart)?,
-        };
-        if is_copied {
-            debug!(%job, %subtask, %restart, node = %node.name, "a checkpoint is copied");
-            self.sent.insert(key, (node.name.clone(), restart));
-        }
-        Ok(())
-    }
-
-    /// Tells the nodes with copies that the jobs are still needed.
-    fn refresh(&self) {
-        let jobs: BTreeSet<(JobUuid, String)> =
-            self.sent.iter().map(|((job, _), (name, _))| (*job, name.clone())).collect();
-        for (job, name) in jobs {
-            self.say_to(&BTreeSet::from([name]), &FromData::ListCopies { job, below: Vec::new() });
+        if remove {
+            self.store.forget(job);
+            self.partners.say_to(backlog.holders(), &FromData::Forget { job });
+        } else if backlog.holders().next().is_some() {
+            backlog.close();
+            self.jobs.insert(job, WatchedJob { backlog, ..WatchedJob::default() });
         }
     }
 
-    /// Sends a message to these nodes, ignoring errors.
-    fn say_to(&self, names: &BTreeSet<String>, message: &FromData) {
-        for node in self.known_nodes.ring().iter().filter(|node| names.contains(&node.name)) {
-            let said = || -> Option<()> {
-                let mut conn = dial(&self.known_nodes.at(node)?).ok()?;
-                let mut line = Line::dialled(&mut conn, UP_NS).ok()?;
-                line.say(message).ok()?;
-                let _: ToData = line.hear(UP_NS).ok()?;
-                line.close();
-                Some(())
+    /// Everything that is due. Without another node nothing is.
+    fn take_due(&mut self, with_results: bool) -> Vec<(JobUuid, CopyItem)> {
+        let Some(partner) = self.ring.first() else { return Vec::new() };
+        let (mut checkpoints, mut results) = (Vec::new(), Vec::new());
+        for (uuid, job) in &mut self.jobs {
+            let dir = job.dir.as_ref().filter(|_| !job.backlog.changed.is_empty());
+            let own = dir.and_then(|dir| Checkpoints::open(&Dir::open(dir).ok()?, *uuid).ok());
+            let newest = |subtask| match &own {
+                Some(own) => own.list(subtask).ok()?.pop(),
+                None => self.others.newest((*uuid, subtask)),
             };
-            // Copies that could not be removed this way expire.
-            let _ = said();
+            let of_job = |item| (*uuid, item);
+            checkpoints.extend(job.backlog.take_checkpoints(&partner.name, newest).into_iter().map(of_job));
+            if with_results {
+                results.extend(job.backlog.take_results().into_iter().map(of_job));
+            }
+        }
+        checkpoints.append(&mut results);
+        checkpoints
+    }
+
+    fn push(&mut self, with_results: bool) {
+        let due = self.take_due(with_results);
+        let rounds = self.unanswered.take().map_or(1, |(rounds, _)| rounds.saturating_add(1));
+        for (uuid, item, outcome) in self.partners.send(&self.ring, due) {
+            let Some(job) = self.jobs.get_mut(&uuid) else { continue };
+            let failure = match outcome {
+                CopyOutcome::Copied(node) => {
+                    job.backlog.on_copied(item, &node);
+                    None
+                }
+                CopyOutcome::Missing => None,
+                CopyOutcome::Refused(why) => Some(why),
+                CopyOutcome::Unanswered(why) => {
+                    job.backlog.put_back(item);
+                    let delay_ns = AGAIN_NS[1].min(AGAIN_NS[0] << (rounds - 1).min(16));
+                    self.unanswered = Some((rounds, clock::boottime_ns().saturating_add(delay_ns)));
+                    (rounds >= UNANSWERED_MAX).then_some(why)
+                }
+            };
+            if let Some(why) = failure.filter(|_| !std::mem::replace(&mut job.is_user_told, true)) {
+                let text = format!("{NOT_COPIED}, and would be lost with this one: {}", plain(&why));
+                if !self.partners.are_disabled() {
+                    warn!(job = %uuid, "{text}");
+                }
+                (self.notify)(uuid, text);
+            }
+        }
+    }
+
+    /// Tells the nodes with copies which jobs are still needed, and forgets closed jobs whose files are gone.
+    fn refresh(&mut self) {
+        self.jobs.retain(|uuid, job| job.is_open || self.job_dirs.of(*uuid).is_ok());
+        for (uuid, job) in self.jobs.iter().filter(|(_, job)| job.is_open) {
+            self.partners
+                .say_to(job.backlog.holders(), &FromData::ListCopies { job: *uuid, below: Vec::new() });
         }
     }
 }

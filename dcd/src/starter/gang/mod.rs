@@ -171,7 +171,7 @@ impl Starter {
         let subtasks: Vec<_> = lists.iter().flatten().map(|launch| launch.subtask).collect();
         let first = lists.iter().flatten().next().map(|launch| (launch.attempt, launch.before));
         let (Some(job), Some((attempt, before))) = (&mut self.job, first) else { return };
-        job.gang = subtasks.clone();
+        job.set_gang(&subtasks, native.as_ref().is_some_and(|native| native.nodes > 1));
         let mut seats = Vec::with_capacity(lists.len());
         for list in lists {
             let keys: Vec<_> =

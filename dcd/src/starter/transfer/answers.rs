@@ -1,6 +1,6 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
-use super::location::{KEPT, Location, PieceSink};
+use super::location::{LISTED, Location, PieceSink};
 use dc_data::clock;
 use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
@@ -9,7 +9,7 @@ use dc_spool::checkpoint::Incoming;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Timeout for the next piece of a file, in ns.
-const PIECE_NS: u64 = 60_000_000_000;
+pub(crate) const PIECE_NS: u64 = 60_000_000_000;
 
 /// Lists the newest checkpoints of several places. An unreachable place counts as empty.
 pub(crate) fn list(
@@ -24,10 +24,10 @@ pub(crate) fn list(
             found.entry(subtask).or_default().insert(restart);
         }
     }
-    let newest = found.into_iter().flat_map(|(subtask, all)| {
-        all.into_iter().rev().take(KEPT).map(move |restart| (subtask, restart)).collect::<Vec<_>>()
+    // The newest of every subtask first: an older dcd asks for more subtasks at once than fit.
+    let newest = (0..LISTED).flat_map(|age| {
+        found.iter().filter_map(move |(subtask, all)| Some((*subtask, *all.iter().nth_back(age)?)))
     });
-    // What does not fit is asked for again.
     line.say(&ToData::Copies(newest.take(COPIES_MAX).collect()))
 }
 
@@ -70,10 +70,15 @@ pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: PieceSink<'_>) -> R
 /// Receives a checkpoint.
 pub(crate) fn take(line: &mut Line<'_>, mut incoming: Incoming, bytes: u64) -> Result<(), LineError> {
     line.say(&ToData::Length(Some(bytes)))?;
+    // All pieces are taken after an error too, so that the connection stays usable for other checkpoints.
+    let mut appended = Ok(());
     line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| {
-        incoming.append(&piece).map_err(|error| LineError::Refused(error.to_string()))
+        if appended.is_ok() {
+            appended = incoming.append(&piece);
+        }
+        Ok(())
     })?;
-    match incoming.finish() {
+    match appended.and_then(|()| incoming.finish()) {
         Ok(()) => line.say(&ToData::Done),
         Err(error) => line.say(&ToData::No(error.to_string())),
     }

@@ -4,7 +4,6 @@
 use super::answers::pieces;
 use crate::starter::client::JobDir;
 use dc_data::client::NodeAt;
-use dc_data::clock;
 use dc_data::dial::dial;
 use dc_data::line::{Line, LineError};
 use dc_link::Conn;
@@ -15,10 +14,10 @@ use dc_spool::checkpoint::Checkpoints;
 use dc_spool::files::Dir;
 use std::path::Path;
 
-/// How many checkpoints of a subtask are listed, and kept as copies.
-pub(crate) const KEPT: usize = 2;
-const UP_NS: u64 = 2_000_000_000;
-/// Timeout for a list, in ns: the peer verifies its checkpoints first.
+/// How many checkpoints of a subtask are listed.
+pub(crate) const LISTED: usize = dc_spool::checkpoint::SETS_MAX;
+pub(crate) const UP_NS: u64 = 2_000_000_000;
+/// Timeout for a list, in ns.
 const LIST_NS: u64 = 5_000_000_000;
 /// Timeout for the next piece of a file, in ns.
 const PIECE_NS: u64 = 5_000_000_000;
@@ -67,20 +66,6 @@ impl<'a> Location<'a> {
         Ok(Self::Remote(job, Line::dialled(conn, UP_NS)?))
     }
 
-    /// Switches to another job on the same connection.
-    pub fn turn_to(&mut self, job: JobUuid) {
-        if let Self::Remote(of, _) = self {
-            *of = job;
-        }
-    }
-
-    pub fn maybe_say_alive(&mut self) -> Result<(), LineError> {
-        match self {
-            Self::Local(_) => Ok(()),
-            Self::Remote(_, line) => line.maybe_say_alive(clock::boottime_ns()),
-        }
-    }
-
     /// Closes the connection cleanly, if there is one.
     pub fn close(self) {
         if let Self::Remote(_, line) = self {
@@ -95,8 +80,8 @@ impl Location<'_> {
         Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
-    /// The newest valid checkpoints of each subtask from attempts before the given one; at most [`KEPT`] for
-    /// each.
+    /// The newest checkpoints of each subtask from attempts before the given one; at most [`LISTED`] for each. They
+    /// are listed by name: reading them would take minutes where they are large.
     pub fn newest(
         &mut self,
         below: &[(SubtaskId, Attempt)],
@@ -106,13 +91,14 @@ impl Location<'_> {
         match self {
             Self::Local(own) => {
                 for (subtask, attempt) in below {
-                    let newest = own.newest(*subtask, *attempt, KEPT).unwrap_or_default();
-                    found.extend(newest.into_iter().map(|restart| (*subtask, restart)));
+                    let all = own.list(*subtask).unwrap_or_default().into_iter().rev();
+                    let newest = all.filter(|restart| restart.attempt < *attempt).take(LISTED);
+                    found.extend(newest.map(|restart| (*subtask, restart)));
                     alive()?;
                 }
             }
             Self::Remote(job, line) => {
-                for below in below.chunks(COPIES_MAX / KEPT) {
+                for below in below.chunks(COPIES_MAX / LISTED) {
                     line.say(&FromData::ListCopies { job: *job, below: below.to_vec() })?;
                     match line.hear(LIST_NS)? {
                         ToData::Copies(list) => found.extend(list),
@@ -168,20 +154,30 @@ impl Location<'_> {
                 incoming.finish().map_err(refused)
             }
             Self::Remote(job, line) => {
-                line.say(&FromData::PutCopy { job: *job, subtask, restart, bytes })?;
-                match line.hear(DONE_NS)? {
-                    ToData::Length(None) => return Ok(()),
-                    ToData::Length(Some(_)) => {}
-                    ToData::No(why) => return Err(LineError::Refused(why)),
-                    _ => return Err(DecodeError::Impossible("answer").into()),
-                }
-                give(&mut |piece| line.say(&FromData::Piece(piece)))?;
-                match line.hear(DONE_NS)? {
-                    ToData::Done => Ok(()),
-                    ToData::No(why) => Err(LineError::Refused(why)),
-                    _ => Err(DecodeError::Impossible("answer").into()),
-                }
+                upload(line, &FromData::PutCopy { job: *job, subtask, restart, bytes }, give)
             }
         }
+    }
+}
+
+/// Offers a file by this request, and sends its pieces if the peer lacks it. [`LineError::Refused`] leaves the
+/// connection usable, unless it comes from `give`.
+pub(crate) fn upload(
+    line: &mut Line<'_>,
+    request: &FromData,
+    give: PieceSource<'_>,
+) -> Result<(), LineError> {
+    line.say(request)?;
+    match line.hear(DONE_NS)? {
+        ToData::Length(None) => return Ok(()),
+        ToData::Length(Some(_)) => {}
+        ToData::No(why) => return Err(LineError::Refused(why)),
+        _ => return Err(DecodeError::Impossible("answer").into()),
+    }
+    give(&mut |piece| line.say(&FromData::Piece(piece)))?;
+    match line.hear(DONE_NS)? {
+        ToData::Done => Ok(()),
+        ToData::No(why) => Err(LineError::Refused(why)),
+        _ => Err(DecodeError::Impossible("answer").into()),
     }
 }

@@ -169,7 +169,7 @@ fn tell_changes(line: &mut Line<'_>, dir: &Path, job: JobUuid) -> Result<(), Lin
     loop {
         let below: Vec<(SubtaskId, Attempt)> =
             changes.take().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
-        for below in below.chunks(dc_model::cluster::data::COPIES_MAX / 2) {
+        for below in below.chunks(dc_model::cluster::data::COPIES_MAX / location::LISTED) {
             answers::list(line, &mut [Location::here(dir, job)?], below)?;
         }
         line.wait(changes.as_fd(), changes.look_again_ns())?;

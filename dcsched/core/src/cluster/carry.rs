@@ -87,6 +87,9 @@ impl Cluster {
                 if let dc_model::Record::Launched { subtask, attempt, .. } = record {
                     self.note_launched(id, subtask, attempt, out);
                 }
+                if let dc_model::Record::ResultLost { .. } = record {
+                    self.jobs.entry(id).and_modify(|live| live.merge_asked = false);
+                }
                 self.note_task(id, &record);
                 self.stop_steps_of_task(now, id, &record, out);
                 if self.preemption.is_on() {

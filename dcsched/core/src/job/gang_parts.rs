@@ -132,7 +132,8 @@ impl Job {
         let is_done =
             |subtask: &&SubtaskId| matches!(entry(subtask).phase, Phase::Computed | Phase::Completed);
         let done: Vec<SubtaskId> = subtasks.iter().filter(is_done).copied().collect();
-        if open == 0 {
+        // A crash may also have kept only the first records of lost results: then the others are given up too.
+        if open == 0 && (done.is_empty() || done.len() == subtasks.len()) {
             self.level_gang(out);
         } else if open + done.len() == subtasks.len() {
             let attempt = entry(&subtasks[0]).attempt;

@@ -2,7 +2,7 @@
 
 use super::durable::JobPhase;
 use super::event::Action;
-use super::{Job, Running};
+use super::{Entry, Job, Running};
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, ResultMeta, StopReason, SubtaskId, exit};
 
 /// Starters that may be lost in a row, without a successful subtask in between, before the job stops.
@@ -162,18 +162,29 @@ impl Job {
     }
 
     /// Results are lost with their nodes: these subtasks are computed again, and then the merge is requested
-    /// again. Only while a merge is in progress: otherwise the results are not needed.
+    /// again. Only while a merge is in progress: otherwise the results are not needed. The ranks of a gang can only
+    /// run together, so it gives up all its results.
     pub(super) fn on_results_lost(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
-        if !self.live.merging || self.durable.phase != JobPhase::Merging || self.gang.is_some() {
+        if !self.live.merging || self.durable.phase != JobPhase::Merging {
             return;
         }
-        for subtask in subtasks.iter().copied() {
-            let entry = self.durable.entries.get(subtask.index());
-            let has_result = |entry: &&super::Entry| {
-                matches!(entry.phase, super::Phase::Merging | super::Phase::Computed)
-                    && entry.result.is_some()
-            };
-            let Some(attempt) = entry.filter(has_result).map(|entry| entry.attempt) else { continue };
+        let entries = &self.durable.entries;
+        let is_merged =
+            |id: &SubtaskId| entries.get(id.index()).is_some_and(|it| it.phase == super::Phase::Merging);
+        let mut lost: Vec<SubtaskId> = subtasks
+            .iter()
+            .copied()
+            .filter(|id| is_merged(id) && entries[id.index()].result.is_some())
+            .collect();
+        if self.gang.is_some() && !lost.is_empty() {
+            lost = (0..entries.len() as u32).map(SubtaskId).filter(is_merged).collect();
+        }
+        for subtask in lost {
+            let Entry { attempt, phase, .. } = self.durable.entries[subtask.index()];
+            if phase == super::Phase::Waiting {
+                // The command has named it twice.
+                continue;
+            }
             self.live.merging = false;
             self.commit(Record::ResultLost { subtask, attempt }, out);
             self.live.wait(&self.spec, subtask);
@@ -190,7 +201,7 @@ impl Job {
         for subtask in subtasks.iter().copied() {
             let entry = self.durable.entries.get(subtask.index());
             let is_merged =
-                |entry: &&super::Entry| matches!(entry.phase, super::Phase::Merging | super::Phase::Computed);
+                |entry: &&Entry| matches!(entry.phase, super::Phase::Merging | super::Phase::Computed);
             if let Some(attempt) = entry.filter(is_merged).map(|entry| entry.attempt) {
                 self.commit(Record::ResultLost { subtask, attempt }, out);
             }

@@ -10,7 +10,7 @@ pub struct Plan {
     pub topology: String,
     /// The nodes' lease: how long a node keeps running without hearing from dcsched, in ms.
     pub lease_ms: u64,
-    /// Where checkpoints are kept: local, shared or partner.
+    /// Where checkpoints are kept: local, shared or partner; empty for the default.
     pub keep: &'static str,
     /// Lines of dc.toml below `[scheduler]`.
     pub scheduler: String,
@@ -111,6 +111,7 @@ impl Plan {
             "shared" => format!("shared_dir = {:?}\n", net.shared().join("checkpoints")),
             _ => String::new(),
         };
+        let keep = if keep.is_empty() { String::new() } else { format!("keep = \"{keep}\"\n") };
         let addresses: Vec<_> = self.heads.iter().map(|head| format!("n{}:{port}", head + 1)).collect();
         let address = match &addresses[..] {
             [one] => format!("{one:?}"),
@@ -122,7 +123,7 @@ impl Plan {
              state = {:?}\nlease = \"{lease_ms}ms\"\n{scheduler}\n\
              [node]\nlisten = \"*:7200\"\naddress = \"%h:7200\"\nstate = {:?}\nretry_max = \"500ms\"\n\
              {topology}{node}\n\
-             [checkpoints]\nkeep = \"{keep}\"\n{shared}\n{tables}",
+             [checkpoints]\n{keep}{shared}\n{tables}",
             self.state(net),
             Self::node_state(net),
         )

@@ -78,8 +78,6 @@ pub const NODE: &str = "127.0.0.1:7701";
 
 /// Additional settings for two nodes on that host.
 const TWO: &str = r#"state = "/var/lib/dc/%n"
-[checkpoints]
-keep = "partner"
 [[nodes]]
 name = "n[1-2]"
 "#;

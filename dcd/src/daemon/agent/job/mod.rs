@@ -41,6 +41,8 @@ pub enum Want {
     Log(String),
     /// One more subtask has succeeded.
     Done,
+    /// An attempt has ended with a result, or has failed: the starter's report.
+    Ended(Box<FromStarter>),
     /// dcsched's view of this job may be wrong: reconnect to dcsched, so that everything is reported again.
     Renew,
 }

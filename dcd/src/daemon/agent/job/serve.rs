@@ -189,12 +189,15 @@ impl<C: Channel> Job<C> {
             FromStarter::Started { subtask, attempt, .. } if is_new => {
                 self.running.insert((*subtask, *attempt));
             }
-            FromStarter::Ended { subtask, attempt, outcome, .. } => {
+            FromStarter::Ended { subtask, attempt, outcome, result, .. } => {
                 self.running.remove(&(*subtask, *attempt));
                 self.wants.remove(&(*subtask, *attempt));
                 self.seen.remove(*subtask, *attempt);
                 if is_new && *outcome == Outcome::Exited(0) {
                     wants.push(Want::Done);
+                }
+                if is_new && (result.is_some() || !outcome.success()) {
+                    wants.push(Want::Ended(Box::new(report.clone())));
                 }
                 self.look_idle(now_ns);
             }
@@ -203,7 +206,7 @@ impl<C: Channel> Job<C> {
         self.tell(seq, &report, wants);
     }
 
-    pub(super) fn tell(&self, seq: u64, report: &FromStarter, wants: &mut Vec<Want>) {
+    pub fn tell(&self, seq: u64, report: &FromStarter, wants: &mut Vec<Want>) {
         let mut frame = Vec::new();
         report.encode(&mut frame);
         wants.push(Want::Tell(FromNode::Report { job: self.uuid, starter: self.number, seq, frame }));

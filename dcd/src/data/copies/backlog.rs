@@ -1,0 +1,163 @@
+//! What is still to be copied of one job, and where its copies are. No I/O.
+
+use dc_model::{Attempt, Restart, SubtaskId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A result that took less to compute is cheap: a copy of each would slow the job down.
+const CHEAP_NS: u64 = 200_000_000;
+/// How many cheap results of a job are copied in one round; the others wait.
+const CHEAP_A_ROUND: usize = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct FinishedResult {
+    /// How long its attempt ran. The first field, so that results are ordered by it.
+    pub ran_ns: u64,
+    pub subtask: SubtaskId,
+    pub attempt: Attempt,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum CopyItem {
+    Checkpoint(SubtaskId, Restart),
+    Result(FinishedResult),
+    /// Nothing is sent: it only shows that a partner answers.
+    Probe,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct JobBacklog {
+    /// The subtasks of the job's gang on this node.
+    pub gang: Vec<SubtaskId>,
+    /// Subtasks that may have a new checkpoint.
+    pub changed: BTreeSet<SubtaskId>,
+    pub needs_probe: bool,
+    results: BTreeSet<FinishedResult>,
+    /// The last checkpoint of each subtask that was copied, and the node that has it.
+    copied_checkpoints: BTreeMap<SubtaskId, (Restart, String)>,
+    /// Every node that has got a copy, with the results among them.
+    holders: BTreeMap<String, Vec<FinishedResult>>,
+}
+
+impl JobBacklog {
+    pub fn add_result(&mut self, result: FinishedResult) {
+        self.results.insert(result);
+    }
+
+    /// Whether [`JobBacklog::take_results`] has anything.
+    pub fn has_results(&self) -> bool {
+        self.needs_probe || !self.results.is_empty()
+    }
+
+    /// The checkpoints that `partner` lacks: the newest of each changed subtask. A gang can only go on from one step
+    /// of all subtasks, so of a gang the newest step that all have reached.
+    pub fn take_checkpoints(
+        &mut self,
+        partner: &str,
+        newest: impl Fn(SubtaskId) -> Option<Restart>,
+    ) -> Vec<CopyItem> {
+        let changed = std::mem::take(&mut self.changed);
+        let due: Vec<(SubtaskId, Restart)> = match self.gang.is_empty() || changed.is_empty() {
+            true => changed.into_iter().filter_map(|subtask| Some((subtask, newest(subtask)?))).collect(),
+            false => {
+                let of_all = self.gang.iter().map(|subtask| newest(*subtask)).min().flatten();
+                self.gang.iter().filter_map(|subtask| Some((*subtask, of_all?))).collect()
+            }
+        };
+        let is_lacking = |(subtask, restart): &(SubtaskId, Restart)| {
+            self.copied_checkpoints.get(subtask).is_none_or(|(copied, at)| copied != restart || at != partner)
+        };
+        due.into_iter()
+            .filter(is_lacking)
+            .map(|(subtask, restart)| CopyItem::Checkpoint(subtask, restart))
+            .collect()
+    }
+
+    /// The results of one round, those that took longest first.
+    pub fn take_results(&mut self) -> Vec<CopyItem> {
+        let costly = self.results.iter().rev().take_while(|result| result.ran_ns >= CHEAP_NS).count();
+        let results = std::iter::from_fn(|| self.results.pop_last()).take(costly + CHEAP_A_ROUND);
+        let probe = std::mem::take(&mut self.needs_probe).then_some(CopyItem::Probe);
+        results.map(CopyItem::Result).chain(probe).collect()
+    }
+
+    /// No partner has answered: the item is due again.
+    pub fn put_back(&mut self, item: CopyItem) {
+        match item {
+            CopyItem::Checkpoint(subtask, _) => drop(self.changed.insert(subtask)),
+            CopyItem::Result(result) => self.add_result(result),
+            CopyItem::Probe => self.needs_probe = true,
+        }
+    }
+
+    pub fn on_copied(&mut self, item: CopyItem, node: &str) {
+        match item {
+            CopyItem::Checkpoint(subtask, restart) => {
+                self.add_holder(node);
+                self.copied_checkpoints.insert(subtask, (restart, node.to_owned()));
+            }
+            CopyItem::Result(result) => self.add_holder(node).push(result),
+            CopyItem::Probe => {}
+        }
+    }
+
+    pub fn add_holder(&mut self, node: &str) -> &mut Vec<FinishedResult> {
+        self.holders.entry(node.to_owned()).or_default()
+    }
+
+    /// The cluster's nodes have changed: what is on a node that has left is copied again.
+    pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
+        let gone = self.holders.iter_mut().filter(|(node, _)| !is_present(node));
+        self.results.extend(gone.flat_map(|(_, results)| std::mem::take(results)));
+        self.copied_checkpoints.retain(|_, (_, node)| is_present(node));
+    }
+
+    /// The job was closed: only the nodes that have its copies are remembered.
+    pub fn close(&mut self) {
+        let holders = self.holders().map(|node| (node.to_owned(), Vec::new())).collect();
+        *self = Self { holders, ..Self::default() };
+    }
+
+    pub fn holders(&self) -> impl Iterator<Item = &str> {
+        self.holders.keys().map(String::as_str)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(step: u64) -> Restart {
+        Restart { attempt: Attempt(1), step }
+    }
+
+    #[test]
+    fn a_gang_is_copied_by_sets_and_other_subtasks_singly() {
+        let (first, second) = (SubtaskId(0), SubtaskId(1));
+        let newest = |subtask| Some(at(if subtask == first { 20 } else { 10 }));
+        let mut backlog = JobBacklog { changed: [first].into(), ..JobBacklog::default() };
+        assert_eq!(backlog.take_checkpoints("b", newest), [CopyItem::Checkpoint(first, at(20))]);
+        (backlog.gang, backlog.changed) = (vec![first, second], [first].into());
+        let set = backlog.take_checkpoints("b", newest);
+        assert_eq!(set, [first, second].map(|subtask| CopyItem::Checkpoint(subtask, at(10))));
+        set.iter().for_each(|item| backlog.on_copied(*item, "b"));
+        for (partner, wanted) in [("b", &[][..]), ("c", &set)] {
+            backlog.changed.insert(first);
+            assert_eq!(backlog.take_checkpoints(partner, newest), wanted);
+        }
+    }
+
+    #[test]
+    fn cheap_results_wait_and_those_of_a_lost_partner_are_copied_again() {
+        let mut backlog = JobBacklog::default();
+        for (index, ran_ns) in (0..).zip([[1; 100], [CHEAP_NS; 100]].concat()) {
+            backlog.add_result(FinishedResult { ran_ns, subtask: SubtaskId(index), attempt: Attempt(1) });
+        }
+        let round = backlog.take_results();
+        assert_eq!(round.len(), 100 + CHEAP_A_ROUND);
+        round.iter().for_each(|item| backlog.on_copied(*item, "b"));
+        backlog.on_nodes(|_| true);
+        assert_eq!(backlog.take_results().len(), CHEAP_A_ROUND);
+        backlog.on_nodes(|node| node != "b");
+        assert_eq!(backlog.take_results(), round);
+    }
+}

@@ -1,0 +1,201 @@
+//! Sends copies to this node's partner. If that is away, or refuses a copy, the next node takes its place.
+//!
+//! A job's user can change its files at any time, so nothing here waits for the user's processes, and the announced
+//! length of a file is always sent.
+
+use super::super::nodes::Nodes;
+use super::backlog::CopyItem;
+use crate::starter::client::JobDirs;
+use crate::starter::transfer::location::{UP_NS, upload};
+use dc_data::clock;
+use dc_data::dial::dial;
+use dc_data::line::{Line, LineError};
+use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
+use dc_model::{JobUuid, VERSION_7};
+use dc_spool::layout;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use tracing::debug;
+
+/// How many nodes are tried for one copy.
+const TRIED_MAX: usize = 4;
+
+/// Where this node's copies go.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum CopyTarget {
+    /// The next node by name.
+    NextNode,
+    Named(String),
+    /// No copies are made, for this reason.
+    Nowhere(&'static str),
+}
+
+/// What has become of an item.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum CopyOutcome {
+    /// This node has it.
+    Copied(String),
+    /// Its file was removed meanwhile, or is not on this node.
+    Missing,
+    /// No partner wants it, and trying again does not help.
+    Refused(String),
+    /// No partner has answered.
+    Unanswered(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Partners {
+    known_nodes: Nodes,
+    job_dirs: JobDirs,
+    target: CopyTarget,
+}
+
+impl Partners {
+    pub fn new(known_nodes: Nodes, job_dirs: JobDirs, target: CopyTarget) -> Self {
+        Self { known_nodes, job_dirs, target }
+    }
+
+    pub fn are_disabled(&self) -> bool {
+        matches!(self.target, CopyTarget::Nowhere(_))
+    }
+
+    /// All other nodes: the partner, followed by its substitutes.
+    pub fn ring(&self) -> Vec<NodeAddress> {
+        let mut ring = self.known_nodes.ring();
+        if let CopyTarget::Named(named) = &self.target
+            && let Some(at) = ring.iter().position(|node| node.name == *named)
+        {
+            ring.rotate_left(at);
+        }
+        ring
+    }
+
+    /// Sends each item to the first node of the ring that takes it.
+    pub fn send(
+        &self,
+        ring: &[NodeAddress],
+        items: Vec<(JobUuid, CopyItem)>,
+    ) -> Vec<(JobUuid, CopyItem, CopyOutcome)> {
+        let (tried, untried) = match self.target {
+            CopyTarget::Nowhere(why) => (0, CopyOutcome::Refused(why.to_owned())),
+            _ => (TRIED_MAX, CopyOutcome::Unanswered(String::new())),
+        };
+        let mut all: Vec<_> = items.into_iter().map(|(job, item)| (job, item, untried.clone())).collect();
+        for node in ring.iter().take(tried) {
+            let is_open =
+                |it: &CopyOutcome| matches!(it, CopyOutcome::Refused(_) | CopyOutcome::Unanswered(_));
+            let mut open: VecDeque<_> = all.iter_mut().filter(|(.., outcome)| is_open(outcome)).collect();
+            if open.is_empty() {
+                break;
+            }
+            let sent = self.with_line(node, |line| {
+                while let Some((job, item, outcome)) = open.front_mut() {
+                    *outcome = match self.send_item(line, *job, *item) {
+                        Ok(true) => CopyOutcome::Copied(node.name.clone()),
+                        Ok(false) => CopyOutcome::Missing,
+                        Err(LineError::Refused(why)) => CopyOutcome::Refused(format!("{}: {why}", node.name)),
+                        Err(error) => return Err(error),
+                    };
+                    debug!(%job, ?item, ?outcome, "a copy was offered");
+                    open.pop_front();
+                    line.maybe_say_alive(clock::boottime_ns())?;
+                }
+                Ok(())
+            });
+            if let Err(why) = sent {
+                for (.., outcome) in open.into_iter().filter(|it| matches!(it.2, CopyOutcome::Unanswered(_)))
+                {
+                    *outcome = CopyOutcome::Unanswered(format!("{}: {why}", node.name));
+                }
+            }
+        }
+        all
+    }
+
+    /// `false` if the item's file does not exist.
+    fn send_item(&self, line: &mut Line<'_>, job: JobUuid, item: CopyItem) -> Result<bool, LineError> {
+        let name = match item {
+            CopyItem::Checkpoint(subtask, restart) => {
+                format!("{}/{}/{}", layout::CKPT, layout::subtask_dir(subtask), layout::checkpoint(restart))
+            }
+            CopyItem::Result(it) => format!("{}/{}", layout::RESULT, layout::result(it.subtask, it.attempt)),
+            CopyItem::Probe => return Ok(true),
+        };
+        let opened = self.job_dirs.of(job).and_then(|job_dir| {
+            let uid = job_dir.is_other_users().then(|| job_dir.dir().symlink_metadata()).transpose()?;
+            let file = job_dir.open_in_job(&name)?;
+            Ok((uid.map(|stat| stat.uid()), file.metadata()?.len(), file))
+        });
+        let Ok((uid, bytes, file)) = opened else { return Ok(false) };
+        let request = match item {
+            CopyItem::Checkpoint(subtask, restart) => FromData::PutCopy { job, subtask, restart, bytes },
+            CopyItem::Result(it) if line.their_version() >= VERSION_7 => {
+                FromData::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes }
+            }
+            _ => {
+                return Err(LineError::Refused(
+                    "its dcd is of an older release, and takes no results".to_owned(),
+                ));
+            }
+        };
+        upload(line, &request, &mut |take| {
+            let piece = |at| read_or_zeroes(&file, at, (bytes - at).min(PIECE_BYTES_MAX as u64) as usize);
+            (0..bytes).step_by(PIECE_BYTES_MAX).map(piece).try_for_each(take)
+        })?;
+        Ok(true)
+    }
+
+    /// Sends a message to these nodes, ignoring errors: copies that are not removed this way expire.
+    pub fn say_to<'a>(&self, names: impl Iterator<Item = &'a str>, message: &FromData) {
+        for name in names {
+            let Some(node) = self.known_nodes.ring().into_iter().find(|node| node.name == name) else {
+                continue;
+            };
+            let _ = self.with_line(&node, |line| {
+                line.say(message)?;
+                line.hear::<ToData>(UP_NS).map(drop)
+            });
+        }
+    }
+
+    fn with_line(
+        &self,
+        node: &NodeAddress,
+        talk: impl FnOnce(&mut Line<'_>) -> Result<(), LineError>,
+    ) -> Result<(), String> {
+        let at = self.known_nodes.at(node).ok_or("its address or key is not known")?;
+        let mut conn = dial(&at).map_err(|error| error.to_string())?;
+        let mut line = Line::dialled(&mut conn, UP_NS).map_err(|error| error.to_string())?;
+        talk(&mut line).map_err(|error| error.to_string())?;
+        line.close();
+        Ok(())
+    }
+}
+
+/// Pads with zeros, so that the connection stays usable for other jobs. The checksum shows the damage.
+fn read_or_zeroes(file: &File, at: u64, bytes: usize) -> Vec<u8> {
+    let mut piece = vec![0; bytes];
+    let mut filled = 0;
+    while let Some(rest) = piece.get_mut(filled..).filter(|rest| !rest.is_empty()) {
+        match file.read_at(rest, at + filled as u64) {
+            Ok(count) if count > 0 => filled += count,
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            _ => break,
+        }
+    }
+    piece
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_shrinks_keeps_its_announced_length() {
+        let tmp = tempfile::tempdir().unwrap();
+        let path = tmp.path().join("f");
+        std::fs::write(&path, "abc").unwrap();
+        assert_eq!(read_or_zeroes(&File::open(&path).unwrap(), 1, 4), *b"bc\0\0");
+    }
+}

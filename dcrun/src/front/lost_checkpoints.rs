@@ -1,0 +1,101 @@
+//! Lines about checkpoints and lost nodes: that a node makes no copies, and what a restart has had to go without.
+
+use dc_client::replica::{Lane, Replica};
+use dc_model::cluster::data::NOT_COPIED;
+use dc_model::wire::FromStarter;
+use dc_model::{Restart, SubtaskId};
+use dcsched_core::job::Entry;
+use std::collections::BTreeMap;
+
+/// What is known of the attempts that have ended unfinished, until their subtasks start again.
+#[derive(Default, Debug)]
+pub struct LostCheckpoints {
+    /// The checkpoint from which each running attempt went on.
+    started_from: BTreeMap<SubtaskId, Restart>,
+    /// The newest checkpoint of each subtask whose end was reported.
+    newest: BTreeMap<SubtaskId, Option<Restart>>,
+    /// The node of each subtask that was lost with it.
+    lost_on: BTreeMap<SubtaskId, u32>,
+    has_told_not_copied: bool,
+}
+
+impl LostCheckpoints {
+    pub fn on_node_lost(&mut self, lane: Lane) {
+        self.lost_on.insert(lane.subtask, lane.node);
+    }
+
+    /// The line that a starter's report calls for.
+    pub fn on_report(&mut self, job: &Replica, node: u32, report: &FromStarter) -> Option<String> {
+        match *report {
+            // Every node of the job may say it.
+            FromStarter::Notice { ref text } if text.starts_with(NOT_COPIED) => {
+                let is_first = !std::mem::replace(&mut self.has_told_not_copied, true);
+                is_first.then(|| format!("{}: {text}", job.host(node)))
+            }
+            FromStarter::Ended { subtask, outcome, checkpoint, .. } => {
+                let from = self.started_from.remove(&subtask);
+                if !outcome.success() {
+                    self.newest.insert(subtask, checkpoint.max(from));
+                }
+                None
+            }
+            FromStarter::Started { subtask, from, .. } => self.on_started(job, subtask, from),
+            _ => None,
+        }
+    }
+
+    fn on_started(&mut self, job: &Replica, subtask: SubtaskId, from: Option<Restart>) -> Option<String> {
+        let before = match from {
+            Some(from) => self.started_from.insert(subtask, from),
+            None => self.started_from.remove(&subtask),
+        };
+        let state = job.durable();
+        let (newest, lost_on) = match &state.gang {
+            // The first rank speaks for all.
+            Some(_) => {
+                let newest = std::mem::take(&mut self.newest).into_values().min().flatten();
+                (newest, std::mem::take(&mut self.lost_on).into_values().next())
+            }
+            None => (self.newest.remove(&subtask).flatten().max(before), self.lost_on.remove(&subtask)),
+        };
+        let entry = state.gang.as_ref().or_else(|| state.entries.get(subtask.index()));
+        // After failed restarts an older checkpoint is chosen on purpose.
+        let newest = newest.filter(|_| entry.and_then(Entry::before).is_none());
+        let why = reason(from, newest, lost_on.map(|node| job.host(node)))?;
+        let who = if state.gang.is_some() { "the job".to_owned() } else { format!("subtask {subtask}") };
+        Some(match from {
+            Some(from) => format!("{who} goes on from step {}: {why}", from.step),
+            None => format!("{who} starts from its beginning: {why}"),
+        })
+    }
+}
+
+/// Why a restart is from this checkpoint; `None` if none was lost. What a lost node has written last is unknown.
+fn reason(from: Option<Restart>, newest: Option<Restart>, lost_host: Option<&str>) -> Option<String> {
+    let step = |restart: Option<Restart>| restart.map(|it| it.step);
+    Some(match (step(newest).filter(|newest| Some(*newest) > step(from)), lost_host) {
+        (Some(step), Some(host)) => format!("its checkpoint of step {step} is lost with {host}"),
+        (Some(step), None) => format!("its checkpoint of step {step} was not found"),
+        (None, Some(host)) if from.is_some() => {
+            format!("that is its newest checkpoint that has outlived {host}")
+        }
+        (None, Some(host)) => format!("no checkpoint of it has outlived {host}"),
+        (None, None) => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_model::Attempt;
+
+    #[test]
+    fn a_restart_says_what_it_lacks() {
+        let at = |step| Some(Restart { attempt: Attempt(1), step });
+        assert_eq!(reason(at(8), at(8), None), None);
+        assert_eq!(reason(None, None, None), None);
+        assert_eq!(reason(None, at(8), None).unwrap(), "its checkpoint of step 8 was not found");
+        assert_eq!(reason(at(4), at(8), Some("n2")).unwrap(), "its checkpoint of step 8 is lost with n2");
+        assert_eq!(reason(None, None, Some("n2")).unwrap(), "no checkpoint of it has outlived n2");
+    }
+}

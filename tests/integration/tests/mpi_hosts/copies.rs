@@ -1,0 +1,146 @@
+//! Checkpoints and results outlive a node without any setting; what is lost all the same is named, and computed again.
+
+use dc_integration::hosts::{Inside, Order};
+use dc_integration::wait::until;
+use dc_integration::{Cluster, Plan};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+const NOT_COPIED: &str = "are not copied to another node";
+/// Every subtask notes its host, and has its number and attempt as its result.
+const RESULTS: &str = "hostname >on.$DC_SUBTASK; echo $DC_SUBTASK $DC_ATTEMPT";
+const MERGED: &str = "--result=stdout --merge concat:merged";
+
+/// A login host, which has the scheduler, and three nodes of one core.
+fn start(what: &str, keep: &'static str) -> Option<Cluster> {
+    Cluster::start(what, Plan { first_node: 1, ..Plan::new(4, 1).lease_ms(2500).keep(keep) })
+}
+
+fn dcrun<'a>(cluster: &'a Cluster, options: &str, script: &str) -> Order<'a> {
+    cluster.ask(0, "dcrun").words(options).words("sh -c").arg(script)
+}
+
+fn read(cluster: &Cluster, name: &str) -> String {
+    fs::read_to_string(cluster.net.shared().join(name)).unwrap_or_default()
+}
+
+/// The index of the host that a subtask has noted.
+fn host_of(cluster: &Cluster, subtask: u32) -> usize {
+    let noted = || read(cluster, &format!("on.{subtask}")).trim().strip_prefix('n')?.parse::<usize>().ok();
+    until("the subtask's host", noted) - 1
+}
+
+/// Waits until some node has a copy whose path below the job's directory matches a pattern.
+fn until_copied(cluster: &Cluster, pattern: &str) {
+    let list = format!("ls {}/copies/*/{pattern}", Plan::node_state(&cluster.net).display());
+    until("a copy", || (1..4).any(|index| cluster.host(index).sh(&list).run().code == 0).then_some(()));
+}
+
+/// Runs a detached job until it waits for its merge; gives its number.
+fn computed(cluster: &Cluster, options: &str) -> String {
+    let options = format!("--detach -n 2 -N 2 -e /dev/null {MERGED} {options}");
+    let id = dcrun(cluster, options.trim(), RESULTS).run().ends_with(0).out;
+    let waits = |job: &serde_json::Value| job["reason"].as_str().is_some_and(|it| it.contains("merge"));
+    until("the results", || cluster.jobs()?.iter().any(waits).then_some(()));
+    id.trim().to_owned()
+}
+
+fn attach(cluster: &Cluster, id: &str) -> Inside {
+    cluster.ask(0, "dcrun").words("-v --attach").arg(id).start()
+}
+
+/// Subtask 0 is many checkpoints ahead of the copies of subtask 1.
+#[test]
+fn an_mpi_job_goes_on_from_the_last_set_that_was_copied() {
+    let Some(cluster) = start("copies of an MPI job's checkpoints", "") else { return };
+    let script = "if step=$(dcspool restore); then echo from $step; exit; fi
+        for step in $(seq $((DC_SUBTASK ? 2 : 6))); do echo $step | dcspool save --step $step; done
+        hostname >on.$DC_SUBTASK; exec sleep 1000";
+    let running = dcrun(&cluster, "--mpi=native -n 2", script).start();
+    let [_, victim] = [0, 1].map(|subtask| host_of(&cluster, subtask));
+    until_copied(&cluster, "ckpt/00000001/*002.ckpt");
+    cluster.host(victim).power_off();
+    let ended = running.finish().ends_with(0);
+    assert_eq!(ended.out, "from 2\nfrom 2\n", "{}", ended.err);
+    let line = format!("the job goes on from step 2: its checkpoint of step 6 is lost with n{}", victim + 1);
+    assert!(ended.err.contains(&line) && !ended.err.contains(NOT_COPIED), "{}", ended.err);
+}
+
+#[test]
+fn a_job_of_one_node_goes_on_elsewhere_or_says_that_it_begins_anew() {
+    for keep in ["", "local"] {
+        let Some(cluster) = start("a job that loses its only node", keep) else { return };
+        let script = "[ $DC_ATTEMPT = 1 ] || { echo from $(dcspool restore); exit; }
+            echo 7 | dcspool save --step 7; hostname >on.0; exec sleep 1000";
+        let running = dcrun(&cluster, "-n 1", script).start();
+        let victim = host_of(&cluster, 0);
+        match keep {
+            "local" => drop(running.says(NOT_COPIED)),
+            _ => until_copied(&cluster, "ckpt/*/*.ckpt"),
+        }
+        cluster.host(victim).power_off();
+        let ended = running.finish().ends_with(0);
+        let (out, line) = match keep {
+            "local" => ("from\n", "subtask 0 starts from its beginning: no checkpoint of it has outlived"),
+            _ => ("from 7\n", "subtask 0 goes on from step 7"),
+        };
+        assert!(ended.out == out && ended.err.contains(line), "{}{}", ended.out, ended.err);
+    }
+}
+
+#[test]
+fn a_result_outlives_its_node_and_its_copy_goes_with_the_job() {
+    let Some(cluster) = start("copies of results", "") else { return };
+    let id = computed(&cluster, "");
+    let victim = host_of(&cluster, 1);
+    until_copied(&cluster, "result/00000001*");
+    cluster.host(victim).power_off();
+    let said = attach(&cluster, &id).finish().ends_with(0).err;
+    assert_eq!(read(&cluster, "merged"), "0 1\n1 1\n", "{said}");
+    let list = format!("ls {}/copies/*/result/00000000*", Plan::node_state(&cluster.net).display());
+    let has_copy = |index: usize| index != victim && cluster.host(index).sh(&list).run().code == 0;
+    until("the removal of copies", || (!(1..4).any(has_copy)).then_some(()));
+}
+
+#[test]
+fn a_lost_result_is_computed_again_at_a_later_merge() {
+    for (options, merged) in [("", "0 1\n1 2\n"), ("--mpi=native", "0 2\n1 2\n")] {
+        let Some(cluster) = start("results without copies", "local") else { return };
+        let id = computed(&cluster, options);
+        cluster.host(host_of(&cluster, 1)).power_off();
+        let said = attach(&cluster, &id).finish().ends_with(0).err;
+        assert_eq!(read(&cluster, "merged"), merged, "{said}");
+        assert!(said.contains("1 result is lost and computed again") && said.contains("work lost"), "{said}");
+    }
+}
+
+#[test]
+fn a_result_that_is_lost_in_the_gather_is_computed_again() {
+    let Some(cluster) = start("a node that is lost in the gather", "local") else { return };
+    let hangs = cluster.net.shared().join("hangs");
+    fs::write(&hangs, "#!/bin/sh\necho >gathers\nexec sleep 1000\n").unwrap();
+    fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
+    let options = format!("--mpi=native --gather=mpi -n 2 {MERGED}");
+    let running = dcrun(&cluster, &options, RESULTS).env("DC_GATHER", &hangs).start();
+    let victim = host_of(&cluster, 1);
+    until("the gather", || (!cluster.host(victim).called("sleep").is_empty()).then_some(()));
+    cluster.host(victim).power_off();
+    let said = running.finish().ends_with(0).err;
+    assert_eq!(read(&cluster, "merged"), "0 2\n1 2\n", "{said}");
+    assert_eq!(said.matches(NOT_COPIED).count(), 1, "{said}");
+}
+
+#[test]
+fn only_jobs_with_work_to_keep_hear_that_no_partner_answers() {
+    let Some(mut cluster) = start("nodes that cannot reach each other", "") else { return };
+    for (from, to) in [(1, 2), (1, 3)] {
+        cluster.net.cut_between(from, to);
+    }
+    let waits = "until [ -e go ]; do sleep 0.1; done";
+    let other = dcrun(&cluster, "-n 1 -w n3", waits).start();
+    let running = dcrun(&cluster, &format!("-n 1 -w n2 {MERGED}"), waits).start();
+    let _ = running.says(&format!("n2: checkpoints and results {NOT_COPIED}"));
+    fs::write(cluster.net.shared().join("go"), "").unwrap();
+    running.finish().ends_with(0);
+    assert_eq!(other.finish().ends_with(0).err, "");
+}
