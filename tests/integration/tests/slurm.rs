@@ -334,6 +334,21 @@ fn the_work_of_a_lost_node_goes_to_the_others() {
 
 #[test]
 #[ignore = "tools/trust"]
+fn checkpoints_outlive_a_node_without_any_option() {
+    let Some(slurm) = start("copies in an allocation", By::Groups, 3) else { return };
+    slurm.script("job", "DC_CHECKPOINT_INTERVAL=0.2 exec dcrun -n 3 ./kernel");
+    let job = slurm.submit("-N3 --no-kill job");
+    slurm.until("test $(grep -c '^saved 2' notes) -gt 10");
+    lose(&slurm, 4);
+    slurm.run("touch go");
+    let said = slurm.output_of(&job);
+    assert!(said.contains("goes on from step"), "{said}");
+    assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (3, 1), "{said}");
+    slurm.is_clean();
+}
+
+#[test]
+#[ignore = "tools/trust"]
 fn a_job_survives_its_batch_host() {
     in_both_setups("a lost batch host", 4, |slurm, _| {
         let job = slurm.submit(CHAIN);
