@@ -1,6 +1,7 @@
 //! Compares the ledger of a run under faults with the jobs' states, books and output.
 
-use crate::faults::{Absence, Kind, LEASE_MS, Submitted, TASKS};
+use crate::faults::{Absence, Kind, Submitted, TASKS};
+use crate::site::LEASE_MS;
 use crate::{read, results};
 use dc_integration::cluster::field;
 use dc_integration::ledger::Entry;
@@ -51,16 +52,26 @@ impl<'a> Audit<'a> {
             let out = read(self.cluster, &format!("{name}.0.out"));
             wrongs.push(format!("{name}: {why}\n  {}\n  {out:?}\n{entries}{records}", self.booked(name)));
         }
+        let preemptions: usize = jobs.iter().map(|job| self.preemptions(&job.name)).sum();
+        // The signal may come between a script's last line and its exit, but only within microseconds.
+        let finished = self.entries.iter().filter(|run| self.has_finished_and_was_preempted(run));
+        let finished: Vec<_> = finished.map(|run| format!("preempted after its end: {run:?}")).collect();
+        if finished.len() > 1 + preemptions / 200 {
+            wrongs.extend(finished);
+        }
         assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
         let is_repeated = |entry: &&Entry| self.runs(&entry.job, entry.subtask).last() != Some(entry);
         let repeated: Vec<_> = self.entries.iter().filter(is_repeated).collect();
         format!(
-            "{} absences of nodes, {} processes, {} repeated, {} of these had finished on an absent node, {} node failures",
+            "{} absences of nodes, {} processes, {} repeated, {} of these had finished, {} node failures, {preemptions} preemptions, {} scripts stopped for a lost step",
             self.absences.len(),
             self.entries.len(),
             repeated.len(),
             repeated.iter().filter(|entry| entry.has_ended).count(),
             self.books.iter().filter(|row| row["state"] == "node-failed").count(),
+            jobs.iter()
+                .filter(|job| read(self.cluster, &format!("{}.0.out", job.name)).contains("step has lost"))
+                .count(),
         )
     }
 
@@ -69,6 +80,19 @@ impl<'a> Audit<'a> {
             self.books.iter().filter(|row| row["name"] == name && row["tasks"].is_null()).collect();
         assert_eq!(rows.len(), 1, "{name} in the books: {rows:?}");
         rows[0]
+    }
+
+    /// The preemptions of the job with this name; none for a step.
+    fn preemptions(&self, name: &str) -> usize {
+        let row = self.books.iter().find(|row| row["name"] == name && row["tasks"].is_null());
+        row.and_then(|row| row["preemptions"].as_u64()).unwrap_or(0) as usize
+    }
+
+    fn has_finished_and_was_preempted(&self, run: &Entry) -> bool {
+        run.has_ended
+            && self.preemptions(&run.job) > 0
+            && self.runs(&run.job, run.subtask).last() != Some(&run)
+            && !self.was_node_absent(run, u64::MAX)
     }
 
     fn runs(&self, name: &str, task: u32) -> Vec<&Entry> {
@@ -81,14 +105,32 @@ impl<'a> Audit<'a> {
         (!run.has_ended || absence.from_ns < run.alive_ns + LEASE_NS).then_some(absence)
     }
 
+    /// Whether a fault before `until_ns` explains the repetition of a run.
+    fn was_node_absent(&self, run: &Entry, until_ns: u64) -> bool {
+        let nodes = read(self.cluster, &format!("{}.{}.nodes", run.job, run.attempt));
+        // A result is lost if its node and that node's partner are both away.
+        let has_result = run.digest.is_some() || run.job.contains("-step");
+        let is_cause = |it: &&Absence| match it.host == run.host {
+            true => has_result,
+            false => nodes.lines().any(|node| node == it.host) && it.from_ns < run.alive_ns + LEASE_NS,
+        };
+        let mut causes = self.absences.iter().filter(|it| run.start_ns < it.to_ns).filter(is_cause);
+        self.absence_of(run).into_iter().chain(causes.next()).any(|it| it.from_ns < until_ns)
+    }
+
     fn job(&self, job: &Submitted) -> Result<(), String> {
         let (name, row) = (job.name.as_str(), self.booked(&job.name));
         let runs = self.runs(name, 0);
+        let lived_ms = (Ledger::now_ns() - job.at_ns) / 1_000_000;
+        ensure!(row["elapsed_ms"].as_u64() <= Some(lived_ms), "charged for more than its {lived_ms} ms");
         match &job.kind {
             Kind::Script(status) => self.script(name, 1, *status),
             Kind::Array => self.script(name, TASKS, 0),
             Kind::NoRequeue => {
                 ensure!(runs.len() <= 1, "began twice in spite of --no-requeue");
+                if row["state"] == "preempted" && self.preemptions(name) == 1 {
+                    return Ok(());
+                }
                 if row["state"] != "node-failed" {
                     return self.script(name, 1, 0);
                 }
@@ -123,6 +165,21 @@ impl<'a> Audit<'a> {
                 ensure!(merged == results(&last, 0..2), "its step has merged {merged:?}");
                 (0..2).try_for_each(|rank| self.repeats(&self.runs(&last, rank)))
             }
+            Kind::SlurmSteps(tasks) => {
+                self.script(name, 1, 0)?;
+                let steps = |run: &Entry| [1, 2].map(|step| format!("{name}-step{}-{step}", run.attempt));
+                for pair in runs.windows(2) {
+                    let are_over = steps(pair[0]).iter().all(|step| self.is_over(step, pair[1].start_ns));
+                    ensure!(are_over, "a rerun beside the earlier run's step");
+                }
+                for step in steps(runs[runs.len() - 1]) {
+                    for task in 0..*tasks {
+                        let has_run_once = matches!(self.runs(&step, task)[..], [run] if run.has_ended);
+                        ensure!(has_run_once, "completed without task {task} of {step}");
+                    }
+                }
+                Ok(())
+            }
             Kind::Dcrun(job, dcrun) => {
                 ensure!(
                     dcrun.ends_within(DEADLINE) == Some(0) && row["state"] == "completed",
@@ -141,12 +198,12 @@ impl<'a> Audit<'a> {
         self.entries.iter().all(|entry| entry.job != name || entry.alive_ns <= at_ns)
     }
 
-    /// The last run of a task has finished, and each earlier one has lost its node.
+    /// The last run of a task has finished, and each earlier one has lost a node or was preempted.
     fn repeats(&self, runs: &[&Entry]) -> Result<(), String> {
         ensure!(runs.last().is_some_and(|run| run.has_ended), "its last run has not finished");
-        for pair in runs.windows(2) {
-            let was_absent = self.absence_of(pair[0]).is_some_and(|it| it.from_ns < pair[1].start_ns);
-            ensure!(was_absent, "repeated although its node was there: {:?}", pair[0]);
+        let mut unexplained = runs.windows(2).filter(|pair| !self.was_node_absent(pair[0], pair[1].start_ns));
+        if let Some(pair) = unexplained.nth(self.preemptions(&runs[0].job)) {
+            return Err(format!("repeated although its node was there: {:?}", pair[0]));
         }
         Ok(())
     }
@@ -164,8 +221,9 @@ impl<'a> Audit<'a> {
                 // A node tells its ends before it gets work: the next attempt must have been launched before that.
                 let is_late = |it: &Absence| next.host == run.host || next.start_ns > it.to_ns + LEASE_NS;
                 let was_known = self.absence_of(run).is_some_and(|it| it.exited.contains(run) && is_late(it));
+                let has_steps = !read(self.cluster, &format!("{name}.{}.nodes", run.attempt)).is_empty();
                 ensure!(
-                    !was_known || next.attempt > run.attempt + 1,
+                    !was_known || has_steps || next.attempt > run.attempt + 1,
                     "repeated after its node was back: {run:?}"
                 );
             }

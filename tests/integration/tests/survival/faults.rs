@@ -1,16 +1,19 @@
 //! Mixed jobs under random faults. Each round submits some jobs, injects two faults that may overlap, and
-//! waits until all nodes are up again. `DC_JOBS` (42) is the number of jobs; `DC_TEST_SEED` repeats jobs and
+//! waits until all nodes are up again. `DC_JOBS` (56) is the number of jobs; `DC_TEST_SEED` repeats jobs and
 //! faults, though not their exact timing.
 
 use crate::audit::Audit;
-use crate::{submit, two_ranks};
+use crate::site::{CORES, LEASE_MS, Site};
+use crate::steps::{MPIRUNS, TASK};
+use crate::{script, submit, two_ranks};
 use dc_integration::hosts::Inside;
 use dc_integration::ledger::Entry;
 use dc_integration::random::{Random, count};
-use dc_integration::{Cluster, DEADLINE, Job, Ledger, Plan, until};
+use dc_integration::wait::within;
+use dc_integration::{Cluster, DEADLINE, Job, Ledger, until};
+use serde_json::Value;
 use std::time::{Duration, Instant};
 
-pub const LEASE_MS: u64 = 2000;
 pub const TASKS: u32 = 3;
 const JOBS_A_ROUND: usize = 14;
 
@@ -21,8 +24,10 @@ pub enum Kind {
     Array,
     /// A script that waits for the success of the job with this name.
     After(String),
-    /// A script with a step.
+    /// A script with a step of dcrun.
     Step,
+    /// A script of so many nodes. It runs two steps of srun or mpirun with a task on each, and ignores their statuses.
+    SlurmSteps(u32),
     /// An attached dcrun with checkpoints.
     Dcrun(Job, Inside),
 }
@@ -39,8 +44,8 @@ fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) ->
     // Some end before a fault, some within the last lease, and some are paused.
     let ticks = 1 + random.below(18);
     let text = format!("begin {name} $DC_CPUS; work {ticks}; end");
-    let batch = |options: &str, text: &str| submit(cluster, &name, options, text);
-    let (id, kind) = match earlier.len() % 7 {
+    let batch = |options: &str, text: &str| submit(cluster, &name, &format!("{options} -t 1h"), text);
+    let (id, kind) = match earlier.len() % 11 {
         0 => {
             let (job, name) = (Job::new(&name, TASKS, 40 * ticks), name.as_str());
             let dcrun = job.start(cluster, 0, "-n 3");
@@ -59,6 +64,22 @@ fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) ->
             let other = &earlier[earlier.len().saturating_sub(1 + random.below(7) as usize)];
             (batch(&format!("-d afterok:{}", other.id), &text), Kind::After(other.name.clone()))
         }
+        5 | 9 => {
+            let task =
+                format!("DC_SUBTASK={TASK} DC_ATTEMPT=1; begin {name}-step$1; work {}; end", ticks / 2);
+            let task = script(cluster, &format!("{name}-task"), &task);
+            let [first, second] =
+                [(); 2].map(|()| ["srun", "srun", MPIRUNS[0], MPIRUNS[1]][random.below(4) as usize]);
+            let text = format!(
+                "begin {name}; set +e; scontrol show hostnames >{name}.$DC_ATTEMPT.nodes
+                 {first} sh {task} $DC_ATTEMPT-1; work {}; {second} sh {task} $DC_ATTEMPT-2; end",
+                random.below(4)
+            );
+            let nodes = 2 + random.below(2) as u32;
+            (batch(&format!("-N {nodes} -n {nodes}"), &text), Kind::SlurmSteps(nodes))
+        }
+        // A whole node, which is seldom free.
+        10 => (batch(&format!("-p urgent -c {CORES}"), &text), Kind::Script(0)),
         _ => {
             let status = if random.below(4) == 0 { 1 + random.below(100) } else { 0 };
             (batch("", &format!("{text}; exit {status}")), Kind::Script(status))
@@ -75,8 +96,11 @@ enum Fault {
     DcdDown,
     Partition,
     PowerOff,
+    Handover,
+    /// A handover to a head whose clock is two hours wrong.
+    WrongClock,
 }
-use Fault::{DcdDown, DcdKilled, Partition, PowerOff, SchedulerDown, SchedulerKilled};
+use Fault::{DcdDown, DcdKilled, Handover, Partition, PowerOff, SchedulerDown, SchedulerKilled, WrongClock};
 
 /// A time in which the scheduler may have given a node up: the only excuse for running anything again.
 pub struct Absence {
@@ -98,14 +122,14 @@ fn exited(cluster: &Cluster, index: usize, times: std::ops::Range<u64>) -> Vec<E
     entries
 }
 
-/// Injects two faults, and repairs them. Host 0 has the scheduler and the commands; faults of nodes hit others.
-fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
-    let first = random.below(3) as usize;
+/// Injects two faults, and repairs them. Faults of nodes spare the first one, which may be the scheduler's host.
+fn round(cluster: &mut Site, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
+    let (nodes, first) = (cluster.node_hosts(), random.below(3) as usize);
     let mut events = Vec::new();
-    for (fault, host) in faults.into_iter().zip([1 + first, 1 + (first + 1) % 3]) {
+    for (fault, host) in faults.into_iter().zip([first, (first + 1) % 3].map(|at| nodes.start + 1 + at)) {
         let begin_ms = random.below(LEASE_MS / 2);
         // The scheduler gives a node up 2 s after its lease: most long faults last beyond that.
-        let is_short = matches!(fault, SchedulerKilled | DcdKilled);
+        let is_short = matches!(fault, SchedulerKilled | DcdKilled | Handover);
         let length_ms = if is_short { 0 } else { LEASE_MS + 1000 + random.below(3000) };
         events.extend([(begin_ms, true, fault, host), (begin_ms + length_ms, false, fault, host)]);
     }
@@ -115,8 +139,9 @@ fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<
     for (at_ms, begins, fault, host) in events {
         std::thread::sleep(Duration::from_millis(at_ms).saturating_sub(began.elapsed()));
         let now_ns = Ledger::now_ns();
-        let place = if matches!(fault, SchedulerKilled | SchedulerDown) { 1 } else { host + 1 };
-        println!("{now_ns}: {fault:?} {} on n{place}", if begins { "begins" } else { "ends" });
+        let is_of_node = matches!(fault, DcdKilled | DcdDown | Partition | PowerOff);
+        let place = if is_of_node { cluster.host(host).name() } else { "the head" };
+        println!("{now_ns}: {fault:?} {} on {place}", if begins { "begins" } else { "ends" });
         match (fault, begins) {
             (DcdDown | Partition, false) => absent.push((host, exited(cluster, host, 0..now_ns))),
             // The newest ends may not be on disk.
@@ -127,11 +152,17 @@ fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<
             (SchedulerKilled | SchedulerDown, _) => {
                 scheduler_faults += if begins { 1 } else { -1 };
                 match (scheduler_faults, begins) {
-                    (1, true) => cluster.kill_dcsched(),
-                    (0, false) => cluster.start_dcsched(),
+                    (1, true) => cluster.kill_scheduler(),
+                    (0, false) => cluster.start_scheduler(),
                     _ => {}
                 }
             }
+            (Handover, true) if scheduler_faults == 0 => cluster.hand_over(0),
+            (WrongClock, true) if scheduler_faults == 0 => {
+                cluster.hand_over([7200, -7200][random.below(2) as usize])
+            }
+            (WrongClock, false) => cluster.correct_clocks(),
+            (Handover | WrongClock, _) => {}
             (DcdKilled | DcdDown, true) => cluster.kill_dcd(host),
             (DcdKilled | DcdDown, false) => cluster.start_dcd(host),
             (Partition, true) => match random.below(3) {
@@ -145,9 +176,9 @@ fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<
         }
     }
     // A node is still listed as up when a partition was short: only a job shows that it is back.
-    cluster.until_up(&[0, 1, 2, 3]);
+    cluster.until_up(&nodes.collect::<Vec<_>>());
     for (host, _) in &absent {
-        let dcbatch = cluster.ask(0, "dcbatch").words("-W -J probe -o /dev/null --wrap true -w");
+        let dcbatch = cluster.ask(0, "dcbatch").words("-W -p urgent -J probe -o /dev/null --wrap true -w");
         dcbatch.arg(cluster.host(*host).name()).run().ends_with(0);
     }
     let to_ns = Ledger::now_ns();
@@ -156,25 +187,47 @@ fn round(cluster: &mut Cluster, faults: [Fault; 2], random: &mut Random) -> Vec<
     absent.into_iter().map(absence).collect()
 }
 
-#[test]
-fn mixed_jobs_agree_with_their_ledger() {
-    let (what, total) = ("mixed jobs under random faults", count("DC_JOBS", 42) as usize);
-    let Some(mut cluster) = Cluster::start(what, Plan::new(4, 6).lease_ms(LEASE_MS)) else { return };
-    let mut random = Random::of_this_run(what);
+fn run(what: &str, mut site: Site) {
+    let (mut random, total) = (Random::of_this_run(what), count("DC_JOBS", 56) as usize);
     let (mut jobs, mut absences, mut deck) = (Vec::new(), Vec::new(), Vec::new());
     while jobs.len() < total {
         for _ in 0..JOBS_A_ROUND.min(total - jobs.len()) {
-            jobs.push(submit_next(&cluster, &jobs, &mut random));
+            jobs.push(submit_next(&site, &jobs, &mut random));
         }
-        // Three rounds have each fault once.
+        // Four rounds have each fault once.
         if deck.is_empty() {
-            deck = vec![SchedulerKilled, SchedulerDown, DcdKilled, DcdDown, Partition, PowerOff];
+            deck = vec![
+                SchedulerKilled,
+                SchedulerDown,
+                DcdKilled,
+                DcdDown,
+                Partition,
+                PowerOff,
+                Handover,
+                WrongClock,
+            ];
         }
         let faults = [(); 2].map(|()| deck.swap_remove(random.below(deck.len() as u64) as usize));
-        absences.extend(round(&mut cluster, faults, &mut random));
+        absences.extend(round(&mut site, faults, &mut random));
+        let unfinished = |jobs: Vec<Value>| jobs.iter().filter(|job| job["status"].is_null()).count();
+        let has_room = within(2 * DEADLINE, || (unfinished(site.jobs()?) < 3 * JOBS_A_ROUND).then_some(()));
+        assert!(has_room.is_some(), "jobs pile up\n{}", site.ask(0, "dcqueue").run().out);
     }
-    cluster.all_end(total, 2 * DEADLINE);
-    let counts = Audit::new(&cluster, &absences).check(&jobs);
-    cluster.ends_clean();
+    site.all_end(total, 2 * DEADLINE);
+    let counts = Audit::new(&site, &absences).check(&jobs);
+    site.ends_clean();
     println!("trust: {what}, seed {}: {total} jobs, {counts}", random.seed());
+}
+
+#[test]
+fn mixed_jobs_agree_with_their_ledger() {
+    let what = "mixed jobs under random faults";
+    Site::single(what).into_iter().for_each(|site| run(what, site));
+}
+
+#[test]
+#[ignore = "a part of tools/trust: three heads with etcd"]
+fn mixed_jobs_agree_with_their_ledger_on_three_heads() {
+    let what = "mixed jobs under random faults, on three heads";
+    Site::with_heads(what).into_iter().for_each(|site| run(what, site));
 }

@@ -5,6 +5,7 @@ mod audit;
 mod faults;
 mod outage;
 mod reboot;
+mod site;
 mod steps;
 mod upgrade;
 mod work;

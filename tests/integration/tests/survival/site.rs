@@ -1,0 +1,104 @@
+//! The cluster of a run under random faults, with one scheduler or three heads, and the faults of its scheduler.
+
+use dc_integration::cluster::HEADS;
+use dc_integration::{Cluster, Heads, Plan};
+use std::ops::{Deref, DerefMut, Range};
+
+pub const LEASE_MS: u64 = 2000;
+pub const CORES: usize = 6;
+const NODES: usize = 4;
+const QUEUES: &str = "[[queues]]\nname = \"main\"\npreempt_grace = \"1s\"\n[[queues]]\nname = \"urgent\"\npreempts = [\"main\"]\n";
+
+pub enum Site {
+    /// Host 0 is a node too.
+    Single(Cluster),
+    /// With the head whose dcsched was killed last.
+    Heads(Heads, usize),
+}
+
+impl Deref for Site {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        match self {
+            Self::Single(cluster) => cluster,
+            Self::Heads(heads, _) => heads,
+        }
+    }
+}
+
+impl DerefMut for Site {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        match self {
+            Self::Single(cluster) => cluster,
+            Self::Heads(heads, _) => heads,
+        }
+    }
+}
+
+fn for_faults(plan: Plan) -> Plan {
+    Plan { tables: QUEUES.to_owned(), has_wrong_clocks: true, ..plan.lease_ms(LEASE_MS).keep("") }
+}
+
+impl Site {
+    pub fn single(what: &str) -> Option<Self> {
+        Cluster::start(what, for_faults(Plan::new(NODES, CORES))).map(Self::Single)
+    }
+
+    pub fn with_heads(what: &str) -> Option<Self> {
+        Heads::start(what, for_faults(Plan::with_heads(NODES, CORES)))
+            .map(|heads| Self::Heads(heads, HEADS[0]))
+    }
+
+    pub fn node_hosts(&self) -> Range<usize> {
+        self.len() - NODES..self.len()
+    }
+
+    pub fn kill_scheduler(&mut self) {
+        match self {
+            Self::Single(cluster) => cluster.kill_dcsched(),
+            Self::Heads(heads, killed) => {
+                *killed = heads.until_settled();
+                heads.dcsched(*killed).kill();
+            }
+        }
+    }
+
+    pub fn start_scheduler(&mut self) {
+        match self {
+            Self::Single(cluster) => cluster.start_dcsched(),
+            Self::Heads(heads, killed) => heads.start_dcsched(*killed),
+        }
+    }
+
+    /// Passes the work to a scheduler on another boot, whose clock is so many seconds ahead.
+    pub fn hand_over(&mut self, ahead_s: i64) {
+        match self {
+            Self::Single(cluster) => {
+                cluster.clock(0).set(ahead_s);
+                cluster.clock(0).reboot();
+                cluster.restart_dcsched();
+            }
+            Self::Heads(heads, _) => {
+                let leader = heads.until_settled();
+                let next = HEADS[(leader - HEADS[0] + 1) % HEADS.len()];
+                heads.clock(next).set(ahead_s);
+                heads.until("the handover", || {
+                    heads.ask(0, "dcctl").arg("handover").arg(heads.host(next).name()).run();
+                    (heads.leader() == next).then_some(())
+                });
+            }
+        }
+    }
+
+    pub fn correct_clocks(&self) {
+        (0..self.len()).for_each(|host| self.clock(host).set(0));
+    }
+
+    pub fn ends_clean(self) {
+        match self {
+            Self::Single(cluster) => cluster.ends_clean(),
+            Self::Heads(heads, _) => heads.ends_clean(),
+        }
+    }
+}
