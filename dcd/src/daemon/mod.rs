@@ -201,6 +201,7 @@ impl Daemon {
         blocking::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs());
         let now = clock::boottime_ns();
         for client::Found { job, job_dir, life } in found {
+            system.copies.on_inherited(&job_dir, life == Life::Alive);
             let starter = match life {
                 Life::Absent => {
                     system.forget_reader(job);
@@ -212,13 +213,10 @@ impl Daemon {
                         Inherited::NeverStarted
                     }
                 }
-                Life::Alive => {
-                    system.copies.on_inherited(&job_dir);
-                    Inherited::Alive {
-                        number: blocking::number(&job_dir, &system.state.numbers_dir()),
-                        had_reader: system.reader_note(job).exists(),
-                    }
-                }
+                Life::Alive => Inherited::Alive {
+                    number: blocking::number(&job_dir, &system.state.numbers_dir()),
+                    had_reader: system.reader_note(job).exists(),
+                },
                 Life::Dead => Inherited::Dead,
             };
             agent.inherit(system, job_dir, starter, now);

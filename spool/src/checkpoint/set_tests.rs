@@ -54,6 +54,14 @@ fn a_set_is_whole_or_none() {
 }
 
 #[test]
+fn all_sets_that_are_kept_are_offered() {
+    let (_dir, checkpoints) = spool();
+    (1..=6).for_each(|step| save_all(&checkpoints, at(1, step)));
+    assert_eq!(checkpoints.prune_sets(&GANG, 4, false).unwrap(), 2 * GANG.len());
+    assert_eq!(sets(&checkpoints, None, 2), [6, 5, 4, 3].map(|step| at(1, step)));
+}
+
+#[test]
 fn a_rank_that_runs_ahead_loses_no_set() {
     let (dir, checkpoints) = spool();
     for step in [10, 20, 30] {

@@ -329,24 +329,3 @@ fn the_released_script_starts_hosts_and_ends_with_its_input() {
     );
     lab.nothing_is_left();
 }
-
-#[test]
-#[ignore = "waits for a lease; a part of tools/trust"]
-fn checkpoints_and_results_outlive_a_host() {
-    let Some(lab) = Lab::start("copies with a host file") else { return };
-    // Subtask 0 ends, and then subtask 1 saves, both on one host.
-    let script =
-        "if [ $DC_ATTEMPT = 1 -a $DC_SUBTASK = 1 ]; then echo 7 | dcspool save --step 7; exec sleep 1000; fi
-        echo $DC_ATTEMPT $(dcspool restore)";
-    let options = "-n 1 --result=stdout --merge concat:all --subtasks";
-    let dcrun = lab.dcrun("n2 slots=1\nn3 slots=1\n").words(options).arg(lab.write("list", "a 2\nb 1\n"));
-    let running = dcrun.words("sh -c").arg(script).start();
-    let list = "find $TMPDIR $XDG_STATE_HOME -path '*/copies/*' \\( -name '*.ckpt' -o -name '*.result' \\)";
-    let has_both = |index: &usize| lab.net.host(*index).sh(list).run().out.lines().count() == 2;
-    let partner = until("the copies", || (1..3).find(has_both));
-    lab.net.host(3 - partner).power_off();
-    let said = running.finish().ends_with(0).err;
-    assert_eq!(fs::read_to_string(lab.net.shared().join("all")).unwrap(), "1\n2 7\n", "{said}");
-    lab.nothing_is_left();
-    println!("trust: a host of a host file lost with a checkpoint and a result: 1 time");
-}

@@ -338,7 +338,7 @@ fn checkpoints_outlive_a_node_without_any_option() {
     let Some(slurm) = start("copies in an allocation", By::Groups, 3) else { return };
     slurm.script("job", "DC_CHECKPOINT_INTERVAL=0.2 exec dcrun -n 3 ./kernel");
     let job = slurm.submit("-N3 --no-kill job");
-    slurm.until("test $(grep -c '^saved 2' notes) -gt 10");
+    slurm.until("test $(grep -c ^saved notes) -gt 30");
     lose(&slurm, 4);
     slurm.run("touch go");
     let said = slurm.output_of(&job);

@@ -100,7 +100,7 @@ impl JobBacklog {
         }
     }
 
-    pub fn add_holder(&mut self, node: &str) -> &mut Vec<FinishedResult> {
+    fn add_holder(&mut self, node: &str) -> &mut Vec<FinishedResult> {
         self.holders.entry(node.to_owned()).or_default()
     }
 

@@ -116,11 +116,13 @@ impl Copies {
         }
     }
 
-    /// A job's starter has outlived an earlier dcd.
-    pub fn on_inherited(&self, job_dir: &JobDir) {
-        self.on_opening(job_dir);
+    /// An earlier dcd has left this job here.
+    pub fn on_inherited(&self, job_dir: &JobDir, has_starter: bool) {
         self.tell(ToWatch::Inherited(job_dir.job()));
-        self.on_starter(job_dir);
+        if has_starter {
+            self.on_opening(job_dir);
+            self.on_starter(job_dir);
+        }
     }
 
     /// A job's starter is running. That of another user has to report the checkpoints.

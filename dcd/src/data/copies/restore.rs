@@ -100,7 +100,10 @@ impl Restore {
                 queue.pop_front()
             } {
                 let Some(node) = self.nodes.get(index) else { continue };
-                match self.list(node, job, launches) {
+                // A busy node may have the only copy: it is asked twice, unless it has left meanwhile.
+                let is_present = || self.known_nodes.ring().iter().any(|it| it.name == node.name);
+                let again = |error| if is_present() { self.list(node, job, launches) } else { Err(error) };
+                match self.list(node, job, launches).or_else(again) {
                     Ok(list) => {
                         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                         for (subtask, restart) in list {

@@ -51,6 +51,8 @@ pub(super) struct Watch {
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
     others: Reported,
     jobs: BTreeMap<JobUuid, WatchedJob>,
+    /// Inherited jobs that were removed. Their copies are presumably with the partner, which may not be known yet.
+    to_forget: Vec<JobUuid>,
     /// When the next round of results is due.
     round_at_ns: Option<u64>,
     /// Rounds in a row in which no partner has answered, and when the next one may begin.
@@ -76,6 +78,7 @@ impl Watch {
             changes: Changes::default(),
             others: Reported::default(),
             jobs: BTreeMap::new(),
+            to_forget: Vec::new(),
             round_at_ns: None,
             unanswered: None,
             refresh_at_ns: 0,
@@ -87,6 +90,7 @@ impl Watch {
             for told in self.mailbox.take() {
                 self.on_told(told);
             }
+            self.forget_inherited();
             self.look_at_changes();
             let now = clock::boottime_ns();
             if self.unanswered.is_none_or(|(_, again_at_ns)| now >= again_at_ns) {
@@ -151,7 +155,7 @@ impl Watch {
                 let watched = self.jobs.entry(job).or_default();
                 (watched.dir, watched.is_open) = (dir, true);
             }
-            ToWatch::Inherited(job) => self.with_open(job, |job| job.is_inherited = true),
+            ToWatch::Inherited(job) => self.jobs.entry(job).or_default().is_inherited = true,
             ToWatch::Expected(job) => {
                 self.with_open(job, |job| job.backlog.needs_probe = true);
                 if self.partners.are_disabled() {
@@ -179,15 +183,20 @@ impl Watch {
         self.changes.close(job);
         self.others.close(job);
         let WatchedJob { mut backlog, is_inherited, .. } = self.jobs.remove(&job).unwrap_or_default();
-        if let Some(partner) = self.ring.first().filter(|_| is_inherited && !self.partners.are_disabled()) {
-            backlog.add_holder(&partner.name);
-        }
         if remove {
             self.store.forget(job);
             self.partners.say_to(backlog.holders(), &FromData::Forget { job });
-        } else if backlog.holders().next().is_some() {
+            self.to_forget.extend((is_inherited && !self.partners.are_disabled()).then_some(job));
+        } else if is_inherited || backlog.holders().next().is_some() {
             backlog.close();
-            self.jobs.insert(job, WatchedJob { backlog, ..WatchedJob::default() });
+            self.jobs.insert(job, WatchedJob { backlog, is_inherited, ..WatchedJob::default() });
+        }
+    }
+
+    fn forget_inherited(&mut self) {
+        let Some(partner) = self.ring.first() else { return };
+        for job in self.to_forget.drain(..) {
+            self.partners.say_to([&*partner.name].into_iter(), &FromData::Forget { job });
         }
     }
 

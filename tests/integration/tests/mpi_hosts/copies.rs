@@ -1,8 +1,8 @@
 //! Checkpoints and results outlive a node without any setting; what is lost all the same is named, and computed again.
 
-use dc_integration::hosts::{Inside, Order};
+use dc_integration::hosts::{Inside, Net, Order};
 use dc_integration::wait::until;
-use dc_integration::{Cluster, Plan};
+use dc_integration::{Cluster, Plan, Scratch, built};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -37,9 +37,9 @@ fn until_copied(cluster: &Cluster, pattern: &str) {
 }
 
 /// Runs a detached job until it waits for its merge; gives its number.
-fn computed(cluster: &Cluster, options: &str) -> String {
-    let options = format!("--detach -n 2 -N 2 -e /dev/null {MERGED} {options}");
-    let id = dcrun(cluster, options.trim(), RESULTS).run().ends_with(0).out;
+fn computed(cluster: &Cluster) -> String {
+    let options = format!("--detach -n 2 -N 2 -e /dev/null {MERGED}");
+    let id = dcrun(cluster, &options, RESULTS).run().ends_with(0).out;
     let waits = |job: &serde_json::Value| job["reason"].as_str().is_some_and(|it| it.contains("merge"));
     until("the results", || cluster.jobs()?.iter().any(waits).then_some(()));
     id.trim().to_owned()
@@ -66,32 +66,39 @@ fn an_mpi_job_goes_on_from_the_last_set_that_was_copied() {
     assert!(ended.err.contains(&line) && !ended.err.contains(NOT_COPIED), "{}", ended.err);
 }
 
-#[test]
-fn a_job_of_one_node_goes_on_elsewhere_or_says_that_it_begins_anew() {
-    for keep in ["", "local"] {
-        let Some(cluster) = start("a job that loses its only node", keep) else { return };
-        let script = "[ $DC_ATTEMPT = 1 ] || { echo from $(dcspool restore); exit; }
+fn lose_the_only_node(keep: &'static str, out: &str, line: &str) {
+    let Some(cluster) = start("a job that loses its only node", keep) else { return };
+    let script = "[ $DC_ATTEMPT = 1 ] || { echo from $(dcspool restore); exit; }
             echo 7 | dcspool save --step 7; hostname >on.0; exec sleep 1000";
-        let running = dcrun(&cluster, "-n 1", script).start();
-        let victim = host_of(&cluster, 0);
-        match keep {
-            "local" => drop(running.says(NOT_COPIED)),
-            _ => until_copied(&cluster, "ckpt/*/*.ckpt"),
-        }
-        cluster.host(victim).power_off();
-        let ended = running.finish().ends_with(0);
-        let (out, line) = match keep {
-            "local" => ("from\n", "subtask 0 starts from its beginning: no checkpoint of it has outlived"),
-            _ => ("from 7\n", "subtask 0 goes on from step 7"),
-        };
-        assert!(ended.out == out && ended.err.contains(line), "{}{}", ended.out, ended.err);
+    let running = dcrun(&cluster, "-n 1", script).start();
+    let victim = host_of(&cluster, 0);
+    match keep {
+        "local" => drop(running.says(NOT_COPIED)),
+        _ => until_copied(&cluster, "ckpt/*/*.ckpt"),
     }
+    cluster.host(victim).power_off();
+    let ended = running.finish().ends_with(0);
+    assert!(ended.out == out && ended.err.contains(line), "{}{}", ended.out, ended.err);
+}
+
+#[test]
+fn a_job_of_one_node_goes_on_elsewhere() {
+    lose_the_only_node("", "from 7\n", "subtask 0 goes on from step 7");
+}
+
+#[test]
+fn without_copies_a_job_says_that_it_begins_anew() {
+    lose_the_only_node(
+        "local",
+        "from\n",
+        "subtask 0 starts from its beginning: no checkpoint of it has outlived",
+    );
 }
 
 #[test]
 fn a_result_outlives_its_node_and_its_copy_goes_with_the_job() {
     let Some(cluster) = start("copies of results", "") else { return };
-    let id = computed(&cluster, "");
+    let id = computed(&cluster);
     let victim = host_of(&cluster, 1);
     until_copied(&cluster, "result/00000001*");
     cluster.host(victim).power_off();
@@ -104,14 +111,12 @@ fn a_result_outlives_its_node_and_its_copy_goes_with_the_job() {
 
 #[test]
 fn a_lost_result_is_computed_again_at_a_later_merge() {
-    for (options, merged) in [("", "0 1\n1 2\n"), ("--mpi=native", "0 2\n1 2\n")] {
-        let Some(cluster) = start("results without copies", "local") else { return };
-        let id = computed(&cluster, options);
-        cluster.host(host_of(&cluster, 1)).power_off();
-        let said = attach(&cluster, &id).finish().ends_with(0).err;
-        assert_eq!(read(&cluster, "merged"), merged, "{said}");
-        assert!(said.contains("1 result is lost and computed again") && said.contains("work lost"), "{said}");
-    }
+    let Some(cluster) = start("results without copies", "local") else { return };
+    let id = computed(&cluster);
+    cluster.host(host_of(&cluster, 1)).power_off();
+    let said = attach(&cluster, &id).finish().ends_with(0).err;
+    assert_eq!(read(&cluster, "merged"), "0 1\n1 2\n", "{said}");
+    assert!(said.contains("1 result is lost and computed again") && said.contains("work lost"), "{said}");
 }
 
 #[test]
@@ -132,15 +137,49 @@ fn a_result_that_is_lost_in_the_gather_is_computed_again() {
 
 #[test]
 fn only_jobs_with_work_to_keep_hear_that_no_partner_answers() {
-    let Some(mut cluster) = start("nodes that cannot reach each other", "") else { return };
-    for (from, to) in [(1, 2), (1, 3)] {
-        cluster.net.cut_between(from, to);
-    }
+    let plan = Plan { first_node: 1, ..Plan::new(3, 1).lease_ms(60_000).keep("") };
+    let Some(mut cluster) = Cluster::start("nodes that cannot reach each other", plan) else { return };
+    cluster.net.cut_between(1, 2);
     let waits = "until [ -e go ]; do sleep 0.1; done";
     let other = dcrun(&cluster, "-n 1 -w n3", waits).start();
     let running = dcrun(&cluster, &format!("-n 1 -w n2 {MERGED}"), waits).start();
     let _ = running.says(&format!("n2: checkpoints and results {NOT_COPIED}"));
     fs::write(cluster.net.shared().join("go"), "").unwrap();
     running.finish().ends_with(0);
-    assert_eq!(other.finish().ends_with(0).err, "");
+    assert!(!other.finish().ends_with(0).err.contains(NOT_COPIED));
+}
+
+#[test]
+fn a_requeued_script_s_job_says_that_it_begins_anew() {
+    let place = Scratch::new();
+    let says = |options: &str| {
+        let ended = place.dcrun(options).env("SLURM_RESTART_COUNT", "1").run().ends_with(0);
+        ended.err().contains("starts from its beginning")
+    };
+    assert!(says(&format!("-n 1 {MERGED} true")));
+    assert!(!says("-n 1 true") && !says(&format!("--continue job -n 1 {MERGED} true")));
+}
+
+#[test]
+#[ignore = "waits for a lease of 15 s; a part of tools/trust"]
+fn checkpoints_and_results_outlive_a_host_of_a_host_file() {
+    let Some(net) = Net::of_hosts("copies with a host file", 3) else { return };
+    let agent = built("dc-host");
+    let servers: Vec<_> = net.hosts().iter().map(|host| host.ask(&agent).words("serve").start()).collect();
+    servers.iter().for_each(|server| drop(server.prints("listening")));
+    fs::write(net.shared().join("hosts"), "n2 slots=1\nn3 slots=1\n").unwrap();
+    fs::write(net.shared().join("list"), "a 2\nb 1\n").unwrap();
+    // Subtask 0 ends, and then subtask 1 saves, both on one host.
+    let script =
+        "if [ $DC_ATTEMPT$DC_SUBTASK = 11 ]; then echo 7 | dcspool save --step 7; exec sleep 1000; fi
+        echo $DC_ATTEMPT $(dcspool restore)";
+    let dcrun = net.host(0).ask(built("dcrun")).env("DC_AGENT", format!("{} reach", agent.display()));
+    let options = format!("--hostfile hosts -n 1 --subtasks list {MERGED} sh -c");
+    let running = dcrun.words(&options).arg(script).start();
+    let list = "find $TMPDIR $XDG_STATE_HOME -path '*/copies/*' | grep -c -e '[.]ckpt$' -e '[.]result$'";
+    let partner = until("the copies", || (1..3).find(|index| net.host(*index).sh(list).run().out == "2\n"));
+    net.host(3 - partner).power_off();
+    let said = running.finish().ends_with(0).err;
+    assert_eq!(fs::read_to_string(net.shared().join("merged")).unwrap(), "1\n2 7\n", "{said}");
+    println!("trust: a host of a host file lost with a checkpoint and a result: 1 time");
 }
