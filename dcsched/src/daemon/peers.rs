@@ -51,13 +51,6 @@ impl Daemon {
         self.maybe_tell_peers();
     }
 
-    /// A node that launches a later attempt asks the others for checkpoints: it must not wait for a lost one.
-    pub(super) fn tell_peers_before(&mut self, attempt: dc_model::Attempt) {
-        if attempt.0 > 1 {
-            self.tell_peers_at_once();
-        }
-    }
-
     /// Tells all nodes of each other, when that is due.
     pub(super) fn maybe_tell_peers(&mut self) {
         if self.peers_due.is_none_or(|due| due > clock::now()) {

@@ -58,7 +58,6 @@ impl Daemon {
             Action::Lease { node, number } => self.send_node(node, &ToNode::Lease { number }),
             Action::Open { node, job } => self.open_job(node, job),
             Action::Launch { node, job, subtask, attempt, rank, placement, before, after } => {
-                self.tell_peers_before(attempt);
                 let Some(described) = self.known.described(&self.core, job) else { return Ok(()) };
                 let launch = dcsched_core::job::order::launch(
                     &described.record,
@@ -88,7 +87,6 @@ impl Daemon {
                 }
             }
             Action::LaunchGang { node, job, attempt, members, nodes, before } => {
-                self.tell_peers_before(attempt);
                 let Some(described) = self.known.described(&self.core, job) else { return Ok(()) };
                 let Some(launcher) = &described.inputs.launcher else {
                     warn!(job, "an MPI job without a launcher");

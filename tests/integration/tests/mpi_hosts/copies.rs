@@ -175,7 +175,7 @@ fn checkpoints_and_results_outlive_a_host_of_a_host_file() {
         echo $DC_ATTEMPT $(dcspool restore)";
     let dcrun = net.host(0).ask(built("dcrun")).env("DC_AGENT", format!("{} reach", agent.display()));
     let options = format!("--hostfile hosts -n 1 --subtasks list {MERGED} sh -c");
-    let running = dcrun.words(&options).arg(script).start();
+    let running = dcrun.dir(net.shared()).words(&options).arg(script).start();
     let list = "find $TMPDIR $XDG_STATE_HOME -path '*/copies/*' | grep -c -e '[.]ckpt$' -e '[.]result$'";
     let partner = until("the copies", || (1..3).find(|index| net.host(*index).sh(list).run().out == "2\n"));
     net.host(3 - partner).power_off();
