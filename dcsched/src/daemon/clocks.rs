@@ -82,8 +82,8 @@ impl Daemon {
     /// The times of day of the nodes that are not lost.
     fn node_clocks(&self) -> impl Iterator<Item = (NodeId, i64)> {
         let is_up = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.state != NodeState::Lost);
-        let up = self.clocks.nodes.iter().filter(move |(node, _)| is_up(node));
-        up.filter_map(|(node, it)| Some((*node, it.offset_ns?)))
+        let told = self.clocks.nodes.iter().filter_map(|(node, it)| Some((*node, it.offset_ns?)));
+        told.filter(move |(node, _)| is_up(node))
     }
 
     /// Call before anything in a turn reads the date.
@@ -149,11 +149,12 @@ impl Daemon {
             return None;
         }
         let kept = clock::date_offset_ns();
-        let right = date::reference(kept, &mut self.node_clocks().map(|(_, it)| it).collect::<Vec<_>>());
+        let nodes: Vec<_> = self.node_clocks().collect();
+        let right = date::reference(kept, &mut nodes.iter().map(|(_, it)| *it).collect::<Vec<_>>());
         Some(ClockErrors {
             own_ns: clock::own_offset_ns(clock::now()).saturating_sub(right),
             date_ns: kept.saturating_sub(right),
-            nodes_ns: self.node_clocks().map(|(node, it)| (node, it.saturating_sub(right))).collect(),
+            nodes_ns: nodes.into_iter().map(|(node, it)| (node, it.saturating_sub(right))).collect(),
         })
     }
 }
