@@ -264,11 +264,10 @@ impl Cluster {
         match self.downtime.standstill(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
-            Some(Standstill { until: None, since, load, .. }) if waits && load.cores == 0 => {
-                if now.saturating_sub(since) >= self.config.lease_ns && self.has_space {
-                    self.end_standstill(now, id, out);
-                }
-            }
+            Some(Standstill { until: None, since, load, .. })
+                if waits
+                    && load.cores == 0
+                    && (now.saturating_sub(since) < self.config.lease_ns || !self.has_space) => {}
             Some(_) if is_idle => self.end_standstill(now, id, out),
             Some(_) if self.awaits_nodes(now, id) => {}
             Some(Standstill { until: None, .. }) => self.downtime.on_survivor(id),
