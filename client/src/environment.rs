@@ -60,6 +60,7 @@ const STRIPPED: &[&str] = &[
     // An outer dcrun.
     "DC_COMPAT_ENV",
     "DC_MPI_HINT",
+    "DC_PROTECTS_FILES",
     "DC_OPEN_MODE",
     "DC_ONE_THREAD",
     "DC_PIDS",

@@ -57,7 +57,7 @@ impl EndState {
         match outcome {
             Outcome::Exited(0) => Self::Completed,
             Outcome::CANCELLED if is_task => Self::Cancelled,
-            Outcome::NODE_FAILED => Self::NodeFailed,
+            Outcome::NODE_FAILED | Outcome::NODE_LOST => Self::NodeFailed,
             Outcome::OutOfMemory => Self::OutOfMemory,
             Outcome::NotLaunched { stage: LaunchStage::Time, .. } => Self::Timeout,
             _ => Self::Failed,

@@ -90,6 +90,10 @@ impl Outcome {
     pub const CANCELLED: Self = Self::Signalled(15);
     /// A script that was lost with its node and may not run again. The errno is EHOSTDOWN.
     pub const NODE_FAILED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 112 };
+    /// An MPI program that was lost with its node, and is not run again over its files. The errno is EHOSTUNREACH.
+    pub const NODE_LOST: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 113 };
+    /// An MPI program that was lost with its starter, and is not run again over its files. The errno is EOWNERDEAD.
+    pub const STARTER_DIED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 130 };
 
     /// The outcome of `MPI_Abort(code)`. A status that a shell uses for a signal is kept as a negative errno, so that
     /// it is not taken for that signal.
@@ -185,6 +189,8 @@ impl fmt::Display for Outcome {
                 f.write_str("its background processes were still running after the grace period")
             }
             Self::OutOfMemory => write!(f, "out of memory"),
+            &Self::NODE_LOST => f.write_str("the node is lost"),
+            &Self::STARTER_DIED => f.write_str("its starter died"),
             &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),
             Self::NotLaunched { stage: LaunchStage::Time, errno: seconds } => {
                 write!(f, "stopped after {seconds} s (--subtask-time)")

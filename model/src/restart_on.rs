@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// The reason why a job that protects its files has ended, and the remedy.
+pub const FILES_PROTECTED: &str =
+    "not started again: that could overwrite its own files (--restarts 3 allows it)";
+
 /// A kind of failure that may lead to a restart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]

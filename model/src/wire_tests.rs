@@ -128,7 +128,7 @@ fn from_starter() -> Vec<FromStarter> {
         progress_cells: 8,
         result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
         memory_short: true,
-        usage: Usage { age_ns: 0, paused_ns: 0, cpu_us: 1, peak_bytes: 2, kept_ns: 3, worked_ns: 0 },
+        usage: Usage { cpu_us: 1, peak_bytes: 2, kept_ns: 3, ..Usage::default() },
     };
     let known = |phase, from| Known {
         subtask,
@@ -239,6 +239,8 @@ fn time_outside_mpi_is_appended_to_the_usage_of_version_5() {
     assert_eq!(w.bytes, [1u64, 2, 3, 0, 0, 4].map(u64::to_le_bytes).concat());
     let read = |bytes| Usage::decode(&mut crate::codec::Reader::new(bytes));
     assert_eq!((read(&w.bytes), read(&w.bytes[..24])), (Ok(usage), Ok(Usage { worked_ns: 0, ..usage })));
+    let without_files = Usage { footprint: Footprint::NoFiles, ..usage };
+    assert_eq!(read(&[&w.bytes[..], &[1]].concat()), Ok(without_files));
 }
 
 #[test]

@@ -21,7 +21,7 @@ named_enum! {
         Killing = "killing",
         /// Its process has ended by itself; processes that it started are left.
         Lingering = "lingering",
-        /// It was signalled and its process has ended; others of its group are left.
+        /// It was signalled and its process has ended; others that it started are left.
         Leaving = "leaving",
         /// Its process has ended; a helper thread looks up its result or checkpoint.
         Looking = "looking",
@@ -78,7 +78,7 @@ named_enum! {
         AwaitExec = "await exec",
         /// Tell dcrun that it runs.
         TellStarted = "tell started",
-        /// Send the signal and SIGCONT to its group; ask it for a checkpoint.
+        /// Send the signal and SIGCONT to its processes; ask it for a checkpoint.
         Signal = "signal",
         /// Send SIGTERM too, where the first signal was SIGINT.
         Insist = "insist",

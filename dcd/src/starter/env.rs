@@ -36,6 +36,7 @@ const OWN: &[&str] = &[
     "DC_PROGRESS",
     // For the starter alone.
     "DC_MPI_HINT",
+    "DC_PROTECTS_FILES",
 ];
 
 /// A variable with a number.

@@ -176,6 +176,25 @@ impl Files {
         filled.map_err(|unfit| FileTrouble { text: unfit.to_string(), errno: Errno::EINVAL })
     }
 
+    /// The files of a launch's output streams, and whether the rank writes each directly.
+    pub fn outputs_of(&self, launch: &Launch) -> impl Iterator<Item = (std::path::PathBuf, bool)> {
+        let file =
+            |pattern| Some((path(&self.name(pattern, launch).ok()?).to_owned(), self.is_direct(pattern)));
+        self.stdout.iter().chain(&self.stderr).filter_map(file)
+    }
+
+    /// Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
+    fn is_direct(&self, pattern: &Pattern) -> bool {
+        (self.is_by_subtask(pattern) || pattern.has_rank()) && !self.plan.label
+    }
+
+    fn is_by_subtask(&self, pattern: &Pattern) -> bool {
+        // With a mode, a single script has its files to itself, as in Slurm.
+        let is_alone =
+            self.is_script && self.mode.is_some() && self.plan.lanes_are_subtasks && self.ranks == 1;
+        pattern.has_subtask() || self.is_script && pattern.has_task() || is_alone
+    }
+
     /// Opens the file of an output stream for an attempt.
     ///
     /// # Errors
@@ -185,12 +204,7 @@ impl Files {
         let pattern = if stderr { &self.stderr } else { &self.stdout };
         let pattern = pattern.as_ref().ok_or_else(nameless)?;
         let name = self.name(pattern, launch)?;
-        // With a mode, a single script has its files to itself, as in Slurm.
-        let is_alone =
-            self.is_script && self.mode.is_some() && self.plan.lanes_are_subtasks && self.ranks == 1;
-        let is_tasks = self.is_script && pattern.has_task();
-        let (by_subtask, by_rank) = (pattern.has_subtask() || is_tasks || is_alone, pattern.has_rank());
-        let is_subtasks = by_subtask || (by_rank && self.plan.lanes_are_subtasks);
+        let is_subtasks = self.is_by_subtask(pattern) || (pattern.has_rank() && self.plan.lanes_are_subtasks);
         // Whether only this node writes the file.
         let is_nodes = !self.is_in_cluster || pattern.has_node();
         let is_first_attempt = launch.attempt.0 <= 1;
@@ -210,8 +224,7 @@ impl Files {
             && self.mode.is_none()
             && !is_first_run
             && (!is_first_attempt || (is_new && is_nodes && !self.plan.fresh));
-        // Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
-        let own = (by_subtask || by_rank) && !self.plan.label;
+        let own = self.is_direct(pattern);
         let mark =
             marks.then(|| format!("-- dcrun: subtask {}, attempt {} --\n", launch.subtask, launch.attempt));
         let opened = match own {

@@ -5,14 +5,14 @@
 use super::Starter;
 use super::attempt::{Event, State};
 use super::orphans::Kin;
-use super::table::AttemptKey;
+use super::table::{AttemptKey, Entry};
 use super::timers::Timer;
 use dc_host::process::calls::{Whose, reap, signal_group};
 use dc_host::process::work::Work;
 use dc_model::LaunchStage;
 use dc_spool::files::shown;
 use nix::errno::Errno;
-use nix::libc::SIGINT;
+use nix::libc::{SIGCONT, SIGINT};
 use nix::unistd::{Pid, getpgid};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -61,14 +61,12 @@ impl Starter {
     }
 
     fn left_by(&mut self, key: AttemptKey) -> Vec<Pid> {
-        // After a stop only the rank's process group has a grace period: no others were signalled.
-        let only_group = self.table.get(key).is_some_and(|entry| entry.state.is_stopped_by_dc());
         let kin = Kin {
             table: &self.table,
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(super::gang::Gang::launcher),
         };
-        [self.orphans.of(key, only_group, kin), self.spawned_pids(key)].concat()
+        [self.orphans.of(key, kin), self.spawned_pids(key)].concat()
     }
 
     /// The process of one attempt goes on with another.
@@ -83,10 +81,13 @@ impl Starter {
             .table
             .get(key)
             .is_some_and(|entry| matches!(entry.state, State::Launching | State::Running | State::Stopping));
-        if !is_waited_for || !self.is_of_gang(key) {
+        // SIGCONT only lets a rank finish after another one has failed.
+        let is_signalled =
+            |entry: &Entry| entry.state == State::Stopping && i32::from(entry.signal) != SIGCONT;
+        if !is_waited_for || !self.is_of_gang(key) || self.table.get(key).is_some_and(is_signalled) {
             return is_waited_for && !self.left_by(key).is_empty();
         }
-        // A rank of an MPI job waits only for spawned processes, and not after its own failure.
+        // Otherwise a rank of an MPI job waits only for spawned processes, and not after its own failure.
         let has_failed = self.table.get(key).is_some_and(|entry| {
             !entry.state.is_stopped_by_dc() && entry.report.is_some_and(|report| !report.outcome.success())
         });

@@ -46,6 +46,12 @@ pub enum Answer {
         /// How many bytes it has read.
         at: u64,
     },
+    /// The search for written files has ended.
+    Searched {
+        /// Identifies the search.
+        deadline: std::time::Instant,
+        is_found: bool,
+    },
     /// A line for the user.
     Notice(String),
 }

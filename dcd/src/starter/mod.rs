@@ -20,6 +20,7 @@ mod fd_budget;
 mod feeds;
 mod file_lock;
 mod files;
+mod footprint;
 mod gang;
 mod grouping;
 mod held;
@@ -54,6 +55,8 @@ mod shim;
 mod signals;
 mod slurm;
 pub mod spawn;
+mod stop_plan;
+mod stopping;
 mod streams;
 mod supervise;
 mod table;
@@ -143,6 +146,8 @@ struct Starter {
     timers: Timers,
     lookups: Lookups,
     orphans: Orphans,
+    /// Set while attempts of a job that protects its files run.
+    writes: Option<footprint::WriteWatch>,
     scripts: script::Scripts,
     visits: visit::Visits,
     stayers: next::Stayers,
@@ -222,6 +227,7 @@ impl Starter {
             timers: Timers::default(),
             lookups: Lookups::new()?,
             orphans: Orphans::new(),
+            writes: None,
             scripts: script::Scripts::default(),
             visits: visit::Visits::default(),
             stayers: next::Stayers::default(),

@@ -63,17 +63,14 @@ impl Orphans {
         self.to_look = true;
     }
 
-    /// The live orphans of an attempt: all of them, or those in its process group.
-    pub fn of(&mut self, key: AttemptKey, only_group: bool, kin: Kin<'_>) -> Vec<Pid> {
-        let Some(group) = kin.table.get(key).and_then(|entry| entry.process).map(|process| process.pid)
-        else {
-            return Vec::new();
-        };
-        let is_its_own = |(pid, owner): &(Pid, Owner)| match only_group {
-            true => getpgid(Some(*pid)) == Ok(group),
-            false => *owner == Owner::Attempt(key),
-        };
-        let found = self.now(kin).into_iter().filter(is_its_own);
+    /// Whether all orphans are reaped.
+    pub fn is_empty(&mut self) -> bool {
+        self.children.now().is_ok_and(|children| children.is_empty())
+    }
+
+    /// The live orphans of an attempt.
+    pub fn of(&mut self, key: AttemptKey, kin: Kin<'_>) -> Vec<Pid> {
+        let found = self.now(kin).into_iter().filter(|(_, owner)| *owner == Owner::Attempt(key));
         // Zombies among them are reaped later.
         found.map(|(pid, _)| pid).filter(|pid| matches!(peek(Whose::Pid(*pid)), Ok(None))).collect()
     }

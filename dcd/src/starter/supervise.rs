@@ -14,7 +14,7 @@ use super::timers::Timer;
 use dc_host::launch::{Launched, Launcher, Plan, Refused};
 use dc_host::process::calls::{End, Whose, peek, reap, signal_group, signal_process, usage};
 use dc_model::args::Entry;
-use dc_model::wire::{FromStarter, Known, KnownPhase, Launch, Usage};
+use dc_model::wire::{Footprint, FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
@@ -62,9 +62,11 @@ impl Starter {
                     report.ran_ns = u64::try_from(process.since.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 }
             }
+            let left = entry.report.filter(|_| was == State::Leaving && state != was);
             for act in acts {
                 happened = self.act(key, *act).or(happened);
             }
+            left.into_iter().for_each(|report| self.on_gang_rank_left(key, report));
         }
     }
 
@@ -198,6 +200,7 @@ impl Starter {
         self.table.get_mut(key).into_iter().for_each(|entry| entry.outputs = Outputs::of(&ends));
         self.keep_stderr(key, ends.stderr());
         self.confine(key);
+        self.watch_writes(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(GONE) };
         let launch = &entry.launch;
         let unbound = CpuSet::new();
@@ -275,14 +278,7 @@ impl Starter {
         }
         self.signal_spawned(key, signal);
         self.signal_spawned(key, SIGCONT as u8);
-        if self.table.of_pid(pid) != Some(key) {
-            return self.signal_left(key, &[signal, SIGCONT as u8]);
-        }
-        // A rank that has left its group can still be signalled by its pid: it is not reaped.
-        if signal_group(pid, signal).is_err() {
-            let _ = signal_process(pid, signal);
-        }
-        let _ = signal_group(pid, SIGCONT as u8);
+        self.signal_processes(key, pid, signal);
     }
 
     /// Sends SIGTERM to a process that ignores SIGINT, as shells make background processes do.
@@ -343,8 +339,8 @@ impl Starter {
     /// Reads the progress (in memory) and a result (one call if there is none) at once; the rest is looked up
     /// by a thread.
     pub(super) fn look_up(&mut self, key: AttemptKey) -> Option<Event> {
-        if self.drains.holds(key) {
-            // Its output is not completely written yet: this is called again when it is.
+        if self.drains.holds(key) || self.awaits_footprint(key) {
+            // This is called again when its output is completely written, or its footprint is known.
             return None;
         }
         let (Some(entry), Some(job)) = (self.table.get_mut(key), &mut self.job) else { return None };
@@ -398,7 +394,10 @@ impl Starter {
 
     fn tell_ended(&mut self, key: AttemptKey) {
         self.free_follower(key);
-        let Some(entry) = self.table.remove(key) else { return };
+        let Some(mut entry) = self.table.remove(key) else { return };
+        if entry.process.is_none() && self.protects_files() {
+            entry.footprint.get_or_insert(Footprint::NoFiles);
+        }
         self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.end(&entry.launch));
         let ended = || Known { phase: KnownPhase::Ended, ..entry.known() };
         entry.ended().iter().for_each(|message| self.control.tell_end(message, ended()));
@@ -475,10 +474,15 @@ impl Starter {
         }
         let event = if self.has_left(key) { Event::Left } else { Event::Exited };
         self.on_event(key, event);
-        if let Some(report) = report.filter(|_| self.gang.is_some()) {
+        if let Some(report) = report.filter(|_| self.gang.is_some() && !self.is_leaving(key)) {
             self.on_gang_rank_exited(key, report);
             self.maybe_gang_over();
         }
+    }
+
+    /// Whether the programs behind an attempt's dead shell still have their grace.
+    pub(super) fn is_leaving(&self, key: AttemptKey) -> bool {
+        self.table.get(key).is_some_and(|entry| entry.state == State::Leaving)
     }
 
     fn on_orphan_exited(&mut self, pid: Pid) {
@@ -501,6 +505,8 @@ impl Starter {
             Timer::Look(key) => self.on_look(key, now),
             Timer::Libraries(key) => self.on_look_for_mpi(key, now),
             Timer::Left(key) => self.on_look_at_left(key, now),
+            Timer::Wrappers(key) => self.on_look_at_wrappers(key, now),
+            Timer::Footprint => self.on_look_for_footprint(now),
             Timer::Drain(key) => self.streams.on_drain_over(key, &mut self.output),
             Timer::DrainOver(key) => self.on_drains_over(key, now),
         }
@@ -545,6 +551,7 @@ impl Starter {
                 }
             }
             Answer::Hungry { key, at } => self.on_hungry(key, at),
+            Answer::Searched { deadline, is_found } => self.on_searched(deadline, is_found),
             Answer::Notice(text) => self.control.notice(text),
         }
     }

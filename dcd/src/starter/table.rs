@@ -2,7 +2,7 @@
 
 use super::attempt::State;
 use super::streams::StreamKey;
-use dc_model::wire::{FromStarter, Known, KnownPhase, Launch, Usage};
+use dc_model::wire::{Footprint, FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use nix::unistd::Pid;
 use slotmap::{SlotMap, new_key_type};
@@ -109,6 +109,9 @@ pub struct Entry {
     pub cpu_before_us: u64,
     pub outputs: super::next::Outputs,
     pub paused: Duration,
+    /// Whether it has written files, once that is decided.
+    pub footprint: Option<Footprint>,
+    pub suspended: super::stopping::SuspendedWrappers,
 }
 
 impl Entry {
@@ -120,6 +123,7 @@ impl Entry {
         report.usage.cpu_us = report.usage.cpu_us.saturating_sub(self.cpu_before_us);
         report.usage.peak_bytes = report.usage.peak_bytes.max(self.sampled.peak_bytes);
         report.usage.paused_ns = self.paused.as_nanos() as u64;
+        report.usage.footprint = self.footprint.unwrap_or_default();
         Some(ended(&self.launch, &report))
     }
 
@@ -200,6 +204,8 @@ impl Table {
             cpu_before_us: 0,
             outputs: Default::default(),
             paused: Duration::ZERO,
+            footprint: None,
+            suspended: Default::default(),
         });
         self.by_subtask.insert(subtask, key);
         Some(key)

@@ -26,6 +26,10 @@ pub enum Timer {
     Libraries(AttemptKey),
     /// The processes that an attempt left behind are to be checked.
     Left(AttemptKey),
+    /// The programs behind an attempt's suspended wrappers are to be checked.
+    Wrappers(AttemptKey),
+    /// Ended attempts wait to learn whether they have written files.
+    Footprint,
     /// A deadline of a gang, given by its serial.
     Gang(u64, Deadline),
     /// A stream whose rank has ended is closed.
@@ -59,7 +63,9 @@ impl Timers {
 
     /// Takes out the timers of running attempts.
     pub fn suspend(&mut self) -> Self {
-        let goes_on = |timer| matches!(timer, Timer::Drain(_) | Timer::DrainOver(_) | Timer::SaveEnds(_));
+        let goes_on = |timer| {
+            matches!(timer, Timer::Drain(_) | Timer::DrainOver(_) | Timer::SaveEnds(_) | Timer::Footprint)
+        };
         let (kept, heap) = self.heap.drain().partition(|Reverse((_, timer))| goes_on(*timer));
         self.heap = kept;
         Self { heap }

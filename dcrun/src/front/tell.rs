@@ -149,6 +149,7 @@ impl Front {
         let (durable, spec) = (job.durable(), job.spec());
         let entry = durable.gang.as_ref().or_else(|| durable.entries.get(subtask.index()));
         let from = entry.map_or(NextStart::Beginning, dcsched_core::job::Entry::next_start);
+        let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
         let then = match (retry, outcome) {
             (true, _) if job.is_stopping() => Then::Stopping,
             (true, _) => Then::Restart(from),
@@ -162,6 +163,7 @@ impl Front {
                 }
                 _ => Then::NotAsked(spec.options.failure.restart_on),
             },
+            (false, _) if spec.options.failure.protects_files && has_restarts => Then::FilesProtected,
             (false, _) => Then::NoRestartsLeft(spec.options.failure.restarts),
         };
         let failure = Failure {
@@ -233,11 +235,11 @@ impl Front {
         self.event(|| Event::Stopping { reason: word(*reason) });
     }
 
-    pub fn tell_starter_lost(&self, pid: i32, how: &str) {
+    pub fn tell_starter_lost(&self, pid: i32, how: &str, protects_files: bool) {
         let job = &self.job;
         let running = job.all_running().len() as u64;
         let ranks = amount::plural(running, "rank", "ranks");
-        let then = if job.durable().phase == JobPhase::Running {
+        let then = if job.durable().phase == JobPhase::Running && !(protects_files && running > 0) {
             "restarting the starter and its ranks"
         } else {
             "the starter is not restarted"

@@ -93,7 +93,8 @@ impl Front {
         let Some(Ended { lane, .. }) = ended else { return };
         // The ranks of an MPI job are all given up for one lost node; the other nodes have reported their ends.
         let is_reported = self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt);
-        if why == GiveUp::NodeLost && self.job.names_nodes() && !is_reported {
+        let has_failed = self.job.spec().is_gang() && self.tally.failed > 0;
+        if why == GiveUp::NodeLost && self.job.names_nodes() && !is_reported && !has_failed {
             self.lost_checkpoints.on_node_lost(lane);
             let host = self.job.host(lane.node);
             self.say_if_not_quiet(format!(

@@ -6,7 +6,7 @@ use crate::front::{Driver, Front};
 use crate::{events, journal};
 use dc_host::process::calls::{End, affinity};
 use dc_model::job::Warning;
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::{Footprint, FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason};
 use dc_spool::progress::Progress;
 use dcsched_core::job::Event;
@@ -103,6 +103,9 @@ impl Local {
                 if outcome.success() && !stopped {
                     self.events.push_back(Event::Peak { subtask, attempt, bytes: usage.peak_bytes });
                 }
+                if usage.footprint != Footprint::default() {
+                    self.events.push_back(Event::Footprint { subtask, attempt, footprint: usage.footprint });
+                }
                 self.events.push_back(Event::Ended {
                     subtask,
                     attempt,
@@ -181,7 +184,13 @@ impl Local {
             (Closed::Ended, None) => "closed its socket".to_owned(),
         };
         self.front.say_unsaid();
-        self.front.tell_starter_lost(pid, &how);
+        for lane in self.job.all_running().into_iter().filter(|lane| self.slots.read(lane.rank).is_some()) {
+            let (subtask, attempt, footprint) = (lane.subtask, lane.attempt, Footprint::UsesDc);
+            self.events.push_back(Event::Footprint { subtask, attempt, footprint });
+        }
+        let uses_dc =
+            self.events.iter().any(|it| matches!(it, Event::Footprint { footprint: Footprint::UsesDc, .. }));
+        self.front.tell_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
         self.measure_lost();
         self.events.push_back(Event::StarterLost);
     }

@@ -6,9 +6,9 @@ use super::{
 };
 use super::{cost, failure, items, nodes, placement, streams};
 use crate::cli::Cli;
-use dc_model::MpiFamily;
 use dc_model::domain::Halo;
 use dc_model::job::{FailurePolicy, JobOptions};
+use dc_model::{MpiFamily, RestartOn};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -52,6 +52,8 @@ pub struct NewJob {
     pub memory: Memory,
     /// How an MPI kernel is launched.
     pub mpi: Mpi,
+    /// Whether an option asks for restarts.
+    pub wants_restarts: bool,
     /// Options for a cluster.
     pub nodes: Nodes,
 }
@@ -140,7 +142,11 @@ pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> 
     options.node.compat_env = cli.compat_env;
     options.node.mpi_time = cli.cost.mpi_time || cutting.is_learned || view.save_cost.is_some();
     view.apply(&mut options);
+    let has_option =
+        [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());
+    let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartOn::NONE;
     let job = NewJob {
+        wants_restarts: has_option && allows_restarts || options.failure.growth.of_memory(),
         nodes,
         parts: Vec::new(),
         auto_cores,

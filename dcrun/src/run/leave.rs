@@ -81,6 +81,9 @@ impl<B: Backend> Run<B> {
         front.tell_report();
         tell_kept(front, &kept);
         front.tell_end(status, is_kept);
+        if advice.is_some() && cut.is_none() && front.record.options.failure.protects_files {
+            front.say(crate::show::failure::RESUME_OVERWRITES);
+        }
         if cut.is_some() {
             // The console may wait for a reader.
             words::say_if_read("not all output was read, and the rest is lost");

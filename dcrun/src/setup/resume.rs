@@ -163,12 +163,17 @@ pub(super) fn prepare_again(
         record.options.mpi.map(|family| mpi::again(family, &record.kernel.path, at)).transpose()?;
     let domain = let_end(|| check_domain(&record, force))?;
     let input = stdin::source(&record, true)?;
+    let has_checkpoints = state.gang.iter().chain(&state.entries).any(|entry| entry.checkpoints.is_some());
+    let may_overwrite = record.options.failure.protects_files && !has_checkpoints;
     Ok(Prepared {
         inputs: inputs(&record, view, launcher.as_ref(), input),
         outlook: Outlook::of_rest(&record, state, cores, at),
         has_costs: has_costs(&record),
         stdin_kept_bytes: stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?,
-        warnings: Vec::new(),
+        warnings: may_overwrite
+            .then(|| crate::show::failure::RESUME_OVERWRITES.to_owned())
+            .into_iter()
+            .collect(),
         record,
         domain,
         account,

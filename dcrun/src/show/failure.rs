@@ -32,6 +32,8 @@ pub enum Then {
     NoAdvance,
     /// The user wants only other failures tried again.
     NotAsked(RestartOn),
+    /// It knows nothing of dc, and may have written files.
+    FilesProtected,
     /// It could not be executed, and another try would not help.
     CannotExecute,
     /// The job is being stopped.
@@ -114,10 +116,15 @@ fn then(then: Then) -> String {
         Then::NoRestartsLeft(restarts) => format!("not started again: its {restarts} restarts are used up"),
         Then::NoAdvance => "not started again: it left no new checkpoint and no progress".to_owned(),
         Then::NotAsked(restart_on) => format!("not started again (--restart-on {restart_on})"),
+        Then::FilesProtected => dc_model::restart_on::FILES_PROTECTED.to_owned(),
         Then::CannotExecute => "not started again".to_owned(),
         Then::Stopping => "not started again: the job is being stopped".to_owned(),
     }
 }
+
+/// The warning about a resume of a job that protects its files.
+pub const RESUME_OVERWRITES: &str =
+    "without checkpoints of dc a resume runs the program from its start, which may overwrite its files";
 
 /// Explains that a status which dcrun uses itself is the kernel's this time.
 #[must_use]

@@ -4,6 +4,7 @@
 
 use dc_model::MpiFamily;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
+use dc_model::wire::Footprint;
 use dc_model::{
     Attempt, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, RestartOn, ResultMeta, StopReason,
     SubtaskId, Topology,
@@ -60,6 +61,7 @@ fn spec(words: &[&str]) -> JobSpec {
         restart_on: value(words, "restart-on")
             .map_or(RestartOn::default(), |on| RestartOn::parse(on).unwrap()),
         keep_going: words.contains(&"keep-going"),
+        protects_files: words.contains(&"protects-files"),
         ..FailurePolicy::default()
     };
     let options = JobOptions {
@@ -225,6 +227,12 @@ impl Stage {
                         .map(|len| ResultMeta { len: len.parse().unwrap(), crc: 0 }),
                 }
             }
+            "no-files" | "uses-dc" => {
+                let (subtask, attempt) = attempt(words[1]);
+                let footprint = if words[0] == "uses-dc" { Footprint::UsesDc } else { Footprint::NoFiles };
+                Event::Footprint { subtask, attempt, footprint }
+            }
+            "requeue" => Event::Paused(true),
             "horizon" => Event::Horizon { left_ns: words[1].parse().unwrap() },
             "starter-lost" => Event::StarterLost,
             "stop" => Event::Stop {

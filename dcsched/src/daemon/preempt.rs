@@ -52,6 +52,7 @@ impl Daemon {
         };
         let then = match is_script && view.wants().no_requeue {
             true => "it does not run again (--no-requeue)",
+            false if job.protects_files() => "it starts again only if it has written no files (--restarts)",
             false => "it starts again when cores are free",
         };
         let text = format!("{who} is preempted by job {by}; {then}");

@@ -1,5 +1,5 @@
 //! Progress that ranks report: a hint from the nodes, kept outside the core for lists, and passed on to
-//! followers. The core gets the counts of checkpoints if a queue preempts.
+//! followers. The core gets the counts of checkpoints if a queue preempts, and learns from them that a kernel uses dc.
 
 use super::{Daemon, Failed};
 use dc_model::cluster::{RankProgress, ToClient};
@@ -64,7 +64,7 @@ impl Daemon {
         }
         let known = self.progress.0.entry(id).or_default();
         known.extend(said.iter().map(|said| (said.subtask, (said.attempt, said.cells))));
-        if self.core.preempts() {
+        if self.core.preempts() || self.core.protects_files(id) {
             self.step(Event::Checkpoints { job: id, said: said.clone(), is_asking })?;
         }
         self.pass_to_followers(id, &ToClient::Progress { job: uuid, said });

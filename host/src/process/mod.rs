@@ -4,6 +4,7 @@ pub mod calls;
 pub mod children;
 mod pidfd;
 pub mod tag;
+pub mod tree;
 pub mod work;
 
 use nix::sys::signal::{SigSet, Signal};

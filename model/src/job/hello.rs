@@ -1,6 +1,6 @@
 //! Builds a starter's first message from the job record.
 
-use super::{JobOptions, JobRecord, OutputTo, RunInputs, Source};
+use super::{JobOptions, JobRecord, NodeOptions, OutputTo, RunInputs, Source};
 use crate::Bind;
 use crate::pattern::Pattern;
 use crate::wire::{Enforced, Hello, Host, OpenMp, Sink, StreamPlan};
@@ -24,7 +24,7 @@ impl Hello {
             program: record.kernel.path.as_os_str().as_bytes().to_vec(),
             argv: record.argv.clone(),
             env: environment(record),
-            options: options.node.clone(),
+            options: NodeOptions { protects_files: options.failure.protects_files, ..options.node.clone() },
             broadcast_dir: None,
             ranks: options.ranks,
             grace_ms: options.grace_ms,
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
     use crate::JobUuid;
     use crate::cluster::files::JobFile;
-    use crate::job::{ContentHash, FileIdentity, Lists, NodeOptions, Subtasks};
+    use crate::job::{ContentHash, FileIdentity, Lists, Subtasks};
     use crate::wire::ToStarter;
 
     fn record() -> JobRecord {

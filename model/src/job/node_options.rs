@@ -13,12 +13,13 @@ const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
 const OPEN_MODE: &str = "DC_OPEN_MODE=";
 const ONE_THREAD: &str = "DC_ONE_THREAD=";
+const PROTECTS_FILES: &str = "DC_PROTECTS_FILES=";
 /// Reserved in a starter's first message only.
 const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
 /// The first variable that a starter's first message adds to those of the job record.
 const JOB_NAME: &str = "DC_JOB_NAME=";
 
-/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` as a variable (dc-kernel(7)).
+/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` and `protects_files` as a variable (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -36,6 +37,8 @@ pub struct NodeOptions {
     pub one_thread: bool,
     /// Whether the kernel is a worker for items: each rank is then a keeper, which starts it.
     pub has_items: bool,
+    /// [`super::FailurePolicy::protects_files`], in a starter's first message only.
+    pub protects_files: bool,
 }
 
 /// `--open-mode`.
@@ -103,8 +106,17 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
-        let Self { compat_env, mpi_time, broadcast, resumed_job, mpi, open_mode, one_thread, has_items } =
-            self;
+        let Self {
+            compat_env,
+            mpi_time,
+            broadcast,
+            resumed_job,
+            mpi,
+            open_mode,
+            one_thread,
+            has_items,
+            protects_files,
+        } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
             has_items.then(|| format!("{ITEMS}1")),
@@ -114,6 +126,7 @@ impl NodeOptions {
             NodeMpi::WORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
             open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.word())),
             one_thread.then(|| format!("{ONE_THREAD}1")),
+            protects_files.then(|| format!("{PROTECTS_FILES}1")),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -130,6 +143,7 @@ impl NodeOptions {
             options.mpi_time |= value(MPI_TIME) == Some("1");
             options.has_items |= value(ITEMS) == Some("1");
             options.one_thread |= value(ONE_THREAD) == Some("1");
+            options.protects_files |= value(PROTECTS_FILES) == Some("1");
             options.open_mode = options.open_mode.or_else(|| OpenMode::parse(value(OPEN_MODE)?));
             if options.broadcast.is_empty() {
                 options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
@@ -170,7 +184,7 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD, ITEMS]
+        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD, ITEMS, PROTECTS_FILES]
             .iter()
             .any(|name| entry.starts_with(name.as_bytes()))
 }

@@ -73,6 +73,9 @@ options! {
         /// The time limit of an attempt, in seconds.
         subtask_time_s: Option<u32> = None, section 0x23 "subtask-time" Present<Positive>;
         growth: Growth = Growth::default(), section 0x24 "growth" Stored;
+        /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
+        /// not run again after an attempt that may have written files.
+        protects_files: bool = false, section 0x8020 "protects-files" Stored;
     }
 }
 

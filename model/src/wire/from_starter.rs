@@ -18,6 +18,20 @@ pub struct Usage {
     pub paused_ns: u64,
     /// For a rank of a gang: its time outside MPI.
     pub worked_ns: u64,
+    /// Only of a job that protects its files.
+    pub footprint: Footprint,
+}
+
+/// Whether a second run of an attempt's program from its start could destroy files.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Footprint {
+    /// It has written files, or that is not known.
+    #[default]
+    MayHaveWritten = 0,
+    /// It has written none. In a gang this counts only if all subtasks say so: a node's last one answers for the node.
+    NoFiles = 1,
+    /// It uses dc's library or dcspool, and so expects restarts.
+    UsesDc = 2,
 }
 
 impl Usage {

@@ -1,8 +1,9 @@
 //! The bytes of the messages to and from a starter. Nothing that is stored uses these layouts.
 
 use super::{
-    Enforced, Fence, FenceId, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known, KnownPhase, Launch,
-    OpenMp, Opening, Output, OutputAt, Place, Resources, Sink, StarterState, StreamPlan, ToStarter, Usage,
+    Enforced, Fence, FenceId, Footprint, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known, KnownPhase,
+    Launch, OpenMp, Opening, Output, OutputAt, Place, Resources, Sink, StarterState, StreamPlan, ToStarter,
+    Usage,
 };
 use crate::codec::{DecodeError, Format, Layout, LossyText, Reader, Variants, Writer};
 use crate::job::{NodeOptions, Source, take_broadcast_dir};
@@ -90,7 +91,7 @@ layouts! { Wire;
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }
     struct ResultMeta { len, crc }
-    struct Usage { ; cpu_us | peak_bytes | kept_ns, age_ns | paused_ns, worked_ns }
+    struct Usage { ; cpu_us | peak_bytes | kept_ns, age_ns | paused_ns, worked_ns, footprint }
     struct StarterState if is_ordered else "number of a report" {
         starter_inc, pid, job, lease_over, acked_seq, next_seq, attempts,
     }
@@ -122,6 +123,13 @@ where
         if VERSIONS.can_talk_to(theirs) { Wire::get(r) } else { Err(DecodeError::Unknown("version")) }
     }
 }
+
+// A footprint that this release does not know is doubt.
+layout!(Wire: Footprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
+    1 => Footprint::NoFiles,
+    2 => Footprint::UsesDc,
+    _ => Footprint::MayHaveWritten,
+}));
 
 /// An appended flag, in whose place any other byte is ignored.
 struct IsOne;

@@ -1,6 +1,13 @@
 //! MPI kernels with both MPIs: always one gang, never singletons; bound to CPUs, restarted together from one
 //! complete set of checkpoints, stopped and resumed as a whole; and misbehaving launchers.
 
+#[path = "mpi/applications.rs"]
+mod applications;
+#[path = "mpi/grace.rs"]
+mod grace;
+#[path = "mpi/own_files.rs"]
+mod own_files;
+
 use dc_integration::run::Ask;
 use dc_integration::{Scratch, mpi_fixture, process, wait};
 use std::fs;

@@ -2,6 +2,7 @@
 
 use super::pmi::Phase;
 use super::{Deadline, Starter};
+use crate::starter::attempt::State;
 use crate::starter::pmix::protocol::{JOB, Member};
 use crate::starter::table::AttemptKey;
 use crate::starter::timers::Timer;
@@ -78,7 +79,8 @@ impl Starter {
         for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
             let Some(code) = native.server().aborted(at) else { continue };
             let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
-            if let (Some(process), None) = (entry.process, &entry.report)
+            if let Some(process) =
+                entry.process.filter(|_| entry.report.is_none() || entry.state == State::Leaving)
                 && native.aborts_ended.insert(at)
             {
                 self.control.notice(format!("rank {} has called MPI_Abort({code})", entry.launch.rank));

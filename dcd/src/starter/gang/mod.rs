@@ -370,6 +370,16 @@ impl Starter {
         }
     }
 
+    /// The last process of a stopped rank has ended. Until now it has needed its shim, PMI and shared memory.
+    pub(super) fn on_gang_rank_left(&mut self, lead: AttemptKey, report: Report) {
+        let mut seats = self.gang.iter().flat_map(|gang| &gang.seats);
+        if let Some(seat) = seats.position(|seat| !seat.is_over && seat.keys.first() == Some(&lead)) {
+            self.on_gang_rank_exited(lead, report);
+            self.release_shim(seat);
+            self.maybe_gang_over();
+        }
+    }
+
     /// Ends all subtasks of a rank that will not start.
     fn end_seat(&mut self, seat: usize, outcome: Outcome, stopped: bool) {
         let Some(gang) = &mut self.gang else { return };

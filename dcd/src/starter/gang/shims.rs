@@ -36,12 +36,22 @@ impl Starter {
                 self.close_shim(connection);
             }
             (FromShim::Ended(end, usage), Some(seat)) => {
+                let lead = gang.seats[seat].keys.first().copied();
                 self.on_kernel_ended(seat, end, usage);
-                if let Some(gang) = &self.gang {
-                    let _ = gang.listener.send(connection, REAP, &[]);
+                if !lead.is_some_and(|lead| self.is_leaving(lead)) {
+                    self.release_shim(seat);
                 }
             }
             _ => self.on_shim_gone(connection),
+        }
+    }
+
+    /// Lets a rank's shim reap its kernel, kill what is left of that, and exit.
+    pub(super) fn release_shim(&self, seat: usize) {
+        if let Some(gang) = &self.gang
+            && let Some(connection) = gang.seats[seat].shim
+        {
+            let _ = gang.listener.send(connection, REAP, &[]);
         }
     }
 

@@ -6,6 +6,7 @@ pub mod gather;
 mod launcher;
 mod libraries;
 mod programs;
+mod protection;
 mod recognise;
 mod room;
 mod wrapped;
@@ -167,6 +168,8 @@ pub struct Decision {
     pub warning: Option<String>,
     /// The kernel is known not to spawn.
     cannot_spawn: bool,
+    /// See [`dc_model::job::FailurePolicy::protects_files`].
+    pub protects_files: bool,
 }
 
 impl Decision {
@@ -192,11 +195,12 @@ pub fn decide_job(
 ) -> Result<Decision, MpiError> {
     let mut decision = decide_command(job, program, at, cwd)?;
     let is_alone = job.work == Work::Plain && job.ranks.unwrap_or(1) == 1;
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd };
+    let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
+    let wrapped = std::cell::LazyCell::new(|| wrapped::find(&job.kernel, &scripts, paths));
     if decision == Decision::default() && job.mpi == Mpi::Auto && !is_alone {
-        let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-        let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd };
-        let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
-        decision.warning = wrapped::find(&job.kernel, &scripts, paths).map(|wrapped| {
+        decision.warning = wrapped.as_ref().map(|wrapped| {
             format!(
                 "{} is an MPI program ({}), and each of its ranks is rank 0 of 1 here: --mpi=native starts them as one MPI \
                  job, --mpi=none says that they are meant to be alone",
@@ -205,6 +209,8 @@ pub fn decide_job(
             )
         });
     }
+    decision.protects_files =
+        protection::applies(job, &scripts, decision.launcher.is_some(), || wrapped.is_some(), paths);
     Ok(decision)
 }
 
@@ -317,8 +323,8 @@ fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, Mpi
     let cannot_spawn = asked == Mpi::Auto && recognise::cannot_spawn(program);
     Ok(Decision {
         launcher: Some(Launcher { family, path, timeout: timeout(at)? }),
-        warning: None,
         cannot_spawn,
+        ..Decision::default()
     })
 }
 

@@ -98,34 +98,15 @@ fn imports_mpi4py(script: &Path) -> bool {
 
 /// Looks for an MPI program among the kernel's arguments and in the scripts that are run.
 pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wrapped> {
-    let mut words = Vec::new();
-    for arg in argv.get(1..).unwrap_or_default() {
-        words.extend(split(&arg.to_string_lossy()).map(str::to_owned));
+    if let Some(script) = scripts.iter().find(|script| imports_mpi4py(script)) {
+        return Some(Wrapped { program: script.to_string_lossy().into_owned(), by: "mpi4py".to_owned() });
     }
-    for script in scripts {
-        let text = read_text(script)?;
-        if imports_mpi4py(script) {
-            let program = script.to_string_lossy().into_owned();
-            return Some(Wrapped { program, by: "mpi4py".to_owned() });
-        }
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let commands = lines.flat_map(|line| line.split([';', '&', '|', '(', '{']));
-        words.extend(commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned));
-    }
-    let is_launcher = |word: &String| {
-        let name = word.rsplit('/').next().unwrap_or_default();
-        LAUNCHERS.iter().any(|launcher| name.split('.').next() == Some(launcher))
-    };
-    if words.iter().any(is_launcher) {
+    let words = words(argv, scripts)?;
+    if words.iter().any(|word| is_launcher(word)) {
         return None;
     }
-    let mut seen = BTreeSet::new();
-    words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
     words.into_iter().take(WORDS_MAX).find_map(|word| {
-        let find = |name: &OsStr| kernel::find(name, paths.path, paths.cwd).ok();
-        // A script names a program beside itself as `$(dirname "$0")/model` or `$HERE/model`.
-        let beside = |script: &&Path| find(script.with_file_name(word.rsplit_once('/')?.1).as_os_str());
-        let file = find(OsStr::new(&word)).or_else(|| scripts.iter().find_map(beside))?;
+        let file = program(&word, scripts, paths)?;
         // Programs on PATH are examined only if they name an MPI library themselves.
         if !word.contains('/') && !links_mpi(&file) {
             return None;
@@ -139,6 +120,36 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
     })
 }
 
+/// The distinct words of the kernel's arguments and scripts that may name a program; `None` if a script is unreadable.
+pub fn words(argv: &[OsString], scripts: &[&Path]) -> Option<Vec<String>> {
+    let mut words = Vec::new();
+    for arg in argv.get(1..).unwrap_or_default() {
+        words.extend(split(&arg.to_string_lossy()).map(str::to_owned));
+    }
+    for script in scripts {
+        let text = read_text(script)?;
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let commands = lines.flat_map(|line| line.split([';', '&', '|', '(', '{']));
+        words.extend(commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned));
+    }
+    let mut seen = BTreeSet::new();
+    words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
+    Some(words)
+}
+
+pub fn is_launcher(word: &str) -> bool {
+    let name = word.rsplit('/').next().unwrap_or_default();
+    LAUNCHERS.iter().any(|launcher| name.split('.').next() == Some(launcher))
+}
+
+/// The file of the program that a word of these scripts names.
+pub fn program(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBuf> {
+    let find = |name: &OsStr| kernel::find(name, paths.path, paths.cwd).ok();
+    // A script names a program beside itself as `$(dirname "$0")/model` or `$HERE/model`.
+    let beside = |script: &&Path| find(script.with_file_name(word.rsplit_once('/')?.1).as_os_str());
+    find(OsStr::new(word)).or_else(|| scripts.iter().find_map(beside))
+}
+
 /// The words of a shell's command, roughly; without assignments and the keywords before a command.
 fn split(command: &str) -> impl Iterator<Item = &str> {
     const KEYWORDS: [&str; 8] = ["do", "then", "else", "elif", "if", "while", "until", "!"];
@@ -148,7 +159,7 @@ fn split(command: &str) -> impl Iterator<Item = &str> {
 
 /// A script's beginning; empty for a program that is no text, `None` where it cannot be read.
 fn read_text(path: &Path) -> Option<String> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(SCRIPT_BYTES_MAX as usize);
     File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let is_text = !bytes.contains(&0);
     Some(if is_text { String::from_utf8_lossy(&bytes).into_owned() } else { String::new() })

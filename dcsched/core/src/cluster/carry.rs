@@ -34,6 +34,7 @@ impl Cluster {
             is_script: kept.wants.holds.is_some() || job.spec().options.array.is_some(),
             no_requeue: kept.wants.no_requeue,
             no_kill: kept.wants.no_kill,
+            is_preempted: kept.is_run_preempted(),
             is_held: live.is_held_back || lacks_nodes,
             attempt_min: kept.incidents().attempt_min,
         });

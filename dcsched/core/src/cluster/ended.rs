@@ -41,6 +41,7 @@ impl Cluster {
         self.end_standstill(now, id, out);
         let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
         let is_preempted = status != exit::OK && self.cannot_rerun(id) && self.is_preempted_script(id);
+        let is_preempted = is_preempted || self.fatal_preemptor(id).is_some();
         let state = if is_preempted { Some(EndState::Preempted) } else { state };
         let state = state.filter(|state| *state != EndState::of_status(status));
         if status == exit::OK {
@@ -70,7 +71,7 @@ impl Cluster {
             {
                 "its starter died repeatedly: see the log of dcd on its nodes".to_owned()
             }
-            _ => live.faults().trouble.clone(),
+            _ => self.refusal_text(id).unwrap_or_else(|| live.faults().trouble.clone()),
         }
     }
 

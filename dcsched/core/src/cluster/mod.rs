@@ -53,6 +53,7 @@ mod qos;
 mod reconcile;
 mod records;
 mod report;
+mod rerun;
 mod reserved;
 mod resume;
 mod room;
@@ -348,7 +349,10 @@ impl Cluster {
                 self.step_job(now, job, crate::job::Event::Cancel { subtasks }, out);
             }
             Event::Change { job, change } => self.on_change(now, job, change, out),
-            Event::Checkpoints { job, said, is_asking } => self.on_checkpoints(now, job, &said, is_asking),
+            Event::Checkpoints { job, said, is_asking } => {
+                self.note_use_of_dc(now, job, &said, out);
+                self.on_checkpoints(now, job, &said, is_asking);
+            }
             Event::Axis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
                     self.commit(ClusterRecord::Axis { boot, offset_ns }, out);

@@ -78,6 +78,8 @@ impl Cluster {
             let is_asking = |id: &JobId| self.mark((*id, None)).is_asking;
             let saves = if self.cannot_rerun(id) {
                 "it would not run again (--no-requeue)"
+            } else if self.protects_files(id) {
+                "it would not run again if it has written files (--restarts)"
             } else if steps.iter().any(|step| !self.is_continued(*step)) {
                 "its steps without dcrun --continue would begin anew"
             } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {

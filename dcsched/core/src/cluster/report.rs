@@ -159,11 +159,16 @@ impl Cluster {
                     attempt,
                     bytes: usage.peak_bytes,
                 });
+                let footprint = JobEvent::Footprint { subtask, attempt, footprint: usage.footprint };
                 let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
                 self.step_job_all(
                     now,
                     id,
-                    was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
+                    was_launched
+                        .then_some(measured)
+                        .into_iter()
+                        .chain(peak)
+                        .chain([footprint, ended, yields]),
                     out,
                 );
                 self.reported_end = None;

@@ -176,7 +176,7 @@ impl Cluster {
     ) {
         let Some(id) = self.durable.by_uuid.get(&uuid).copied() else { return };
         self.avoid(id, node, None, why);
-        if self.is_script(id) {
+        if self.is_script(id) || self.protects_files(id) {
             let ends = self.attempts_on(id, node).into_iter().map(|attempt| given_up(attempt, UNSTARTED));
             self.step_job_all(now, id, [self.withdrawal(id, node)].into_iter().chain(ends), out);
         }

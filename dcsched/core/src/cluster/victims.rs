@@ -177,7 +177,8 @@ impl Cluster {
                     let all = self.order.members.get(&id).map_or(1, |member| member.load.cores);
                     let before_ms = scaled(view.preemptions().lost_ms, 2 * cores as u64, all);
                     let now_ms = unit.keys.iter().map(|key| self.unsaved_ms(*key, self.grace_ns(id)));
-                    let fatal_ms = if self.cannot_rerun(id) { FATAL_MS } else { 0 };
+                    let fatal_ms =
+                        if self.cannot_rerun(id) || self.protects_files(id) { FATAL_MS } else { 0 };
                     unit.cost_ms = now_ms.chain([before_ms, fatal_ms]).fold(0, u64::saturating_add);
                     units.push(unit);
                 }

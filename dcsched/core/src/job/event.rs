@@ -75,6 +75,12 @@ pub enum Event {
     Horizon {
         left_ns: u64,
     },
+    /// What is known of an attempt's files. Comes before the event of its end, if at all.
+    Footprint {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        footprint: dc_model::wire::Footprint,
+    },
     /// The most memory that a successful attempt used. Comes before the event of its end, if at all.
     Peak {
         subtask: SubtaskId,

@@ -12,7 +12,8 @@ use super::{Entry, Job, Running};
 use crate::place::Placement;
 use crate::seats::{PartSpec, Seats};
 use dc_model::{
-    Attempt, Bind, Distribution, GiveUp, Outcome, Rank, Record, Restart, StopReason, SubtaskId, Topology,
+    Attempt, Bind, Distribution, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, StopReason, SubtaskId,
+    Topology,
 };
 use std::collections::BTreeMap;
 
@@ -53,8 +54,8 @@ pub(super) struct Flight {
     pub ends: BTreeMap<SubtaskId, End>,
     /// The first subtask that failed by itself.
     culprit: Option<SubtaskId>,
-    /// The first subtask that was stopped without the core having asked for it.
-    lost: Option<SubtaskId>,
+    /// The first subtask that was stopped without the core having asked for it, or one of a lost part.
+    pub lost: Option<SubtaskId>,
     /// Part of the gang is lost, which does not count as a failure.
     pub given_up: Option<GiveUp>,
     /// Whether a subtask made more progress than in any attempt before.
@@ -273,6 +274,11 @@ impl Job {
         } else if !end.outcome.success() && !fails_singly {
             flight.culprit.get_or_insert(subtask);
         }
+        // The signal that has ended this rank has reached the others too, or is about to.
+        let is_in_grace = match end.outcome {
+            Outcome::NotLaunched { stage, .. } => stage == LaunchStage::Time,
+            outcome => end.stopped && outcome != Outcome::Signalled(SIGKILL),
+        };
         flight.ends.insert(subtask, end);
         if flight.ends.len() == count {
             if fails_singly {
@@ -283,7 +289,7 @@ impl Job {
         }
         if was_well && flight.is_stopped() {
             // Without one rank no set of checkpoints can be completed: a grace period would only keep the cores busy.
-            self.stop_gang(if is_running { SIGKILL } else { SIGTERM }, out);
+            self.stop_gang(if is_running && !is_in_grace { SIGKILL } else { SIGTERM }, out);
         }
     }
 
@@ -366,6 +372,10 @@ impl Job {
                 self.live.wait(&self.spec, failed);
             }
         }
+        let culprit = culprit.or_else(|| {
+            let subtasks = flight.lost.into_iter().chain(flight.ends.keys().copied());
+            self.fail_gang_if_protected(subtasks, why, out).inspect(|_| may_go_on = false)
+        });
         for subtask in flight.ends.into_keys().filter(|subtask| Some(*subtask) != culprit) {
             // If the launch is not in the journal it is unknown whether the subtask was launched.
             let is_granted = self.durable.entries[subtask.index()].phase == super::Phase::Granted;
@@ -393,13 +403,17 @@ impl Job {
         let lists = self.gang.as_ref().map(|gang| gang.lists.clone()).unwrap_or_default();
         let mut subtasks: Vec<SubtaskId> = lists.into_iter().flatten().collect();
         subtasks.sort_unstable();
-        for subtask in subtasks {
+        let failed = self.fail_gang_if_protected(subtasks.iter().copied(), why, out);
+        for subtask in subtasks.into_iter().filter(|subtask| Some(*subtask) != failed) {
             let attempt = flight.attempt;
             // If the launch is not in the journal it is unknown whether the subtask was launched.
             let is_granted = self.durable.entries[subtask.index()].phase == super::Phase::Granted;
             let why = if is_granted { GiveUp::NodeLost } else { why };
             self.commit(Record::GivenUp { subtask, attempt, why }, out);
             self.live.wait(&self.spec, subtask);
+        }
+        if failed.is_some() {
+            self.on_stop(StopReason::SubtaskFailed, out);
         }
         self.end_step(out);
     }

@@ -10,7 +10,7 @@ use super::spec::Need;
 use super::take_up::Adopted;
 use super::{Appetite, Job, Phase, Running};
 use crate::seats::PartSpec;
-use dc_model::{GiveUp, Outcome, Rank, Record, SubtaskId};
+use dc_model::{GiveUp, Outcome, Rank, Record, StopReason, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
@@ -135,6 +135,9 @@ impl Job {
         // A crash may also have kept only the first records of lost results: then the others are given up too.
         if open == 0 && (done.is_empty() || done.len() == subtasks.len()) {
             self.level_gang(out);
+            if self.has_protected_end() {
+                self.on_stop(StopReason::SubtaskFailed, out);
+            }
         } else if open + done.len() == subtasks.len() {
             let attempt = entry(&subtasks[0]).attempt;
             let launched = subtasks.iter().filter(|subtask| entry(subtask).phase == Phase::Computing);
@@ -154,10 +157,12 @@ impl Job {
     }
 
     pub(super) fn begin_gang_anew(&mut self, out: &mut Vec<Action>) {
-        let phase = self.durable.phase;
+        let (phase, has_protected_end) = (self.durable.phase, self.has_protected_end());
         self.on_begin(out);
         if let JobPhase::Stopping(reason) = phase {
             self.on_stop(reason, out);
+        } else if has_protected_end {
+            self.on_stop(StopReason::SubtaskFailed, out);
         }
         if self.durable.entries.iter().any(|entry| entry.phase == Phase::Completed || entry.last.is_some()) {
             self.end_step(out);
@@ -226,7 +231,9 @@ impl Job {
         if is_step {
             out.push(Action::TasksLost { node });
         }
-        flight.given_up.get_or_insert(why);
+        if flight.given_up.is_none() {
+            (flight.given_up, flight.lost) = (Some(why), unknown.first().copied().or(flight.lost));
+        }
         for subtask in unknown {
             self.live.unknown.remove(subtask);
             flight.ends.insert(subtask, End::lost());

@@ -29,6 +29,7 @@ mod pause;
 mod queue;
 mod relaunch;
 mod requeue;
+mod rerun;
 mod resize;
 mod restart;
 mod rules;
@@ -102,6 +103,7 @@ pub struct Job {
     yields: bool,
     most: Most,
     observed: resize::Observed,
+    evidence: rerun::RerunEvidence,
 }
 
 impl Job {
@@ -175,6 +177,7 @@ impl Job {
             requeued: Default::default(),
             yields: false,
             observed: resize::Observed::default(),
+            evidence: rerun::RerunEvidence::default(),
         };
         job.count();
         job.apply_all_sizes();
@@ -244,6 +247,9 @@ impl Job {
                 if self.is_heard(subtask, attempt) {
                     self.follow_memory(subtask, bytes, out);
                 }
+            }
+            Event::Footprint { subtask, attempt, footprint } => {
+                self.on_footprint(subtask, attempt, footprint)
             }
             Event::NodeMemory { bytes } => self.observed.node_bytes = Some(bytes),
             Event::StarterLost => self.on_starter_lost(out),

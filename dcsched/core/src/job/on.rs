@@ -80,6 +80,7 @@ impl Job {
         if !self.is_heard(subtask, attempt) {
             return;
         }
+        self.note_footprint(subtask, attempt, end);
         if self.gang.is_some() {
             return self.on_gang_ended(subtask, end.clone(), out);
         }

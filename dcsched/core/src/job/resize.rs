@@ -69,28 +69,29 @@ impl Job {
             return true;
         }
         let failures = failures.saturating_sub(self.durable.sizes.raise(subtask).excused);
-        let retry = restart::is_tried_again(&policy, outcome, advanced, failures);
+        let retry =
+            restart::is_tried_again(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask);
         if let Outcome::NotLaunched { stage: LaunchStage::Time, errno: had_s } = outcome
             && retry
             && policy.growth.time_permille > 1000
         {
             let time_s =
                 scaled(had_s.unsigned_abs().into(), policy.growth.time_permille).min(i32::MAX as u64) as u32;
-            for subtask in self.raised_with(subtask) {
+            for subtask in self.restarted_with(subtask) {
                 self.commit(Record::Raised { subtask, mem_bytes: 0, time_s }, out);
             }
         }
         retry
     }
 
-    /// The ranks of a gang grow together: they mostly need alike, and each failure restarts them all.
-    fn raised_with(&self, subtask: SubtaskId) -> Vec<SubtaskId> {
+    /// The subtasks that restart with this one. They also grow together, since the ranks of a gang mostly need alike.
+    pub(super) fn restarted_with(&self, subtask: SubtaskId) -> Vec<SubtaskId> {
         self.gang.as_ref().map_or_else(|| vec![subtask], |gang| gang.lists.concat())
     }
 
     /// Returns whether there was more to give.
     fn raise_memory(&mut self, failed: SubtaskId, out: &mut Vec<Action>) -> bool {
-        let subtasks = self.raised_with(failed);
+        let subtasks = self.restarted_with(failed);
         let had = |id: SubtaskId| {
             self.live.running(id).map_or(self.spec.needs[id.index()].mem_bytes, |it| it.placement.mem_bytes())
         };

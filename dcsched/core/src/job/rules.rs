@@ -11,6 +11,8 @@ pub(crate) struct Rules {
     pub no_requeue: bool,
     /// A step's tasks on a lost node fail, and its other tasks run on.
     pub no_kill: bool,
+    /// This run was stopped for another job, and not at the user's request.
+    pub is_preempted: bool,
     /// Nothing is launched and free cores are released; running attempts go on.
     pub is_held: bool,
     /// Lower numbers may have been used before a restore.

@@ -143,7 +143,7 @@ impl Job {
         if self.is_cancelled(subtask) {
             return self.live.on_ended(subtask);
         }
-        if !self.on_interrupted(subtask, out) {
+        if !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out) {
             self.put_back(subtask, attempt, why, out);
         }
     }

@@ -156,7 +156,7 @@ impl Job {
         }
     }
 
-    fn is_all_computed(&self) -> bool {
+    pub(super) fn is_all_computed(&self) -> bool {
         self.unfinished == 0 && self.failed == 0
     }
 

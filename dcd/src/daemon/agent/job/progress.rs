@@ -16,7 +16,7 @@ use std::os::fd::OwnedFd;
 pub(super) struct Seen {
     file: Option<Afar>,
     /// For each running attempt: its slot in the progress file, and what was last sent of it.
-    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, Told)>,
+    lanes: BTreeMap<(SubtaskId, Attempt), (Rank, Option<Told>)>,
 }
 
 /// Cells, checkpoints, and whether the rank asks if one is due.
@@ -25,7 +25,7 @@ type Told = (u64, u32, bool);
 impl Seen {
     /// An attempt was ordered, or found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
-        self.lanes.insert((subtask, attempt), (rank, Told::default()));
+        self.lanes.insert((subtask, attempt), (rank, None));
     }
 
     pub fn add_ordered(&mut self, order: &ToStarter) {
@@ -51,7 +51,8 @@ impl Seen {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
             let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
             let found = (cells, checkpoints, progress.is_asking);
-            let is_news = std::mem::replace(told, found) != found;
+            // Even the first zeros are news: they show that the kernel uses dc.
+            let is_news = told.replace(found) != Some(found);
             is_news.then_some(RankProgress { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
         news.take(PROGRESS_RANKS_MAX).collect()
@@ -67,7 +68,7 @@ impl<C: Channel> Job<C> {
     /// Progress that has not been sent yet.
     pub fn progress(&mut self) -> Option<FromNode> {
         let said = self.seen.news();
-        let is_asking = self.seen.lanes.values().any(|(_, (.., is_asking))| *is_asking);
+        let is_asking = self.seen.lanes.values().any(|(_, told)| matches!(told, Some((.., true))));
         (!said.is_empty()).then_some(FromNode::Progress { job: self.uuid, said, is_asking })
     }
 }

@@ -1,0 +1,75 @@
+//! The writable file systems on which Linux does not count a process's writes.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
+/// File systems that do not write through Linux's page cache, or not always.
+const OWN_CACHE: [&str; 11] =
+    ["gpfs", "beegfs", "wekafs", "panfs", "pvfs2", "dvs", "zfs", "9p", "virtiofs", "fuse", "fuseblk"];
+/// The system's own places, in which jobs keep no results.
+const OF_SYSTEM: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/var/lib/lxcfs", "/var/lib/kubelet"];
+const SHARED_MEMORY: &str = "/dev/shm";
+
+#[derive(PartialEq, Eq, Default, Debug)]
+pub struct UncountedMounts {
+    /// Small enough to be searched.
+    pub in_memory: Vec<PathBuf>,
+    /// Whether there are others, which are not.
+    pub has_others: bool,
+}
+
+impl UncountedMounts {
+    /// From the content of /proc/self/mounts.
+    #[must_use]
+    pub fn parse(table: &[u8]) -> Self {
+        let mut mounts = Self::default();
+        for line in table.split(|byte| *byte == b'\n') {
+            let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
+            let [_, place, kind, options, ..] = fields[..] else { continue };
+            let place = unescaped(place);
+            let is_of_system =
+                OF_SYSTEM.iter().any(|dir| place.starts_with(dir)) && !place.starts_with(SHARED_MEMORY);
+            if is_of_system || !options.starts_with(b"rw") {
+                continue;
+            }
+            let kind = String::from_utf8_lossy(kind);
+            mounts.has_others |= OWN_CACHE.contains(&kind.split('.').next().unwrap_or_default());
+            if IN_MEMORY.contains(&&*kind) && !mounts.in_memory.contains(&place) {
+                mounts.in_memory.push(place);
+            }
+        }
+        mounts
+    }
+}
+
+/// The table has a backslash and three octal digits for white space and for a backslash.
+fn unescaped(field: &[u8]) -> PathBuf {
+    let mut pieces = field.split(|byte| *byte == b'\\');
+    let mut path = pieces.next().unwrap_or_default().to_vec();
+    for (digits, rest) in pieces.filter_map(|piece| piece.split_at_checked(3)) {
+        path.extend(u8::from_str_radix(&String::from_utf8_lossy(digits), 8));
+        path.extend(rest);
+    }
+    OsString::from_vec(path).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_places_for_a_jobs_files_count() {
+        let table = "a / ext4 rw 0 0\na /home nfs4 rw 0 0\na /run tmpfs rw 0 0\na /dev/shm tmpfs rw,nosuid 0 0\n\
+                     a /ram\\040disk tmpfs rw 0 0\na /run/user/7/gvfs fuse.gvfsd rw 0 0\na /apps gpfs ro 0 0\n";
+        let in_memory = vec!["/dev/shm".into(), "/ram disk".into()];
+        assert_eq!(
+            UncountedMounts::parse(table.as_bytes()),
+            UncountedMounts { in_memory, has_others: false }
+        );
+        for line in ["a /scratch gpfs rw 0 0", "a /far fuse.sshfs rw 0 0"] {
+            assert!(UncountedMounts::parse(line.as_bytes()).has_others, "{line}");
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Looks for the changes that Linux's count of written bytes misses: files in memory, files that were made empty,
+//! renamed or removed, and writes into a page that was not on disk yet. It may block, and runs in a thread of its own.
+
+use super::mounts::UncountedMounts;
+use dc_host::process::{children, tree};
+use nix::time::{ClockId, clock_gettime};
+use nix::unistd::{SysconfVar, geteuid, sysconf};
+use std::cell::LazyCell;
+use std::collections::{HashMap, HashSet};
+use std::ffi::{CStr, OsStr};
+use std::fs::{self, Metadata};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// With more entries the search gives up: the other ranks wait for its answer.
+const ENTRIES_MAX: usize = 20_000;
+/// The beginnings of the names of shared memory and session files: of dc, the MPIs, their transports, and OpenMP.
+const NO_RESULTS: [&str; 15] = [
+    "dc-mpi-",
+    "dc-claims",
+    "mpich_",
+    "ucx_shm_",
+    "vader_segment.",
+    "sm_segment.",
+    "ompi.",
+    "prte.",
+    "pmix",
+    "psm_shm.",
+    "psm2_shm.",
+    "psm3_shm",
+    "Intel_MPI_",
+    "__KMP_REGISTERED_LIB_",
+    "sem.",
+];
+
+/// Device and inode.
+type FileId = (u64, u64);
+/// Seconds and nanoseconds since 1970.
+type FileTime = (i64, i64);
+
+fn id(meta: &Metadata) -> FileId {
+    (meta.dev(), meta.ino())
+}
+
+fn changed(meta: &Metadata) -> FileTime {
+    (meta.ctime(), meta.ctime_nsec())
+}
+
+#[derive(Clone, Debug)]
+pub struct FileSearch {
+    since: FileTime,
+    directory: PathBuf,
+    spool: PathBuf,
+    /// The files of the ranks' standard output and error.
+    streams: HashSet<FileId>,
+    /// The directories of these files, and when each was changed by their creation.
+    stream_directories: HashMap<FileId, FileTime>,
+    /// The stream files that ranks write themselves, with their first length.
+    direct_streams: Vec<(PathBuf, u64)>,
+}
+
+impl FileSearch {
+    /// `directory`: that of the ranks, unless it is the starter's.
+    #[must_use]
+    pub fn from_now(directory: Option<&CStr>, spool: &Path) -> Self {
+        // Files get their times from the coarse clock.
+        let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE);
+        Self {
+            since: now.map_or((0, 0), |now| (now.tv_sec(), now.tv_nsec())),
+            directory: directory.map_or(".".as_ref(), |path| OsStr::from_bytes(path.to_bytes())).into(),
+            spool: spool.to_owned(),
+            streams: HashSet::new(),
+            stream_directories: HashMap::new(),
+            direct_streams: Vec::new(),
+        }
+    }
+
+    /// The file of a stream has just been opened.
+    pub fn exempt_stream(&mut self, path: PathBuf, is_direct: bool) {
+        let Some(file) = fs::metadata(&path).ok().filter(Metadata::is_file) else { return };
+        if !self.streams.insert(id(&file)) {
+            return;
+        }
+        if let Ok(parent) = fs::metadata(path.with_file_name(".")) {
+            self.stream_directories.insert(id(&parent), changed(&parent));
+        }
+        if is_direct {
+            self.direct_streams.push((path, file.len()));
+        }
+    }
+
+    #[must_use]
+    pub fn has_direct_streams(&self) -> bool {
+        !self.direct_streams.is_empty()
+    }
+
+    /// Whether the ranks may have written a file. `counted_bytes`: Linux's count of their writes.
+    #[must_use]
+    pub fn finds(&self, counted_bytes: u64) -> bool {
+        let Ok(table) = fs::read("/proc/self/mounts") else { return true };
+        let mounts = UncountedMounts::parse(&table);
+        if mounts.has_others || !Path::new("/proc/self/io").exists() {
+            return true;
+        }
+        if counted_bytes > self.stream_bytes(&mounts) {
+            return true;
+        }
+        let mut walk = TreeWalk {
+            search: self,
+            spool: fs::metadata(&self.spool).ok().map(|meta| id(&meta)),
+            others: LazyCell::new(OpenFiles::now),
+            entries: 0,
+        };
+        walk.finds(&self.directory, false) || mounts.in_memory.iter().any(|place| walk.finds(place, true))
+    }
+
+    /// The least that Linux has counted for the streams: their new pages.
+    fn stream_bytes(&self, mounts: &UncountedMounts) -> u64 {
+        let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(1, |bytes| bytes as u64);
+        let in_memory: Vec<_> =
+            mounts.in_memory.iter().filter_map(|it| Some(fs::metadata(it).ok()?.dev())).collect();
+        let new_bytes = |(path, first_len): &(PathBuf, u64)| {
+            let file = fs::metadata(path).ok().filter(|file| !in_memory.contains(&file.dev()))?;
+            file.len().next_multiple_of(page).checked_sub(first_len.next_multiple_of(page))
+        };
+        self.direct_streams.iter().filter_map(new_bytes).sum()
+    }
+}
+
+/// The files that live processes have open for writing. The ranks are dead, so changes there are those of others.
+#[derive(Default, Debug)]
+struct OpenFiles {
+    files: HashSet<PathBuf>,
+    /// Directories with a lock file of one of dc's programs: the state of a daemon, or another job's directory.
+    of_dc: HashSet<PathBuf>,
+}
+
+impl OpenFiles {
+    fn now() -> Self {
+        let mut open = Self::default();
+        for pid in children::all().unwrap_or_default() {
+            let is_dc = fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"dc"));
+            for path in tree::writing_descriptors(pid).filter_map(|link| fs::read_link(link).ok()) {
+                if is_dc && path.as_os_str().as_bytes().ends_with(b"lock") {
+                    open.of_dc.extend(path.parent().map(Path::to_owned));
+                }
+                open.files.insert(path);
+            }
+        }
+        open
+    }
+
+    fn explains(&self, path: &Path, root: &Path) -> bool {
+        let mut directories = path.ancestors().take_while(|directory| *directory != root);
+        self.files.contains(path) || directories.any(|directory| self.of_dc.contains(directory))
+    }
+}
+
+struct TreeWalk<'a> {
+    search: &'a FileSearch,
+    spool: Option<FileId>,
+    others: LazyCell<OpenFiles>,
+    entries: usize,
+}
+
+impl TreeWalk<'_> {
+    /// Whether something in a tree has changed, or that cannot be told. `is_public`: all users' programs make and
+    /// remove files there, so that only this user's files count.
+    fn finds(&mut self, root: &Path, is_public: bool) -> bool {
+        let Ok((meta, root)) = fs::canonicalize(root).and_then(|root| Ok((fs::metadata(&root)?, root)))
+        else {
+            return !is_public;
+        };
+        let (device, user) = (meta.dev(), geteuid().as_raw());
+        let mut open = vec![(root.clone(), meta)];
+        while let Some((path, meta)) = open.pop() {
+            let counts = !is_public || meta.is_file() && meta.uid() == user;
+            if counts && self.is_changed(&meta) && !self.others.explains(&path, &root) {
+                return true;
+            }
+            if !meta.is_dir() || meta.dev() != device || Some(id(&meta)) == self.spool {
+                continue;
+            }
+            let entries = match fs::read_dir(&path) {
+                Ok(entries) => entries,
+                Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotFound) => {
+                    continue;
+                }
+                Err(_) => return true,
+            };
+            for entry in entries.flatten() {
+                self.entries += 1;
+                if self.entries > ENTRIES_MAX {
+                    return true;
+                }
+                let name = entry.file_name();
+                if !NO_RESULTS.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes())) {
+                    open.extend(entry.metadata().ok().map(|meta| (entry.path(), meta)));
+                }
+            }
+        }
+        false
+    }
+
+    fn is_changed(&self, meta: &Metadata) -> bool {
+        let FileSearch { since, streams, stream_directories, .. } = self.search;
+        (meta.is_file() || meta.is_dir())
+            && changed(meta) >= *since
+            && !streams.contains(&id(meta))
+            && Some(id(meta)) != self.spool
+            && stream_directories.get(&id(meta)) != Some(&changed(meta))
+    }
+}

@@ -1,0 +1,126 @@
+//! Which processes of an attempt get the signal that stops it. It must reach a program behind any wrappers, and must
+//! not take away what that program needs during its grace: the reader of its output, or its MPI's launcher. No I/O.
+
+use dc_host::process::tree::TreeProcess;
+use nix::unistd::Pid;
+
+/// The beginnings of the names of MPI launchers and their daemons. They kill their ranks a second after a signal, or
+/// after the end of one rank.
+const LAUNCHERS: [&str; 8] =
+    ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StopAction {
+    Signal,
+    /// No signal: it ends after the process that it serves, or its parent passes the signal on.
+    Spare,
+    /// A wrapper between a launcher and its program: it is suspended, and signalled when the programs have ended.
+    Suspend,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StopPlan {
+    /// For each process of the tree.
+    pub actions: Vec<StopAction>,
+    /// The programs behind suspended wrappers.
+    pub awaited: Vec<Pid>,
+}
+
+impl StopPlan {
+    /// `group`: the process group of the rank.
+    #[must_use]
+    pub fn of(tree: &[TreeProcess], group: Pid) -> Self {
+        let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
+        let mut is_launcher = vec![false; tree.len()];
+        for at in tree.iter().filter_map(|process| process.parent) {
+            is_launcher[at] = LAUNCHERS.iter().any(|name| tree[at].name.starts_with(name));
+        }
+        let is_launched = |at: usize| ancestors(at).any(|at| is_launcher[at]);
+
+        // A program that handles the signal is in charge of its children outside of the rank's group, as timeout(1) is.
+        // Shells pass no signal on.
+        let passes_on = |at: usize| tree[at].survives && !tree[at].is_shell && !is_launcher[at];
+        let is_reached = |at: usize| tree[at].group == group || !ancestors(at).any(passes_on);
+        let action =
+            |at| if is_reached(at) && !is_launcher[at] { StopAction::Signal } else { StopAction::Spare };
+        let mut actions: Vec<_> = (0..tree.len()).map(action).collect();
+
+        let survivors = || (0..tree.len()).filter(|at| tree[*at].survives);
+        let mut writers: Vec<usize> = survivors().collect();
+        while let Some(writer) = writers.pop() {
+            for (at, reader) in tree.iter().enumerate().filter(|(_, reader)| !reader.survives) {
+                let is_fed = reader.reads.is_some_and(|pipe| tree[writer].writes.contains(&pipe));
+                let is_ranks_input = is_launcher[writer] && is_launched(at);
+                if is_fed && !is_ranks_input && actions[at] == StopAction::Signal {
+                    actions[at] = StopAction::Spare;
+                    writers.push(at);
+                }
+            }
+        }
+
+        let mut awaited = Vec::new();
+        for program in survivors().filter(|at| !is_launcher[*at]).rev() {
+            if actions[program] == StopAction::Suspend {
+                continue;
+            }
+            let wrappers =
+                ancestors(program).filter(|at| is_launched(*at) && !is_launcher[*at] && !passes_on(*at));
+            let wrappers: Vec<_> = wrappers.filter(|at| actions[*at] != StopAction::Spare).collect();
+            awaited.extend(wrappers.first().map(|_| tree[program].pid));
+            wrappers.into_iter().for_each(|at| actions[at] = StopAction::Suspend);
+        }
+        Self { actions, awaited }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each process: `NAME[!] PARENT GROUP [<PIPE] [>PIPE]`, with `!` if it survives the signal; its pid is its index.
+    /// Gives the names that are not signalled: `-NAME` if spared, `~NAME` if suspended, `+NAME` if awaited.
+    fn exceptions(processes: &str) -> String {
+        let process = |(at, line): (usize, &str)| {
+            let words: Vec<_> = line.split_whitespace().collect();
+            let pipes =
+                |sign| words.iter().filter_map(move |word| Some((0, word.strip_prefix(sign)?.parse().ok()?)));
+            TreeProcess {
+                pid: Pid::from_raw(at as i32),
+                parent: words[1].parse().ok(),
+                group: Pid::from_raw(words[2].parse().unwrap()),
+                name: words[0].trim_end_matches('!').to_owned(),
+                is_shell: words[0].starts_with("sh"),
+                survives: words[0].ends_with('!'),
+                reads: pipes('<').next(),
+                writes: pipes('>').collect(),
+            }
+        };
+        let tree: Vec<_> = processes.split(',').enumerate().map(process).collect();
+        let plan = StopPlan::of(&tree, Pid::from_raw(0));
+        let word = |(process, action): (&TreeProcess, &StopAction)| match action {
+            StopAction::Spare => Some(format!("-{}", process.name)),
+            StopAction::Suspend => Some(format!("~{}", process.name)),
+            StopAction::Signal => plan.awaited.contains(&process.pid).then(|| format!("+{}", process.name)),
+        };
+        tree.iter().zip(&plan.actions).filter_map(word).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn the_signal_reaches_the_program_and_leaves_it_what_it_needs() {
+        for (processes, expected) in [
+            ("sh - 0, sh 0 0, model! 1 0", ""),
+            ("sh - 0, model! 0 0 >1, grep 0 0 <1 >2, tee 0 0 <2", "-grep -tee"),
+            ("sh - 0, model 0 0 >1, tee 0 0 <1", ""),
+            ("sh - 0, cat 0 0 >1, model! 0 0 <1", ""),
+            ("sh! - 0, timeout! 0 1, model! 1 1", "-model"),
+            ("sh - 0, sh 0 1, model! 1 1", ""),
+            ("sh - 0, dcrun! 0 0, dc-starter! 1 2, model 2 3", "-dc-starter -model"),
+            ("sh - 0, mpirun! 0 0", ""),
+            ("sh - 0, mpirun! 0 0 >1 >2, tee 0 0 <1, model 1 3 <2, srun! 1 0", "-mpirun -tee"),
+            ("orted! - 0, sh! 0 1, time 1 1, model! 2 1 >1, tee 1 1 <1", "-orted ~sh ~time +model -tee"),
+            ("mpiexec.hydra! - 0, hydra_pmi_proxy 0 1, sh 1 2, model 2 2", "-mpiexec.hydra -hydra_pmi_proxy"),
+        ] {
+            assert_eq!(exceptions(processes), expected, "{processes}");
+        }
+    }
+}

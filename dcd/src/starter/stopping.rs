@@ -1,0 +1,76 @@
+//! Sends the signal that stops an attempt, as `stop_plan` says.
+
+use super::Starter;
+use super::stop_plan::{StopAction, StopPlan};
+use super::table::AttemptKey;
+use super::timers::Timer;
+use dc_host::process::calls::{signal_group, signal_process};
+use dc_host::process::{tree, work};
+use nix::libc::{SIGCONT, SIGSTOP};
+use nix::unistd::Pid;
+use std::time::{Duration, Instant};
+
+/// Interval at which the programs behind suspended wrappers are checked.
+const PERIOD: Duration = Duration::from_millis(50);
+
+/// The wrappers of an attempt that get their signal when their programs have ended.
+#[derive(Default, Debug)]
+pub struct SuspendedWrappers {
+    wrappers: Vec<Pid>,
+    programs: Vec<Pid>,
+}
+
+fn signal_and_continue(pid: Pid, signal: u8) {
+    // It may have ended meanwhile.
+    let _ = signal_process(pid, signal).and_then(|()| signal_process(pid, SIGCONT as u8));
+}
+
+impl Starter {
+    /// Signals the processes of an attempt, other than spawned ones. `group`: that of its rank.
+    pub(super) fn signal_processes(&mut self, key: AttemptKey, group: Pid, signal: u8) {
+        let spawned = self.spawned_pids(key);
+        let mut roots = self.processes_of(key);
+        roots.retain(|pid| !spawned.contains(pid));
+        let tree = if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot(&roots, signal) };
+        let StopPlan { actions, awaited } = StopPlan::of(&tree, group);
+        let with = |wanted: StopAction| {
+            tree.iter()
+                .zip(&actions)
+                .filter(move |(_, action)| **action == wanted)
+                .map(|(process, _)| process)
+        };
+        let wrappers: Vec<Pid> = with(StopAction::Suspend).map(|process| process.pid).collect();
+        wrappers.iter().for_each(|pid| _ = signal_process(*pid, SIGSTOP as u8));
+        // A signal to the group also reaches processes that are newer than the snapshot.
+        let is_whole = with(StopAction::Spare).chain(with(StopAction::Suspend)).all(|it| it.group != group);
+        if is_whole && self.table.of_pid(group) == Some(key) {
+            let _ = signal_group(group, signal).and_then(|()| signal_group(group, SIGCONT as u8));
+        } else if is_whole {
+            self.signal_left(key, &[signal, SIGCONT as u8]);
+        }
+        for process in with(StopAction::Signal).filter(|process| !is_whole || process.group != group) {
+            signal_and_continue(process.pid, signal);
+        }
+        // Only if they are stopped: mpirun passes SIGCONT on, also to suspended wrappers.
+        for process in with(StopAction::Spare).filter(|it| it.group == group && work::is_stopped(it.pid)) {
+            let _ = signal_process(process.pid, SIGCONT as u8);
+        }
+        if !wrappers.is_empty() {
+            self.timers.set(Instant::now() + PERIOD, Timer::Wrappers(key));
+        }
+        if let Some(entry) = self.table.get_mut(key) {
+            entry.suspended = SuspendedWrappers { wrappers, programs: awaited };
+        }
+    }
+
+    /// Lets suspended wrappers have their signal, if their programs have ended.
+    pub(super) fn on_look_at_wrappers(&mut self, key: AttemptKey, now: Instant) {
+        let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state.holds_cores()) else { return };
+        entry.suspended.programs.retain(|pid| tree::is_alive(*pid));
+        if entry.suspended.programs.is_empty() {
+            entry.suspended.wrappers.drain(..).for_each(|pid| signal_and_continue(pid, entry.signal));
+        } else {
+            self.timers.set(now + PERIOD, Timer::Wrappers(key));
+        }
+    }
+}

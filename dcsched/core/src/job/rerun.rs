@@ -1,0 +1,128 @@
+//! An MPI program that knows nothing of dc starts from its beginning, over the files that it has written. Its job
+//! fails instead, unless the attempt is known to have written none. docs/job-states.md has the table.
+
+use super::on::{End, SIGTERM};
+use super::{Action, Job, JobPhase, Phase};
+use dc_model::wire::Footprint;
+use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
+use std::collections::BTreeMap;
+
+/// What the nodes have reported of the kernel. Not durable: without a report, an attempt has written files.
+#[derive(Clone, Default, Debug)]
+pub(super) struct RerunEvidence {
+    uses_dc: bool,
+    /// The last attempt of each subtask that wrote no files.
+    without_files: BTreeMap<SubtaskId, Attempt>,
+    /// The subtask that has failed because it was not run again.
+    refused: Option<SubtaskId>,
+}
+
+impl Job {
+    /// Whether an attempt that may have written files would not be run again.
+    #[must_use]
+    pub fn protects_files(&self) -> bool {
+        self.spec.options.failure.protects_files
+            && !self.evidence.uses_dc
+            && self.durable.gang.as_ref().is_none_or(|shared| shared.checkpoints.is_none())
+    }
+
+    /// The subtask that was not run again, in order to protect its files.
+    pub(crate) fn refused_rerun(&self) -> Option<SubtaskId> {
+        self.evidence.refused
+    }
+
+    pub(super) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: Footprint) {
+        if !self.protects_files() || !self.is_heard(subtask, attempt) {
+            return;
+        }
+        match footprint {
+            Footprint::MayHaveWritten => {}
+            Footprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
+            Footprint::UsesDc => self.evidence.uses_dc = true,
+        }
+    }
+
+    /// Takes the evidence that any end has, also one from a node of an earlier release.
+    pub(super) fn note_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &End) {
+        if end.checkpoint.is_some() || end.progress_cells > 0 {
+            self.on_footprint(subtask, attempt, Footprint::UsesDc);
+        } else if end.outcome.is_start_failure() {
+            self.on_footprint(subtask, attempt, Footprint::NoFiles);
+        }
+    }
+
+    /// Decides whether a subtask whose attempt is over must not run again, nor its gang.
+    pub(super) fn refuses_rerun(&mut self, subtask: SubtaskId) -> bool {
+        let attempt = self.durable.entries[subtask.index()].attempt;
+        let is_asked_for = self.is_requeued(subtask, attempt) && !self.rules.is_preempted;
+        if !self.protects_files() || self.durable.phase != JobPhase::Running || is_asked_for {
+            return false;
+        }
+        let may_have_written = |id: &SubtaskId| {
+            self.durable.entries[id.index()].phase == Phase::Computing
+                && self.evidence.without_files.get(id) != Some(&attempt)
+        };
+        let refuses = self.restarted_with(subtask).iter().any(may_have_written);
+        if refuses {
+            self.evidence.refused.get_or_insert(subtask);
+        }
+        refuses
+    }
+
+    /// An attempt is lost or was stopped. Records its final failure if it must not run again; returns whether so.
+    pub(super) fn fail_if_protected(
+        &mut self,
+        subtask: SubtaskId,
+        why: GiveUp,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        let super::Entry { phase, attempt, .. } = self.durable.entries[subtask.index()];
+        if phase != Phase::Computing || !self.refuses_rerun(subtask) {
+            return false;
+        }
+        let outcome = match why {
+            GiveUp::NodeLost => Outcome::NODE_LOST,
+            GiveUp::StarterLost | GiveUp::RunLost => Outcome::STARTER_DIED,
+            GiveUp::Stopped | GiveUp::Gang => Outcome::Signalled(SIGTERM),
+        };
+        let (checkpoint, advanced, retry) = (None, false, false);
+        self.commit(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
+        true
+    }
+
+    /// The same for a gang, whose failure is that of the first of these subtasks that was launched.
+    pub(super) fn fail_gang_if_protected(
+        &mut self,
+        subtasks: impl IntoIterator<Item = SubtaskId>,
+        why: GiveUp,
+        out: &mut Vec<Action>,
+    ) -> Option<SubtaskId> {
+        let is_launched = |id: &SubtaskId| self.durable.entries[id.index()].phase == Phase::Computing;
+        let first = subtasks.into_iter().find(is_launched)?;
+        self.fail_if_protected(first, why, out).then_some(first)
+    }
+
+    /// A crash has cut off records of a gang's end. Whether these say that it must not run again: its final failure,
+    /// or the success of some of its ranks.
+    pub(super) fn has_protected_end(&self) -> bool {
+        let has_ended = |entry: &super::Entry| matches!(entry.phase, Phase::Failed | Phase::Computed);
+        self.protects_files() && self.durable.entries.iter().any(has_ended) && !self.is_all_computed()
+    }
+
+    /// An independent subtask is lost or was stopped; returns whether it has failed for that.
+    pub(super) fn fail_subtask_if_protected(
+        &mut self,
+        subtask: SubtaskId,
+        why: GiveUp,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if !self.fail_if_protected(subtask, why, out) {
+            return false;
+        }
+        self.live.on_ended(subtask);
+        if !self.spec.options.failure.keep_going {
+            self.on_stop(StopReason::SubtaskFailed, out);
+        }
+        true
+    }
+}

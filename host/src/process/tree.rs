@@ -1,0 +1,98 @@
+//! A snapshot of processes and their descendants: what a signal would do to each, and which pipes connect them.
+
+use super::children;
+use nix::unistd::Pid;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+
+const SHELLS: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
+
+/// Device and inode.
+pub type PipeId = (u64, u64);
+
+/// A live process.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TreeProcess {
+    pub pid: Pid,
+    /// The index of its parent, which is lower than its own; `None` for a root.
+    pub parent: Option<usize>,
+    pub group: Pid,
+    pub name: String,
+    /// Whether its executable is a shell; its name is that of its script.
+    pub is_shell: bool,
+    /// Whether it catches, blocks or ignores the signal.
+    pub survives: bool,
+    /// Its standard input, if that is a pipe.
+    pub reads: Option<PipeId>,
+    pub writes: Vec<PipeId>,
+}
+
+/// These processes and their descendants, parents first. Those that end meanwhile are left out.
+#[must_use]
+pub fn snapshot(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
+    let mut tree: Vec<_> = roots.iter().filter_map(|pid| read(*pid, None, signal)).collect();
+    let mut next = 0;
+    while let Some(pid) = tree.get(next).map(|process| process.pid) {
+        let children = children::of(pid).unwrap_or_default();
+        tree.extend(children.into_iter().filter_map(|child| read(child, Some(next), signal)));
+        next += 1;
+    }
+    // Descriptors are listed only where a pipe could matter.
+    if tree.iter().any(|process| process.parent.is_some() && process.reads.is_some()) || roots.len() > 1 {
+        tree.iter_mut().for_each(|process| process.writes = written_pipes(process.pid));
+    }
+    tree
+}
+
+/// Whether the process exists, and is no zombie.
+#[must_use]
+pub fn is_alive(pid: Pid) -> bool {
+    live_status(pid).is_some()
+}
+
+fn live_status(pid: Pid) -> Option<String> {
+    let status = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/status")).ok()?).into_owned();
+    (!field(&status, "State:")?.starts_with(['Z', 'X'])).then_some(status)
+}
+
+fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+}
+
+fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
+    let status = live_status(pid)?;
+    let bit = 1u128.checked_shl(u32::from(signal).saturating_sub(1)).unwrap_or(0);
+    let mask = |name| u128::from_str_radix(field(&status, name)?, 16).ok();
+    Some(TreeProcess {
+        pid,
+        parent,
+        group: nix::unistd::getpgid(Some(pid)).ok()?,
+        name: field(&status, "Name:")?.to_owned(),
+        is_shell: fs::read_link(format!("/proc/{pid}/exe"))
+            .is_ok_and(|exe| SHELLS.iter().any(|it| exe.ends_with(it))),
+        survives: ["SigCgt:", "SigBlk:", "SigIgn:"].into_iter().filter_map(mask).any(|mask| mask & bit != 0),
+        reads: pipe(format!("/proc/{pid}/fd/0").as_ref()),
+        writes: Vec::new(),
+    })
+}
+
+/// The pipe without a name behind a descriptor. Only the link is read: a file's own file system may hang.
+fn pipe(descriptor: &Path) -> Option<PipeId> {
+    fs::read_link(descriptor).ok().filter(|target| !target.is_absolute())?;
+    let meta = fs::metadata(descriptor).ok().filter(|meta| meta.file_type().is_fifo())?;
+    Some((meta.dev(), meta.ino()))
+}
+
+fn written_pipes(pid: Pid) -> Vec<PipeId> {
+    writing_descriptors(pid).filter_map(|descriptor| pipe(&descriptor)).collect()
+}
+
+/// The links in /proc of the descriptors that a process has open for writing.
+pub fn writing_descriptors(pid: Pid) -> impl Iterator<Item = std::path::PathBuf> {
+    const OWNER_WRITES: u32 = 0o200;
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    descriptors
+        .filter(|fd| fd.metadata().is_ok_and(|link| link.mode() & OWNER_WRITES != 0))
+        .map(|fd| fd.path())
+}

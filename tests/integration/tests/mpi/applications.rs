@@ -1,0 +1,27 @@
+//! Debian's LAMMPS and GROMACS keep their restart files and get their grace, as under mpirun. The scripts and inputs are
+//! in `applications/`.
+
+use dc_integration::{Scratch, root};
+use std::time::Duration;
+
+fn run(script: &str, program: &str) {
+    let place = Scratch::new();
+    if place.ask("sh").arg("-c").arg(format!("command -v {program}")).run().code() != 0 {
+        return dc_kit::skip!("needs {program}: apt-get install lammps gromacs");
+    }
+    let bash = place.ask("bash").arg(root().join("tests/integration/tests/mpi/applications").join(script));
+    print!("{}", bash.start().finish_within(Duration::from_secs(900)).ends_with(0).out());
+    place.nothing_runs();
+}
+
+#[test]
+#[ignore = "needs the package lammps; a part of tools/trust"]
+fn lammps_keeps_its_files_after_a_killed_rank() {
+    run("lammps.sh", "lmp");
+}
+
+#[test]
+#[ignore = "needs the package gromacs; a part of tools/trust"]
+fn gromacs_saves_behind_a_shell() {
+    run("gromacs.sh", "gmx_mpi");
+}
