@@ -22,6 +22,8 @@ pub struct Connection {
     place: String,
     /// The allocation whose nodes are asked for.
     pub(super) allocation: Option<u64>,
+    /// See [`Target::own_job`].
+    pub(super) own_job: Option<(u64, Option<u32>)>,
     /// Set if it is dialled again after a loss: another scheduler may take over, or an outage is waited out.
     pub(super) redials: Option<Arc<Target>>,
     /// Whether it has asked to follow a job, which a new connection would not do.
@@ -65,6 +67,7 @@ impl Connection {
             place: place.to_string(),
             at: place,
             allocation: target.allocation,
+            own_job: target.own_job,
             redials: None,
             is_following: false,
             awaited: None,

@@ -68,7 +68,8 @@ impl Connection {
         let (request, mut repeats) = (self.next_request(), 0);
         let question = question(request);
         loop {
-            let answer = self.send(&question).and_then(|()| read(self, request));
+            let sent = self.name_own_job(&question).and_then(|()| self.send(&question));
+            let answer = sent.and_then(|()| read(self, request));
             match (answer, self.redials.clone()) {
                 (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
                     return Err(ClusterError::Unknown(Box::new(error)));
@@ -90,6 +91,14 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Precedes a request that may stop the job that this process runs in.
+    fn name_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
+        use FromClient::{Cancel, CancelTasks, Change, InJob};
+        let may_stop = matches!(question, Cancel { .. } | CancelTasks { .. } | Change { .. });
+        let own_job = self.own_job.filter(|_| may_stop && self.version() >= dc_model::VERSION_7);
+        own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
     }
 
     /// The error for an answer of the wrong kind.

@@ -43,6 +43,8 @@ pub struct Target {
     pub is_private: bool,
     /// Whether this process runs in a batch script, and so waits for an absent scheduler without a limit.
     pub is_in_job: bool,
+    /// The job that this process runs in, and the index of its task in an array.
+    pub own_job: Option<(u64, Option<u32>)>,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
     /// The job that `key` is for, if the user has no key on this node.
@@ -133,6 +135,8 @@ impl Target {
         target.allocation = given.map(number).transpose()?;
         target.is_in_job =
             var("DC_JOB_ID").is_some() && (target.allocation.is_some() || var("DC_ARRAY_TASK_ID").is_some());
+        let task = var("DC_ARRAY_TASK_ID").and_then(|index| index.to_str()?.parse().ok());
+        target.own_job = var("DC_JOB_ID").and_then(|id| Some((id.to_str()?.parse().ok()?, task)));
         if let Some(job) = job {
             job.apply(&mut target, named);
         }
@@ -157,6 +161,7 @@ impl Target {
             is_named,
             is_private: false,
             is_in_job: false,
+            own_job: None,
             allocation: None,
             key_of_job: None,
         }

@@ -6,7 +6,7 @@
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
-use dc_model::{Counts, TimeSpec, timespec};
+use dc_model::{Counts, LaunchStage, Outcome, TimeSpec, timespec};
 use dcsched::rules::Rules;
 use dcsched::sim::site::preempt::{Assumed, Victims, losses};
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};
@@ -30,8 +30,8 @@ fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
 }
 
 /// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
-/// `every` so often, and one on request in the time `saves`. The other
-/// keys are named after the options of dcrun and dcbatch.
+/// `every` so often, and one on request in the time `saves`. A `typo` is in the `output` path or in the script.
+/// The other keys are named after the options of dcrun and dcbatch.
 fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
     let number = |key, default: u32| keys.get(key).map_or(default, |value| value.parse().unwrap());
@@ -48,6 +48,10 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
             is_stubborn: keys.contains_key("stubborn"),
             ..Saving::default()
         },
+        mistake: keys.get("typo").map(|place| match *place {
+            "output" => Outcome::NotLaunched { stage: LaunchStage::Files, errno: 2 },
+            _ => Outcome::Exited(127),
+        }),
         ..Work::of(ns(keys["takes"]))
     };
     let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
@@ -360,9 +364,14 @@ fn check_site_rules(site: &Site, seed: u64) {
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
 }
 
-/// Random jobs of all kinds in three queues. Each preemption is for a job of a higher queue, which starts within the grace.
-#[test]
-fn no_victim_stops_in_vain_and_all_end_well() {
+fn job_of(seen: &Seen) -> u64 {
+    let (Seen::Launched(job, _) | Seen::Ended(job, _) | Seen::Asked(job) | Seen::Preempted(job, _)) = seen;
+    *job
+}
+
+/// Random jobs of all kinds in three queues. Each preemption must be for a job of a higher queue, which starts within the
+/// grace. Gives the number of preemptions.
+fn preempt_at_random(seed: u64) -> Result<u64, String> {
     const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
         { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";
     let kinds = [
@@ -379,55 +388,57 @@ fn no_victim_stops_in_vain_and_all_end_well() {
         "dcbatch c=0",
         "dcbatch N=2 gpus=1",
     ];
-    let (mut preemptions, seeds) = (0, std::env::var("DC_SEEDS").map_or(6, |it| it.parse().unwrap()));
-    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89).
-    for seed in (0..seeds).chain([11, 34, 63, 89]) {
-        let (mut site, mut random, mut queues) =
-            (Site::default(), dc_kit::random::Random::of(seed), Vec::new());
-        let mut pick = |count: usize| random.below(count as u64) as usize;
-        let mut lines = Vec::new();
-        site.step(rules(RULES));
-        site.add_nodes(4, 4, &gpus(2));
-        for job in 1..=60 {
-            queues.push(["a", "a", "b", "c"][pick(4)]);
-            let (kind, saving) =
-                (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
-            let line = format!(
-                "{kind} {saving} p={} user={} takes={}s",
-                queues[queues.len() - 1],
-                pick(3),
-                1 + pick(900)
-            );
-            let words: Vec<_> = line.split_whitespace().collect();
-            assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
-            lines.push(format!("{} s: job {job}: {line}", site.now / SECOND));
-            site.run_until(site.now + pick(400) as u64 * SECOND);
+    let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+    let mut pick = |count: usize| random.below(count as u64) as usize;
+    let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
+    site.step(rules(RULES));
+    site.add_nodes(4, 4, &gpus(2));
+    for job in 1..=60 {
+        let queue = ["a", "a", "b", "c"][pick(4)];
+        let (kind, saving) = (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
+        let line = format!("{kind} {saving} p={queue} user={} takes={}s", pick(3), 1 + pick(900));
+        let words: Vec<_> = line.split_whitespace().collect();
+        assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+        queues.push(queue);
+        lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND));
+        site.run_until(site.now + pick(400) as u64 * SECOND);
+    }
+    site.run_until(ns("3d"));
+    if site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count() != 60 {
+        return Err("not all jobs end well".to_owned());
+    }
+    for (index, (at, seen)) in site.seen.iter().enumerate() {
+        let Seen::Preempted(job, by) = *seen else { continue };
+        let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
+        let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+        if !starts || queues[job as usize - 1] >= queues[by as usize - 1] {
+            let story = site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("3m"));
+            let jobs: BTreeSet<_> = story.clone().map(|it| job_of(&it.1) as usize).collect();
+            let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
+            let story = jobs.chain(story.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND)));
+            let story = story.collect::<Vec<_>>().join("\n");
+            return Err(format!("job {job} must not stop for job {by} at {} s\n{story}", at / SECOND));
         }
-        site.run_until(ns("3d"));
-        assert_eq!(
-            site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(),
-            60,
-            "seed {seed}"
-        );
-        for (index, (at, seen)) in site.seen.iter().enumerate() {
-            let Seen::Preempted(job, by) = *seen else { continue };
-            let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
-            // A job of the middle queue may lose its cores again before its launch.
-            let starts = soon.any(
-                |it| matches!(it.1, Seen::Launched(other, _) | Seen::Preempted(other, _) if other == by),
-            );
-            let story =
-                site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("5m")).map(|it| (it.0 / SECOND, &it.1));
-            assert!(
-                starts,
-                "seed {seed}: job {job} stops for {by} in vain: {:?}\n{lines:#?}",
-                story.collect::<Vec<_>>()
-            );
-            assert!(queues[job as usize - 1] < queues[by as usize - 1], "seed {seed}: job {job} by {by}");
-            preemptions += 1;
+        preemptions += 1;
+    }
+    Ok(preemptions)
+}
+
+/// `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on.
+#[test]
+fn no_victim_stops_in_vain_and_all_end_well() {
+    let (first, count) = (dc_kit::random::count("DC_SEED", 0), dc_kit::random::count("DC_SEEDS", 6));
+    let (mut preemptions, mut failures) = (0, Vec::new());
+    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89).
+    for seed in (first..first + count).chain([11, 34, 63, 89]) {
+        match preempt_at_random(seed) {
+            Ok(count) => preemptions += count,
+            Err(story) => failures.push(format!("DC_SEED={seed}: {story}")),
         }
     }
-    assert!(preemptions > 20 * seeds, "{preemptions}");
+    println!("trust: {count} sites with three queues: {preemptions} preemptions");
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert!(preemptions > 20 * count, "{preemptions}");
 }
 
 /// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.

@@ -4,6 +4,8 @@ use crate::EndState;
 
 /// The time limit of the command, in seconds.
 pub const LIMIT_S: u64 = 60;
+/// The key with which the command is submitted as a job: this, and the number of the job that ended.
+pub const KEY: &[u8; 8] = b"dcnotify";
 
 /// A job on one machine has no `id`.
 #[must_use]

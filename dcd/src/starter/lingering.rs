@@ -155,10 +155,14 @@ impl Starter {
         }
         let work = Work::of(&self.left_by(key));
         let (is_untimed, grace) = (self.is_frozen || !self.spawned_pids(key).is_empty(), self.grace());
+        let stop = self.table.get(key).map(|entry| entry.signal).filter(|signal| *signal != 0);
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.left.as_mut()) else { return };
         let (stirs, workers) =
             (work.has_changed(&left.work), work.is_more_than(&left.work, now - left.looked));
         (left.looked, left.work) = (now, work);
+        if let Some(signal) = stop {
+            return if workers { self.stop_by(key, signal) } else { self.on_event(key, Event::Idle) };
+        }
         if is_untimed {
             // Frozen processes cannot work, and spawned ones belong to the job: the time starts again.
             left.since = now;

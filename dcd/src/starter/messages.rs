@@ -84,6 +84,10 @@ impl Starter {
             return;
         }
         let Some(key) = self.table.of_subtask(subtask, attempt) else { return };
+        if i32::from(signal) != SIGKILL && self.is_lingering_script(key) {
+            // The next look at its processes decides: only if they work has the script anything left to stop.
+            return self.table.get_mut(key).into_iter().for_each(|entry| entry.signal = signal);
+        }
         let was = self.table.get(key).map(|entry| (entry.state, entry.signal));
         // The same stop was received over another connection.
         if matches!(was, Some((State::Stopping | State::Leaving, was)) if was == signal) {

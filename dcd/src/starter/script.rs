@@ -2,6 +2,7 @@
 //! and their TMPDIR.
 
 use super::Starter;
+use super::attempt::State;
 use super::table::AttemptKey;
 use super::timers::Timer;
 use super::tmpdir::{self, TmpDirs};
@@ -33,10 +34,20 @@ impl Starter {
     }
 
     pub(super) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
+        // An attempt that has ended is not told that it is stopped.
+        self.on_children();
         match self.table.of_subtask(subtask, attempt) {
+            Some(key) if self.is_lingering_script(key) => {}
             Some(key) => self.remark(key, &text),
             None => drop(self.scripts.remarks.insert(subtask, text)),
         }
+    }
+
+    /// Whether a script has exited, and the processes that it has left behind are being watched.
+    pub(super) fn is_lingering_script(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && !self.is_frozen
+            && self.table.get(key).is_some_and(|it| it.state == State::Lingering)
     }
 
     /// Whether this is a script's first run. Its attempt may have any number, after failures to start.

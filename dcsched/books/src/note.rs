@@ -48,7 +48,7 @@ pub enum Note {
     Holds { job: u64, cores: u32 },
     /// Takes effect with the decision that ends the job, or the attempt of an array's task.
     Closing(Vec<Entry>),
-    /// The entry of a task that was cancelled by an earlier decision, and has ended since.
+    /// The entry of a task that was cancelled by an earlier decision, and has ended since. Only earlier releases wrote it.
     Cancelled { subtask: SubtaskId, entry: Box<Entry> },
     /// The database has this many more of the closed entries, oldest first.
     Booked { count: u32 },

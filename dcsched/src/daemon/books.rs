@@ -59,8 +59,6 @@ pub struct Books {
     pub reported: Usage,
     /// The outcome and the run time of that report, in ns.
     pub reported_run: Option<(dc_model::Outcome, u64)>,
-    /// Entries of cancelled tasks that wait for the report with their usage.
-    pub cancelled: BTreeMap<(u64, dc_model::SubtaskId), Entry>,
 }
 
 impl Books {
@@ -69,15 +67,7 @@ impl Books {
         let done = Inbox::of_thread("books", move |post| {
             works.iter().for_each(|work| post.send(perform(&path, work)))
         })?;
-        Ok(Self {
-            work,
-            done,
-            writing: Writing::Due(0),
-            trouble: None,
-            reported: Usage::default(),
-            reported_run: None,
-            cancelled: BTreeMap::new(),
-        })
+        Ok(Self { work, done, writing: Writing::Due(0), trouble: None, reported: Usage::default(), reported_run: None })
     }
 
     pub fn ready_fd(&self) -> BorrowedFd<'_> {

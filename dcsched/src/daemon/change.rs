@@ -64,7 +64,11 @@ impl Daemon {
             }
             info!(job = id, uid = party.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
-            let tasks = change.tasks.as_ref().map_or(0, |tasks| self.core.running_tasks(*id, tasks).len());
+            let running = change.tasks.as_ref().map(|tasks| self.core.running_tasks(*id, tasks));
+            if change.requeue {
+                self.note_own_stop(link, *id, running.as_deref())?;
+            }
+            let tasks = running.map_or(0, |running| running.len());
             lines.push(match (change.requeue, change.held) {
                 _ if tasks == 1 => format!("1 task of job {id} is being stopped and requeued"),
                 _ if tasks > 1 => format!("{tasks} tasks of job {id} are being stopped and requeued"),

@@ -103,6 +103,9 @@ impl Daemon {
             FromClient::CancelTasks { request, job, tasks } => {
                 self.on_cancel_tasks(link, party, request, job, &tasks)?;
             }
+            FromClient::InJob { job, task } => {
+                self.links.get_mut(link).into_iter().for_each(|it| it.in_job = Some((job, task)));
+            }
             FromClient::Change { request, jobs, change } => {
                 self.on_change(link, party, request, &jobs, change)?;
             }

@@ -181,8 +181,8 @@ impl Daemon {
                     waiting.push(index);
                     continue;
                 }
+                Phase::Computing if view.is_cancelled(subtask) => "stopping",
                 Phase::Computing => self.running_state(view),
-                Phase::Failed if self.books.cancelled.contains_key(&(view.id, subtask)) => "stopping",
                 _ => continue,
             };
             let since = self.noted.ledger.attempt(view.id, subtask).map_or(now.tick, |attempt| attempt.since);

@@ -63,6 +63,8 @@ pub struct Link {
     pub key_name: Option<String>,
     /// The user of a local connection, counted against the user's share.
     pub local_uid: Option<u32>,
+    /// The job that a command says it runs in, and the index of its task.
+    pub in_job: Option<(u64, Option<u32>)>,
     /// Nothing more is read from it until this is over.
     pub parked: Option<Parked>,
     /// Messages that did not fit into the connection's queue.
@@ -97,6 +99,7 @@ impl Link {
             party: None,
             key_name: None,
             local_uid,
+            in_job: None,
             parked: None,
             backlog: VecDeque::new(),
             backlog_bytes: 0,

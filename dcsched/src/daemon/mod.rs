@@ -38,6 +38,7 @@ mod noted;
 mod notify;
 mod open;
 mod operator;
+mod own_stop;
 mod peers;
 mod perform;
 mod places;

@@ -167,9 +167,8 @@ impl Daemon {
         if is_new && is_for_people {
             self.pass_on(node, job, frame);
         }
-        if let FromStarter::Ended { subtask, usage, outcome, ran_ns, .. } = report {
+        if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
             (self.books.reported, self.books.reported_run) = (usage, Some((outcome, ran_ns)));
-            id.map_or(Ok(()), |id| self.close_cancelled_task(id, subtask))?;
         }
         self.step(Event::Report { node, job, starter, seq, report: Box::new(report) })?;
         Ok(Ok(()))

@@ -16,8 +16,6 @@ use tracing::warn;
 
 /// The record type of a notification.
 pub const OWED: u16 = 63;
-/// The key of its submission: this, and the number of the job that ended.
-const KEY: &[u8; 8] = b"dcnotify";
 /// A refused submission is repeated for an hour.
 const PAUSE_NS: u64 = 10_000_000_000;
 const TRIES_MAX: u32 = 360;
@@ -75,7 +73,7 @@ impl Owed {
                 self.add(announced.filter(|it| it.0 == *job))
             }
             ClusterRecord::Submitted { key, uid, .. } => {
-                if let Some(job) = key.strip_prefix(KEY).and_then(|job| Reader::new(job).u64().ok())
+                if let Some(job) = key.strip_prefix(notify::KEY).and_then(|job| Reader::new(job).u64().ok())
                     && self.by_job.get(&job).is_some_and(|owed| owed.uid == *uid)
                 {
                     self.by_job.remove(&job);
@@ -163,7 +161,7 @@ impl Daemon {
             }
             let Some((_, job, tries)) = owed.queue.pop_first() else { break };
             let Some(Notification { uid, wants, record }) = owed.by_job.get(&job).cloned() else { continue };
-            match self.submit_for(uid, [*KEY, job.to_le_bytes()], wants, &record)? {
+            match self.submit_for(uid, [*notify::KEY, job.to_le_bytes()], wants, &record)? {
                 Ok(_) => {}
                 Err(_) if tries < TRIES_MAX => {
                     self.noted.owed.queue.insert((clock::now() + PAUSE_NS, job, tries + 1));

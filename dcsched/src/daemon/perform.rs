@@ -42,8 +42,9 @@ impl Daemon {
             }
             Action::Refused { request, status, text } => {
                 if let Some(asked) = self.requests.remove(&request) {
+                    // A script learns of its stop from the refusal of a step, so that stop must be on disk.
                     let message = ToClient::Refused { request: asked.request, status, text };
-                    self.send_client(asked.link, &message);
+                    self.answer_durably(asked.link, &message);
                 }
             }
             Action::Allocated { allocation, .. } => debug!(allocation, "allocation stored"),
@@ -208,6 +209,8 @@ impl Daemon {
             | ClusterRecord::Interrupted { .. }
             | ClusterRecord::StepLost { .. }
             | ClusterRecord::Rerun { .. }
+            | ClusterRecord::StopNoted { .. }
+            | ClusterRecord::PreemptionBar { .. }
             | ClusterRecord::Restored { .. }
             | ClusterRecord::AllocationDrops { .. }
             | ClusterRecord::JobBegan { .. }

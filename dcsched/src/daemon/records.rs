@@ -1,8 +1,8 @@
 //! The scheduler's decisions as journal records: a type and a payload each, drawn in docs/journal-format.md.
 //! A submission too long for one record is cut into pieces, which count once the last one is there.
 
-use dc_model::cluster::ClusterRecord;
-use dc_model::codec::{DecodeError, Delimited, Format, Present, Reader, Text, Variants, Writer};
+use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::codec::{DecodeError, Delimited, Format, Present, Reader, Text, Variants, Writer, ZeroIsNone};
 use dc_model::stored::Stored;
 use dc_model::{Counts, Record, layout, layouts};
 use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescribed};
@@ -52,11 +52,16 @@ layouts! { Journal;
         48 => Charged { account: Text<64>, uid, consumed: Stored; gpu_ms },
         49 => Timed { kernel, cells, ns },
         50 => AllocationDrops { allocation, node },
-        53 => Preempted { job, subtask, by, at, lost_ms },
+        53 => Preempted { job, subtask, by, at, lost_ms; attempt: ZeroIsNone<Stored> },
         68 => StepLost { job, subtask, attempt, node },
         76 => NodeBooted { node, boot, at },
         77 => AxisGap { from, until, error_ns },
         78 => NodeDown { job, ns, nodes, subtasks },
+        79 => StopNoted { job, note },
+        80 => PreemptionBar { job, subtask, is_barred },
+    }
+    enum StopNote: u8, "note on a stop" {
+        1 => Known { subtask, attempt }, 2 => Cancelled { subtask, attempt }, 3 => EndedFirst { subtask },
     }
 }
 
@@ -216,6 +221,12 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
                 ("lost_ms", json!(lost_ms)),
             ],
         ),
+        Ok(ClusterRecord::StopNoted { job, note }) => {
+            named("stop-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+        }
+        Ok(ClusterRecord::PreemptionBar { job, is_barred, .. }) => {
+            named("preemption-bar", vec![("job", json!(job)), ("barred", json!(is_barred))])
+        }
         Ok(ClusterRecord::Rerun { job, subtask }) => {
             named("rerun", vec![("job", json!(job)), ("subtask", json!(subtask.0))])
         }

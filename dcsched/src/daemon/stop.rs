@@ -75,6 +75,7 @@ impl Daemon {
         let stopped = outcomes.iter().filter(|(_, what)| *what == Cancelled::Stopping).map(|(id, _)| *id);
         let stopped: Vec<JobId> = stopped.collect();
         info!(jobs = stopped.len(), first = stopped.first(), uid = party.uid(), "cancel");
+        stopped.iter().try_for_each(|id| self.note_own_stop(link, *id, None))?;
         self.step(Event::Cancel { jobs: stopped })?;
         let uid = party.uid().unwrap_or_default();
         self.answer_durably(link, &ToClient::Cancelled { request, uid, jobs: outcomes });

@@ -75,19 +75,8 @@ impl Daemon {
         {
             EndState::Preempted.word().clone_into(&mut task.state);
         }
-        if self.core.job(job).and_then(|view| view.job()?.running(subtask)).is_some() {
-            self.books.cancelled.extend(task.take().map(|task| ((job, subtask), task)));
-        }
         // An empty note replaces one whose decision was cut off the journal.
         self.note(Note::Closing(task.into_iter().collect()).encode())
-    }
-
-    /// Notes the entry of a task that was cancelled while it ran, with the usage that its node reports.
-    pub(super) fn close_cancelled_task(&mut self, job: JobId, subtask: SubtaskId) -> Result<(), Failed> {
-        let Some(task) = self.books.cancelled.remove(&(job, subtask)) else { return Ok(()) };
-        let usage = std::mem::take(&mut self.books.reported);
-        let entry = Box::new(Entry { cpu_ms: usage.cpu_us / 1000, peak_bytes: usage.peak_bytes, ..task });
-        self.note(Note::Cancelled { subtask, entry }.encode())
     }
 
     fn running_task(&self, array: &Entry, subtask: SubtaskId) -> Option<Entry> {
@@ -139,9 +128,6 @@ impl Daemon {
             match state.map_or(Phase::Waiting, |state| state.phase) {
                 Phase::Computed | Phase::Merging | Phase::Completed => {}
                 Phase::Failed if outcome != Some(Outcome::CANCELLED) => {}
-                _ if self.books.cancelled.contains_key(&(array.id, subtask)) => {
-                    entries.push(self.books.cancelled[&(array.id, subtask)].clone())
-                }
                 Phase::Computing => entries.extend(self.running_task(array, subtask)),
                 _ if self.noted.ledger.was_stopped(array.id, subtask) => {}
                 Phase::Waiting | Phase::Granted if array.ended_ms == NOT_ENDED => waiting.push(index),

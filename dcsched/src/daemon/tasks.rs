@@ -43,6 +43,7 @@ impl Daemon {
                     1 => format!("1 task of job {job} is cancelled"),
                     count => format!("{count} tasks of job {job} are cancelled"),
                 };
+                self.note_own_stop(link, job, Some(&subtasks))?;
                 self.step(Event::CancelTasks { job, subtasks })?;
                 self.answer_durably(link, &ToClient::Text { request, text });
             }

@@ -82,7 +82,6 @@ impl Daemon {
                 let Some(entry) = self.final_entry(job, status) else { return Ok(()) };
                 let mut entries = self.open_tasks(&entry);
                 entries.push(entry);
-                self.books.cancelled.retain(|(of, _), _| *of != job);
                 self.note(Note::Closing(entries).encode())
             }
             _ => Ok(()),

@@ -42,6 +42,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
     (0x5b, "cancel tasks", 8 << 20),
     (0x5d, "horizon", 64),
+    (0x5e, "in job", 64),
     (0x5f, "results refused", 8 << 20),
 ];
 
@@ -149,6 +150,12 @@ pub enum FromClient {
         request: u64,
         job: u64,
         tasks: Array,
+    },
+    /// The command runs in this job, which its next requests may stop. It has no answer. Since version 7.
+    InJob {
+        job: u64,
+        /// The index of the task, in an array.
+        task: Option<u32>,
     },
     /// Changes jobs that wait: all of them, or none. Since version [`ALLOCATIONS_SINCE`].
     Change {

@@ -141,6 +141,7 @@ layouts! { Wire;
         0x59 => Cron { request, ask },
         0x5b => CancelTasks { request, job, tasks },
         0x5d => Horizon { job, left_ns },
+        0x5e => InJob { job, task },
         0x5f => ResultsRefused { job, subtasks },
     }
     enum Order: u8, "request about fail-over" { 1 => List, 2 => HandOver { to: Text<64> }, 3 => ShareKeys }

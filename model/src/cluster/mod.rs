@@ -49,7 +49,7 @@ pub use peer::{FromPeer, ToPeer};
 pub use policy::{Licenses, PolicyChange, PolicyTexts, PolicyWants};
 pub use position::Position;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
-pub use record::{ClusterRecord, corrected};
+pub use record::{ClusterRecord, StopNote, corrected};
 pub use relay::{FromRelayed, ToRelayed};
 pub use rows::{JobRow, NodeRow, NodeState, SubtaskRow};
 pub use site::{LicenseRow, QosRow, ReservationRow, Site};

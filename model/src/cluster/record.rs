@@ -78,6 +78,17 @@ pub enum ClusterRecord {
         at: u64,
         /// Estimated core time since its last checkpoint.
         lost_ms: u64,
+        /// The stopped attempt of `subtask`.
+        attempt: Option<Attempt>,
+    },
+    /// A fact about an attempt that was ordered to stop.
+    StopNoted { job: u64, note: StopNote },
+    /// A job that has preempted has failed to start, and may not preempt again; or it has started after all.
+    PreemptionBar {
+        job: u64,
+        /// The subtask that has failed to start; `None`: a node has refused the whole job.
+        subtask: Option<SubtaskId>,
+        is_barred: bool,
     },
     /// Nodes keep the files of a job that ends early, until it is resumed or forgotten.
     FilesKept { job: u64 },
@@ -143,6 +154,16 @@ pub enum ClusterRecord {
     },
     /// An operator drains a node (nothing new starts there), or puts it back into use.
     NodeDrain { node: u32, drain: bool, reason: String },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StopNote {
+    /// The script has learned of its stop without a signal: any end of this attempt counts as that stop.
+    Known { subtask: SubtaskId, attempt: Attempt },
+    /// The task is cancelled, unless this attempt has ended before its signal.
+    Cancelled { subtask: SubtaskId, attempt: Attempt },
+    /// The victim of the latest preemption of this subtask, or of the whole job, had ended before its signal.
+    EndedFirst { subtask: Option<SubtaskId> },
 }
 
 /// A past time after the correction of a [`ClusterRecord::AxisGap`]. 0 stands for never, and stays.

@@ -171,6 +171,7 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Horizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
         FromClient::Forget { request: 1, nodes: vec!["n1".into()] },
+        FromClient::InJob { job: 7, task: Some(3) },
         FromClient::Cancel { request: 1, jobs: vec![2, 3], states: vec!["waiting".into()] },
         FromClient::Enrol(Box::new(Enrol {
             request: 1,

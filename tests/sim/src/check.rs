@@ -28,6 +28,8 @@ pub struct Run {
     pub script_nodes: Vec<String>,
     pub has_lost_node: bool,
     /// The scheduler has stopped the script for the loss of a step.
+    pub is_stopped_for_step: bool,
+    /// A script that went on to its end although its step had failed.
     pub has_lost_step: bool,
     /// Its starter has dropped the report of its end: no fault can lose that any more.
     pub is_acknowledged: bool,
@@ -105,9 +107,7 @@ impl Checker {
             |(other, run): (&Key, &Run)| other.2 == earlier.2 && (run.is_excused || !run.has_begun);
         let may_repeat = match job.work.kind {
             Kind::Gang => job.wants.step.is_none() && self.of_job(key.0).any(is_broken),
-            _ if run.has_lost_step => true,
-            // A script that fails while a user requeues it runs again.
-            kind if kind.is_script() && run.is_requeued && run.exit.is_some_and(|it| it != 0) => true,
+            _ if run.is_stopped_for_step || run.is_cut_short() => true,
             _ => run.is_excused && run.reported.is_none(),
         };
         let is_forbidden = job.wants.no_requeue && !run.is_requeued;

@@ -55,6 +55,8 @@ impl World {
             Kind::Script => "scripts",
             Kind::Array => "arrays",
         });
+        self.check_own_ends(at, status);
+        let job = &self.jobs[at];
         if status != 0 {
             return self.checker.require(self.may_fail(at, status), Violation::Failed(at, status));
         }

@@ -1,10 +1,13 @@
 //! Worlds with a queue that preempts: their rules, and the checkers of the scheduler's victims.
 
 use crate::any::{Wanted, uuid};
-use crate::run::{SECOND, World};
+use crate::check::Run;
+use crate::run::{SECOND, SIGKILL, World};
+use crate::starter::{Context, Starter};
 use crate::violation::Violation;
-use dc_model::cluster::ClusterRecord;
-use dc_model::{Outcome, Record};
+use crate::work::Kind;
+use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::{Attempt, Outcome, Record, SubtaskId};
 use dcsched::sim::Random;
 use dcsched_core::cluster::{Calendar, Event, Policy, Queue};
 
@@ -22,7 +25,71 @@ pub fn make_some_urgent(random: &mut Random, jobs: &mut [Wanted]) {
     jobs.iter_mut().filter(|_| random.chance(400)).for_each(|job| job.wants.ticket.queue = URGENT.to_owned());
 }
 
+impl Run {
+    /// Whether a script has lost its step while it was being stopped.
+    pub fn is_cut_short(&self) -> bool {
+        self.has_lost_step && (self.is_preempted || self.is_requeued)
+    }
+}
+
+impl Starter {
+    /// Lets some scripts end before the signal of their stop: at once, or when their step is over.
+    pub fn outruns(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8, cx: &mut Context) -> bool {
+        let may_end =
+            signal != SIGKILL && self.paused_since().is_none() && cx.jobs[self.job].work.kind.is_script();
+        let Some(process) = self.processes.get_mut(&subtask).filter(|it| it.launch.attempt == attempt) else {
+            return false;
+        };
+        let is_step_accepted = process.step.is_none_or(|step| cx.jobs[step].id.is_some());
+        if !(may_end && process.ends.is_some() && is_step_accepted && cx.random.chance(400)) {
+            return false;
+        }
+        process.ends = Some(cx.clock);
+        self.reap(cx);
+        true
+    }
+}
+
 impl World {
+    /// A script whose own end the scheduler has received never runs again, which [`Violation::Recomputed`] checks. It also
+    /// keeps its status, unless the stop has taken its step from it.
+    pub fn check_own_ends(&mut self, at: usize, status: u8) {
+        let (job, mut counts, mut violations) = (&self.jobs[at], Vec::new(), Vec::new());
+        let stopped = self.checker.of_job(at).filter(|(_, run)| run.is_preempted || run.is_requeued);
+        for (&key, run) in stopped.filter(|(_, run)| job.work.kind.is_script() && run.reported.is_some()) {
+            let records = || self.disk.records.iter();
+            let is_of_run = |subtask: &SubtaskId, attempt: &Attempt| (at, *subtask, *attempt) == key;
+            let recorded = records().find_map(|it| match it {
+                ClusterRecord::Job { job: id, record } if Some(*id) == job.id => match record {
+                    Record::Done { subtask, attempt, .. } if is_of_run(subtask, attempt) => Some(0),
+                    Record::AttemptFailed { subtask, attempt, outcome, .. }
+                        if is_of_run(subtask, attempt) =>
+                    {
+                        Some(outcome.status())
+                    }
+                    _ => None,
+                },
+                _ => None,
+            });
+            let is_noted = records().any(|it| {
+                matches!(it, ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } }
+                    if Some(*id) == job.id && is_of_run(subtask, attempt))
+            });
+            if !run.has_lost_step {
+                counts.push("scripts ended before their signal");
+                let is_kept =
+                    recorded == run.exit && (job.work.kind != Kind::Script || run.exit == Some(status));
+                violations.extend((!is_kept).then_some(Violation::OwnEndIgnored(key)));
+            } else if is_noted || !self.faults.loses_nodes() {
+                // With other faults the step may have failed before the stop.
+                counts.push("scripts ended without their stopped step");
+                violations.extend((recorded == Some(0)).then_some(Violation::StepNotDone(key)));
+            }
+        }
+        counts.into_iter().for_each(|what| self.checker.count(what));
+        violations.into_iter().for_each(|violation| self.checker.fail(violation));
+    }
+
     /// A preemption excuses the loss of its attempts. Their stops wait for the disk, as those of dcsched do.
     pub fn check_preemption(&mut self, record: &ClusterRecord) {
         let (ClusterRecord::Preempted { job, .. }

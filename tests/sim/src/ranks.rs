@@ -152,6 +152,8 @@ impl Starter {
             } else {
                 let status = if subtask.0 == 0 { cx.jobs[job].exits } else { 0 };
                 cx.checker.run(key).exit = Some(status);
+                cx.checker.run(key).has_lost_step =
+                    process.step.is_some_and(|it| cx.jobs[it].status != Some(0));
                 Outcome::Exited(status)
             };
             self.end(subtask, outcome, cx);

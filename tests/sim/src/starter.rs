@@ -190,6 +190,7 @@ impl Starter {
             ToStarter::Gang(gang) => {
                 gang.ranks.into_iter().flatten().for_each(|launch| self.launch(launch, cx))
             }
+            ToStarter::Stop { subtask, attempt, signal } if self.outruns(subtask, attempt, signal, cx) => {}
             ToStarter::Stop { subtask, attempt, signal } => self.stop(subtask, attempt, signal, cx),
             // Some kernels save at once, and the others never answer.
             ToStarter::Save { subtask, attempt, .. } if cx.random.chance(700) => {

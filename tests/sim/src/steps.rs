@@ -83,7 +83,7 @@ impl World {
                 self.checker.count("scripts stopped for a lost step");
                 self.checker.require(has_cause, Violation::StoppedInVain(key));
                 let run = self.checker.run(key);
-                (run.is_excused, run.has_lost_step) = (true, true);
+                (run.is_excused, run.is_stopped_for_step) = (true, true);
             }
             ClusterRecord::NodeLost { node } => {
                 let name =

@@ -22,6 +22,10 @@ pub enum Violation {
     WronglyPreempted(usize),
     /// Without any other fault, a preempted attempt has counted as a failure.
     PreemptionCounted(usize),
+    /// A script had ended before any signal, and has not kept its status.
+    OwnEndIgnored(Key),
+    /// A script counts as done although its stop had taken its step from it.
+    StepNotDone(Key),
     /// It began before its grant was on disk.
     LaunchedBeforeDurable(Key),
     /// It began after its subtask's commit was on disk.

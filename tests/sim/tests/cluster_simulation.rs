@@ -119,7 +119,7 @@ fn every_promise_holds_whatever_dies() {
 
 #[test]
 fn preemption_is_no_failure_and_keeps_every_promise_whatever_dies() {
-    let expected = ["jobs preempted", "subtasks preempted"];
+    let expected = ["jobs preempted", "subtasks preempted", "scripts ended before their signal"];
     check("with preemption and outages", seeds(60), Faults { preempts: true, ..Faults::OUTAGES }, &expected);
     check("with preemption and all faults", seeds(60), Faults { preempts: true, ..Faults::ALL }, &expected);
 }

@@ -370,7 +370,8 @@ impl Cluster {
         self.limit_time(now, id);
         self.uncertain.insert(id);
         self.suspect_standstill(id, self.downtime.last_run.unwrap_or(now), Default::default());
-        self.step_job(now, id, JobEvent::TakeUp, out);
+        let subtasks = self.durable.jobs[&id].incidents().stops.cancelled();
+        self.step_job_all(now, id, [JobEvent::TakeUp, JobEvent::Cancel { subtasks }], out);
     }
 
     pub(super) fn begin(&mut self, now: Tick, id: JobId, job: Job, out: &mut Vec<Action>) {

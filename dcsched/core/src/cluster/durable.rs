@@ -1,12 +1,14 @@
 //! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
 
 use super::incidents::{Incidents, Preemptions};
+use super::preemptor::PreemptorState;
 use super::records::{Bases, Stored};
+use super::stopped::StopNotes;
 use super::{JobId, NodeId, Rename};
 use crate::job::{self, JobSpec};
 use dc_model::EndState;
 use dc_model::cluster::Hold;
-use dc_model::cluster::{AllocationWants, Change, ClusterRecord, Wants};
+use dc_model::cluster::{AllocationWants, Change, ClusterRecord, StopNote, Wants};
 use dc_model::{CpuSet, JobUuid, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,8 +54,10 @@ impl Kept {
             attempt_min: 0,
             has_step_out_of_memory: false,
             interruptions: BTreeMap::new(),
-            preemptions: Preemptions { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new() },
+            preemptions: Preemptions::NONE,
             lost_steps: BTreeMap::new(),
+            stops: StopNotes::NONE,
+            preemptor: PreemptorState::Unused,
         };
         self.incidents.as_deref().unwrap_or(&NONE)
     }
@@ -255,6 +259,7 @@ impl Durable {
                 let incidents = self.incidents(*job)?;
                 incidents.lost_steps.remove(subtask);
                 incidents.has_step_out_of_memory = false;
+                incidents.preemptions.on_run_over();
                 let lost = incidents.interruptions.entry(*subtask).or_default();
                 (lost.attempt, lost.reruns) = (None, lost.reruns.saturating_add(1));
             }
@@ -272,21 +277,41 @@ impl Durable {
             ClusterRecord::Requeued { job } => {
                 let kept = self.job(*job)?;
                 (kept.began, kept.wants.waits.is_requeued) = (None, false);
+                // The end of an interrupted script counts until its rerun.
+                let is_interrupted =
+                    |it: &Incidents| it.interruptions.values().any(|lost| lost.attempt.is_some());
+                kept.incidents
+                    .iter_mut()
+                    .filter(|it| !is_interrupted(it))
+                    .for_each(|it| it.preemptions.on_run_over());
                 if let Some(held) = self.allocations.get_mut(job) {
                     *held = Allocation::new(held.key, held.uid, held.wants.clone());
                 }
             }
-            ClusterRecord::Preempted { job, subtask, by, at, lost_ms } => {
-                let past = &mut self.incidents(*job)?.preemptions;
-                (past.count, past.by, past.at) = (past.count.saturating_add(1), *by, *at);
-                past.lost_ms = past.lost_ms.saturating_add(*lost_ms);
-                if let Some(subtask) = subtask {
-                    let count = past.subtasks.entry(*subtask).or_default();
-                    *count = count.saturating_add(1);
+            ClusterRecord::Preempted { job, subtask, by, at, lost_ms, attempt } => {
+                self.incidents(*job)?.preemptions.add((*subtask, *attempt), *by, *at, *lost_ms);
+                if let Ok(Incidents { preemptor: state @ PreemptorState::Unused, .. }) = self.incidents(*by) {
+                    *state = PreemptorState::HasPreempted;
+                }
+                if subtask.is_some() {
                     // A job that goes on with fewer cores gets its whole time limit again, as a requeued one does.
                     let kept = self.job(*job)?;
                     kept.began = kept.began.map(|began| kept.wants.time_limit_ns.map_or(began, |_| *at));
                 }
+            }
+            ClusterRecord::StopNoted { job, note } => {
+                let Incidents { stops, preemptions, .. } = self.incidents(*job)?;
+                match *note {
+                    StopNote::Known { subtask, attempt } => stops.on_known(subtask, attempt),
+                    StopNote::Cancelled { subtask, attempt } => stops.on_cancelled(subtask, attempt),
+                    StopNote::EndedFirst { subtask } => preemptions.take_back(subtask),
+                }
+            }
+            ClusterRecord::PreemptionBar { job, subtask, is_barred } => {
+                self.incidents(*job)?.preemptor = match is_barred {
+                    true => PreemptorState::Barred { subtask: *subtask },
+                    false => PreemptorState::HasPreempted,
+                };
             }
             ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
             ClusterRecord::AxisGap { from, until, error_ns } => self.on_axis_gap(*from, *until, *error_ns),

@@ -39,6 +39,9 @@ impl Cluster {
         const CHARS_MAX: usize = 500;
         let now = self.reported_end.unwrap_or(now);
         self.end_standstill(now, id, out);
+        if self.job(id).and_then(|view| view.job()).is_some_and(|job| job.has_finished_all()) {
+            self.note_own_end(id, None, out);
+        }
         let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
         let is_preempted = status != exit::OK && self.cannot_rerun(id) && self.is_preempted_script(id);
         let is_preempted = is_preempted || self.fatal_preemptor(id).is_some();

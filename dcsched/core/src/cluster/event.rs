@@ -198,6 +198,11 @@ pub enum Event {
         job: JobId,
         subtasks: Vec<SubtaskId>,
     },
+    /// A script, or this task of an array, has asked for its own stop: its exit does not come before that.
+    StopKnown {
+        job: JobId,
+        subtask: Option<SubtaskId>,
+    },
     /// Change or requeue a job. One that [`super::Cluster::check_change`] refuses stays.
     Change {
         job: JobId,

@@ -2,7 +2,7 @@
 
 use super::super::tests::{SECOND, World, spec};
 use super::*;
-use crate::cluster::{Event, Told};
+use crate::cluster::{Calendar, Event, Policy, Queue, Told};
 use crate::job::{JobPhase, JobSpec};
 use dc_model::cluster::{NodeWants, Wants};
 use dc_model::job::MergeTarget;
@@ -84,6 +84,23 @@ fn it_starts_on_a_full_cluster_and_ends_with_its_job() {
     world.step(Event::MergeEnded { job, status: 0 });
     world.sync();
     assert!(is_stopped(&world, id));
+}
+
+#[test]
+fn it_preempts_nothing() {
+    let (mut world, job) = merging(NodeWants::default());
+    let queues = vec![
+        Queue { name: "main".to_owned(), preempt_grace_ns: 0, ..Queue::default() },
+        Queue { name: "urgent".to_owned(), preempts: vec![0], ..Queue::default() },
+    ];
+    world.step(Event::Policy(Box::new((Policy { queues, ..Policy::default() }, Calendar::default()))));
+    let stops = |world: &World| world.seen.iter().filter(|it| matches!(it, Action::Stop { .. })).count();
+    let (gang, mut wants) = gather_of(job, &["a", "b"]);
+    wants.ticket.queue = "urgent".to_owned();
+    submit(&mut world, 4, 1000, gang.clone(), wants.clone()).unwrap();
+    assert_eq!(stops(&world), 0);
+    submit(&mut world, 5, 1000, gang, Wants { allocation: None, ..wants }).unwrap();
+    assert_eq!(stops(&world), 2, "the same job does if it is no gather");
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The durable facts about a job that was paused, interrupted, preempted or restored. Most jobs have none.
 
-use super::NodeId;
-use dc_model::codec::{DecodeError, ZeroIsNone};
+use super::preemptor::PreemptorState;
+use super::stopped::StopNotes;
+use super::{JobId, NodeId};
+use dc_model::codec::{Absent, DecodeError, ZeroIsNone};
 use dc_model::stored::Stored;
 use dc_model::{Attempt, SubtaskId, Tick, layout, layouts};
 use std::collections::BTreeMap;
@@ -18,6 +20,8 @@ pub(super) struct Incidents {
     pub preemptions: Preemptions,
     /// The attempts of a script whose srun steps have lost a node, with that node; each until its rerun.
     pub lost_steps: BTreeMap<SubtaskId, (Attempt, NodeId)>,
+    pub stops: StopNotes,
+    pub preemptor: PreemptorState,
 }
 
 /// The stops of a job, or of its subtasks, for other jobs.
@@ -25,12 +29,73 @@ pub(super) struct Incidents {
 pub struct Preemptions {
     pub count: u64,
     /// The job that the latest one was for, and its time.
-    pub by: super::JobId,
+    pub by: JobId,
     pub at: Tick,
     /// Estimated core time that was not saved, in all.
     pub lost_ms: u64,
     /// Counts of the subtasks that were stopped singly.
     pub subtasks: BTreeMap<SubtaskId, u32>,
+    /// By subtask; `None`: of the whole job.
+    latest: BTreeMap<Option<SubtaskId>, LatestPreemption>,
+}
+
+/// Enough of a preemption to take it back, should its victim turn out to have ended before.
+#[derive(Clone, Copy, Default, Debug)]
+struct LatestPreemption {
+    /// Its time, and the job that it was for.
+    when: (Tick, JobId),
+    /// The same for the preemption before it.
+    earlier: (Tick, JobId),
+    lost_ms: u64,
+    attempt: Option<Attempt>,
+    is_final: bool,
+}
+
+impl Preemptions {
+    pub(super) const NONE: Self =
+        Self { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new(), latest: BTreeMap::new() };
+
+    pub(super) fn add(
+        &mut self,
+        victim: (Option<SubtaskId>, Option<Attempt>),
+        by: JobId,
+        at: Tick,
+        lost_ms: u64,
+    ) {
+        let (subtask, attempt) = victim;
+        (self.count, self.by, self.at) = (self.count.saturating_add(1), by, at);
+        self.lost_ms = self.lost_ms.saturating_add(lost_ms);
+        if let Some(subtask) = subtask {
+            let count = self.subtasks.entry(subtask).or_default();
+            *count = count.saturating_add(1);
+        }
+        let latest = self.latest.entry(subtask).or_default();
+        *latest =
+            LatestPreemption { when: (at, by), earlier: latest.when, lost_ms, attempt, is_final: false };
+    }
+
+    /// Whether this attempt, or this run of the whole job, was preempted.
+    pub(super) fn awaits_end(&self, of: Option<(SubtaskId, Attempt)>) -> bool {
+        let (subtask, attempt) = of.unzip();
+        self.latest.get(&subtask).is_some_and(|it| !it.is_final && it.attempt == attempt)
+    }
+
+    pub(super) fn on_run_over(&mut self) {
+        self.latest.entry(None).and_modify(|it| it.is_final = true);
+    }
+
+    pub(super) fn take_back(&mut self, subtask: Option<SubtaskId>) {
+        let Some(latest) = self.latest.get_mut(&subtask) else { return };
+        (latest.when, latest.is_final) = (latest.earlier, true);
+        (self.count, self.lost_ms) =
+            (self.count.saturating_sub(1), self.lost_ms.saturating_sub(latest.lost_ms));
+        if let Some(subtask) = subtask
+            && let Some(count @ 2..) = self.subtasks.remove(&subtask)
+        {
+            self.subtasks.insert(subtask, count - 1);
+        }
+        (self.at, self.by) = self.latest.values().map(|it| it.when).max().unwrap_or_default();
+    }
 }
 
 /// The latest lost run of a script, or of a task of an array.
@@ -43,15 +108,24 @@ pub struct Interruption {
 }
 
 layouts! { Stored;
-    struct Preemptions { count, by, at, lost_ms, subtasks }
+    struct Preemptions { count, by, at, lost_ms, subtasks, latest: Absent }
+    struct LatestPreemption { when, earlier, lost_ms, attempt: ZeroIsNone<Stored>, is_final }
     struct Interruption { node, attempt: ZeroIsNone<Stored>, reruns }
 }
 
-// Bit 1 of the flags says that preemptions follow, bit 2 that lost steps do.
+/// Flags that say what follows the interruptions, in this order.
+const HAS_PREEMPTIONS: u8 = 1 << 1;
+const HAS_LOST_STEPS: u8 = 1 << 2;
+const HAS_STOPS: u8 = 1 << 3;
+
 layout!(Stored: Incidents, 17,
 |it, w| {
-    let flags = u8::from(it.has_step_out_of_memory) | u8::from(it.preemptions.count > 0) << 1
-        | u8::from(!it.lost_steps.is_empty()) << 2;
+    let has_stops =
+        !it.preemptions.latest.is_empty() || it.stops != StopNotes::NONE || it.preemptor != PreemptorState::Unused;
+    let mut flags = u8::from(it.has_step_out_of_memory);
+    flags |= if it.preemptions.count > 0 { HAS_PREEMPTIONS } else { 0 };
+    flags |= if it.lost_steps.is_empty() { 0 } else { HAS_LOST_STEPS };
+    flags |= if has_stops { HAS_STOPS } else { 0 };
     Stored::put(&(it.paused_until, it.attempt_min, flags), w);
     Stored::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
@@ -60,13 +134,27 @@ layout!(Stored: Incidents, 17,
     if !it.lost_steps.is_empty() {
         Stored::put(&it.lost_steps, w);
     }
+    if has_stops {
+        Stored::put(&it.preemptions.latest, w);
+        Stored::put(&it.stops, w);
+        Stored::put(&it.preemptor, w);
+    }
 },
 |r| {
     let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = Stored::get(r)?;
-    if flags > 7 {
+    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS) != 0 {
         return Err(DecodeError::Impossible("incidents of a job"));
     }
-    let preemptions = if flags & 2 != 0 { Stored::get(r)? } else { Preemptions::default() };
-    let lost_steps = if flags & 4 != 0 { Stored::get(r)? } else { BTreeMap::new() };
-    Ok(Incidents { paused_until, attempt_min, has_step_out_of_memory: flags & 1 != 0, interruptions, preemptions, lost_steps })
+    let has_step_out_of_memory = flags & 1 != 0;
+    let mut it = Incidents { paused_until, attempt_min, has_step_out_of_memory, interruptions, ..Incidents::default() };
+    if flags & HAS_PREEMPTIONS != 0 {
+        it.preemptions = Stored::get(r)?;
+    }
+    if flags & HAS_LOST_STEPS != 0 {
+        it.lost_steps = Stored::get(r)?;
+    }
+    if flags & HAS_STOPS != 0 {
+        (it.preemptions.latest, it.stops, it.preemptor) = Stored::get(r)?;
+    }
+    Ok(it)
 });

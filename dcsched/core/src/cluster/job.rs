@@ -69,6 +69,9 @@ pub(super) struct LiveJob {
     /// The end of an attempt was reported with a checkpoint.
     pub has_checkpoints: bool,
     pub followers: u32,
+    pub was_followed: bool,
+    /// From this time on the job is known to be able to start.
+    pub proven_from: Option<Tick>,
     /// A follower was asked to merge.
     pub merge_asked: bool,
     /// When it is stopped because no command follows it.
@@ -118,6 +121,8 @@ impl LiveJob {
             is_held_back: false,
             has_checkpoints: false,
             followers: 0,
+            was_followed: false,
+            proven_from: None,
             merge_asked: false,
             orphan_due: None,
             began: None,

@@ -48,6 +48,7 @@ mod policy;
 mod predict;
 mod preempt;
 mod preempt_text;
+mod preemptor;
 mod priority;
 mod qos;
 mod reconcile;
@@ -66,6 +67,7 @@ mod state;
 mod step;
 mod step_failure;
 mod stock;
+mod stopped;
 mod stuck;
 mod submit;
 mod transfer;
@@ -340,14 +342,16 @@ impl Cluster {
             Event::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
             Event::Free { allocation } => self.on_free(now, allocation, allocation::STOPPED, out),
             Event::Followers { job, count } => {
+                if count > 0 {
+                    self.note_step_followed(job, out);
+                }
                 self.on_followers(now, job, count);
                 self.abandon_merge(now, job, out);
             }
             Event::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
             Event::Cancel { jobs } => self.on_cancel(now, jobs, out),
-            Event::CancelTasks { job, subtasks } => {
-                self.step_job(now, job, crate::job::Event::Cancel { subtasks }, out);
-            }
+            Event::CancelTasks { job, subtasks } => self.cancel_tasks(now, job, subtasks, out),
+            Event::StopKnown { job, subtask } => self.note_stop_known(job, subtask, out),
             Event::Change { job, change } => self.on_change(now, job, change, out),
             Event::Checkpoints { job, said, is_asking } => {
                 self.note_use_of_dc(now, job, &said, out);

@@ -5,6 +5,7 @@ use super::allocate::Served;
 use super::gate::Barred;
 use super::limits::Held;
 use super::order::PASSED_OVER_MAX;
+use super::preemptor::PreemptionScope;
 use super::priority::{Rank, Walk};
 use super::{Action, Cluster, JobId};
 use dc_model::Tick;
@@ -195,8 +196,12 @@ impl Cluster {
 
     /// Returns whether the job has got a claim.
     fn search_for(&mut self, now: Tick, rank: Rank, search: &mut Search, out: &mut Vec<Action>) -> bool {
+        let scope = self.preemption_scope(rank.id);
+        if scope == PreemptionScope::Nothing {
+            return false;
+        }
         let has_claim = self.open_gate(rank, &mut BTreeSet::new()).is_ok()
-            && self.preempt_for(rank, &mut search.examined, out);
+            && self.preempt_for(rank, scope, &mut search.examined, out);
         self.order.gate = None;
         search.vain += usize::from(!has_claim);
         self.preemption.next_search = now.saturating_add((search.examined / SEARCH_ITEMS) as u64 * SEARCH_NS);

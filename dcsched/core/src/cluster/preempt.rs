@@ -319,12 +319,11 @@ impl Cluster {
             return;
         }
         let lost_ms = self.unsaved_ms(key, u64::MAX);
-        self.commit(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms }, out);
+        let attempt = subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
+        self.commit(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
         self.limit_time(now, id);
         match (subtask, self.cannot_rerun(id)) {
-            (Some(subtask), true) => {
-                self.step_job(now, id, JobEvent::Cancel { subtasks: vec![subtask] }, out)
-            }
+            (Some(subtask), true) => self.cancel_tasks(now, id, vec![subtask], out),
             (Some(_), false) => self.signal_victim(now, key, SIGTERM, out),
             (None, true) => {
                 let why = format!("preempted by job {by}, and not run again (--no-requeue)");

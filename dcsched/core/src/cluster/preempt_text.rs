@@ -55,6 +55,9 @@ impl Cluster {
             );
         }
         text.extend(self.claim_text(id).filter(|_| view.cores_and_nodes().0 > 0).map(|line| line + "\n"));
+        if self.is_barred_from_preempting(id) && view.ended().is_none() {
+            text += "it has failed to start after a preemption, and preempts nothing more\n";
+        }
         let (past, now) = (view.preemptions(), self.order.now);
         if past.count > 0 {
             let times =

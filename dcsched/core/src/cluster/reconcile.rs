@@ -256,6 +256,7 @@ impl Cluster {
             pool.stock.tie(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
         }
         self.join(now, id, node, &all, memory_bytes, adopted, out);
+        self.note_running(now, id);
     }
 
     /// A node has reported all it has: attempts that it did not report do not run there.

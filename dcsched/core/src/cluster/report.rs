@@ -87,6 +87,8 @@ impl Cluster {
                     self.jobs.entry(id).and_modify(|live| _ = live.started.insert(subtask, attempt));
                 }
                 self.note_started(now, node, id, subtask, out);
+                self.note_running(now, id);
+                self.lift_preemption_bar(id, subtask, out);
             }
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
                 self.on_saved(id, subtask, attempt, has_checkpoint)
@@ -114,6 +116,11 @@ impl Cluster {
                 usage,
                 ..
             } => {
+                let job = self.job(id).and_then(|view| view.job());
+                let is_heard = job.is_some_and(|job| job.is_heard(subtask, attempt));
+                if is_heard && !stopped {
+                    self.judge_start(now, id, subtask, outcome, out);
+                }
                 if !stopped
                     && outcome.is_start_failure()
                     && self.retry_elsewhere(now, node, id, (subtask, attempt), outcome, out)
@@ -121,9 +128,10 @@ impl Cluster {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
                 let last_run = self.note_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
-                // A script whose step was stopped may end before its own signal comes, with any status.
-                let stopped = stopped || self.is_preempted_script(id);
-                let stopped = stopped || self.has_lost_step(id, subtask, attempt);
+                let stopped = stopped || self.knows_of_stop(id, subtask, attempt) || self.has_lost_step(id, subtask, attempt);
+                if is_heard && !stopped {
+                    self.note_own_end(id, Some((subtask, attempt)), out);
+                }
                 let outcome = match stopped {
                     true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED,
                     true => outcome,

@@ -35,7 +35,8 @@ impl Cluster {
     /// Whether the nodes that have not refused a job are too few for it, or too many have.
     #[must_use]
     pub fn is_refused(&self, id: JobId) -> bool {
-        !self.has_other_nodes(id, |_| true)
+        let waits = !self.has_preempted_in_vain(id);
+        !self.has_other_nodes(id, |node| waits || self.pool(id, node).is_some_and(|pool| pool.free() > 0))
     }
 
     fn has_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
@@ -99,8 +100,9 @@ impl Cluster {
         );
         self.avoid(id, node, Some(attempt.0), why);
         // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
+        let waits = is_detached && !self.has_preempted_in_vain(id);
         let is_ready = |node| {
-            is_detached
+            waits
                 || self.pool(id, node).is_some_and(|pool| pool.free() > 0)
                 || self.jobs[&id].parts.cores_on(node) > 0
         };
@@ -176,6 +178,7 @@ impl Cluster {
     ) {
         let Some(id) = self.durable.by_uuid.get(&uuid).copied() else { return };
         self.avoid(id, node, None, why);
+        self.bar_from_preempting(id, None, out);
         if self.is_script(id) || self.protects_files(id) {
             let ends = self.attempts_on(id, node).into_iter().map(|attempt| given_up(attempt, UNSTARTED));
             self.step_job_all(now, id, [self.withdrawal(id, node)].into_iter().chain(ends), out);

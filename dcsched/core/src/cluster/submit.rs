@@ -45,6 +45,9 @@ impl Cluster {
             Some(id) => self.check_allocation(id, job.uid),
             None => Ok(()),
         };
+        if let Some(script) = job.wants.allocation.filter(|_| allocation.is_err()) {
+            self.note_step_denied(job.uid, script, job.wants.step.as_ref().and_then(|step| step.task), out);
+        }
         let waits = || self.check_waits(&job.wants.waits.after, JobId::MAX);
         let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit(&mut job));
         if let Err(text) = admitted.and_then(|()| self.check_fits(&job)) {
@@ -125,6 +128,7 @@ impl Cluster {
         self.set_due(id, |live| {
             let was_followed = live.followers > 0;
             live.followers = count;
+            live.was_followed |= was_followed;
             if count > 0 || detached {
                 live.orphan_due = None;
             } else if was_followed || live.orphan_due.is_none() {
@@ -189,6 +193,7 @@ impl Cluster {
         {
             live.faults_mut().trouble = why;
         }
+        self.note_step_stopping(id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
         self.abandon_merge(now, id, out);
     }

@@ -4,6 +4,7 @@
 use super::history::scaled;
 use super::limits::Held;
 use super::preempt::{Claim, Key, Stage};
+use super::preemptor::PreemptionScope;
 use super::priority::Rank;
 use super::trial::{Piece, Seats, cores_of};
 use super::{Action, Cluster, JobId};
@@ -39,7 +40,13 @@ impl Cluster {
 
     /// Preempts for the job being served, if that lets it start; returns whether it has a claim then. `examined` counts
     /// the running work that was looked at.
-    pub(super) fn preempt_for(&mut self, rank: Rank, examined: &mut usize, out: &mut Vec<Action>) -> bool {
+    pub(super) fn preempt_for(
+        &mut self,
+        rank: Rank,
+        scope: PreemptionScope,
+        examined: &mut usize,
+        out: &mut Vec<Action>,
+    ) -> bool {
         // Its own reservation is no obstacle to it.
         let own = self.order.reservations.iter().position(|it| it.by == rank.id);
         let own = own.map(|at| self.order.reservations.remove(at));
@@ -55,10 +62,16 @@ impl Cluster {
             }
             !waits
         });
-        let Some((chosen, seats)) = plan else {
+        let Some((mut chosen, mut seats)) = plan else {
             self.order.reservations.extend(own);
             return false;
         };
+        let is_divisible = !self.durable.allocations.contains_key(&rank.id)
+            && self.job(rank.id).and_then(|view| view.job()).is_some_and(|job| !job.spec().is_gang());
+        if scope == PreemptionScope::OneStart && is_divisible {
+            // Taken from the victims for the whole job, so that the later ones do not make it needless.
+            (chosen, seats) = self.fewest(rank.id, 1, &leaving, &chosen);
+        }
         let is_in_the_way = |unit: &&Unit| unit.pieces.iter().any(|piece| seats.contains_key(&piece.node));
         for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
             for key in &unit.keys {

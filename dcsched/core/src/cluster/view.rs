@@ -67,6 +67,12 @@ impl<'a> JobView<'a> {
         (lost == attempt).then_some(node)
     }
 
+    /// Whether a task was cancelled while it ran.
+    #[must_use]
+    pub fn is_cancelled(&self, subtask: SubtaskId) -> bool {
+        self.kept.incidents().stops.is_cancelled(subtask)
+    }
+
     #[must_use]
     pub fn preemptions(&self) -> &'a super::Preemptions {
         &self.kept.incidents().preemptions

@@ -1,9 +1,9 @@
-//! Cancelling single subtasks, the tasks of an array. A cancelled subtask has failed from that record on, so that no
-//! restart can run it again; its attempt keeps its cores until it has ended.
+//! Cancelling single subtasks, the tasks of an array. One that waits fails at once. One that runs is stopped, and fails
+//! when its attempt is given up; an attempt that has ended before the signal keeps its own outcome.
 
 use super::event::Action;
 use super::on::SIGTERM;
-use super::{Job, JobPhase, Phase, is_unfinished};
+use super::{Job, JobPhase, Phase};
 use dc_model::{Outcome, Record, SubtaskId};
 
 impl Job {
@@ -12,35 +12,40 @@ impl Job {
             return;
         }
         for subtask in subtasks.iter().copied() {
-            let entry = self.durable.entries.get(subtask.index()).filter(|entry| is_unfinished(entry.phase));
-            let Some(attempt) = entry.map(|entry| entry.attempt) else { continue };
-            let (outcome, checkpoint) = (Outcome::CANCELLED, None);
-            self.commit(
-                Record::AttemptFailed {
-                    subtask,
-                    attempt,
-                    outcome,
-                    checkpoint,
-                    advanced: false,
-                    retry: false,
-                },
-                out,
-            );
-            if let Some(running) = self.live.running(subtask) {
-                out.push(Action::Stop { subtask, attempt, part: running.placement.part, signal: SIGTERM });
-            } else if self.live.unknown.contains(subtask) {
-                // It is killed when its node reports it.
-                self.live.on_ended(subtask);
-            } else if !self.live.blocked.remove(&subtask) {
-                self.live.queue().remove(&self.spec, subtask);
+            match self.durable.entries.get(subtask.index()).map(|entry| entry.phase) {
+                Some(Phase::Computing) => {
+                    self.cancelled.insert(subtask);
+                    // An attempt from before a restart is stopped when its node reports it.
+                    if let Some(running) = self.live.running(subtask) {
+                        let (attempt, part) = (running.attempt, running.placement.part);
+                        out.push(Action::Stop { subtask, attempt, part, signal: SIGTERM });
+                    }
+                }
+                Some(Phase::Waiting | Phase::Granted) => {
+                    self.commit_cancelled(subtask, out);
+                    if self.live.unknown.contains(subtask) {
+                        // It is killed when its node reports it.
+                        self.live.on_ended(subtask);
+                    } else if !self.live.blocked.remove(&subtask) {
+                        self.live.queue().remove(&self.spec, subtask);
+                    }
+                }
+                _ => {}
             }
         }
     }
 
-    /// Whether the subtask was cancelled, and the end of its attempt is still to come.
+    pub(super) fn commit_cancelled(&mut self, subtask: SubtaskId, out: &mut Vec<Action>) {
+        let attempt = self.durable.entries[subtask.index()].attempt;
+        let (outcome, checkpoint) = (Outcome::CANCELLED, None);
+        self.commit(
+            Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced: false, retry: false },
+            out,
+        );
+    }
+
+    /// Whether the subtask was cancelled while it ran.
     pub(super) fn is_cancelled(&self, subtask: SubtaskId) -> bool {
-        let has_failed =
-            self.durable.entries.get(subtask.index()).is_some_and(|entry| entry.phase == Phase::Failed);
-        has_failed && self.gang.is_none() && self.live.running(subtask).is_some()
+        self.cancelled.contains(&subtask)
     }
 }

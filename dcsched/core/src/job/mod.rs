@@ -97,6 +97,8 @@ pub struct Job {
     superseded: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
     /// The latest attempt of each subtask that was stopped by [`Event::Requeue`].
     requeued: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
+    /// The subtasks that were running at their [`Event::Cancel`].
+    cancelled: std::collections::BTreeSet<SubtaskId>,
     /// Why the job was stopped, once it has ended.
     stopped_for: Option<dc_model::StopReason>,
     /// See [`Event::Yield`].
@@ -175,6 +177,7 @@ impl Job {
             stopped_for: None,
             superseded: Default::default(),
             requeued: Default::default(),
+            cancelled: Default::default(),
             yields: false,
             observed: resize::Observed::default(),
             evidence: rerun::RerunEvidence::default(),

@@ -74,9 +74,6 @@ impl Job {
         end: &End,
         out: &mut Vec<Action>,
     ) {
-        if self.is_cancelled(subtask) && self.is_running(subtask, attempt) {
-            return self.live.on_ended(subtask);
-        }
         if !self.is_heard(subtask, attempt) {
             return;
         }
@@ -88,9 +85,7 @@ impl Job {
         if end.stopped && end.outcome.is_start_failure() {
             return self.put_back(subtask, attempt, GiveUp::Stopped, out);
         }
-        // A script that has asked for its own requeue may exit before the stop arrives.
-        if end.stopped || self.rules.is_script && !end.outcome.success() && self.is_requeued(subtask, attempt)
-        {
+        if end.stopped {
             return self.give_up(subtask, attempt, GiveUp::Stopped, out);
         }
         if end.outcome.success() {
@@ -107,7 +102,8 @@ impl Job {
         let checkpoint = end.checkpoint.filter(|left| left.attempt == attempt);
         let advanced = checkpoint.is_some() || further;
         let failures = self.durable.entries[subtask.index()].failures.saturating_add(1);
-        let retry = self.decide_retry(subtask, end.outcome, advanced, failures, out);
+        let retry =
+            !self.is_cancelled(subtask) && self.decide_retry(subtask, end.outcome, advanced, failures, out);
         self.live.on_ended(subtask);
         let outcome = end.outcome;
         self.commit(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
@@ -217,7 +213,7 @@ impl Job {
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
     pub(crate) fn is_heard(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.is_running(subtask, attempt) && !self.is_cancelled(subtask) && !self.has_ended_in_gang(subtask)
+        self.is_running(subtask, attempt) && !self.has_ended_in_gang(subtask)
             || self.is_unknown(subtask, attempt)
                 && self.durable.entries[subtask.index()].phase == super::Phase::Computing
     }

@@ -17,6 +17,11 @@ impl Job {
         self.live.unknown.contains(subtask) && entry.is_some_and(|entry| entry.attempt == attempt)
     }
 
+    /// Whether every subtask is done or has failed.
+    pub(crate) fn has_finished_all(&self) -> bool {
+        self.unfinished == 0
+    }
+
     /// All attempts that were launched in these parts and have not ended, by subtask; also followers that
     /// have not started.
     #[must_use]

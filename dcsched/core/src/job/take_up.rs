@@ -49,7 +49,7 @@ impl Job {
             .running(subtask)
             .is_some_and(|running| (running.attempt, running.placement.part) == (attempt, part));
         if is_known || self.try_adopt(adopted, out) {
-            if self.is_paused {
+            if self.is_paused || self.is_cancelled(subtask) {
                 out.push(Action::Stop { subtask, attempt, part, signal: SIGTERM });
             }
             return;
@@ -140,10 +140,7 @@ impl Job {
         why: GiveUp,
         out: &mut Vec<Action>,
     ) {
-        if self.is_cancelled(subtask) {
-            return self.live.on_ended(subtask);
-        }
-        if !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out) {
+        if self.is_cancelled(subtask) || !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out) {
             self.put_back(subtask, attempt, why, out);
         }
     }
@@ -156,6 +153,9 @@ impl Job {
         out: &mut Vec<Action>,
     ) {
         self.live.on_ended(subtask);
+        if self.is_cancelled(subtask) {
+            return self.commit_cancelled(subtask, out);
+        }
         self.commit(Record::GivenUp { subtask, attempt, why }, out);
         self.live.wait(&self.spec, subtask);
     }

@@ -124,6 +124,10 @@ impl Job {
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
             JobPhase::Running if self.live.is_drained() => self.status_of_subtasks(),
+            // The stop has reached nothing of a script that had ended by itself.
+            JobPhase::Stopping(_) if self.rules.is_script && self.unfinished == 0 => {
+                self.status_of_subtasks()
+            }
             JobPhase::Stopping(reason) => {
                 self.stopped_for = Some(reason);
                 self.status_of(reason)

@@ -18,7 +18,7 @@ use dc_model::wire::FromStarter;
 use dc_model::{Attempt, Counts, Device, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
 use dcsched_core::job::{JobSpec, Need};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 pub const SECOND: u64 = 1_000_000_000;
 
@@ -39,6 +39,8 @@ pub struct Work {
     pub fails: bool,
     /// Not in the job record.
     pub saving: Saving,
+    /// Each attempt ends so at once. Not in the job record.
+    pub mistake: Option<Outcome>,
 }
 
 impl Work {
@@ -57,6 +59,7 @@ impl Work {
             takes_ns,
             fails: false,
             saving: Saving::default(),
+            mistake: None,
         }
     }
 
@@ -86,6 +89,7 @@ impl Work {
             is_array: r.bool().ok()?,
             fails: r.bool().ok()?,
             saving: Saving::default(),
+            mistake: None,
         })
     }
 
@@ -151,6 +155,9 @@ pub struct Site {
     /// By the time of their end.
     running: BTreeMap<(Tick, JobUuid, SubtaskId), Running>,
     pub kernels: checkpoints::Kernels,
+    mistakes: BTreeMap<JobUuid, Outcome>,
+    /// Reports of starts that the core has yet to get. Only preemption needs them.
+    starts: VecDeque<Event>,
     submissions: u64,
     refusal: String,
 }
@@ -176,6 +183,8 @@ impl Default for Site {
             journal: None,
             running: BTreeMap::new(),
             kernels: Default::default(),
+            mistakes: BTreeMap::new(),
+            starts: VecDeque::new(),
             submissions: 0,
             refusal,
         };
@@ -221,6 +230,7 @@ impl Site {
         let key = u128::from(self.submissions).to_be_bytes();
         let (uuid, wants) = (JobUuid(key), Box::new(Wants { detached: true, ..wants }));
         self.kernels.add(uuid, work.saving);
+        self.mistakes.extend(work.mistake.map(|outcome| (uuid, outcome)));
         let job =
             Submission { uuid, key, uid, wants, record: work.encode().into(), told: Told::of(work.spec()) };
         self.step(Event::Submit { request: 0, job: Box::new(job) });
@@ -234,10 +244,9 @@ impl Site {
             let before = self.core.seq();
             self.core.step(self.now, event, &mut out);
             out.drain(..).for_each(|action| self.perform(action));
-            if self.core.seq() == before {
-                return;
-            }
-            event = Event::Durable { seq: self.core.seq() };
+            let durable = (self.core.seq() > before).then(|| Event::Durable { seq: self.core.seq() });
+            let Some(next) = durable.or_else(|| self.starts.pop_front()) else { return };
+            event = next;
         }
     }
 
@@ -276,8 +285,14 @@ impl Site {
         let Some(work) = Work::decode(&view.record()) else { return };
         let (takes_ns, progress) =
             self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.takes_ns);
-        let running =
-            Running { node, attempt, began: self.now, outcome: Outcome::Exited(work.fails.into()), progress };
+        let mistake = self.mistakes.get(&view.uuid());
+        let (takes_ns, outcome) =
+            mistake.map_or((takes_ns, Outcome::Exited(work.fails.into())), |it| (0, *it));
+        if self.core.preempts() && !outcome.is_start_failure() {
+            let report = Box::new(FromStarter::Started { subtask, attempt, pid: 1, from: None });
+            self.starts.push_back(Event::Report { node, job: view.uuid(), starter: 1, seq: 0, report });
+        }
+        let running = Running { node, attempt, began: self.now, outcome, progress };
         self.running.insert((self.now.saturating_add(takes_ns), view.uuid(), subtask), running);
         self.seen.push((self.now, Seen::Launched(job, node)));
     }

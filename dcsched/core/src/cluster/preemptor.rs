@@ -1,0 +1,122 @@
+//! How far a waiting job may preempt. A job must show that it can start before it stops more than one start needs, and
+//! one that fails to start after a preemption stops nothing more. docs/preemption-states.md has the table.
+
+use super::policy::SECOND_NS;
+use super::{Action, Cluster, JobId};
+use dc_model::cluster::ClusterRecord;
+use dc_model::stored::Stored;
+use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
+
+/// A shell that cannot execute a script's program has exited by then.
+const PROOF_NS: u64 = SECOND_NS;
+/// The statuses with which it exits.
+const NOT_EXECUTED: [Outcome; 2] = [Outcome::Exited(126), Outcome::Exited(127)];
+
+/// A job's durable past as a preemptor.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) enum PreemptorState {
+    #[default]
+    Unused,
+    HasPreempted,
+    /// It has failed to start since: this subtask, or the whole job.
+    Barred {
+        subtask: Option<SubtaskId>,
+    },
+}
+
+layouts! { Stored;
+    enum PreemptorState: u8, "state of a preemptor" { 0 => Unused, 1 => HasPreempted, 2 => Barred { subtask } }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum PreemptionScope {
+    Nothing,
+    /// The fewest cores that the job can start on.
+    OneStart,
+    All,
+}
+
+impl Cluster {
+    fn preemptor_state(&self, id: JobId) -> PreemptorState {
+        self.durable.jobs.get(&id).map_or_else(Default::default, |kept| kept.incidents().preemptor)
+    }
+
+    pub(super) fn is_barred_from_preempting(&self, id: JobId) -> bool {
+        matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
+    }
+
+    /// Whether a job has preempted in vain and has started nowhere. It does not wait for busy nodes to fail there too.
+    pub(super) fn has_preempted_in_vain(&self, id: JobId) -> bool {
+        self.is_barred_from_preempting(id) && self.jobs.get(&id).is_some_and(|it| it.proven_from.is_none())
+    }
+
+    pub(super) fn preemption_scope(&mut self, id: JobId) -> PreemptionScope {
+        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+            return PreemptionScope::Nothing;
+        };
+        if kept.key.starts_with(notify::KEY) || self.is_barred_from_preempting(id) {
+            return PreemptionScope::Nothing;
+        }
+        match live.proven_from {
+            Some(from) if from <= self.order.now => PreemptionScope::All,
+            _ if live.parts.is_empty() => PreemptionScope::OneStart,
+            from => {
+                from.into_iter().for_each(|from| self.preemption.wake_at(from));
+                PreemptionScope::Nothing
+            }
+        }
+    }
+
+    /// An attempt has started, or was found running after a restart.
+    pub(super) fn note_running(&mut self, now: Tick, id: JobId) {
+        let Some(live) = self.jobs.get_mut(&id).filter(|live| live.proven_from.is_none()) else { return };
+        live.proven_from = Some(now + PROOF_NS);
+        if live.is_hungry && self.preemption.is_on() {
+            self.preemption.wake_at(now + PROOF_NS);
+        }
+    }
+
+    /// What has failed to start on one node starts on another, so the job was not at fault.
+    pub(super) fn lift_preemption_bar(&mut self, id: JobId, started: SubtaskId, out: &mut Vec<Action>) {
+        let PreemptorState::Barred { subtask } = self.preemptor_state(id) else { return };
+        // One rank says nothing of the other nodes of an MPI job.
+        let is_gang = || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+        if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
+            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
+            self.is_dirty = true;
+        }
+    }
+
+    /// An attempt has ended by itself, or has failed to start.
+    pub(super) fn judge_start(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtask: SubtaskId,
+        outcome: Outcome,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        let is_not_executed =
+            NOT_EXECUTED.contains(&outcome) && live.proven_from.take_if(|from| now < *from).is_some();
+        if is_not_executed || outcome.is_start_failure() {
+            self.bar_from_preempting(id, Some(subtask), out);
+        }
+    }
+
+    /// A subtask has failed to start; `None`: a node has refused the whole job.
+    pub(super) fn bar_from_preempting(
+        &mut self,
+        id: JobId,
+        subtask: Option<SubtaskId>,
+        out: &mut Vec<Action>,
+    ) {
+        let goes_on = self.job(id).is_some_and(|view| view.ended().is_none());
+        if goes_on && self.preemptor_state(id) == PreemptorState::HasPreempted {
+            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
+            // Victims that are still saving are spared.
+            self.preemption.claims.retain(|claim| claim.rank.id != id);
+            self.is_dirty = true;
+        }
+    }
+}

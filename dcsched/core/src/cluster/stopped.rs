@@ -1,0 +1,137 @@
+//! Which ends count as stops. A node says whether it had signalled an attempt before it ended; if it had not, the
+//! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
+//! learned of its stop from the scheduler. docs/preemption-states.md has the table.
+
+use super::{Action, Cluster, JobId};
+use crate::job::{Event as JobEvent, JobPhase, Phase};
+use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::stored::Stored;
+use dc_model::{Attempt, SubtaskId, Tick, layouts};
+use std::collections::BTreeMap;
+
+/// Durable notes about a job's attempts that were ordered to stop. An entry is void once its attempt has ended.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(super) struct StopNotes {
+    known: BTreeMap<SubtaskId, Attempt>,
+    cancelled: BTreeMap<SubtaskId, Attempt>,
+}
+
+layouts! { Stored; struct StopNotes { known, cancelled } }
+
+impl StopNotes {
+    pub const NONE: Self = Self { known: BTreeMap::new(), cancelled: BTreeMap::new() };
+
+    pub fn on_known(&mut self, subtask: SubtaskId, attempt: Attempt) {
+        self.known.insert(subtask, attempt);
+    }
+
+    pub fn on_cancelled(&mut self, subtask: SubtaskId, attempt: Attempt) {
+        self.cancelled.insert(subtask, attempt);
+    }
+
+    pub fn is_known(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.known.get(&subtask) == Some(&attempt)
+    }
+
+    pub fn is_cancelled(&self, subtask: SubtaskId) -> bool {
+        self.cancelled.contains_key(&subtask)
+    }
+
+    pub fn cancelled(&self) -> Vec<SubtaskId> {
+        self.cancelled.keys().copied().collect()
+    }
+}
+
+impl Cluster {
+    /// From here on any end of a script's running attempt counts as a stop. `None`: of all its tasks.
+    pub(super) fn note_stop_known(&mut self, id: JobId, only: Option<SubtaskId>, out: &mut Vec<Action>) {
+        let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
+        let Some(job) = view.job() else { return };
+        let entries = &job.durable().entries;
+        let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
+        let runs = |at: usize| {
+            let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
+            let may_run = entry.phase == Phase::Computing || job.is_unknown(subtask, entry.attempt);
+            (may_run && !self.knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
+        };
+        for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
+            self.commit(
+                ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
+                out,
+            );
+        }
+    }
+
+    pub(super) fn knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|kept| kept.incidents().stops.is_known(subtask, attempt))
+    }
+
+    /// The script that a job belongs to, or is, with the subtask of its task where that is known.
+    #[must_use]
+    pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
+        let wants = self.job(id)?.wants();
+        let task = wants.step.as_ref().map_or(task, |step| step.task);
+        let script = self.job(wants.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
+        let array = script.job()?.spec().options.array.as_ref();
+        Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
+    }
+
+    /// A step of this user was stopped or refused. If its script is being stopped, the script goes on without the
+    /// step's work, and may end before its own signal arrives.
+    pub(super) fn note_step_denied(&mut self, uid: u32, id: JobId, task: Option<u32>, out: &mut Vec<Action>) {
+        let Some((script, subtask)) = self.script_of(id, task) else { return };
+        if self.is_leaving(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
+            self.note_stop_known(script, subtask, out);
+        }
+    }
+
+    /// Call before a job is stopped. A step whose command has gone tells its script nothing.
+    pub(super) fn note_step_stopping(&mut self, id: JobId, out: &mut Vec<Action>) {
+        let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
+        let is_abandoned = view.followers() == 0 && self.jobs[&id].was_followed && !view.wants().detached;
+        if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
+            self.note_step_denied(view.uid(), id, None, out);
+        }
+    }
+
+    /// A command follows a job: that of an abandoned step may have come back.
+    pub(super) fn note_step_followed(&mut self, id: JobId, out: &mut Vec<Action>) {
+        let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
+        if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
+            self.note_step_denied(view.uid(), id, None, out);
+        }
+    }
+
+    /// Cancels tasks of an array. Those that run are only noted: their nodes say whether the signal came in time.
+    pub(super) fn cancel_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtasks: Vec<SubtaskId>,
+        out: &mut Vec<Action>,
+    ) {
+        let view = self.job(id).filter(|view| view.phase() == JobPhase::Running);
+        let note = |subtask: &SubtaskId| {
+            let entry = view?.job()?.durable().entries.get(subtask.index())?;
+            (entry.phase == Phase::Computing)
+                .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
+        };
+        for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
+            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+        self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
+    }
+
+    /// Takes a preemption out of the counts if its victim has ended by itself. `None`: the victim is the whole job.
+    pub(super) fn note_own_end(
+        &mut self,
+        id: JobId,
+        of: Option<(SubtaskId, Attempt)>,
+        out: &mut Vec<Action>,
+    ) {
+        if self.job(id).is_some_and(|view| view.preemptions().awaits_end(of)) {
+            let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
+            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Scripts that cancel or requeue themselves. The command's answer can reach such a script before the signal does, and
+//! its exit must not undo what it has asked for.
+
+use super::links::LinkId;
+use super::{Daemon, Failed};
+use dc_model::{SubtaskId, VERSION_7};
+use dcsched_core::cluster::{Event, JobId};
+
+impl Daemon {
+    /// Call before a command's request stops a job, or only these of its tasks.
+    pub(super) fn note_own_stop(
+        &mut self,
+        link: LinkId,
+        job: JobId,
+        tasks: Option<&[SubtaskId]>,
+    ) -> Result<(), Failed> {
+        if !self.core.job(job).is_some_and(|view| view.is_script() && view.job().is_some()) {
+            return Ok(());
+        }
+        let caller = match self.version_of(link) {
+            // An older command does not say where it runs, so it may be any of the stopped scripts.
+            ..VERSION_7 => Some((job, None)),
+            _ => self
+                .links
+                .get(link)
+                .and_then(|it| it.in_job)
+                .and_then(|(id, task)| self.core.script_of(id, task)),
+        };
+        let subtasks = match (caller.filter(|(script, _)| *script == job), tasks) {
+            (None, _) => Vec::new(),
+            (Some((_, own)), None) => vec![own],
+            (Some((_, own)), Some(tasks)) => {
+                tasks.iter().copied().filter(|task| own.is_none_or(|own| own == *task)).map(Some).collect()
+            }
+        };
+        subtasks.into_iter().try_for_each(|subtask| self.step(Event::StopKnown { job, subtask }))
+    }
+}
