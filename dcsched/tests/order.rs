@@ -429,8 +429,10 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
 fn no_victim_stops_in_vain_and_all_end_well() {
     let (first, count) = (dc_kit::random::count("DC_SEED", 0), dc_kit::random::count("DC_SEEDS", 6));
     let (mut preemptions, mut failures) = (0, Vec::new());
-    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89).
-    for seed in (first..first + count).chain([11, 34, 63, 89]) {
+    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
+    // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue
+    // has yet to run for a second.
+    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 988]) {
         match preempt_at_random(seed) {
             Ok(count) => preemptions += count,
             Err(story) => failures.push(format!("DC_SEED={seed}: {story}")),

@@ -258,6 +258,7 @@ impl Cluster {
 
     /// Counts resources that the job being served has taken.
     pub(super) fn note_taken(&mut self, node: NodeId, taken: &Amount) {
+        self.override_claims(node);
         let Some(gate) = &mut self.order.gate else { return };
         gate.cores_left = gate.cores_left.saturating_sub(taken.cores.into());
         if gate.gpus_left < u64::MAX {

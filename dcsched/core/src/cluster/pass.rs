@@ -76,6 +76,7 @@ impl Cluster {
         self.order.crowded.clear();
         let (mut walk, mut awaited) = (Walk::default(), BTreeSet::new());
         let (mut passed_over, mut looks) = (0, LOOKS_MAX);
+        let proving = std::mem::take(&mut self.preemption.proving);
         self.serve_claims(now, out);
         let mut search = self.begin_search(now);
         while (!self.rooms.is_empty() || !search.queues.is_empty())
@@ -105,6 +106,8 @@ impl Cluster {
                 walk.follow(self, rank);
             }
         }
+        // Victims may have waited for these jobs.
+        self.is_dirty |= !proving.is_subset(&self.preemption.proving);
         self.settle(out);
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Preemption {
     /// MPI jobs that have just been stopped, and can go on with fewer ranks.
     pub shrunk: Vec<JobId>,
     pub marks: Marks,
+    /// The queues in which the last pass found a job that will preempt further once it is proven.
+    pub proving: BTreeSet<usize>,
     /// No victims are looked for before this time.
     pub next_search: Tick,
     /// When a pass is due although nothing has happened.
@@ -46,6 +48,17 @@ pub(super) struct Claim {
     pub seats: BTreeMap<NodeId, Amount>,
     /// The running jobs or tasks that it adds.
     pub runs: u64,
+    /// The victims that it counts on; some may be another job's.
+    pub victims: BTreeSet<Key>,
+    pub together: StopsTogether,
+}
+
+/// Which victims of a claim are of no use to its job without each other. None of these stops before all have saved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum StopsTogether {
+    None,
+    OfNode,
+    All,
 }
 
 impl Claim {
@@ -70,6 +83,8 @@ pub(super) struct Victim {
     pub by: JobId,
     pub stage: Stage,
     pub grace_end: Tick,
+    /// Since when it could be stopped: it has saved, or its grace is over.
+    ready_since: Option<Tick>,
     pub nodes: BTreeSet<NodeId>,
     /// Of a single subtask.
     attempt: Option<Attempt>,
@@ -104,6 +119,7 @@ impl Preemption {
             policy.queues.iter().enumerate().flat_map(|(at, it)| it.preempts.iter().map(move |to| (at, *to)))
         };
         self.claims.clear();
+        self.proving.clear();
         self.tiers = edges().next().map_or_else(Vec::new, |_| vec![0; policy.queues.len()]);
         for _ in 0..self.tiers.len() {
             edges()
@@ -128,8 +144,8 @@ impl Cluster {
         if self.preemption.withdrawn.contains(&(id, node)) {
             return Some(Amount::default());
         }
-        let mut there =
-            self.preemption.claims.iter().filter_map(|it| Some((it.rank.id, it.seats.get(&node)?)));
+        let claims = self.preemption.claims.iter().filter(|it| it.seats.contains_key(&node));
+        let mut there = claims.filter(|it| !self.overrides(it)).map(|it| (it.rank.id, &it.seats[&node]));
         there.clone().find(|(by, _)| *by != id)?;
         let pool = &self.nodes.get(&node)?.cores;
         let mut left = Amount::of(pool.free(), pool.memory_free_bytes(), &pool.stock.free);
@@ -143,6 +159,33 @@ impl Cluster {
             left.subtract(claimed);
         }
         Some(left)
+    }
+
+    /// Whether the job being served would preempt a claim's job as soon as that had started. It takes the claimed cores
+    /// instead, so that no victim stops for a job that never runs.
+    fn overrides(&self, claim: &Claim) -> bool {
+        let Some(gate) = &self.order.gate else { return false };
+        let (queues, other) = (&self.order.policy.queues, self.order.lines[claim.rank.line].queue);
+        queues[gate.queue].preempts.contains(&other)
+            && queues[other].preempt_after_ns == 0
+            && self.preemption.claim_of(gate.rank.id).is_none()
+    }
+
+    /// Whether a job that could override this one's claim is about to search for more victims.
+    fn may_be_overridden(&self, id: JobId) -> bool {
+        let Some(line) = self.order.line_of(id) else { return false };
+        self.preemption
+            .proving
+            .iter()
+            .any(|queue| self.order.policy.queues[*queue].preempts.contains(&line.queue))
+    }
+
+    /// The job being served takes or claims cores of a node. The jobs of the claims that it overrides search again.
+    pub(super) fn override_claims(&mut self, node: NodeId) {
+        let is_lost = |claim: &&Claim| claim.seats.contains_key(&node) && self.overrides(claim);
+        let lost: Vec<_> = self.preemption.claims.iter().filter(is_lost).map(|claim| claim.rank.id).collect();
+        self.preemption.claims.retain(|claim| !lost.contains(&claim.rank.id));
+        self.is_dirty |= !lost.is_empty();
     }
 
     /// The cores that a job has on each node of its claim.
@@ -205,17 +248,24 @@ impl Cluster {
         let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
         let stage = if self.is_leaving(id) { Stage::Stopping } else { Stage::Saving };
         attempts.retain(|_| stage == Stage::Saving && grace_ns > 0);
-        let mut asked = BTreeMap::new();
-        for (job, Running { subtask, attempt, placement, .. }) in attempts {
-            let Some(uuid) = self.job(job).map(|view| view.uuid()) else { continue };
-            out.push(Action::Save { node: placement.node, job: uuid, subtask, attempt, within_ns: grace_ns });
-            // The checkpoints of other steps would not be used; the request gives them the grace for their own files.
-            asked.extend((job == id || self.is_continued(job)).then_some(((job, subtask), attempt)));
-        }
+        // The checkpoints of other steps would not be used; the request gives them the grace for their own files.
+        let awaited = attempts.iter().filter(|(job, _)| *job == id || self.is_continued(*job));
+        let asked = awaited.map(|(job, it)| ((*job, it.subtask), it.attempt)).collect();
+        self.ask_to_save(attempts, grace_ns, out);
         let grace_end =
             now.saturating_add(if stage == Stage::Saving { grace_ns } else { grace_ns.max(KILL_AFTER_NS) });
-        self.preemption.victims.insert(key, Victim { by, stage, grace_end, nodes, attempt, asked });
+        self.preemption
+            .victims
+            .insert(key, Victim { by, stage, grace_end, ready_since: None, nodes, attempt, asked });
         self.is_dirty = true;
+    }
+
+    /// The request also tells the starters how long the grace lasts.
+    fn ask_to_save(&self, attempts: Vec<(JobId, Running)>, within_ns: u64, out: &mut Vec<Action>) {
+        for (job, Running { subtask, attempt, placement, .. }) in attempts {
+            let Some(job) = self.job(job).map(|view| view.uuid()) else { continue };
+            out.push(Action::Save { node: placement.node, job, subtask, attempt, within_ns });
+        }
     }
 
     pub(super) fn grace_ns(&self, id: JobId) -> u64 {
@@ -249,7 +299,26 @@ impl Cluster {
             return;
         }
         let mut victims = std::mem::take(&mut self.preemption.victims);
-        victims.retain(|key, victim| self.move_on(now, *key, victim, out));
+        victims.retain(|key, victim| victim.stage != Stage::Saving || self.follow_saving(now, *key, victim));
+        let saves =
+            |key: &Key| victims.get(key).filter(|it| it.stage == Stage::Saving && it.ready_since.is_none());
+        let nodes =
+            |claim: &Claim| claim.victims.iter().filter_map(saves).flat_map(|it| it.nodes.clone()).collect();
+        let saving: BTreeMap<JobId, (StopsTogether, BTreeSet<NodeId>)> = self
+            .preemption
+            .claims
+            .iter()
+            .map(|claim| (claim.rank.id, (claim.together, nodes(claim))))
+            .collect();
+        victims.retain(|key, victim| {
+            let waits = saving.get(&victim.by).is_some_and(|(together, nodes)| match together {
+                StopsTogether::None => false,
+                StopsTogether::OfNode => !nodes.is_disjoint(&victim.nodes),
+                StopsTogether::All => !nodes.is_empty(),
+            });
+            let waits = waits || self.may_be_overridden(victim.by);
+            self.move_on(now, *key, victim, waits, out)
+        });
         let single = victims.iter().filter(|(key, _)| key.1.is_some());
         let withdrawn: BTreeSet<_> =
             single.flat_map(|(key, it)| it.nodes.iter().map(|node| (key.0, *node))).collect();
@@ -263,19 +332,41 @@ impl Cluster {
         }
     }
 
-    /// Returns whether it is still a victim.
-    fn move_on(&mut self, now: Tick, key: Key, victim: &mut Victim, out: &mut Vec<Action>) -> bool {
-        if victim.stage == Stage::Saving && self.is_there(key, victim) {
-            let claim = self.preemption.claim_of(victim.by).filter(|claim| self.still_waits(claim.rank));
-            if !claim.is_some_and(|claim| victim.nodes.iter().any(|node| claim.seats.contains_key(node))) {
-                return false;
+    /// Notes when a saving victim is ready. Returns whether a claim still needs it.
+    fn follow_saving(&self, now: Tick, key: Key, victim: &mut Victim) -> bool {
+        let needs_it = |claim: &&Claim| {
+            claim.victims.contains(&key)
+                && self.still_waits(claim.rank)
+                && victim.nodes.iter().any(|node| claim.seats.contains_key(node))
+        };
+        let claim = self.preemption.claims.iter().find(needs_it).filter(|_| self.is_there(key, victim));
+        let Some(claim) = claim else { return false };
+        victim.by = claim.rank.id;
+        victim.asked.retain(|(job, subtask), attempt| self.is_running(*job, *subtask, *attempt));
+        if victim.asked.is_empty() || now >= victim.grace_end || self.is_leaving(key.0) {
+            victim.ready_since.get_or_insert(now);
+        }
+        true
+    }
+
+    /// Returns whether it is still a victim. `waits`: it is not to be stopped yet, even if it is ready.
+    fn move_on(
+        &mut self,
+        now: Tick,
+        key: Key,
+        victim: &mut Victim,
+        waits: bool,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if let (Stage::Saving, Some(since), false) = (victim.stage, victim.ready_since, waits) {
+            // The wait for others is no part of its grace.
+            victim.grace_end = victim.grace_end.saturating_add(now - since);
+            if since < now && now < victim.grace_end {
+                self.ask_to_save(self.attempts_of(key), victim.grace_end - now, out);
             }
-            victim.asked.retain(|(job, subtask), attempt| self.is_running(*job, *subtask, *attempt));
-            if victim.asked.is_empty() || now >= victim.grace_end || self.is_leaving(key.0) {
-                victim.stage = Stage::Stopping;
-                victim.grace_end = victim.grace_end.max(now + KILL_AFTER_NS);
-                self.stop_victim(now, key, victim.by, out);
-            }
+            victim.stage = Stage::Stopping;
+            victim.grace_end = victim.grace_end.max(now + KILL_AFTER_NS);
+            self.stop_victim(now, key, victim.by, out);
         }
         if !self.is_there(key, victim) {
             if victim.stage != Stage::Saving {
@@ -284,6 +375,7 @@ impl Cluster {
             return false;
         }
         match victim.stage {
+            Stage::Saving if victim.ready_since.is_some() => {}
             Stage::Saving => self.preemption.wake_at(victim.grace_end),
             Stage::Stopping if now < victim.grace_end => self.preemption.wake_at(victim.grace_end),
             Stage::Stopping => {

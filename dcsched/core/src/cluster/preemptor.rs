@@ -61,6 +61,7 @@ impl Cluster {
             Some(from) if from <= self.order.now => PreemptionScope::All,
             _ if live.parts.is_empty() => PreemptionScope::OneStart,
             from => {
+                self.preemption.proving.extend(self.order.line_of(id).map(|line| line.queue));
                 from.into_iter().for_each(|from| self.preemption.wake_at(from));
                 PreemptionScope::Nothing
             }

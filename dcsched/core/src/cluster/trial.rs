@@ -2,6 +2,7 @@
 //! moment, and the code that places jobs is asked, so a trial obeys every rule that a pass does.
 
 use super::amount::Amount;
+use super::history::scaled;
 use super::room::Offer;
 use super::{Cluster, JobId, NodeId};
 use crate::job::{Appetite, Job};
@@ -73,7 +74,12 @@ impl Cluster {
         if let Some(held) = self.durable.allocations.get(&id) {
             let nodes = self.nodes_for_allocation(id, &mut { u32::MAX });
             let cores = |node| if held.wants.cores == 0 { all_of(node) } else { held.wants.cores };
-            let seats = nodes.iter().map(|node| take(*node, cores(*node), self.memory_asked(id), 1));
+            // An allocation gets memory with its cores, whether it has asked for any or not.
+            let memory = |node| {
+                let all = self.nodes.get(&node).map_or(0, |live| live.cores.memory_bytes());
+                scaled(all, cores(node).into(), all_of(node).into()).max(self.memory_asked(id))
+            };
+            let seats = nodes.iter().map(|node| take(*node, cores(*node), memory(*node), 1));
             return (nodes.len() == held.missing()).then(|| seats.collect());
         }
         let (job, wants) = (self.jobs.get(&id)?.job.as_deref()?, &self.durable.jobs.get(&id)?.wants.nodes);

@@ -3,7 +3,7 @@
 
 use super::history::scaled;
 use super::limits::Held;
-use super::preempt::{Claim, Key, Stage};
+use super::preempt::{Claim, Key, Stage, StopsTogether};
 use super::preemptor::PreemptionScope;
 use super::priority::Rank;
 use super::trial::{Piece, Seats, cores_of};
@@ -66,14 +66,16 @@ impl Cluster {
             self.order.reservations.extend(own);
             return false;
         };
-        let is_divisible = !self.durable.allocations.contains_key(&rank.id)
-            && self.job(rank.id).and_then(|view| view.job()).is_some_and(|job| !job.spec().is_gang());
-        if scope == PreemptionScope::OneStart && is_divisible {
+        let is_whole = self.job(rank.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
+            || self.durable.allocations.contains_key(&rank.id);
+        if scope == PreemptionScope::OneStart && !is_whole {
             // Taken from the victims for the whole job, so that the later ones do not make it needless.
             (chosen, seats) = self.fewest(rank.id, 1, &leaving, &chosen);
         }
         let is_in_the_way = |unit: &&Unit| unit.pieces.iter().any(|piece| seats.contains_key(&piece.node));
+        let mut victims = BTreeSet::new();
         for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
+            victims.extend(&unit.keys);
             for key in &unit.keys {
                 if !self.preemption.victims.contains_key(key) {
                     self.add_victim(*key, unit.pieces.iter().map(|piece| piece.node).collect(), rank.id, out);
@@ -84,10 +86,28 @@ impl Cluster {
             Some(live) => cores_of(&seats) / u64::from(live.appetite().piece.max(1)),
             None => self.least(rank.id, Held::Runs),
         };
+        let together = if cores_of(&seats) > 1 { self.stops_together(rank.id) } else { StopsTogether::None };
+        seats.keys().for_each(|node| self.override_claims(*node));
         let seats = seats.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
-        self.preemption.claims.push(Claim { rank, seats, runs });
+        self.preemption.claims.push(Claim { rank, seats, runs, victims, together });
         self.claim_licenses(rank.id, 0);
         true
+    }
+
+    fn stops_together(&self, id: JobId) -> StopsTogether {
+        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else {
+            return StopsTogether::All;
+        };
+        let (wants, most) = (view.wants(), job.most());
+        let needs_nodes = wants.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
+        if wants.holds.is_some() || job.spec().is_gang() || needs_nodes {
+            StopsTogether::All
+        } else if most.cores > 1 || most.mem_bytes > 0 || wants.nodes.exclusive || self.counting(id).is_some()
+        {
+            StopsTogether::OfNode
+        } else {
+            StopsTogether::None
+        }
     }
 
     fn choose<'a>(
