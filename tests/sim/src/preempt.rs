@@ -75,6 +75,11 @@ impl World {
                 matches!(it, ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } }
                     if Some(*id) == job.id && is_of_run(subtask, attempt))
             });
+            // With `--no-requeue` a script ends for good when its node is lost; a later report cannot change that.
+            if job.wants.no_requeue && records().any(|it| *it == ClusterRecord::NodeLost { node: run.number })
+            {
+                continue;
+            }
             if !run.has_lost_step {
                 counts.push("scripts ended before their signal");
                 let is_kept =
