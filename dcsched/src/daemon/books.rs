@@ -67,7 +67,14 @@ impl Books {
         let done = Inbox::of_thread("books", move |post| {
             works.iter().for_each(|work| post.send(perform(&path, work)))
         })?;
-        Ok(Self { work, done, writing: Writing::Due(0), trouble: None, reported: Usage::default(), reported_run: None })
+        Ok(Self {
+            work,
+            done,
+            writing: Writing::Due(0),
+            trouble: None,
+            reported: Usage::default(),
+            reported_run: None,
+        })
     }
 
     pub fn ready_fd(&self) -> BorrowedFd<'_> {

@@ -7,6 +7,7 @@ use super::{Action, Cluster, JobId, NodeId, Registration};
 use crate::job::Event as JobEvent;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::Held;
+use dc_model::wire::Footprint;
 use dc_model::{Attempt, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
@@ -313,7 +314,15 @@ impl Cluster {
             Some(nodes) => {
                 let parts =
                     if needs_cores { self.take_step_cores_again(now, id, node, &nodes) } else { Vec::new() };
-                parts.into_iter().chain([JobEvent::Relaunch { node }]).collect()
+                // Other gangs than steps get no cores here, and begin anew. These ranks have written nothing.
+                let is_given_up = needs_cores && parts.is_empty();
+                let footprint = |(subtask, attempt)| JobEvent::Footprint {
+                    subtask,
+                    attempt,
+                    footprint: Footprint::NoFiles,
+                };
+                let evidence = lost.into_iter().filter(|_| is_given_up).map(footprint);
+                parts.into_iter().chain(evidence).chain([JobEvent::Relaunch { node }]).collect()
             }
             None => lost.into_iter().map(|attempt| given_up(attempt, UNSTARTED)).collect(),
         };

@@ -128,7 +128,9 @@ impl Cluster {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
                 let last_run = self.note_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
-                let stopped = stopped || self.knows_of_stop(id, subtask, attempt) || self.has_lost_step(id, subtask, attempt);
+                let stopped = stopped
+                    || self.knows_of_stop(id, subtask, attempt)
+                    || self.has_lost_step(id, subtask, attempt);
                 if is_heard && !stopped {
                     self.note_own_end(id, Some((subtask, attempt)), out);
                 }

@@ -140,7 +140,9 @@ impl Job {
         why: GiveUp,
         out: &mut Vec<Action>,
     ) {
-        if self.is_cancelled(subtask) || !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out) {
+        if self.is_cancelled(subtask)
+            || !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out)
+        {
             self.put_back(subtask, attempt, why, out);
         }
     }
