@@ -74,6 +74,7 @@ fn job_record() -> JobRecord {
         result_stdout: false,
     };
     let failure = FailurePolicy {
+        protects_files: false,
         restarts: 4,
         restart_on: RestartOn::NONE,
         keep_going: true,
