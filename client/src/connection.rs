@@ -34,6 +34,8 @@ pub struct Connection {
     last_request: u64,
     /// Messages that came while an answer was waited for.
     pub(super) early: Vec<ToClient>,
+    /// A loss that came together with an answer. The session reports a goodbye only once, so it is kept for the next turn.
+    pub(super) early_loss: Option<ClusterError>,
 }
 
 impl Connection {
@@ -74,6 +76,7 @@ impl Connection {
             lookout: None,
             last_request: 0,
             early: Vec::new(),
+            early_loss: None,
         }
     }
 
@@ -173,6 +176,7 @@ impl Connection {
     /// When nothing more will come; earlier messages are in `messages`.
     pub fn turn(&mut self, messages: &mut Vec<ToClient>) -> Result<(), ClusterError> {
         messages.append(&mut self.early);
+        self.early_loss.take().map_or(Ok(()), Err)?;
         let now_ns = now_ns();
         let read = self.conn.on_readable(now_ns);
         let taken = self.take(messages);

@@ -126,7 +126,7 @@ impl Connection {
             if let Some(at) = messages.iter().position(|message| number(message) == Some(request)) {
                 self.on_answered();
                 let answer = messages.remove(at);
-                self.early = messages;
+                (self.early, self.early_loss) = (messages, turned.err());
                 return match answer {
                     ToClient::Refused { status, text, .. } => Err(ClusterError::Refused { status, text }),
                     answer => Ok(answer),

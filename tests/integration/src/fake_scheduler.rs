@@ -19,6 +19,7 @@ use std::time::Instant;
 pub struct Answer {
     say: Vec<ToClient>,
     hang_up: bool,
+    says_goodbye: bool,
 }
 
 impl Answer {
@@ -29,6 +30,11 @@ impl Answer {
     /// Closes the connection after the messages of this answer.
     pub fn hang_up(&mut self) {
         self.hang_up = true;
+    }
+
+    /// As [`Answer::hang_up`], with the last words of a scheduler that is stopped.
+    pub fn say_goodbye(&mut self) {
+        (self.hang_up, self.says_goodbye) = (true, true);
     }
 }
 
@@ -126,6 +132,9 @@ fn serve(
             }
             for message in answer.say {
                 conn.send(message.kind(), &message.body()).unwrap();
+            }
+            if answer.says_goodbye {
+                conn.session().close("dcsched stops");
             }
             if answer.hang_up {
                 let _ = conn.on_writable(now_ns);

@@ -347,6 +347,20 @@ fn what_a_job_waits_for_is_told() {
 }
 
 #[test]
+fn a_goodbye_that_comes_with_an_answer_is_not_missed() {
+    let scratch = Scratch::new();
+    let (mut later, mut is_first) = (runs(one_rank(done(0, 1), 0)), true);
+    let scheduler = FakeScheduler::start(&scratch.path(""), move |number, message, answer| {
+        if matches!(message, FromClient::Attach { .. }) && std::mem::take(&mut is_first) {
+            answer.say(attached(message).0);
+            return answer.say_goodbye();
+        }
+        later(number, message, answer);
+    });
+    let _ = ask(&scratch, &scheduler).words("-- true").run().ends_with(0);
+}
+
+#[test]
 fn detached_it_says_the_number_and_leaves() {
     let scratch = Scratch::new();
     let scheduler = FakeScheduler::start(&scratch.path(""), |_, message, answer| {
