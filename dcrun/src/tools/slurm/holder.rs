@@ -13,8 +13,7 @@ use dc_client::environment::is_of_script;
 use dc_client::follow::{Follower, Update};
 use dc_client::mailbox::Mailbox;
 use dc_client::{
-    ALLOCATION_VARIABLE, ClusterError, Connection, Interrupt, Named, PATIENCE, PATIENCE_BEFORE, Submission,
-    Target,
+    ALLOCATION_VARIABLE, ClusterError, Connection, Interrupt, Named, PATIENCE_BEFORE, Submission, Target,
 };
 use dc_command::say;
 use dc_model::cluster::client::WhichJob;
@@ -75,7 +74,7 @@ pub fn variables(target: &Target, id: u64, signals: &Signals) -> Result<Variable
     let ask = |connection: &mut Connection| {
         connection.order(|request| FromClient::Inquire { request, inquiry: Inquiry::Variables { job, task } })
     };
-    let (_, text) = Connection::until_answered(None, target, PATIENCE, signals, ask)?;
+    let (_, text) = Connection::until_answered(None, target, PATIENCE_BEFORE, signals, ask)?;
     let all = text.split('\0').filter_map(|entry| entry.split_once('='));
     Ok(all
         .filter(|(name, _)| !OF_SCRIPT_ONLY.contains(name))
