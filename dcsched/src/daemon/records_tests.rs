@@ -12,6 +12,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         key: [0xee; 16],
         uid: 1000,
         wants: Box::new(Wants {
+            no_kill: false,
             no_requeue: false,
             priority: 0,
             task_time_s: None,
