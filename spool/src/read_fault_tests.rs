@@ -303,7 +303,7 @@ fn a_set_is_chosen_that_is_valid_and_the_newest_outlive_every_prune() {
         let Some(choice) = choose() else { return false };
         let found: Vec<u64> = choice.sets.iter().map(|(restart, _)| restart.step).collect();
         assert!(found.iter().all(|step| [1, 2, 3, 5].contains(step)), "{found:?}");
-        found == [5, 3]
+        found == [5, 3, 2, 1]
     });
     with_every_fault("prune sets", &faults, false, |sample, disk| {
         let prune = || {

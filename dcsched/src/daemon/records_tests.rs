@@ -263,6 +263,7 @@ fn a_dump_says_what_records_mean() {
         "restored",
         "allocation-drops",
         "job-over",
+        "step-lost",
     ];
     assert_eq!(names, wanted);
     let fields = said(&all()[1]).fields;

@@ -171,7 +171,6 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Horizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
         FromClient::Forget { request: 1, nodes: vec!["n1".into()] },
-        FromClient::InJob { job: 7, task: Some(3) },
         FromClient::Cancel { request: 1, jobs: vec![2, 3], states: vec!["waiting".into()] },
         FromClient::Enrol(Box::new(Enrol {
             request: 1,
@@ -339,6 +338,7 @@ fn every_message_is_what_it_was() {
     let added = vec![
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
         FromClient::Watch { request: 1, job: WhichJob::Id(2), after: 3 },
+        FromClient::InJob { job: 7, task: Some(3) },
     ];
     let order = super::members::Order::HandOver { to: "b".into() };
     let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();

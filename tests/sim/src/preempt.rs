@@ -55,7 +55,10 @@ impl World {
     /// keeps its status, unless the stop has taken its step from it.
     pub fn check_own_ends(&mut self, at: usize, status: u8) {
         let (job, mut counts, mut violations) = (&self.jobs[at], Vec::new(), Vec::new());
-        let stopped = self.checker.of_job(at).filter(|(_, run)| run.is_preempted || run.is_requeued);
+        let stopped = self
+            .checker
+            .of_job(at)
+            .filter(|(_, run)| (run.is_preempted || run.is_requeued) && !run.is_stopped_for_step);
         for (&key, run) in stopped.filter(|(_, run)| job.work.kind.is_script() && run.reported.is_some()) {
             let records = || self.disk.records.iter();
             let is_of_run = |subtask: &SubtaskId, attempt: &Attempt| (at, *subtask, *attempt) == key;

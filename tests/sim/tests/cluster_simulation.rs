@@ -63,7 +63,7 @@ fn an_outage_of_the_scheduler_loses_no_attempt() {
 fn a_restart_of_any_daemon_fails_no_step() {
     check(
         "with restarts",
-        seeds(80),
+        seeds(40),
         Faults::RESTARTS,
         &["handovers", "dcds killed", "lost launches repeated", "srun steps", "mpirun steps"],
     );

@@ -123,13 +123,16 @@ fn a_lost_result_is_computed_again_at_a_later_merge() {
 fn a_result_that_is_lost_in_the_gather_is_computed_again() {
     let Some(cluster) = start("a node that is lost in the gather", "local") else { return };
     let hangs = cluster.net.shared().join("hangs");
-    fs::write(&hangs, "#!/bin/sh\necho >gathers\nexec sleep 1000\n").unwrap();
+    // The first gather hangs. The second fails, so that dcrun fetches the results itself.
+    let lost = cluster.net.shared().join("lost");
+    fs::write(&hangs, format!("#!/bin/sh\n[ ! -e '{}' ] && exec sleep 1000\n", lost.display())).unwrap();
     fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
     let options = format!("--mpi=native --gather=mpi -n 2 {MERGED}");
     let running = dcrun(&cluster, &options, RESULTS).env("DC_GATHER", &hangs).start();
     let victim = host_of(&cluster, 1);
     until("the gather", || (!cluster.host(victim).called("sleep").is_empty()).then_some(()));
     cluster.host(victim).power_off();
+    fs::write(lost, "").unwrap();
     let said = running.finish().ends_with(0).err;
     assert_eq!(read(&cluster, "merged"), "0 2\n1 2\n", "{said}");
     assert_eq!(said.matches(NOT_COPIED).count(), 1, "{said}");

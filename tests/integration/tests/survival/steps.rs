@@ -141,7 +141,7 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
         until(name, || (read(&cluster, &format!("{name}.begun")).len() == 4).then_some(()));
     }
     cluster.start_dcd(2);
-    cluster.until_up(&[2]);
+    until("dcd to kill the leftover tasks", || cluster.host(2).called("sh").is_empty().then_some(()));
     touch(&cluster, "go");
     cluster.all_end(jobs.len(), DEADLINE);
 
