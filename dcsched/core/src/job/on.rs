@@ -162,9 +162,7 @@ impl Job {
     /// again. Only while a merge is in progress: otherwise the results are not needed. The ranks of a gang can only
     /// run together, so it gives up all its results.
     pub(super) fn on_results_lost(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
-        // A program that knows nothing of dc would run over the files of its finished run.
-        let is_protected = self.protects_files() && self.spec.options.streams.result_stdout;
-        if !self.live.merging || self.durable.phase != JobPhase::Merging || is_protected {
+        if !self.live.merging || self.durable.phase != JobPhase::Merging {
             return;
         }
         let entries = &self.durable.entries;

@@ -135,13 +135,14 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
     // The node's processes die before its network does, so mpirun notices at once.
     cluster.kill_dcd(2);
     cluster.kill_starters(2);
+    cluster.host(2).kill_called("sh");
     cluster.until_state(&[2], "lost");
     cluster.ask(0, "dcctl").words("resume n1").run().ends_with(0);
     for name in ["srun", "array", "mpich", "openmpi"] {
         until(name, || (read(&cluster, &format!("{name}.begun")).len() == 4).then_some(()));
     }
     cluster.start_dcd(2);
-    until("dcd to kill the leftover tasks", || cluster.host(2).called("sh").is_empty().then_some(()));
+    cluster.until_up(&[2]);
     touch(&cluster, "go");
     cluster.all_end(jobs.len(), DEADLINE);
 
