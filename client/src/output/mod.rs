@@ -85,6 +85,9 @@ pub struct Plan {
     pub room: usize,
     /// Whether this command has submitted the job. If not, it does not miss what was fetched before it came.
     pub has_submitted: bool,
+    /// Whether the job has a directory to continue from. A node may then still have the starter of an earlier
+    /// run, whose output an earlier command has taken.
+    pub may_have_run_before: bool,
 }
 
 impl Plan {

@@ -1,5 +1,6 @@
 //! One node of a followed job: its connection, and the output that it still has.
 
+use super::Plan;
 use super::owed::Owed;
 use dc_data::client::Stream;
 use dc_model::cluster::{NodeRow, NodeState};
@@ -63,7 +64,7 @@ pub struct Node {
     pub has_nothing: bool,
     /// Another command gets its output.
     pub is_elsewhere: bool,
-    /// All further output is this command's: it has submitted the job, or was attached to this node before.
+    /// All further output is this command's: it has begun the job, or was attached to this node before.
     pub expects_all: bool,
     /// Another command has got output that this one expected.
     pub has_gap: bool,
@@ -80,7 +81,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(row: NodeRow, has_submitted: bool, now: Instant) -> Self {
+    pub fn new(row: NodeRow, plan: Plan, now: Instant) -> Self {
         Self {
             row,
             way: Way::Down,
@@ -90,10 +91,10 @@ impl Node {
             is_asked: false,
             has_nothing: false,
             is_elsewhere: false,
-            expects_all: has_submitted,
+            expects_all: plan.has_submitted && !plan.may_have_run_before,
             has_gap: false,
             is_unaccountable: false,
-            has_submitted,
+            has_submitted: plan.has_submitted,
             again_at: now,
             pause: AGAIN_MIN,
             failing: None,

@@ -130,10 +130,22 @@ struct Stage {
 }
 
 fn stage(room: usize) -> Stage {
-    stage_of(room, true)
+    stage_of(plan(room))
 }
 
-fn stage_of(room: usize, has_submitted: bool) -> Stage {
+fn plan(room: usize) -> Plan {
+    Plan {
+        job: JobUuid([1; 16]),
+        streams: 1,
+        has_input: false,
+        is_gang: false,
+        room,
+        has_submitted: true,
+        may_have_run_before: false,
+    }
+}
+
+fn stage_of(plan: Plan) -> Stage {
     let (sender, made) = channel();
     let (fails, tries) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(0)));
     let dir = tempfile::tempdir().unwrap();
@@ -142,8 +154,6 @@ fn stage_of(room: usize, has_submitted: bool) -> Stage {
     let (ours, console) = UnixStream::pair().unwrap();
     console.set_read_timeout(Some(DEADLINE)).unwrap();
     let (tell, told) = channel();
-    let plan =
-        Plan { job: JobUuid([1; 16]), streams: 1, has_input: false, is_gang: false, room, has_submitted };
     let streams = Streams::start(Arc::new(made_by), plan, ours, move |what| drop(tell.send(what))).unwrap();
     Stage { streams, made, told, console, fails, tries }
 }
@@ -179,7 +189,7 @@ fn wait<T>(receiver: &Receiver<T>) -> T {
 
 #[test]
 fn a_new_connection_goes_on_from_what_was_taken() {
-    let mut stage = stage_of(9, false);
+    let mut stage = stage_of(Plan { has_submitted: false, ..plan(9) });
     stage.streams.launched(row(3), lane(3));
     let mut node = wait(&stage.made);
     assert_eq!((node.number, node.attached()), (3, None));
@@ -329,6 +339,23 @@ fn output_that_another_dcrun_took_in_between_is_missed() {
 }
 
 #[test]
+fn output_taken_before_the_first_connection_is_missed_unless_the_job_ran_before() {
+    for may_have_run_before in [false, true] {
+        let mut stage = stage_of(Plan { may_have_run_before, ..plan(9) });
+        stage.streams.launched(row(1), lane(1));
+        let mut node = wait(&stage.made);
+        node.attached();
+        node.from(50);
+        node.print("rest\n", true);
+        assert_eq!(shown(&mut stage.console).as_deref(), Some("rest\n"));
+        stage.streams.job_ended();
+        assert_eq!(shown(&mut stage.console), None);
+        let is_missed = stage.told.try_iter().any(|told| matches!(told, Told::Missed(_)));
+        assert_eq!(is_missed, !may_have_run_before);
+    }
+}
+
+#[test]
 fn a_late_command_misses_only_what_nobody_has_fetched() {
     let end = |attempt| StreamEnd { subtask: SubtaskId(0), attempt: Attempt(attempt), rank: Rank(0) };
     let second = Lane { attempt: Attempt(2), ..lane(1) };
@@ -339,7 +366,7 @@ fn a_late_command_misses_only_what_nobody_has_fetched() {
         (vec![end(1)], Some(Told::Missed(lost))),
         (vec![end(2)], Some(Told::MissedFailures(1))),
     ] {
-        let mut stage = stage_of(9, false);
+        let mut stage = stage_of(Plan { has_submitted: false, ..plan(9) });
         let events = vec![
             SkippedEvent::Launched(second),
             SkippedEvent::Ended(second),

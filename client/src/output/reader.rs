@@ -189,7 +189,7 @@ impl<F: Fn(Told)> Reader<F> {
     }
 
     fn node(&mut self, row: NodeRow, now: Instant) -> &mut Node {
-        let new = || Node::new(row.clone(), self.plan.has_submitted, now);
+        let new = || Node::new(row.clone(), self.plan, now);
         let node = self.nodes.entry(row.number).or_insert_with(new);
         node.on_row(row);
         node

@@ -119,8 +119,15 @@ impl Remote {
         let (ours, consoles) = std::os::unix::net::UnixStream::pair()?;
         front.attach(consoles);
         let (job, is_gang) = (front.record.uuid, front.job.spec().is_gang());
-        let plan =
-            output::Plan { job, streams, has_input, is_gang, room: descriptors::room(), has_submitted };
+        let plan = output::Plan {
+            job,
+            streams,
+            has_input,
+            is_gang,
+            room: descriptors::room(),
+            has_submitted,
+            may_have_run_before: home.is_some(),
+        };
         let told = mailbox.clone();
         let streams =
             Streams::start(Arc::clone(&reach), plan, ours, move |what| told.push(Notice::Streams(what)))?;
