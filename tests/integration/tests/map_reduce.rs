@@ -103,7 +103,8 @@ fn a_piece_counts_once_after_a_kill_and_after_a_resume() {
 fn pieces_of_a_lost_node_are_mapped_again() {
     let (place, mut cluster) = (with_text(), Small::without_nodes());
     cluster.kill_dcsched();
-    cluster.configure("lease = \"3s\"\non_lease_end = \"kill\"");
+    // A copy of the finished piece's result would spare its mapping.
+    cluster.configure("lease = \"3s\"\non_lease_end = \"kill\"\n[checkpoints]\nkeep = \"local\"");
     cluster.start_dcsched();
     ["n1", "n2"].into_iter().for_each(|name| cluster.spawn("dcd", &["--name", name]));
     until("two nodes", || (cluster.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
