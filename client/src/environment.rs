@@ -100,6 +100,7 @@ const STRIPPED: &[&str] = &[
     "DC_MEM",
     "DC_GRES_*",
     "DC_SPOOL",
+    "DC_NODE_SPOOL",
     "DC_BCAST_DIR",
     "DC_BCAST_FILES",
     "DC_GANG",

@@ -237,6 +237,23 @@ fn a_killed_starter_is_noticed_and_cleaned_up() {
 }
 
 #[test]
+fn ranks_with_a_shared_directory_are_cleaned_up_too() {
+    let shared = tempfile::tempdir().unwrap();
+    let mut job = Served::with(LONG, |hello| {
+        hello.spool = shared.path().as_os_str().as_encoded_bytes().to_vec();
+        hello.place = Some(dc_model::wire::Place { job: 1, host: b"n1".to_vec(), node: 0, ranks_max: 1 });
+    });
+    job.run(0, "setsid sh -c 'echo $$ > escaped; exec sleep 600' & exec sleep 600");
+    let rank = job.started(0);
+    let escaped = proc::number_in(&job.path("escaped"));
+    job.kill_starter();
+    assert_eq!(job.lost(), Lost::Ended);
+    proc::until("the rank's end", || !process::lives(rank));
+    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 1);
+    assert!(!process::lives(escaped));
+}
+
+#[test]
 fn living_starters_are_found_and_left_alone() {
     let top = tempfile::tempdir().unwrap();
     let jobs = top.path().join("jobs");

@@ -8,6 +8,7 @@ use super::python;
 use dc_host::launch::Refused;
 use dc_host::limits;
 use dc_host::process::calls::affinity;
+use dc_host::process::tag;
 use dc_model::wire::{Hello, Sink, StreamPlan};
 use dc_model::{JobUuid, LaunchStage, SubtaskId};
 use dc_spool::files::Dir;
@@ -77,6 +78,9 @@ impl Job {
             missing.push(format!("the ranks' progress cannot be tracked: the progress file {e}"))
         });
         let mut env = Environment::new(hello, host, std::process::id(), allowed)?;
+        // The search for a dead starter's processes goes by its own directory.
+        let own = hello.place.as_ref().and_then(|_| std::env::var_os(tag::SPOOL)).map(PathBuf::from);
+        env.set_shared(tag::NODE_SPOOL, own.filter(|own| *own != spool).as_deref());
         let modules = std::env::current_exe().ok().and_then(|program| python::directory(&program));
         modules.iter().for_each(|modules| env.add_modules(modules));
         if hello.host.is_script || hello.options.mpi.is_step() {

@@ -189,8 +189,10 @@ fn environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
     let entry = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()).ok()
     };
-    let is_outer =
-        |name: &OsStr| tag::NAMES.iter().any(|tag| name == *tag) || dir.is_some() && name == tag::SPOOL;
+    let is_outer = |name: &OsStr| {
+        tag::NAMES.iter().any(|tag| name == *tag)
+            || dir.is_some() && (name == tag::SPOOL || name == tag::NODE_SPOOL)
+    };
     let others = std::env::vars_os().filter(|(name, _)| !is_outer(name));
     let own = [(tag::JOB.into(), job.to_string().into())];
     let dir = dir.map(|dir| (tag::SPOOL.into(), dir.as_os_str().to_owned()));

@@ -15,6 +15,8 @@ const EXEC_TAKES: Duration = Duration::from_millis(20);
 pub const JOB: &str = "DC_JOB_UUID";
 /// The variable with the job's directory.
 pub const SPOOL: &str = "DC_SPOOL";
+/// The variable with the job's directory on a node, where [`SPOOL`] names one that all nodes share.
+pub const NODE_SPOOL: &str = "DC_NODE_SPOOL";
 /// All variables of a tag.
 pub const NAMES: [&str; 3] = [JOB, "DC_SUBTASK", "DC_ATTEMPT"];
 
@@ -52,13 +54,14 @@ fn environment(pid: Pid) -> Option<Vec<u8>> {
     }
 }
 
-/// The job's directory in a process's environment.
+/// The directory of the starter that a process descends from.
 #[must_use]
 pub fn spool_of(pid: Pid) -> Option<PathBuf> {
     let environ = environment(pid)?;
-    let value =
-        environ.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(SPOOL.as_bytes())?.strip_prefix(b"="));
-    value.map(|value| PathBuf::from(OsStr::from_bytes(value)))
+    let value = |name: &str| {
+        environ.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+    };
+    value(NODE_SPOOL).or_else(|| value(SPOOL)).map(|value| PathBuf::from(OsStr::from_bytes(value)))
 }
 
 fn parse(environ: &[u8]) -> Option<Tag> {
