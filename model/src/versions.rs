@@ -18,7 +18,7 @@ pub const VERSIONS: Versions = Versions { newest: 7, oldest: 4 };
 /// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.
 pub const VERSION_6: u16 = 6;
 
-/// The first version in which nodes say how long attempts have run, and whether they ended before a signal.
+/// The first version with copies of results, nodes' clocks, receipts for output and `--no-kill`.
 pub const VERSION_7: u16 = 7;
 
 impl Versions {

@@ -21,7 +21,7 @@ mod to_starter;
 
 pub use fence::{Fence, FenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
-pub use from_starter::{Footprint, FromStarter, Usage};
+pub use from_starter::{FileFootprint, FromStarter, Usage};
 pub(crate) use layouts::Wire;
 pub use output::{LINE_BYTES_MAX, Output};
 pub use place::Place;

@@ -239,7 +239,7 @@ fn time_outside_mpi_is_appended_to_the_usage_of_version_5() {
     assert_eq!(w.bytes, [1u64, 2, 3, 0, 0, 4].map(u64::to_le_bytes).concat());
     let read = |bytes| Usage::decode(&mut crate::codec::Reader::new(bytes));
     assert_eq!((read(&w.bytes), read(&w.bytes[..24])), (Ok(usage), Ok(Usage { worked_ns: 0, ..usage })));
-    let without_files = Usage { footprint: Footprint::NoFiles, ..usage };
+    let without_files = Usage { footprint: FileFootprint::NoFiles, ..usage };
     assert_eq!(read(&[&w.bytes[..], &[1]].concat()), Ok(without_files));
 }
 

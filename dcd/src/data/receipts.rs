@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const RECEIPTS_MAX: usize = 1 << 18;
 
 #[derive(Debug)]
-struct Receipt {
+struct OutputReceipt {
     job: JobUuid,
     connection: u64,
     end: StreamEnd,
@@ -19,10 +19,10 @@ struct Receipt {
 
 /// Shared by the threads of all connections.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OutputReceipts(Arc<Mutex<VecDeque<Receipt>>>);
+pub(crate) struct OutputReceipts(Arc<Mutex<VecDeque<OutputReceipt>>>);
 
 impl OutputReceipts {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Receipt>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<OutputReceipt>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -31,7 +31,7 @@ impl OutputReceipts {
         if receipts.len() == RECEIPTS_MAX {
             receipts.pop_front();
         }
-        receipts.push_back(Receipt { job, connection, end });
+        receipts.push_back(OutputReceipt { job, connection, end });
     }
 
     /// The job's streams that connections other than this one have fetched.

@@ -76,7 +76,7 @@ struct Stream<'a> {
     is_elsewhere: bool,
     /// The peer says that the job has ended, and waits for [`ToPeer::Nothing`].
     job_ended: bool,
-    /// The connection's number.
+    /// Tells this connection's receipts from those of others.
     number: u64,
     receipts: OutputReceipts,
     /// Last frames that were sent and are not acknowledged yet, each with its end.

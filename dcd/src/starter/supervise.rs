@@ -14,7 +14,7 @@ use super::timers::Timer;
 use dc_host::launch::{Launched, Launcher, Plan, Refused};
 use dc_host::process::calls::{End, Whose, peek, reap, signal_group, signal_process, usage};
 use dc_model::args::Entry;
-use dc_model::wire::{Footprint, FromStarter, Known, KnownPhase, Launch, Usage};
+use dc_model::wire::{FileFootprint, FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
@@ -396,7 +396,7 @@ impl Starter {
         self.free_follower(key);
         let Some(mut entry) = self.table.remove(key) else { return };
         if entry.process.is_none() && self.protects_files() {
-            entry.footprint.get_or_insert(Footprint::NoFiles);
+            entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }
         self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.end(&entry.launch));
         let ended = || Known { phase: KnownPhase::Ended, ..entry.known() };

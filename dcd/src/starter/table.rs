@@ -2,7 +2,7 @@
 
 use super::attempt::State;
 use super::streams::StreamKey;
-use dc_model::wire::{Footprint, FromStarter, Known, KnownPhase, Launch, Usage};
+use dc_model::wire::{FileFootprint, FromStarter, Known, KnownPhase, Launch, Usage};
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use nix::unistd::Pid;
 use slotmap::{SlotMap, new_key_type};
@@ -110,7 +110,7 @@ pub struct Entry {
     pub outputs: super::next::Outputs,
     pub paused: Duration,
     /// Whether it has written files, once that is decided.
-    pub footprint: Option<Footprint>,
+    pub footprint: Option<FileFootprint>,
     pub suspended: super::stopping::SuspendedWrappers,
 }
 

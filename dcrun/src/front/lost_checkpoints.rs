@@ -16,7 +16,7 @@ pub struct LostCheckpoints {
     newest: BTreeMap<SubtaskId, Option<Restart>>,
     /// The node of each subtask that was lost with it.
     lost_on: BTreeMap<SubtaskId, u32>,
-    has_told_not_copied: bool,
+    has_warned_not_copied: bool,
 }
 
 impl LostCheckpoints {
@@ -29,7 +29,7 @@ impl LostCheckpoints {
         match *report {
             // Every node of the job may say it.
             FromStarter::Notice { ref text } if text.starts_with(NOT_COPIED) => {
-                let is_first = !std::mem::replace(&mut self.has_told_not_copied, true);
+                let is_first = !std::mem::replace(&mut self.has_warned_not_copied, true);
                 is_first.then(|| format!("{}: {text}", job.host(node)))
             }
             FromStarter::Ended { subtask, outcome, checkpoint, .. } => {

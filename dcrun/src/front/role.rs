@@ -9,7 +9,7 @@ pub enum FollowerRole {
     #[default]
     Owner,
     /// It has attached to a job that needs a dcrun. The job's own may still run.
-    Deputy,
+    Substitute,
     /// It has attached to a batch or detached job.
     Watcher,
 }
@@ -23,8 +23,8 @@ impl FollowerRole {
             (Self::Owner, _) => wish,
             // The user has asked for the job to be stopped then.
             (_, Wish::End(signal)) if dies_with_parent && is(signal, SIGTERM) => wish,
-            (Self::Deputy, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
-            (Self::Deputy, _) => wish,
+            (Self::Substitute, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
+            (Self::Substitute, _) => wish,
             (Self::Watcher, Wish::End(signal)) => Wish::Leave(signal),
             (Self::Watcher, Wish::Hold) => Wish::HoldSelf,
             // It follows Ctrl-Z and a hang-up, and would continue a job that somebody has stopped.
@@ -40,7 +40,7 @@ impl FollowerRole {
         let leaves = if has_terminal { "Ctrl-\\ or closing the terminal" } else { "SIGTERM or SIGHUP" };
         match self {
             Self::Owner => None,
-            Self::Deputy => Some(format!(
+            Self::Substitute => Some(format!(
                 "following job {id}: Ctrl-C{twice} stops the job; closing the terminal leaves it running as long \
                  as another dcrun follows it"
             )),
@@ -55,7 +55,7 @@ impl FollowerRole {
     pub fn farewell(self, id: u64) -> String {
         let until = match self {
             Self::Watcher => "",
-            Self::Owner | Self::Deputy => " unless no dcrun follows it for client_lost (dc.toml)",
+            Self::Owner | Self::Substitute => " unless no dcrun follows it for client_lost (dc.toml)",
         };
         format!("job {id} goes on{until}: dcrun --attach {id} follows it again")
     }

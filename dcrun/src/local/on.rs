@@ -6,7 +6,7 @@ use crate::front::{Driver, Front};
 use crate::{events, journal};
 use dc_host::process::calls::{End, affinity};
 use dc_model::job::Warning;
-use dc_model::wire::{Footprint, FromStarter, ToStarter};
+use dc_model::wire::{FileFootprint, FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason};
 use dc_spool::progress::Progress;
 use dcsched_core::job::Event;
@@ -103,7 +103,7 @@ impl Local {
                 if outcome.success() && !stopped {
                     self.events.push_back(Event::Peak { subtask, attempt, bytes: usage.peak_bytes });
                 }
-                if usage.footprint != Footprint::default() {
+                if usage.footprint != FileFootprint::default() {
                     self.events.push_back(Event::Footprint { subtask, attempt, footprint: usage.footprint });
                 }
                 self.events.push_back(Event::Ended {
@@ -185,11 +185,13 @@ impl Local {
         };
         self.front.say_unsaid();
         for lane in self.job.all_running().into_iter().filter(|lane| self.slots.read(lane.rank).is_some()) {
-            let (subtask, attempt, footprint) = (lane.subtask, lane.attempt, Footprint::UsesDc);
+            let (subtask, attempt, footprint) = (lane.subtask, lane.attempt, FileFootprint::UsesDc);
             self.events.push_back(Event::Footprint { subtask, attempt, footprint });
         }
-        let uses_dc =
-            self.events.iter().any(|it| matches!(it, Event::Footprint { footprint: Footprint::UsesDc, .. }));
+        let uses_dc = self
+            .events
+            .iter()
+            .any(|it| matches!(it, Event::Footprint { footprint: FileFootprint::UsesDc, .. }));
         self.front.tell_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
         self.measure_lost();
         self.events.push_back(Event::StarterLost);

@@ -100,7 +100,7 @@ pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result
         Ok((attached, is_open))
     };
     let (scheduler, (attached, is_open)) = scheduler.ask(PATIENCE, &session, attach)?;
-    let role = if attached.wants.detached { FollowerRole::Watcher } else { FollowerRole::Deputy };
+    let role = if attached.wants.detached { FollowerRole::Watcher } else { FollowerRole::Substitute };
     let invalid = |error| scheduler.connection.invalid(error);
     let record = attached.record().map_err(invalid)?;
     let inputs = RunInputs::decode(&attached.wants.inputs).map_err(invalid)?;

@@ -4,7 +4,7 @@
 
 use dc_model::MpiFamily;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
-use dc_model::wire::Footprint;
+use dc_model::wire::FileFootprint;
 use dc_model::{
     Attempt, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, RestartOn, ResultMeta, StopReason,
     SubtaskId, Topology,
@@ -229,7 +229,8 @@ impl Stage {
             }
             "no-files" | "uses-dc" => {
                 let (subtask, attempt) = attempt(words[1]);
-                let footprint = if words[0] == "uses-dc" { Footprint::UsesDc } else { Footprint::NoFiles };
+                let footprint =
+                    if words[0] == "uses-dc" { FileFootprint::UsesDc } else { FileFootprint::NoFiles };
                 Event::Footprint { subtask, attempt, footprint }
             }
             "requeue" => Event::Paused(true),

@@ -29,7 +29,6 @@ pub struct Error(String);
 const NO_SPACE: &str = "database space exceeded";
 const NO_GATEWAY: &str = "it does not serve /v3/";
 
-/// The kind of trouble behind an [`Error`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorCause {
     /// etcd has reached its quota, and refuses writes until its alarm is disarmed.

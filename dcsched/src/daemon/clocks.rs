@@ -53,7 +53,7 @@ impl ClockWatch {
 /// How far each clock is ahead of the right time, in ns.
 pub struct ClockErrors {
     pub own_ns: i64,
-    /// The cluster's date.
+    /// The date by which cron entries and begin times fall due.
     pub date_ns: i64,
     pub nodes_ns: BTreeMap<NodeId, i64>,
 }

@@ -27,7 +27,7 @@ const CLOCKS_APART_MS: u64 = 1000;
 
 /// What decides whether a late run is missed.
 #[derive(Debug)]
-pub struct Punctuality {
+pub struct CronLateness {
     started: Tick,
     /// Since when the date is known; `None` before that.
     ready: Option<Tick>,
@@ -35,13 +35,13 @@ pub struct Punctuality {
     skipped_s: Range<u64>,
 }
 
-impl Default for Punctuality {
+impl Default for CronLateness {
     fn default() -> Self {
         Self { started: clock::now(), ready: None, skipped_s: 0..0 }
     }
 }
 
-impl Punctuality {
+impl CronLateness {
     fn is_missed(&self, due_s: u64, now_s: u64) -> bool {
         let [started_s, ready_s] =
             [self.started, self.ready.unwrap_or(0)].map(|at| clock::date_ms(at) / 1000);
@@ -149,8 +149,8 @@ impl Daemon {
         let now_s = clock::unix_ms() / 1000;
         // Before the first look at the tables it is the end of an outage, whose runs are missed.
         let is_small =
-            now_s.saturating_sub(before_s) < tables::CORRECTION_S && self.punctuality.ready.is_some();
-        self.punctuality.skipped_s = if is_small { before_s..now_s } else { 0..0 };
+            now_s.saturating_sub(before_s) < tables::CORRECTION_S && self.cron_lateness.ready.is_some();
+        self.cron_lateness.skipped_s = if is_small { before_s..now_s } else { 0..0 };
         self.noted.cron.rewind(now_s).into_iter().try_for_each(|note| self.note(note))
     }
 
@@ -159,9 +159,9 @@ impl Daemon {
             return Ok(());
         }
         let now_s = clock::unix_ms() / 1000;
-        if self.punctuality.ready.is_none() {
+        if self.cron_lateness.ready.is_none() {
             self.on_date_set(now_s)?;
-            self.punctuality.ready = Some(clock::now());
+            self.cron_lateness.ready = Some(clock::now());
         }
         for _ in 0..TURN_MAX {
             let Some(due_s) =
@@ -175,7 +175,7 @@ impl Daemon {
                 Some(view) if view.first_launch().is_none() => Previous::Waits,
                 Some(_) => Previous::Runs,
             };
-            let is_missed = self.punctuality.is_missed(due_s, now_s);
+            let is_missed = self.cron_lateness.is_missed(due_s, now_s);
             let submitted = match tables::verdict(&entry, is_missed, previous) {
                 Verdict::Skip(why) => Err(why.to_owned()),
                 Verdict::Submit => self.submit_run(uid, due_s, past.job, entry)?,

@@ -17,12 +17,12 @@ use std::path::PathBuf;
 const NAME_CHARS_MAX: usize = 100;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Mailer {
+pub enum MailTransport {
     Command(PathBuf),
     Server(HostPort),
 }
 
-impl Mailer {
+impl MailTransport {
     pub fn of(config: &dc_config::Scheduler) -> Option<Self> {
         config
             .mail_command
@@ -34,7 +34,7 @@ impl Mailer {
 
 #[derive(Debug)]
 struct Mail {
-    mailer: Mailer,
+    mailer: MailTransport,
     job: JobId,
     uid: u32,
     /// Addresses with commas between; empty: the user's name.
@@ -61,11 +61,11 @@ impl Mail {
         }
         let to: Vec<&str> = to.split(',').collect();
         match self.mailer {
-            Mailer::Server(server) => smtp::send(
+            MailTransport::Server(server) => smtp::send(
                 &server,
                 &smtp::MailMessage { to: &to, subject: &self.subject, body: self.body.as_bytes() },
             ),
-            Mailer::Command(command) => {
+            MailTransport::Command(command) => {
                 let words = [command.into(), "-s".into(), self.subject.into()];
                 let words = words.into_iter().chain(to.into_iter().map(Into::into)).collect();
                 Call { words, input: self.body, ..Call::default() }.run()

@@ -211,7 +211,7 @@ pub struct Daemon {
     mails: mail::Mails,
     alarms: alarms::Watch,
     clocks: clocks::ClockWatch,
-    punctuality: cron::Punctuality,
+    cron_lateness: cron::CronLateness,
     /// Nodes that were not asked for a starter of a job, since they are too old for this option of it.
     outdated: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.

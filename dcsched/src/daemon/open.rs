@@ -192,7 +192,7 @@ impl Start {
             mails: super::mail::Mails::default(),
             alarms: super::alarms::Watch::new(&settings),
             clocks: super::clocks::ClockWatch::default(),
-            punctuality: super::cron::Punctuality::default(),
+            cron_lateness: super::cron::CronLateness::default(),
             outdated: Vec::new(),
             started: BTreeMap::new(),
             continued: Default::default(),

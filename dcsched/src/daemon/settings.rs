@@ -1,6 +1,6 @@
 //! The daemon's settings from dc.toml.
 
-use super::mail::Mailer;
+use super::mail::MailTransport;
 use crate::rules::Rules;
 use dc_config::{Config, Users};
 use dc_link::{Caps, LocalPolicy, PeersFile};
@@ -30,7 +30,7 @@ pub struct Settings {
     pub tokens: PathBuf,
     pub books: PathBuf,
     pub metrics: Option<dc_config::Place>,
-    pub mailer: Option<Mailer>,
+    pub mailer: Option<MailTransport>,
     pub alarms: Option<dc_config::Alarms>,
     pub job_tmp_dir: Option<PathBuf>,
     /// How long squeue and scontrol know an ended job.
@@ -88,7 +88,7 @@ impl Settings {
             tokens: it.tokens.clone(),
             books: it.books.clone(),
             metrics: it.metrics.clone(),
-            mailer: Mailer::of(it),
+            mailer: MailTransport::of(it),
             alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
             min_job_age: it.min_job_age.min(it.ended_jobs_keep),

@@ -8,10 +8,9 @@ use std::path::Path;
 
 const SHELLS: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
 
-/// Device and inode.
+/// The `st_dev` and `st_ino` that both ends of a pipe have.
 pub type PipeId = (u64, u64);
 
-/// A live process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TreeProcess {
     pub pid: Pid,

@@ -19,12 +19,12 @@ pub struct Usage {
     /// For a rank of a gang: its time outside MPI.
     pub worked_ns: u64,
     /// Only of a job that protects its files.
-    pub footprint: Footprint,
+    pub footprint: FileFootprint,
 }
 
 /// Whether a second run of an attempt's program from its start could destroy files.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Footprint {
+pub enum FileFootprint {
     /// It has written files, or that is not known.
     #[default]
     MayHaveWritten = 0,

@@ -1,9 +1,9 @@
 //! The bytes of the messages to and from a starter. Nothing that is stored uses these layouts.
 
 use super::{
-    Enforced, Fence, FenceId, Footprint, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known, KnownPhase,
-    Launch, OpenMp, Opening, Output, OutputAt, Place, Resources, Sink, StarterState, StreamPlan, ToStarter,
-    Usage,
+    Enforced, Fence, FenceId, FileFootprint, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known,
+    KnownPhase, Launch, OpenMp, Opening, Output, OutputAt, Place, Resources, Sink, StarterState, StreamPlan,
+    ToStarter, Usage,
 };
 use crate::codec::{DecodeError, Format, Layout, LossyText, Reader, Variants, Writer};
 use crate::job::{NodeOptions, Source, take_broadcast_dir};
@@ -125,10 +125,10 @@ where
 }
 
 // A footprint that this release does not know is doubt.
-layout!(Wire: Footprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
-    1 => Footprint::NoFiles,
-    2 => Footprint::UsesDc,
-    _ => Footprint::MayHaveWritten,
+layout!(Wire: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
+    1 => FileFootprint::NoFiles,
+    2 => FileFootprint::UsesDc,
+    _ => FileFootprint::MayHaveWritten,
 }));
 
 /// An appended flag, in whose place any other byte is ignored.

@@ -22,12 +22,12 @@ pub struct Wanted {
     pub variable: &'static str,
     /// Its packages.
     pub install: &'static str,
-    pub dependency: Option<Dependency>,
+    pub dependency: Option<LibraryDependency>,
 }
 
 /// A library that some builds of another one use without being linked to it.
 #[derive(Debug)]
-pub struct Dependency {
+pub struct LibraryDependency {
     pub name: &'static str,
     pub versions: &'static [u32],
     /// Parts of the loader's reason that show that it is missing.

@@ -1,7 +1,7 @@
 //! Random jobs. `cores` are those of each node, the largest first.
 
 use crate::run::{MS, SECOND};
-use crate::work::{Kind, Launcher, Work};
+use crate::work::{Kind, SubmitCommand, Work};
 use dc_model::cluster::{AllocationWants, Hold, NodeWants, Wants, When};
 use dc_model::{Attempt, JobUuid, Tick};
 use dcsched::sim::Random;
@@ -65,7 +65,7 @@ pub fn any_work(random: &mut Random, kind: Kind, subtasks_max: u64) -> Work {
     let needs = (0..subtasks).map(need).collect();
     let ranks = if kind == Kind::Gang || random.chance(300) { subtasks } else { random.between(1, subtasks) };
     let ranks_min = if random.chance(400) { random.between(1, ranks) } else { ranks };
-    Work { kind, launcher: Launcher::Dc, ranks: ranks as u32, ranks_min: ranks_min as u32, needs }
+    Work { kind, launcher: SubmitCommand::Dc, ranks: ranks as u32, ranks_min: ranks_min as u32, needs }
 }
 
 /// `has_limits`: scripts get a time limit that is enough if pauses do not count.

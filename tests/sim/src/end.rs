@@ -4,7 +4,7 @@ use crate::any::{Wanted, index};
 use crate::check::Run;
 use crate::run::{FAULTS_END, LEASE, SECOND, World};
 use crate::violation::Violation;
-use crate::work::{Kind, Launcher};
+use crate::work::{Kind, SubmitCommand};
 use dc_model::cluster::{ClusterRecord, When};
 use dc_model::{Outcome, SubtaskId, Tick, exit};
 use dcd::starter::rules::STORY_LEASES;
@@ -47,7 +47,7 @@ impl World {
         let job = &self.jobs[at];
         let Some(status) = job.status else { return };
         self.checker.count(match job.work.kind {
-            _ if job.work.launcher == Launcher::Mpirun => "mpirun steps",
+            _ if job.work.launcher == SubmitCommand::Mpirun => "mpirun steps",
             _ if job.wants.step.is_some() => "srun steps",
             _ if job.step_of.is_some() => "steps",
             Kind::Plain => "plain jobs",

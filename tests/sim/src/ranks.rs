@@ -5,7 +5,7 @@ use crate::run::{MS, SECOND, SIGKILL};
 use crate::starter::{Context, Starter};
 use crate::steps::{any_step, has_mpirun_aborted};
 use crate::violation::Key;
-use crate::work::Launcher;
+use crate::work::SubmitCommand;
 use dc_model::wire::{FromStarter, Known, KnownPhase, Launch};
 use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick};
 
@@ -140,7 +140,7 @@ impl Starter {
                 process.ends = Some(cx.clock + 2 * SECOND);
                 continue;
             } else if !cx.jobs[job].work.kind.is_script()
-                && cx.jobs[job].work.launcher == Launcher::Dc
+                && cx.jobs[job].work.launcher == SubmitCommand::Dc
                 && cx.random.chance(cx.rank_killed)
             {
                 cx.checker.run(key).is_excused = true;

@@ -5,7 +5,7 @@ use crate::any::{Wanted, any_work};
 use crate::check::Checker;
 use crate::run::World;
 use crate::violation::{Key, Violation};
-use crate::work::{Kind, Launcher, Work};
+use crate::work::{Kind, SubmitCommand, Work};
 use dc_model::cluster::{ClusterRecord, NodeWants, StepWants};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::Random;
@@ -21,11 +21,11 @@ pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), nod
                 if random.chance(300) { (Kind::Gang, (cores * all).into()) } else { (Kind::Plain, 4) };
             return Wanted { step_of: Some(run), ..Wanted::new(script.uid, any_work(random, kind, most)) };
         }
-        3..5 => (Launcher::Mpirun, all, all, cores),
+        3..5 => (SubmitCommand::Mpirun, all, all, cores),
         drawn => {
             let count = if random.chance(700) { all } else { random.between(1, all.into()) as u32 };
             let tasks = random.between(count.into(), (count * cores).into()) as u32;
-            (if drawn < 7 { Launcher::SrunMpi } else { Launcher::Srun }, count, tasks, 1)
+            (if drawn < 7 { SubmitCommand::SrunMpi } else { SubmitCommand::Srun }, count, tasks, 1)
         }
     };
     let need = |_| Need { cells: random.between(1, 10_000), cores: cores_each, mem_bytes: 0 };
@@ -37,13 +37,13 @@ pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), nod
     step.wants.nodes = NodeWants { nodes_min: count, only: nodes.to_vec(), ..NodeWants::default() };
     let plane = u32::from(random.chance(200));
     step.wants.step =
-        Some(StepWants { overlaps: launcher == Launcher::Mpirun, plane, ..StepWants::default() }.into());
+        Some(StepWants { overlaps: launcher == SubmitCommand::Mpirun, plane, ..StepWants::default() }.into());
     step
 }
 
 /// Whether mpirun has seen one of its daemons die. It exits then, without waiting for its step.
 pub fn has_mpirun_aborted(checker: &Checker, jobs: &[Wanted], step: usize) -> bool {
-    jobs[step].work.launcher == Launcher::Mpirun
+    jobs[step].work.launcher == SubmitCommand::Mpirun
         && checker.of_job(step).any(|(_, run)| run.is_excused && run.exit.is_none())
 }
 

@@ -19,9 +19,8 @@ impl Kind {
     }
 }
 
-/// The command that submits a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Launcher {
+pub enum SubmitCommand {
     Dc,
     /// srun, for tasks that may fail singly.
     Srun,
@@ -34,7 +33,7 @@ pub enum Launcher {
 #[derive(Clone, Debug)]
 pub struct Work {
     pub kind: Kind,
-    pub launcher: Launcher,
+    pub launcher: SubmitCommand,
     pub ranks: u32,
     /// The fewest ranks of a gang.
     pub ranks_min: u32,
@@ -58,7 +57,8 @@ impl Work {
     pub fn decode(record: &[u8]) -> Option<Self> {
         let mut r = Reader::new(record);
         let kind = *[Kind::Plain, Kind::Gang, Kind::Script, Kind::Array].get(r.u32().ok()? as usize)?;
-        let launchers = [Launcher::Dc, Launcher::Srun, Launcher::SrunMpi, Launcher::Mpirun];
+        let launchers =
+            [SubmitCommand::Dc, SubmitCommand::Srun, SubmitCommand::SrunMpi, SubmitCommand::Mpirun];
         let launcher = *launchers.get(r.u32().ok()? as usize)?;
         let (ranks, ranks_min) = (r.u32().ok()?, r.u32().ok()?);
         let need = || Some(Need { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
@@ -75,10 +75,10 @@ impl Work {
         if self.kind.is_script() {
             (options.failure.restarts, options.failure.restart_on) = (0, RestartOn::NONE);
         }
-        if self.launcher != Launcher::Dc {
+        if self.launcher != SubmitCommand::Dc {
             (options.is_step, options.failure.restarts) = (true, 0);
             options.distribution = Distribution::Block;
-            options.failure.keep_going = self.launcher != Launcher::SrunMpi;
+            options.failure.keep_going = self.launcher != SubmitCommand::SrunMpi;
         }
         match self.kind {
             Kind::Gang => (options.mpi, options.ranks_min) = (Some(MpiFamily::Pmi), Some(self.ranks_min)),

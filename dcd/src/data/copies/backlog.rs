@@ -43,7 +43,7 @@ impl JobBacklog {
         self.results.insert(result);
     }
 
-    /// Whether [`JobBacklog::take_results`] has anything.
+    /// A probe counts too: it is sent in the rounds of results.
     pub fn has_results(&self) -> bool {
         self.needs_probe || !self.results.is_empty()
     }

@@ -24,7 +24,7 @@ use crate::starter::transfer::hear_changes;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, Restart, SubtaskId};
-use partners::Partners;
+use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::debug;
@@ -79,7 +79,7 @@ impl Copies {
         let are_made = matches!(target, Some(CopyTarget::NextNode | CopyTarget::Named(_)));
         let watch = target.and_then(|target| {
             let mailbox = Mailbox::new().ok()?;
-            let partners = Partners::new(known_nodes.clone(), job_dirs.clone(), target);
+            let partners = PartnerNodes::new(known_nodes.clone(), job_dirs.clone(), target);
             let thread =
                 watch::Watch::new(partners, store.clone(), job_dirs.clone(), mailbox.clone(), notify);
             std::thread::Builder::new().name("copies".to_owned()).spawn(move || thread.serve()).ok()?;

@@ -34,7 +34,7 @@ pub(crate) enum CopyTarget {
 /// What has become of an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum CopyOutcome {
-    /// This node has it.
+    /// With the name of the node that has the copy.
     Copied(String),
     /// Its file was removed meanwhile, or is not on this node.
     Missing,
@@ -45,13 +45,13 @@ pub(super) enum CopyOutcome {
 }
 
 #[derive(Debug)]
-pub(super) struct Partners {
+pub(super) struct PartnerNodes {
     known_nodes: Nodes,
     job_dirs: JobDirs,
     target: CopyTarget,
 }
 
-impl Partners {
+impl PartnerNodes {
     pub fn new(known_nodes: Nodes, job_dirs: JobDirs, target: CopyTarget) -> Self {
         Self { known_nodes, job_dirs, target }
     }

@@ -2,7 +2,7 @@
 //! go at once; results go in rounds, so that many share one connection. docs/node-states.md has the rules.
 
 use super::backlog::{CopyItem, JobBacklog};
-use super::partners::{CopyOutcome, Partners};
+use super::partners::{CopyOutcome, PartnerNodes};
 use super::reported::Reported;
 use super::{Store, ToWatch, UserNotifier};
 use crate::data::mailbox::Mailbox;
@@ -35,12 +35,12 @@ struct WatchedJob {
     dir: Option<PathBuf>,
     is_open: bool,
     is_inherited: bool,
-    is_user_told: bool,
+    is_user_warned: bool,
 }
 
 pub(super) struct Watch {
-    partners: Partners,
-    /// The other nodes, as [`Partners::ring`] orders them.
+    partners: PartnerNodes,
+    /// The other nodes, as [`PartnerNodes::ring`] orders them.
     ring: Vec<NodeAddress>,
     store: Store,
     job_dirs: JobDirs,
@@ -62,7 +62,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub fn new(
-        partners: Partners,
+        partners: PartnerNodes,
         store: Store,
         job_dirs: JobDirs,
         mailbox: Mailbox<ToWatch>,
@@ -240,7 +240,7 @@ impl Watch {
                     (rounds >= UNANSWERED_MAX).then_some(why)
                 }
             };
-            if let Some(why) = failure.filter(|_| !std::mem::replace(&mut job.is_user_told, true)) {
+            if let Some(why) = failure.filter(|_| !std::mem::replace(&mut job.is_user_warned, true)) {
                 let text = format!("{NOT_COPIED}, and would be lost with this one: {}", plain(&why));
                 if !self.partners.are_disabled() {
                     warn!(job = %uuid, "{text}");

@@ -10,7 +10,7 @@ use super::attempt::State;
 use super::lookups::Answer;
 use super::table::{AttemptKey, Entry};
 use super::timers::Timer;
-use dc_model::wire::Footprint;
+use dc_model::wire::FileFootprint;
 use nix::sys::resource::{UsageWho, getrusage};
 use search::FileSearch;
 use std::time::{Duration, Instant};
@@ -72,12 +72,12 @@ impl Starter {
         let has_begun = |entry: &Entry| entry.process.is_some() || entry.state == State::Running;
         let others_run = self.table.values().any(|entry| entry.state.holds_cores() && has_begun(entry));
         let footprint = if job.slots.as_ref().is_some_and(|slots| slots.read(entry.launch.rank).is_some()) {
-            Footprint::UsesDc
+            FileFootprint::UsesDc
         } else if others_run && !job.gang.is_empty() {
             // The last rank of this node answers for all.
-            Footprint::NoFiles
+            FileFootprint::NoFiles
         } else if others_run || !watch.has_failure || watch.has_written() {
-            Footprint::MayHaveWritten
+            FileFootprint::MayHaveWritten
         } else {
             watch.waiting.push(key);
             let now = Instant::now();
@@ -96,7 +96,7 @@ impl Starter {
         let Some(watch) = &mut self.writes else { return };
         let Some(deadline) = watch.deadline else { return };
         if now >= deadline || !watch.is_searching && watch.has_written() {
-            return self.on_footprint(Footprint::MayHaveWritten);
+            return self.on_footprint(FileFootprint::MayHaveWritten);
         }
         if is_all_reaped && !std::mem::replace(&mut watch.is_searching, true) {
             let (search, answers) = (watch.search.clone(), self.lookups.way_back());
@@ -104,7 +104,7 @@ impl Starter {
             let run =
                 move || answers.send(Answer::Searched { deadline, is_found: search.finds(counted_bytes) });
             if std::thread::Builder::new().name("footprint".to_owned()).spawn(run).is_err() {
-                return self.on_footprint(Footprint::MayHaveWritten);
+                return self.on_footprint(FileFootprint::MayHaveWritten);
             }
         }
         self.timers.set(if watch.is_searching { deadline } else { now + PERIOD }, Timer::Footprint);
@@ -113,11 +113,11 @@ impl Starter {
     /// The search with this deadline has ended. It may be that of an earlier attempt, which has not waited for it.
     pub(super) fn on_searched(&mut self, deadline: Instant, is_found: bool) {
         if self.writes.as_ref().is_some_and(|watch| watch.deadline == Some(deadline)) {
-            self.on_footprint(if is_found { Footprint::MayHaveWritten } else { Footprint::NoFiles });
+            self.on_footprint(if is_found { FileFootprint::MayHaveWritten } else { FileFootprint::NoFiles });
         }
     }
 
-    fn on_footprint(&mut self, footprint: Footprint) {
+    fn on_footprint(&mut self, footprint: FileFootprint) {
         for key in self.writes.take().map(|watch| watch.waiting).unwrap_or_default() {
             self.table.get_mut(key).into_iter().for_each(|entry| entry.footprint = Some(footprint));
             if let Some(event) = self.look_up(key) {

@@ -35,7 +35,7 @@ const NO_RESULTS: [&str; 15] = [
     "sem.",
 ];
 
-/// Device and inode.
+/// A file's `st_dev` and `st_ino`.
 type FileId = (u64, u64);
 /// Seconds and nanoseconds since 1970.
 type FileTime = (i64, i64);

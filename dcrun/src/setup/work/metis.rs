@@ -5,7 +5,7 @@
 
 use dc_model::domain::DomainError;
 use dc_model::domain::mesh::Mesh;
-use dc_spool::domain_file::library::{Dependency, Wanted};
+use dc_spool::domain_file::library::{LibraryDependency, Wanted};
 use nix::libc::{self, c_int, c_void};
 use std::os::fd::AsFd;
 use std::ptr::null_mut;
@@ -17,7 +17,7 @@ const LIBRARY: Wanted = Wanted {
     variable: "DC_METIS_LIBRARY",
     install: "apt install libmetis5, dnf install metis, conda install metis",
     // METIS 5.2 as its own makefile builds it.
-    dependency: Some(Dependency {
+    dependency: Some(LibraryDependency {
         name: "libGKlib",
         versions: &[0],
         signs: &["gk_", "libGKlib"],

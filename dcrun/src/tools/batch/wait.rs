@@ -9,8 +9,8 @@ use dcsched_core::job::Durable;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// As in Slurm's sbatch.
-const OUTAGE_TOLD: Duration = Duration::from_secs(18);
+/// Slurm's `sbatch --wait` complains this often while its controller is down.
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(18);
 
 pub struct Ended {
     pub status: u8,
@@ -20,7 +20,7 @@ pub struct Ended {
     pub reason: String,
 }
 
-/// `tell_outage` is called each time that an outage has lasted another [`OUTAGE_TOLD`].
+/// `tell_outage` is called each time that an outage has lasted another [`OUTAGE_WARNING_INTERVAL`].
 pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<Ended, Failed> {
     // A follower has its own pauses between two tries.
     let target = Target { outage_wait: None, ..target };
@@ -46,7 +46,7 @@ pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<En
         }
         if follower.is_connected() {
             silent_since = Instant::now();
-        } else if silent_since.elapsed() >= OUTAGE_TOLD {
+        } else if silent_since.elapsed() >= OUTAGE_WARNING_INTERVAL {
             silent_since = Instant::now();
             tell_outage();
         }

@@ -17,7 +17,7 @@ const CREDITS_MAX: usize = 8;
 
 /// A time in which no attempt of a job is known to have run.
 #[derive(Clone, Copy, Debug)]
-struct Standstill {
+struct JobStandstill {
     since: Tick,
     /// The first launch after it.
     until: Option<Tick>,
@@ -27,26 +27,26 @@ struct Standstill {
     load: Load,
 }
 
-/// A job that a fault has hit.
+/// The clock of a job that has lost a node or its scheduler.
 #[derive(Default, Debug)]
-struct HitJob {
-    standstill: Option<Standstill>,
+struct FaultedJob {
+    standstill: Option<JobStandstill>,
     /// The latest times that were taken off its clock.
     credits: Vec<Range<Tick>>,
 }
 
 #[derive(Default, Debug)]
-pub(super) struct Downtime {
+pub(super) struct JobDowntimes {
     /// The last time at which the previous scheduler is known to have run.
     pub last_run: Option<Tick>,
-    jobs: BTreeMap<JobId, HitJob>,
-    /// Those jobs that have decided something in this step.
+    jobs: BTreeMap<JobId, FaultedJob>,
+    /// Faulted jobs whose state has changed in this step.
     touched: BTreeSet<JobId>,
     /// When standstills are next looked at.
     pub due: Option<Tick>,
 }
 
-impl Downtime {
+impl JobDowntimes {
     pub fn touch(&mut self, id: JobId) {
         if self.jobs.contains_key(&id) {
             self.touched.insert(id);
@@ -58,7 +58,7 @@ impl Downtime {
         self.jobs.get(&id).is_some_and(|hit| hit.standstill.is_some())
     }
 
-    fn standstill(&mut self, id: JobId) -> Option<&mut Standstill> {
+    fn standstill(&mut self, id: JobId) -> Option<&mut JobStandstill> {
         self.jobs.get_mut(&id)?.standstill.as_mut()
     }
 
@@ -117,7 +117,7 @@ impl Cluster {
             return;
         };
         let hit = self.downtime.jobs.entry(id).or_default();
-        let standstill = hit.standstill.get_or_insert(Standstill { since, until: None, seq, load });
+        let standstill = hit.standstill.get_or_insert(JobStandstill { since, until: None, seq, load });
         standstill.since = standstill.since.max(since);
         self.downtime.touched.insert(id);
     }
@@ -237,7 +237,7 @@ impl Cluster {
     /// Begins and ends the standstills of the jobs that faults have hit.
     pub(super) fn settle_standstills(&mut self, now: Tick, out: &mut Vec<Action>) {
         if self.downtime.due.take_if(|due| *due <= now).is_some() {
-            let Downtime { jobs, touched, .. } = &mut self.downtime;
+            let JobDowntimes { jobs, touched, .. } = &mut self.downtime;
             touched.extend(jobs.iter().filter(|(_, hit)| hit.standstill.is_some()).map(|(id, _)| *id));
         }
         for id in std::mem::take(&mut self.downtime.touched) {
@@ -264,13 +264,13 @@ impl Cluster {
         match self.downtime.standstill(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
-            Some(Standstill { until: None, since, load, .. })
+            Some(JobStandstill { until: None, since, load, .. })
                 if waits
                     && load.cores == 0
                     && (now.saturating_sub(since) < self.config.lease_ns || !self.has_space) => {}
             Some(_) if is_idle => self.end_standstill(now, id, out),
             Some(_) if self.awaits_nodes(now, id) => {}
-            Some(Standstill { until: None, .. }) => self.downtime.on_survivor(id),
+            Some(JobStandstill { until: None, .. }) => self.downtime.on_survivor(id),
             Some(_) => self.end_standstill(now, id, out),
         }
         if waits && !self.downtime.has_standstill(id) {

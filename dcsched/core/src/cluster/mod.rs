@@ -196,7 +196,7 @@ pub struct Cluster {
     /// Nodes with a free core that may be given.
     rooms: BTreeSet<Room>,
     leases: Leases,
-    downtime: downtime::Downtime,
+    downtime: downtime::JobDowntimes,
     on_demand: on_demand::OnDemand,
     acks: Acks,
     hungry: Hungry,
@@ -258,7 +258,7 @@ impl Cluster {
             order: Order::default(),
             rooms: BTreeSet::new(),
             leases: Leases::default(),
-            downtime: downtime::Downtime::default(),
+            downtime: downtime::JobDowntimes::default(),
             on_demand: on_demand::OnDemand::default(),
             acks: Acks::default(),
             hungry: Hungry::default(),

@@ -81,8 +81,9 @@ impl Cluster {
 
     /// Whether the job may be paused, dead or done without the scheduler knowing.
     pub(super) fn awaits_nodes(&self, now: Tick, id: JobId) -> bool {
-        let owes = |node: &super::LiveNode| !node.is_settled() || node.outstanding.contains_key(&id);
-        let is_away = |node: &NodeId| self.is_silent(now, *node) || self.nodes.get(node).is_some_and(owes);
+        let is_unreported = |node: &super::LiveNode| !node.is_settled() || node.outstanding.contains_key(&id);
+        let is_away =
+            |node: &NodeId| self.is_silent(now, *node) || self.nodes.get(node).is_some_and(is_unreported);
         self.uncertain.contains(&id) || self.jobs.get(&id).is_some_and(|live| live.opened.iter().any(is_away))
     }
 

@@ -7,7 +7,7 @@ use super::{Action, Cluster, JobId, NodeId, Registration};
 use crate::job::Event as JobEvent;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::Held;
-use dc_model::wire::Footprint;
+use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
@@ -319,7 +319,7 @@ impl Cluster {
                 let footprint = |(subtask, attempt)| JobEvent::Footprint {
                     subtask,
                     attempt,
-                    footprint: Footprint::NoFiles,
+                    footprint: FileFootprint::NoFiles,
                 };
                 let evidence = lost.into_iter().filter(|_| is_given_up).map(footprint);
                 parts.into_iter().chain(evidence).chain([JobEvent::Relaunch { node }]).collect()

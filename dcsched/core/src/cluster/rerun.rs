@@ -5,7 +5,7 @@ use super::{Action, Cluster, JobId};
 use crate::job::Event as JobEvent;
 use dc_model::cluster::RankProgress;
 use dc_model::restart_on::FILES_PROTECTED;
-use dc_model::wire::Footprint;
+use dc_model::wire::FileFootprint;
 use dc_model::{Outcome, Tick};
 
 impl Kept {
@@ -35,7 +35,7 @@ impl Cluster {
             let event = |&RankProgress { subtask, attempt, .. }| JobEvent::Footprint {
                 subtask,
                 attempt,
-                footprint: Footprint::UsesDc,
+                footprint: FileFootprint::UsesDc,
             };
             self.step_job_all(now, id, said.iter().map(event), out);
         }

@@ -131,7 +131,7 @@ impl Cluster {
                 out.push(Action::DeferredEnd { usage, outcome, ran_ns });
             }
             self.on_told(now, end.node, id, report, out);
-            // Until here the entry has held back the acknowledgement.
+            // The report is acknowledged only once it is no longer deferred.
             self.deferred_ends.0.remove(&key);
             self.acknowledge_gang(id, out);
         }

@@ -79,7 +79,7 @@ pub enum Event {
     Footprint {
         subtask: SubtaskId,
         attempt: Attempt,
-        footprint: dc_model::wire::Footprint,
+        footprint: dc_model::wire::FileFootprint,
     },
     /// The most memory that a successful attempt used. Comes before the event of its end, if at all.
     Peak {

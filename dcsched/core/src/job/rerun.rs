@@ -3,7 +3,7 @@
 
 use super::on::{End, SIGTERM};
 use super::{Action, Job, JobPhase, Phase};
-use dc_model::wire::Footprint;
+use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
 use std::collections::BTreeMap;
 
@@ -31,23 +31,23 @@ impl Job {
         self.evidence.refused
     }
 
-    pub(super) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: Footprint) {
+    pub(super) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: FileFootprint) {
         if !self.protects_files() || !self.is_heard(subtask, attempt) {
             return;
         }
         match footprint {
-            Footprint::MayHaveWritten => {}
-            Footprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
-            Footprint::UsesDc => self.evidence.uses_dc = true,
+            FileFootprint::MayHaveWritten => {}
+            FileFootprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
+            FileFootprint::UsesDc => self.evidence.uses_dc = true,
         }
     }
 
     /// Takes the evidence that any end has, also one from a node of an earlier release.
     pub(super) fn note_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &End) {
         if end.checkpoint.is_some() || end.progress_cells > 0 {
-            self.on_footprint(subtask, attempt, Footprint::UsesDc);
+            self.on_footprint(subtask, attempt, FileFootprint::UsesDc);
         } else if end.outcome.is_start_failure() {
-            self.on_footprint(subtask, attempt, Footprint::NoFiles);
+            self.on_footprint(subtask, attempt, FileFootprint::NoFiles);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Wrong clocks (dc-failures(7)).
+//! Heads and nodes whose time of day is hours off: time limits, cron entries, charges and the alarm.
 
 use super::failures::outage_lasts;
 use super::*;

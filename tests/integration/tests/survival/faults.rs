@@ -3,7 +3,7 @@
 //! faults, though not their exact timing.
 
 use crate::audit::Audit;
-use crate::site::{CORES, LEASE_MS, Site};
+use crate::site::{CORES, FaultCluster, LEASE_MS};
 use crate::steps::{MPIRUNS, TASK};
 use crate::{script, submit, two_ranks};
 use dc_integration::hosts::Inside;
@@ -123,7 +123,7 @@ fn exited(cluster: &Cluster, index: usize, times: std::ops::Range<u64>) -> Vec<E
 }
 
 /// Injects two faults, and repairs them. Faults of nodes spare the first one, which may be the scheduler's host.
-fn round(cluster: &mut Site, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
+fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
     let (nodes, first) = (cluster.node_hosts(), random.below(3) as usize);
     let mut events = Vec::new();
     for (fault, host) in faults.into_iter().zip([first, (first + 1) % 3].map(|at| nodes.start + 1 + at)) {
@@ -187,7 +187,7 @@ fn round(cluster: &mut Site, faults: [Fault; 2], random: &mut Random) -> Vec<Abs
     absent.into_iter().map(absence).collect()
 }
 
-fn run(what: &str, mut site: Site) {
+fn run(what: &str, mut site: FaultCluster) {
     let (mut random, total) = (Random::of_this_run(what), count("DC_JOBS", 56) as usize);
     let (mut jobs, mut absences, mut deck) = (Vec::new(), Vec::new(), Vec::new());
     while jobs.len() < total {
@@ -222,12 +222,12 @@ fn run(what: &str, mut site: Site) {
 #[test]
 fn mixed_jobs_agree_with_their_ledger() {
     let what = "mixed jobs under random faults";
-    Site::single(what).into_iter().for_each(|site| run(what, site));
+    FaultCluster::single(what).into_iter().for_each(|site| run(what, site));
 }
 
 #[test]
 #[ignore = "a part of tools/trust: three heads with etcd"]
 fn mixed_jobs_agree_with_their_ledger_on_three_heads() {
     let what = "mixed jobs under random faults, on three heads";
-    Site::with_heads(what).into_iter().for_each(|site| run(what, site));
+    FaultCluster::with_heads(what).into_iter().for_each(|site| run(what, site));
 }

@@ -9,14 +9,14 @@ pub const CORES: usize = 6;
 const NODES: usize = 4;
 const QUEUES: &str = "[[queues]]\nname = \"main\"\npreempt_grace = \"1s\"\n[[queues]]\nname = \"urgent\"\npreempts = [\"main\"]\n";
 
-pub enum Site {
+pub enum FaultCluster {
     /// Host 0 is a node too.
     Single(Cluster),
     /// With the head whose dcsched was killed last.
     Heads(Heads, usize),
 }
 
-impl Deref for Site {
+impl Deref for FaultCluster {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
@@ -27,7 +27,7 @@ impl Deref for Site {
     }
 }
 
-impl DerefMut for Site {
+impl DerefMut for FaultCluster {
     fn deref_mut(&mut self) -> &mut Cluster {
         match self {
             Self::Single(cluster) => cluster,
@@ -40,7 +40,7 @@ fn for_faults(plan: Plan) -> Plan {
     Plan { tables: QUEUES.to_owned(), has_wrong_clocks: true, ..plan.lease_ms(LEASE_MS).keep("") }
 }
 
-impl Site {
+impl FaultCluster {
     pub fn single(what: &str) -> Option<Self> {
         Cluster::start(what, for_faults(Plan::new(NODES, CORES))).map(Self::Single)
     }
