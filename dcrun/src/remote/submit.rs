@@ -15,10 +15,12 @@ use dc_client::{
     Accepted, ClusterError, Connection, Interrupt, PATIENCE_BEFORE, Submission, Target, broadcast,
 };
 use dc_command::Failed;
-use dc_model::cluster::{NodeRow, NodeWants, Waits, Wants};
+use dc_model::cluster::{NodeRow, NodeState, NodeWants, Waits, Wants};
 use dc_model::exit;
 use dc_spool::files::shown;
 use dc_spool::spool::Spool;
+
+use std::borrow::Cow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -97,8 +99,23 @@ pub fn submit(session: Session<'_>, target: Target, job: &NewJob, spool: Option<
         let (asked, nodes) = scheduler.ask(PATIENCE_BEFORE, &session, of_queue)?;
         scheduler = Scheduler { nodes, ..asked };
     }
-    let made = cluster::new(job, spool, &scheduler.nodes, &session.view, session.at)?;
+    let made = cluster::new(job, spool, &with_lost_nodes(&scheduler, &session), &session.view, session.at)?;
     deliver(session, scheduler, made, (job.nodes.detach, &job.nodes.waits), spool)
+}
+
+/// The scheduler's nodes; in a script also a stand-in for each node that it has lost, so that `-N` is not refused.
+fn with_lost_nodes<'a>(scheduler: &'a Scheduler, session: &Session<'_>) -> Cow<'a, [NodeRow]> {
+    let is_in_script = scheduler.target.is_in_job && scheduler.target.allocation.is_some();
+    let at_start =
+        session.at.var("SLURM_JOB_NUM_NODES").and_then(|count| count.to_str()?.parse::<u16>().ok());
+    let mut nodes = Cow::from(&scheduler.nodes);
+    if let Some((at_start, first)) = at_start.filter(|_| is_in_script).zip(scheduler.nodes.first())
+        && usize::from(at_start) > nodes.len()
+    {
+        let lost = NodeRow { name: String::new(), state: NodeState::Lost, ..first.clone() };
+        nodes.to_mut().resize(at_start.into(), lost);
+    }
+    nodes
 }
 
 /// Runs a step of srun, which `make` builds for the scheduler's nodes.

@@ -64,6 +64,24 @@ impl Cluster {
         refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
     }
 
+    /// How many nodes a job has to get at once. Independent subtasks need those of `-N` only for their first start, and
+    /// no more than their script has left.
+    pub(super) fn nodes_needed(&self, id: JobId) -> u32 {
+        let Some(kept) = self.durable.jobs.get(&id) else { return 1 };
+        let live = self.jobs.get(&id);
+        let asked = kept.wants.nodes.nodes_min.max(1);
+        if live.and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang()) {
+            return asked;
+        }
+        if kept.began.is_some() || live.is_some_and(|live| !live.parts.is_empty()) {
+            return 1;
+        }
+        let script = kept.wants.allocation.and_then(|id| self.durable.allocations.get(&id));
+        script
+            .filter(|held| held.has_lost_node)
+            .map_or(asked, |held| asked.min(held.holds.len().max(1) as u32))
+    }
+
     pub(super) fn is_exclusive(&self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.nodes.exclusive)
     }
@@ -132,7 +150,7 @@ impl Cluster {
         let offer = if spreads || wants.nodes_max > 0 { Offer::All } else { Offer::Enough };
         let mut nodes = self.offered(id, &wants, appetite, offer, looks);
         let cores = if wants.exclusive { 1 } else { appetite.piece };
-        let nodes_min = wants.nodes_min.max(1) as usize;
+        let nodes_min = self.nodes_needed(id) as usize;
         let whole = Whole { nodes: nodes_min, cores, ranks: Spread::default(), is_alone: wants.exclusive };
         // A job that needs only one core has the first that becomes free, without a reservation.
         let is_overdue = self.order.gate.is_some_and(|gate| gate.rank.is_overdue());
@@ -149,7 +167,7 @@ impl Cluster {
             let known = nodes.iter().filter(|node| has(node)).count();
             nodes.truncate(known + more);
         }
-        if is_new && (nodes.len() as u32) < wants.nodes_min {
+        if is_new && wants.nodes_min > 0 && nodes.len() < nodes_min {
             self.keep_nodes(id, &wants, whole);
             return Served::Waits;
         }

@@ -186,7 +186,8 @@ impl Cluster {
         self.note_served(id);
         self.ask_sync(out);
         if has_begun {
-            // It only replaces a node that has failed.
+            // It only replaces a node that has failed, which the jobs in it may wait for.
+            self.is_dirty = true;
             return true;
         }
         self.commit(ClusterRecord::AllocationBegan { allocation: id, at: now }, out);

@@ -217,6 +217,32 @@ fn a_script_whose_node_is_lost_waits_for_all_its_nodes_again() {
 }
 
 #[test]
+fn a_step_uses_the_replacement_of_a_lost_node_at_once() {
+    let mut world = World::new();
+    let (a, b, c) = (world.node("a", 1), world.node("b", 1), world.node("c", 1));
+    let script = submit_script(&mut world, 1, 2, 1, None);
+    let step = submit_into(&mut world, 3, &[1, 1], script);
+    world.step(Event::Gone { node: b });
+    world.wait(61 * SECOND);
+    [a, c].into_iter().for_each(|node| world.step(Event::Heard { node, number: 1 }));
+    world.wait(2 * SECOND);
+    assert_eq!(world.nodes_of(step), [a, c]);
+}
+
+#[test]
+fn subtasks_need_the_nodes_of_their_job_only_for_its_start() {
+    let mut world = World::new();
+    let (a, b) = (world.node("a", 1), world.node("b", 1));
+    let job = world.submit_with(1, &[1, 1], Wants { nodes: nodes(2), detached: true, ..Wants::default() });
+    ends_on(&mut world, job, a);
+    world.step(Event::Gone { node: b });
+    world.wait(61 * SECOND);
+    world.step(Event::Heard { node: a, number: 1 });
+    world.wait(2 * SECOND);
+    assert_eq!(world.nodes_of(job), [a]);
+}
+
+#[test]
 fn what_is_larger_than_its_allocation_is_refused() {
     let mut world = World::new();
     world.node("a", 4);

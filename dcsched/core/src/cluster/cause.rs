@@ -41,7 +41,8 @@ impl Cluster {
                 && self.meets_constraint(id, **node)
                 && self.maintenance_before(id, **node).is_none()
         });
-        let needed = wants.nodes_min.max(1) as usize;
+        let needed =
+            if kept.wants.holds.is_some() { wants.nodes_min.max(1) } else { self.nodes_needed(id) } as usize;
         if usable.take(needed).count() < needed { "ReqNodeNotAvail" } else { "Resources" }
     }
 

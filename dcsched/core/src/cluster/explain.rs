@@ -88,8 +88,9 @@ impl Cluster {
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
             return format!("waits for {} cores at once{}", appetite.cores, kept.unwrap_or_default());
         }
-        if wants.nodes_min as usize > free {
-            return format!("waits for {} nodes with room, {free} have some", wants.nodes_min);
+        let needed = wants.nodes_min.min(self.nodes_needed(id));
+        if needed as usize > free {
+            return format!("waits for {needed} nodes with room, {free} have some");
         }
         if free == 0 {
             return format!("waits for {} free cores on a node", appetite.piece.max(1));

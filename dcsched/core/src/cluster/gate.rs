@@ -57,9 +57,7 @@ impl Cluster {
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
             return live.appetite().cores;
         }
-        let nodes =
-            kept.filter(|_| live.parts.is_empty()).map_or(1, |kept| kept.wants.nodes.nodes_min.max(1));
-        u64::from(live.appetite().piece.max(1)) * u64::from(nodes)
+        u64::from(live.appetite().piece.max(1)) * u64::from(self.nodes_needed(id))
     }
 
     /// Applies the rules that hold on all nodes. `awaited`: limits under which an earlier job of this pass

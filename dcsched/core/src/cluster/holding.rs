@@ -83,9 +83,7 @@ impl Cluster {
             return held.missing() as u64
                 * if held.wants.cores == 0 { self.fewest_gpus(nodes, asked) } else { asked };
         }
-        let is_new = self.jobs.get(&id).is_none_or(|live| live.parts.is_empty());
-        let nodes =
-            self.durable.jobs.get(&id).filter(|_| is_new).map_or(1, |kept| kept.wants.nodes.nodes_min);
+        let nodes = self.nodes_needed(id);
         asked * u64::from(self.counting(id).and_then(Job::gang_size).unwrap_or(nodes).max(1))
     }
 

@@ -137,7 +137,7 @@ impl Cluster {
             });
         }
         demand.per_node = wants.ranks_per_node;
-        demand.nodes_min = if live.parts.is_empty() { wants.nodes_min } else { 0 };
+        demand.nodes_min = if live.parts.is_empty() { wants.nodes_min.min(self.nodes_needed(id)) } else { 0 };
         demand.nodes_max = (wants.nodes_max > 0).then(|| wants.nodes_max.saturating_sub(live.parts.nodes()));
         Some(match &live.job {
             Some(job) if job.spec().is_gang() => of_all_ranks(job.spec(), job.most(), demand),

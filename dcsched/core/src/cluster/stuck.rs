@@ -67,8 +67,9 @@ impl Cluster {
             self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang());
         let piece = self.jobs.get(&id).filter(|_| !is_gang).map_or(1, |live| live.appetite().piece.max(1));
         let each = kept.wants.holds.as_ref().map_or(piece, |holds| holds.cores.max(1));
-        let (nodes_min, cores_min, bytes) =
-            (wants.nodes_min.max(1), self.least_cores(id), self.memory_asked(id));
+        let nodes_min =
+            if kept.wants.holds.is_some() { wants.nodes_min.max(1) } else { self.nodes_needed(id) };
+        let (cores_min, bytes) = (self.least_cores(id), self.memory_asked(id));
         let cores_for_it = |node: NodeId| {
             let cores = &self.nodes.get(&node)?.cores;
             let suits = cores.all() >= each && cores.memory_bytes() >= bytes && self.is_usable(node);

@@ -129,7 +129,8 @@ impl Cluster {
                 .chain(new.into_iter().take(wants.nodes_max.saturating_sub(parts.nodes()) as usize))
                 .collect();
         }
-        let nodes_min = if parts.is_empty() { wants.nodes_min as usize } else { 0 };
+        let nodes_min =
+            if parts.is_empty() { wants.nodes_min.min(self.nodes_needed(id)) as usize } else { 0 };
         let (piece, gate, mut seats) = (appetite.piece.max(1), self.order.gate?, Vec::new());
         let runs_left = if self.runs_by_task(id) { gate.runs_left } else { u64::MAX };
         let allowed = runs_left.min(self.times_within_gpu_limit(id, 1).into());

@@ -102,6 +102,21 @@ fn restarts_of_daemons_fail_no_step() {
 }
 
 #[test]
+fn steps_of_dcrun_go_on_with_the_nodes_that_are_left() {
+    let Some(cluster) = Cluster::start("dcrun -N on a lost node", Plan::new(3, 2).lease_ms(2500)) else {
+        return;
+    };
+    let waits = "sh -c 'echo >>plain.begun; until [ -e go ]; do sleep 0.1; done'";
+    submit(&cluster, "plain", "-N 2 -n 2 -x n1", &format!("dcrun -N 2 {waits}; dcrun -N 2 echo later"));
+    until("the ranks", || (read(&cluster, "plain.begun").len() == 2).then_some(()));
+    cluster.host(2).power_off();
+    touch(&cluster, "go");
+    cluster.all_end(1, DEADLINE);
+    assert_eq!(booked(&cluster, "plain"), ("completed".to_owned(), 0));
+    assert_eq!(read(&cluster, "plain.0.out").matches("later\n").count(), 2);
+}
+
+#[test]
 fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
     let Some(mut cluster) = Cluster::start("steps on a lost node", Plan::new(3, 16).lease_ms(4000)) else {
         return;
