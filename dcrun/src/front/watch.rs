@@ -114,9 +114,7 @@ impl Front {
         }
         if self.job.names_nodes() {
             let line = self.lost_checkpoints.on_report(&self.job, node, report);
-            line.filter(|_| self.view.verbosity > Verbosity::Quiet)
-                .into_iter()
-                .for_each(|it| self.say_once(it));
+            line.into_iter().for_each(|line| self.say_if_not_quiet(line));
         }
         match report {
             FromStarter::Started { subtask, attempt, pid, from } => {

@@ -35,6 +35,8 @@ pub struct NodeFacts {
     pub version: u16,
     /// The journal position that it was sent last.
     pub told_record: u64,
+    /// The due time of the last list of peers that it was sent before the other nodes.
+    pub early_peers: Option<u64>,
 }
 
 impl Daemon {
@@ -255,6 +257,7 @@ impl Daemon {
             twins: BTreeSet::new(),
             version: self.version_of(link),
             told_record: 0,
+            early_peers: None,
         };
         if let Some(it) = self.links.get_mut(link) {
             it.side = Side::Registering(side);

@@ -4,6 +4,7 @@
 use super::nodes::NodeFacts;
 use super::{Daemon, Failed, clock};
 use dc_link::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
+use dc_model::Attempt;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
 use dcsched_core::cluster::NodeId;
@@ -57,9 +58,22 @@ impl Daemon {
             return;
         }
         self.peers_due = None;
-        let all: Vec<_> = self.by_node.keys().copied().collect();
-        let mut nodes: Vec<NodeAddress> = all
-            .iter()
+        let (all, message): (Vec<_>, _) = (self.by_node.keys().copied().collect(), self.peer_list());
+        all.into_iter().for_each(|node| self.send_node(node, &message));
+    }
+
+    /// Call before a launch. A node that has just come back needs the other nodes' addresses to find its checkpoints.
+    pub(super) fn send_peers_for_restart(&mut self, node: NodeId, attempt: Attempt) {
+        let Some(due) = self.peers_due.filter(|_| attempt > Attempt(1)) else { return };
+        if self.facts.get_mut(&node).is_some_and(|facts| facts.early_peers.replace(due) != Some(due)) {
+            self.send_node(node, &self.peer_list());
+        }
+    }
+
+    fn peer_list(&self) -> ToNode {
+        let mut nodes: Vec<NodeAddress> = self
+            .by_node
+            .keys()
             .filter_map(|node| {
                 let (facts, name) = (self.facts.get(node)?, self.node_name(*node));
                 let fingerprint = self.key_of_node(&name, facts);
@@ -67,8 +81,7 @@ impl Daemon {
             })
             .collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let message = ToNode::Peers { nodes };
-        all.into_iter().for_each(|node| self.send_node(node, &message));
+        ToNode::Peers { nodes }
     }
 
     /// When the peers file is to be checked again.

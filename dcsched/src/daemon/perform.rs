@@ -84,6 +84,7 @@ impl Daemon {
                     debug!(job, %subtask, %attempt, node, "launch");
                     self.plan_warnings(job, subtask);
                     self.tell_nodes_of_job(node, job);
+                    self.send_peers_for_restart(node, attempt);
                     self.order(node, described.record.uuid, &ToStarter::Launch(Box::new(launch)));
                 }
             }
@@ -123,6 +124,7 @@ impl Daemon {
                     self.resume_preempted(node, job, (first.subtask, attempt), first.rank.0 == 0);
                 }
                 self.tell_nodes_of_gang(node, described.record.uuid, &nodes);
+                self.send_peers_for_restart(node, attempt);
                 self.order(node, described.record.uuid, &ToStarter::Gang(Box::new(gang)));
             }
             Action::Stop { node, job, subtask, attempt, signal } => {

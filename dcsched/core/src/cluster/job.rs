@@ -58,7 +58,7 @@ pub(super) struct LiveJob {
     pub faults: Option<Box<Faults>>,
     /// It has failed to start wherever it was tried.
     pub is_at_fault: bool,
-    /// A script's running attempts that are known to have started.
+    /// The running attempts of a script or gang that are known to have reached their nodes.
     pub started: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
     /// The latest reported end of an attempt.
     pub last_end: Tick,

@@ -140,6 +140,9 @@ impl Cluster {
         let mut known = BTreeSet::new();
         let mut owed = BTreeSet::new();
         let (mut adoptable, mut ran) = (Vec::new(), Vec::new());
+        held.iter()
+            .filter(|it| !it.ended)
+            .for_each(|it| self.note_launch_arrived(id, it.subtask, it.attempt));
         for held in held {
             let Some(live) = self.jobs.get(&id) else { return };
             let Some(job) = &live.job else { return };
@@ -276,8 +279,13 @@ impl Cluster {
         for id in jobs {
             if held.get(&id).is_none_or(BTreeSet::is_empty) {
                 self.credit_lost_attempts(now, id, node, away_since, out);
-                if self.relaunch(now, id, node, booted, out) {
+                if self.relaunch(now, id, node, (booted, away_since), out) {
                     continue;
+                }
+                let is_gang =
+                    self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+                if is_gang && !self.attempts_on(id, node).is_empty() {
+                    self.lose_parts(now, id, node, GiveUp::NodeLost, out);
                 }
             }
             let mut missing = self.attempts_on(id, node);
@@ -298,15 +306,25 @@ impl Cluster {
 
     /// Repeats the launch of a gang's ranks on a node that it has never reached. If the gang is being stopped, these
     /// ranks end unstarted instead. Returns whether the launch was such a one.
-    fn relaunch(&mut self, now: Tick, id: JobId, node: NodeId, booted: Tick, out: &mut Vec<Action>) -> bool {
+    fn relaunch(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        (booted, last_contact): (Tick, Tick),
+        out: &mut Vec<Action>,
+    ) -> bool {
         let Some(job) = self.job(id).and_then(|view| view.job()).filter(|job| job.spec().is_gang()) else {
             return false;
         };
         let mut lost = self.attempts_on(id, node);
         let needs_cores = lost.is_empty();
         lost.extend(job.unknown_on(node));
-        let is_unsent =
-            |it: &(SubtaskId, Attempt)| job.is_heard(it.0, it.1) && self.was_lost_in_transit(id, *it, booted);
+        let is_unsent = |it: &(SubtaskId, Attempt)| {
+            job.is_heard(it.0, it.1)
+                && self.was_lost_in_transit(id, *it, booted)
+                && !self.is_launch_old(id, it.1, last_contact)
+        };
         if lost.is_empty() || !lost.iter().all(is_unsent) {
             return false;
         }
@@ -328,6 +346,25 @@ impl Cluster {
         };
         self.step_job_all(now, id, events, out);
         true
+    }
+
+    /// Should the node later know nothing of this attempt, then it has lost its files, and not just the launch.
+    pub(super) fn note_launch_arrived(&mut self, id: JobId, subtask: SubtaskId, attempt: Attempt) {
+        let is_script = self.is_script(id);
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        if live
+            .job
+            .as_ref()
+            .is_some_and(|job| (is_script || job.spec().is_gang()) && job.is_heard(subtask, attempt))
+        {
+            live.started.insert(subtask, attempt);
+        }
+    }
+
+    /// Whether a gang's launch had time to reach a node long before the node was last heard.
+    fn is_launch_old(&self, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
+        let began = self.durable.jobs.get(&id).and_then(|kept| kept.began).filter(|_| attempt == Attempt(1));
+        began.is_some_and(|began| last_contact.saturating_sub(began) > 2 * self.config.lease_ns)
     }
 
     /// Whether an attempt that its node knows nothing of has never begun. A node keeps the job's directory

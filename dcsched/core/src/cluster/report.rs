@@ -83,9 +83,7 @@ impl Cluster {
         match report {
             FromStarter::Started { subtask, attempt, from, .. } => {
                 self.step_job(now, id, JobEvent::Started { subtask, attempt, from }, out);
-                if self.is_script(id) {
-                    self.jobs.entry(id).and_modify(|live| _ = live.started.insert(subtask, attempt));
-                }
+                self.note_launch_arrived(id, subtask, attempt);
                 self.note_started(now, node, id, subtask, out);
                 self.note_running(now, id);
                 self.lift_preemption_bar(id, subtask, out);

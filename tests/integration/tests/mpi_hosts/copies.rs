@@ -81,6 +81,28 @@ fn lose_the_only_node(keep: &'static str, out: &str, line: &str) {
     assert!(ended.out == out && ended.err.contains(line), "{}{}", ended.out, ended.err);
 }
 
+/// The node comes back within its lease and on the same boot, as after the restart of a container.
+#[test]
+fn a_node_that_returns_without_its_spool_gets_its_checkpoints_back() {
+    for options in ["-n 1", "--mpi=native -n 1"] {
+        let plan = Plan { first_node: 1, ..Plan::new(3, 1).lease_ms(30_000).keep("") };
+        let Some(mut cluster) = Cluster::start("a node that returns empty", plan) else { return };
+        let script = "[ ! -e on.0 ] || { echo $DC_ATTEMPT from $(dcspool restore); exit; }
+            echo 7 | dcspool save --step 7; hostname >on.0; exec sleep 1000";
+        let running = dcrun(&cluster, &format!("{options} -w n2"), script).start();
+        let state = Plan::node_state(&cluster.net).display().to_string();
+        let list = format!("ls {state}/copies/*/ckpt/*/*.ckpt");
+        until("the copy", || (cluster.host(2).sh(&list).run().code == 0).then_some(()));
+        assert_eq!(host_of(&cluster, 0), 1);
+        cluster.kill_dcd(1);
+        cluster.kill_starters(1);
+        cluster.host(1).sh(&format!("rm -r {state}/jobs/*")).run().ends_with(0);
+        cluster.start_dcd(1);
+        let ended = running.finish().ends_with(0);
+        assert_eq!(ended.out, "2 from 7\n", "{options}: {}", ended.err);
+    }
+}
+
 #[test]
 fn a_job_of_one_node_goes_on_elsewhere() {
     lose_the_only_node("", "from 7\n", "subtask 0 goes on from step 7");
