@@ -14,7 +14,8 @@ pub enum StopAction {
     Signal,
     /// No signal: it ends after the process that it serves, or its parent passes the signal on.
     Spare,
-    /// A wrapper between a launcher and its program: it is suspended, and signalled when the programs have ended.
+    /// A wrapper between a launcher and its program, or one that collects a program's output: it is suspended, and
+    /// signalled when the programs have ended.
     Suspend,
 }
 
@@ -63,8 +64,22 @@ impl StopPlan {
             if actions[program] == StopAction::Suspend {
                 continue;
             }
-            let wrappers =
-                ancestors(program).filter(|at| is_launched(*at) && !is_launcher[*at] && !passes_on(*at));
+            // Its output may pass through filters first.
+            let filter = |at: &usize| {
+                let printed = tree[*at].prints?;
+                (0..tree.len())
+                    .find(|next| tree[*next].reads == Some(printed) && actions[*next] == StopAction::Spare)
+            };
+            let last =
+                std::iter::successors(Some(program), filter).take(tree.len()).last().unwrap_or(program);
+            let collects = |at: usize| {
+                let feeds = tree[program].reads.is_some_and(|pipe| tree[at].writes.contains(&pipe));
+                !tree[at].survives
+                    && !feeds
+                    && tree[last].prints.is_some_and(|pipe| tree[at].collects.contains(&pipe))
+            };
+            let wrappers = ancestors(program)
+                .filter(|at| is_launched(*at) && !is_launcher[*at] && !passes_on(*at) || collects(*at));
             let wrappers: Vec<_> = wrappers.filter(|at| actions[*at] != StopAction::Spare).collect();
             awaited.extend(wrappers.first().map(|_| tree[program].pid));
             wrappers.into_iter().for_each(|at| actions[at] = StopAction::Suspend);
@@ -77,7 +92,8 @@ impl StopPlan {
 mod tests {
     use super::*;
 
-    /// Each process: `NAME[!] PARENT GROUP [<PIPE] [>PIPE]`, with `!` if it survives the signal; its pid is its index.
+    /// Each process: `NAME[!] PARENT GROUP [<PIPE] [>PIPE] [$PIPE]`, with `!` if it survives the signal; its pid is its
+    /// index, its first `>` is its standard output, and `$` is another pipe that it reads.
     /// Gives the names that are not signalled: `-NAME` if spared, `~NAME` if suspended, `+NAME` if awaited.
     fn exceptions(processes: &str) -> String {
         let process = |(at, line): (usize, &str)| {
@@ -93,6 +109,8 @@ mod tests {
                 survives: words[0].ends_with('!'),
                 reads: pipes('<').next(),
                 writes: pipes('>').collect(),
+                prints: pipes('>').next(),
+                collects: pipes('$').collect(),
             }
         };
         let tree: Vec<_> = processes.split(',').enumerate().map(process).collect();
@@ -110,6 +128,10 @@ mod tests {
         for (processes, expected) in [
             ("sh - 0, sh 0 0, model! 1 0", ""),
             ("sh - 0, model! 0 0 >1, grep 0 0 <1 >2, tee 0 0 <2", "-grep -tee"),
+            ("sh - 0 $1, model! 0 0 >1", "~sh +model"),
+            ("sh - 0 $2, model! 0 0 >1, tail 0 0 <1 >2", "~sh +model -tail"),
+            ("python - 0 >2 $1, worker! 0 0 <2 >1", ""),
+            ("sh - 0 $1, model 0 0 >1", ""),
             ("sh - 0, model 0 0 >1, tee 0 0 <1", ""),
             ("sh - 0, cat 0 0 >1, model! 0 0 <1", ""),
             ("sh! - 0, timeout! 0 1, model! 1 1", "-model"),

@@ -4,7 +4,7 @@ use super::children;
 use nix::unistd::Pid;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const SHELLS: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
 
@@ -25,6 +25,10 @@ pub struct TreeProcess {
     /// Its standard input, if that is a pipe.
     pub reads: Option<PipeId>,
     pub writes: Vec<PipeId>,
+    /// Its standard output, if that is a pipe.
+    pub prints: Option<PipeId>,
+    /// The pipes that it has open for reading only, as a shell has for `$(command)`.
+    pub collects: Vec<PipeId>,
 }
 
 /// These processes and their descendants, parents first. Those that end meanwhile are left out.
@@ -38,8 +42,8 @@ pub fn snapshot(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
         next += 1;
     }
     // Descriptors are listed only where a pipe could matter.
-    if tree.iter().any(|process| process.parent.is_some() && process.reads.is_some()) || roots.len() > 1 {
-        tree.iter_mut().for_each(|process| process.writes = written_pipes(process.pid));
+    if tree.len() > 1 && tree.iter().any(|process| process.survives) {
+        tree.iter_mut().for_each(list_pipes);
     }
     tree
 }
@@ -73,6 +77,8 @@ fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
         survives: ["SigCgt:", "SigBlk:", "SigIgn:"].into_iter().filter_map(mask).any(|mask| mask & bit != 0),
         reads: pipe(format!("/proc/{pid}/fd/0").as_ref()),
         writes: Vec::new(),
+        prints: None,
+        collects: Vec::new(),
     })
 }
 
@@ -83,15 +89,24 @@ fn pipe(descriptor: &Path) -> Option<PipeId> {
     Some((meta.dev(), meta.ino()))
 }
 
-fn written_pipes(pid: Pid) -> Vec<PipeId> {
-    writing_descriptors(pid).filter_map(|descriptor| pipe(&descriptor)).collect()
+fn list_pipes(process: &mut TreeProcess) {
+    for (descriptor, is_writing) in descriptors(process.pid) {
+        let Some(pipe) = pipe(&descriptor) else { continue };
+        if is_writing { &mut process.writes } else { &mut process.collects }.push(pipe);
+        if descriptor.ends_with("1") {
+            process.prints = Some(pipe);
+        }
+    }
+}
+
+/// The links in /proc of a process's descriptors, and whether each is open for writing.
+fn descriptors(pid: Pid) -> impl Iterator<Item = (PathBuf, bool)> {
+    const OWNER_WRITES: u32 = 0o200;
+    let all = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    all.filter_map(|fd| Some((fd.path(), fd.metadata().ok()?.mode() & OWNER_WRITES != 0)))
 }
 
 /// The links in /proc of the descriptors that a process has open for writing.
-pub fn writing_descriptors(pid: Pid) -> impl Iterator<Item = std::path::PathBuf> {
-    const OWNER_WRITES: u32 = 0o200;
-    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    descriptors
-        .filter(|fd| fd.metadata().is_ok_and(|link| link.mode() & OWNER_WRITES != 0))
-        .map(|fd| fd.path())
+pub fn writing_descriptors(pid: Pid) -> impl Iterator<Item = PathBuf> {
+    descriptors(pid).filter_map(|(link, is_writing)| is_writing.then_some(link))
 }

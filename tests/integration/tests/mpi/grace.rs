@@ -17,6 +17,7 @@ fn both_save(place: &Scratch, options: &str, script: &str, signal: Signal) {
     dcrun.prints("attempt 1 runs");
     dcrun.signal(signal);
     let out = dcrun.finish().ends_with(128 + signal as i32).out();
+    assert!(!out.contains("next line"), "{script}");
     for rank in 0..2 {
         assert!(out.contains(&format!("rank {rank} has saved")), "{options} {script}: {out}");
         fs::remove_file(place.path(format!("saved.{rank}"))).unwrap();
@@ -34,6 +35,12 @@ fn behind_wrappers_and_in_pipelines() {
         ("--mpi=native", "timeout 999 ./unaware saves; exit", Signal::SIGTERM),
         ("--mpi=exec:mpich", "./wrapper saves; exit", Signal::SIGTERM),
         ("--mpi=native", "./wrapper saves | tee log", Signal::SIGINT),
+        // tee would die of SIGPIPE without the shell, and the program after it.
+        (
+            "--mpi=native",
+            "exec 7>&1; out=$(./unaware saves | tee /dev/fd/7); echo next line",
+            Signal::SIGTERM,
+        ),
     ] {
         both_save(&place, &format!("-n 2 {options}"), script, signal);
     }
