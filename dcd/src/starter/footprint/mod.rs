@@ -57,6 +57,11 @@ impl Starter {
             deadline: None,
             is_searching: false,
         });
+        for argument in
+            job.argv.iter().map(|it| it.to_bytes()).chain(entry.launch.args.iter().map(Vec::as_slice))
+        {
+            watch.search.add_argument(argument);
+        }
         for (path, is_direct) in job.files.outputs_of(&entry.launch) {
             watch.search.exempt_stream(path, is_direct);
         }

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// With more entries the search gives up: the other ranks wait for its answer.
 const ENTRIES_MAX: usize = 20_000;
+const NAMED_MAX: usize = 64;
 /// The beginnings of the names of shared memory and session files: of dc, the MPIs, their transports, and OpenMP.
 const NO_RESULTS: [&str; 15] = [
     "dc-mpi-",
@@ -53,6 +54,8 @@ pub struct FileSearch {
     since: FileTime,
     directory: PathBuf,
     spool: PathBuf,
+    /// The paths in the kernel's arguments.
+    named: Vec<PathBuf>,
     /// The files of the ranks' standard output and error.
     streams: HashSet<FileId>,
     /// The directories of these files, and when each was changed by their creation.
@@ -71,9 +74,21 @@ impl FileSearch {
             since: now.map_or((0, 0), |now| (now.tv_sec(), now.tv_nsec())),
             directory: directory.map_or(".".as_ref(), |path| OsStr::from_bytes(path.to_bytes())).into(),
             spool: spool.to_owned(),
+            named: Vec::new(),
             streams: HashSet::new(),
             stream_directories: HashMap::new(),
             direct_streams: Vec::new(),
+        }
+    }
+
+    /// Has the paths in an argument searched too: the whole of it, or its words, as in `--log=PATH` or a command line.
+    pub fn add_argument(&mut self, argument: &[u8]) {
+        let words = argument.split(|byte| b" \t\n=,:;<>'\"".contains(byte)).chain([argument]);
+        for word in words.filter(|word| word.contains(&b'/') && *word != b"/") {
+            let path = self.directory.join(OsStr::from_bytes(word));
+            if self.named.len() < NAMED_MAX && !self.named.contains(&path) {
+                self.named.push(path);
+            }
         }
     }
 
@@ -113,7 +128,9 @@ impl FileSearch {
             others: LazyCell::new(OpenFiles::now),
             entries: 0,
         };
-        walk.finds(&self.directory, false) || mounts.in_memory.iter().any(|place| walk.finds(place, true))
+        walk.finds(&self.directory, false)
+            || self.named.iter().any(|path| walk.finds_at(path))
+            || mounts.in_memory.iter().any(|place| walk.finds(place, true))
     }
 
     /// The least that Linux has counted for the streams: their new pages.
@@ -202,6 +219,16 @@ impl TreeWalk<'_> {
             }
         }
         false
+    }
+
+    /// The same for a path that may not exist, or no longer.
+    fn finds_at(&mut self, path: &Path) -> bool {
+        match path.exists() {
+            true => self.finds(path, false),
+            false => {
+                path.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|it| self.is_changed(&it))
+            }
+        }
     }
 
     fn is_changed(&self, meta: &Metadata) -> bool {

@@ -9,6 +9,7 @@ mod programs;
 mod protection;
 mod recognise;
 mod room;
+mod shell_variables;
 mod wrapped;
 
 use super::{SetupError, Surroundings, kernel};
@@ -196,7 +197,7 @@ pub fn decide_job(
     let mut decision = decide_command(job, program, at, cwd)?;
     let is_alone = job.work == Work::Plain && job.ranks.unwrap_or(1) == 1;
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd };
+    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
     let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
     let wrapped = std::cell::LazyCell::new(|| wrapped::find(&job.kernel, &scripts, paths));
     if decision == Decision::default() && job.mpi == Mpi::Auto && !is_alone {

@@ -26,7 +26,7 @@ pub fn applies(
     if job.wants_restarts || has_results || !is_mpi && !may_wrap_mpi {
         return false;
     }
-    let words = wrapped::words(&job.kernel, scripts).unwrap_or_default();
+    let words = wrapped::words(&job.kernel, scripts, paths).unwrap_or_default();
     let starts_mpi = || {
         let first = job.kernel.first().map(|name| name.to_string_lossy().into_owned());
         first.iter().chain(&words).any(|word| wrapped::is_launcher(word)) || !words.is_empty() && wraps_mpi()

@@ -2,6 +2,7 @@
 //! shell's command line each rank would be rank 0 of 1; this module finds out, so that the user can be told.
 
 use super::recognise::{Kind, links_mpi, recognise};
+use super::shell_variables::ShellVariables;
 use crate::setup::kernel;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -35,6 +36,8 @@ pub struct Paths<'a> {
     pub path: Option<&'a OsStr>,
     pub library_path: &'a str,
     pub cwd: &'a Path,
+    /// The environment, whose variables may name programs.
+    pub vars: &'a [(OsString, OsString)],
 }
 
 fn file_name(word: &OsStr) -> &str {
@@ -101,7 +104,7 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
     if let Some(script) = scripts.iter().find(|script| imports_mpi4py(script)) {
         return Some(Wrapped { program: script.to_string_lossy().into_owned(), by: "mpi4py".to_owned() });
     }
-    let words = words(argv, scripts)?;
+    let words = words(argv, scripts, paths)?;
     if words.iter().any(|word| is_launcher(word)) {
         return None;
     }
@@ -120,21 +123,47 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
     })
 }
 
-/// The distinct words of the kernel's arguments and scripts that may name a program; `None` if a script is unreadable.
-pub fn words(argv: &[OsString], scripts: &[&Path]) -> Option<Vec<String>> {
-    let mut words = Vec::new();
+/// The distinct words that may name a program: of the kernel's arguments, of its scripts, and of the scripts that these
+/// name. `None` if one of the first scripts is unreadable.
+pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Vec<String>> {
+    let (mut variables, mut words) = (ShellVariables::new(paths.vars), Vec::new());
     for arg in argv.get(1..).unwrap_or_default() {
-        words.extend(split(&arg.to_string_lossy()).map(str::to_owned));
-    }
-    for script in scripts {
-        let text = read_text(script)?;
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let commands = lines.flat_map(|line| line.split([';', '&', '|', '(', '{']));
-        words.extend(commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned));
+        words.extend(split(&variables.expand(&arg.to_string_lossy())).map(str::to_owned));
     }
     let mut seen = BTreeSet::new();
     words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
+    let mut add_script = |text: &str, words: &mut Vec<String>| {
+        for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
+            let line = variables.expand(line);
+            let commands = line.split([';', '&', '|', '(', '{']);
+            let named = commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned);
+            words.extend(named.filter(|word| !word.starts_with('-') && seen.insert(word.clone())));
+        }
+    };
+    for script in scripts {
+        add_script(&read_text(script)?, &mut words);
+    }
+    let mut read: BTreeSet<PathBuf> = scripts.iter().map(|script| script.to_path_buf()).collect();
+    for at in 0..WORDS_MAX {
+        let Some(word) = words.get(at) else { break };
+        if let Some(script) = inner_script(word, scripts, paths).filter(|script| read.insert(script.clone()))
+        {
+            add_script(&read_text(&script).unwrap_or_default(), &mut words);
+        }
+    }
     Some(words)
+}
+
+/// The file of a word that names a script by its path, or as `NAME.sh`.
+fn inner_script(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBuf> {
+    if word.ends_with(".sh") {
+        return Some(paths.cwd.join(word))
+            .filter(|file| file.is_file())
+            .or_else(|| program(word, scripts, paths));
+    }
+    let (file, mut begin) = (word.contains('/').then(|| program(word, scripts, paths))??, [0; 2]);
+    File::open(&file).and_then(|mut file| file.read_exact(&mut begin)).ok()?;
+    (begin == *b"#!").then_some(file)
 }
 
 pub fn is_launcher(word: &str) -> bool {
@@ -179,7 +208,7 @@ mod tests {
     fn scripts_that_use_mpi4py_or_a_launcher_are_told_apart() {
         let dir = tempfile::tempdir().unwrap();
         let script = dir.path().join("k");
-        let paths = Paths { path: None, library_path: "", cwd: dir.path() };
+        let paths = Paths { path: None, library_path: "", cwd: dir.path(), vars: &[] };
         let argv = ["python3", "k"].map(OsString::from);
         let by = |text: &str| {
             std::fs::write(&script, text).unwrap();

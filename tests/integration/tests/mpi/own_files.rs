@@ -40,6 +40,9 @@ fn any_change_of_a_file_ends_the_job() {
         ("./unaware", &in_memory),
         ("./unaware", "echo 1 >>old"),
         ("./unaware", "mv old older"),
+        // Linux counts neither a write into a page that is not on disk yet, nor a renaming.
+        ("./unaware", "echo 2 >>../elsewhere"),
+        ("./unaware", "mv ../elsewhere ../renamed"),
         ("--restarts 0 ./unaware", "rm older"),
         ("-o out.%t ./unaware", "echo 1 >../beside"),
         ("--mpi=native ./wrapper", "echo 1 >../wrapped"),
@@ -55,8 +58,13 @@ fn any_change_of_a_file_ends_the_job() {
 #[test]
 fn a_plain_job_that_starts_an_mpi_program_is_protected_too() {
     let Some(place) = place_with("mpicc.mpich") else { return };
-    let done = place.dcrun("./wrapper dies").arg("echo 1 >state").run();
-    let _ = done.ends_with(137).says_in_a_line(&REFUSED);
+    place.script("outer", "./wrapper \"$@\"");
+    place.script("assigned", "MODEL=./unaware\n\"$MODEL\" \"$@\"");
+    place.script("exported", "${PROGRAM} \"$@\"");
+    for script in ["./wrapper", "./outer", "./assigned", "./exported"] {
+        let dcrun = place.dcrun(&format!("{script} dies")).arg("echo 1 >state").env("PROGRAM", "./unaware");
+        let _ = dcrun.run().ends_with(137).says_in_a_line(&REFUSED);
+    }
 }
 
 #[test]
