@@ -21,7 +21,7 @@ pub use merge::check_merges;
 pub use nodes::{Nodes, Sched, on_one_machine};
 pub use parts::{Part, split as split_parts};
 pub use placement::Memory;
-pub use view::{GRACE_S_MAX, Verbosity, View, view};
+pub use view::{GRACE_S_MAX, Verbosity, View, grace_of, view};
 pub use work::{Split, Work};
 
 use crate::cli::{Cli, PlanFormat};

@@ -140,7 +140,7 @@ pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
     })
 }
 
-pub(super) fn grace_of(given: &OsStr) -> Result<Duration, RequestError> {
+pub fn grace_of(given: &OsStr) -> Result<Duration, RequestError> {
     let bad = || RequestError::Grace { given: given.to_string_lossy().into_owned() };
     let seconds: f64 = given.to_str().and_then(|text| text.parse().ok()).ok_or_else(bad)?;
     if !(0.0..=GRACE_S_MAX as f64).contains(&seconds) {

@@ -5,6 +5,7 @@ use super::array::Tasks;
 use super::layout::Layout;
 use super::options::Options;
 use super::script::Script;
+use crate::request::grace_of;
 use crate::tools::Failed;
 use dc_client::environment::is_of_script;
 use dc_client::{JobBuilder, new_uuid, run_inputs};
@@ -186,7 +187,11 @@ pub fn make(
     let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
     let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::plain(1, layout.wants.cores.max(1)) };
     let task_ns = layout.wants.time_limit_ns.filter(|_| array.is_some());
+    let grace = from.vars.iter().find(|(name, _)| name == "DC_GRACE").map(|(_, given)| grace_of(given));
+    let grace_ms =
+        grace.transpose().map_err(|why| Failed::own(why.to_string()))?.map(|grace| grace.as_millis() as u64);
     let job_options = JobOptions {
+        grace_ms: grace_ms.unwrap_or(JobOptions::default().grace_ms),
         ranks: array.map_or(1, |array| layout.at_once(array)),
         array: array.map(|array| array.indices.clone()),
         bind: whole.then_some(Bind::None),

@@ -33,7 +33,10 @@ fn the_site_bounds_the_grace_and_says_so() {
     fs::write(small.path("kernel"), STUBBORN).unwrap();
     let script = submit(&small, "", STUBBORN);
     small.env.push(("DC_GRACE", "86400".into()));
-    let with_step = submit(&small, "", &format!("{} -t 1s -o none sh kernel", built("dcrun").display()));
+    let step = format!("{} -t 1s -o none sh kernel", built("dcrun").display());
+    let (_, with_step, warned) = small.said("dcbatch", &["--parsable", "--wrap", &step]);
+    let with_step = with_step.trim().to_owned();
+    assert!(warned.contains("DC_GRACE is 86400 s"), "{warned}");
     let ((late, told), (cancelled, _)) = (detach(&small, "-t 1s"), detach(&small, ""));
     assert_eq!(
         told.lines().filter(|line| line.contains("after 1 s (grace_max in dc.toml)")).count(),
@@ -128,4 +131,15 @@ fn a_paused_script_of_two_nodes_and_its_step_keep_their_time() {
         "{elapsed_ms:?}"
     );
     assert!(booked(&small, &job, "charged_ms").iter().sum::<u64>() < 20_000);
+}
+
+#[test]
+fn a_script_has_the_grace_of_its_submission() {
+    let mut small = cluster("grace_max = \"1h\"");
+    small.env.push(("DC_GRACE", "0.1".into()));
+    let script = submit(&small, "", STUBBORN);
+    pid_in(&small, "began", 1);
+    ok(&small, "dccancel", &script);
+    assert_eq!(end_of(&small, &script), "cancelled|0");
+    assert!(booked(&small, &script, "elapsed_ms")[0] < 29_000, "it had the default grace");
 }
