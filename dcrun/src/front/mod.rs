@@ -251,7 +251,7 @@ impl Front {
 
     /// Standard output cannot be written: gives the reason with which the job is to be stopped, if it is.
     pub fn on_stdout_failed(&mut self, error: &std::io::Error) -> Option<StopReason> {
-        let is_watcher = self.role == FollowerRole::Watcher;
+        let is_watcher = self.role.only_watches();
         let (reason, status) = match error.kind() {
             ErrorKind::BrokenPipe => (StopReason::BrokenPipe, exit::BROKEN_PIPE),
             _ => {

@@ -12,9 +12,17 @@ pub enum FollowerRole {
     Substitute,
     /// It has attached to a batch or detached job.
     Watcher,
+    /// It has attached from outside to a step of a script, or to a job of salloc or srun. Output and results stay with
+    /// the command that has started that.
+    StepWatcher,
 }
 
 impl FollowerRole {
+    #[must_use]
+    pub fn only_watches(self) -> bool {
+        matches!(self, Self::Watcher | Self::StepWatcher)
+    }
+
     /// What a signal means in this role, given what it means to an owner.
     #[must_use]
     pub fn adapt(self, wish: Wish, dies_with_parent: bool) -> Wish {
@@ -25,11 +33,11 @@ impl FollowerRole {
             (_, Wish::End(signal)) if dies_with_parent && is(signal, SIGTERM) => wish,
             (Self::Substitute, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
             (Self::Substitute, _) => wish,
-            (Self::Watcher, Wish::End(signal)) => Wish::Leave(signal),
-            (Self::Watcher, Wish::Hold) => Wish::HoldSelf,
+            (_, Wish::End(signal)) => Wish::Leave(signal),
+            (_, Wish::Hold) => Wish::HoldSelf,
             // It follows Ctrl-Z and a hang-up, and would continue a job that somebody has stopped.
-            (Self::Watcher, Wish::Pass(signal)) if is(signal, SIGCONT) => Wish::Nothing,
-            (Self::Watcher, _) => wish,
+            (_, Wish::Pass(signal)) if is(signal, SIGCONT) => Wish::Nothing,
+            _ => wish,
         }
     }
 
@@ -44,7 +52,7 @@ impl FollowerRole {
                 "following job {id}: Ctrl-C{twice} stops the job; closing the terminal leaves it running as long \
                  as another dcrun follows it"
             )),
-            Self::Watcher => {
+            Self::Watcher | Self::StepWatcher => {
                 Some(format!("watching job {id}: Ctrl-C{twice} stops the job; {leaves} leaves it running"))
             }
         }
@@ -54,7 +62,7 @@ impl FollowerRole {
     #[must_use]
     pub fn farewell(self, id: u64) -> String {
         let until = match self {
-            Self::Watcher => "",
+            Self::Watcher | Self::StepWatcher => "",
             Self::Owner | Self::Substitute => " unless no dcrun follows it for client_lost (dc.toml)",
         };
         format!("job {id} goes on{until}: dcrun --attach {id} follows it again")

@@ -148,8 +148,16 @@ impl Front {
             (Record::Stopping { reason: StopReason::TimeLimit }, _) => {
                 self.say(format!("error: *** STEP OF JOB {job} CANCELLED DUE TO TIME LIMIT ***"));
             }
+            (Record::Stopping { reason: StopReason::Signal(_) }, _) if !self.is_stop_own() => {
+                self.say(format!("error: *** STEP OF JOB {job} CANCELLED ***"));
+            }
             _ => {}
         }
+    }
+
+    /// Whether srun has stopped its step itself, for a failed task or by an option.
+    fn is_stop_own(&self) -> bool {
+        self.step.is_stopped || self.step.stop.is_some()
     }
 
     /// The step has waited for a while.

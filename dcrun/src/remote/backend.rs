@@ -173,8 +173,8 @@ impl Remote {
     fn is_needed(&self) -> bool {
         match self.front.job.durable().phase {
             JobPhase::Ended(_) => false,
-            JobPhase::Merging => true,
-            _ => self.front.role != FollowerRole::Watcher,
+            JobPhase::Merging => self.front.role != FollowerRole::StepWatcher,
+            _ => !self.front.role.only_watches(),
         }
     }
 

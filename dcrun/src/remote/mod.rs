@@ -91,16 +91,23 @@ impl Scheduler {
 /// When there is no such job, or it cannot be followed.
 pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result<u8, Error> {
     let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
+    let own_allocation = scheduler.target.allocation;
     let attach = |connection: &mut Connection| {
         let attached = connection.attach_passively(job, &session.signals)?;
-        let is_open = !connection
-            .jobs(vec![attached.id], false, &session.signals)?
-            .iter()
-            .all(|row| row.status.is_some());
-        Ok((attached, is_open))
+        let mut runs = |id| -> Result<bool, ClusterError> {
+            Ok(connection.jobs(vec![id], false, &session.signals)?.iter().any(|row| row.status.is_none()))
+        };
+        let wants = &attached.wants;
+        let role = match wants.allocation {
+            _ if wants.detached => FollowerRole::Watcher,
+            _ if wants.holds.is_some() || wants.step.is_some() => FollowerRole::StepWatcher,
+            // Only the allocation of a script is a job.
+            Some(script) if own_allocation != Some(script) && runs(script)? => FollowerRole::StepWatcher,
+            _ => FollowerRole::Substitute,
+        };
+        Ok((runs(attached.id)?, attached, role))
     };
-    let (scheduler, (attached, is_open)) = scheduler.ask(PATIENCE, &session, attach)?;
-    let role = if attached.wants.detached { FollowerRole::Watcher } else { FollowerRole::Substitute };
+    let (scheduler, (is_open, attached, role)) = scheduler.ask(PATIENCE, &session, attach)?;
     let invalid = |error| scheduler.connection.invalid(error);
     let record = attached.record().map_err(invalid)?;
     let inputs = RunInputs::decode(&attached.wants.inputs).map_err(invalid)?;
@@ -113,6 +120,9 @@ pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result
             .filter(|_| is_open)
             .for_each(|text| words::say(text));
         // A user who did not submit the job may not know where its output is.
+        if role == FollowerRole::StepWatcher {
+            words::say("its output stays with the command that has started it");
+        }
         output_files(&prepared.record, attached.id).iter().for_each(|text| words::say(text));
     }
     let job = ClusterJob { prepared, wants, state, home: None, files: Vec::new() };
@@ -166,13 +176,14 @@ fn follow(
         stranded::warning(record, replica.spec(), &nodes).iter().for_each(|text| words::say(text));
     }
     replica.on_nodes(nodes);
-    let has_input = matches!(prepared.inputs.stdin, Source::Relay { .. });
+    let has_streams = role != FollowerRole::StepWatcher;
+    let has_input = has_streams && matches!(prepared.inputs.stdin, Source::Relay { .. });
     if !has_submitted {
         prepared.inputs.stdin = Source::Null;
     }
     let hello = Hello::of(record, &results_dir, &prepared.inputs);
     let streams = [&hello.streams.stdout, &hello.streams.stderr]
-        .map(|sink| i8::from(*sink == Sink::Dcrun))
+        .map(|sink| i8::from(has_streams && *sink == Sink::Dcrun))
         .iter()
         .sum();
 

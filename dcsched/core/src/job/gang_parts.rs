@@ -4,7 +4,7 @@ use super::durable::JobPhase;
 use super::event::Action;
 use super::gang::{Flight, Gang};
 use super::gang_lists::{lists, needs_of};
-use super::on::{End, stop_signal};
+use super::on::End;
 use super::parts::Spread;
 use super::spec::Need;
 use super::take_up::Adopted;
@@ -202,7 +202,7 @@ impl Job {
         let (number, behind, follower) = (self.durable.seq, None, None);
         self.live.on_launched(Running { subtask, attempt, rank, placement, number, behind, follower });
         let signal = match self.durable.phase {
-            JobPhase::Stopping(reason) => Some(stop_signal(reason)),
+            JobPhase::Stopping(reason) => Some(self.stop_signal(reason)),
             _ => is_stopped.then_some(SIGKILL),
         };
         if let Some(signal) = signal {

@@ -137,9 +137,19 @@ impl Job {
             return;
         }
         self.commit(Record::Stopping { reason }, out);
-        let signal = stop_signal(reason);
+        let signal = self.stop_signal(reason);
         for Running { subtask, attempt, placement, .. } in self.live.all_running() {
             out.push(Action::Stop { subtask, attempt, part: placement.part, signal });
+        }
+    }
+
+    /// The signal with which ranks are stopped. A script's shell would run its next line after SIGINT, if the program that
+    /// it waits for catches that.
+    pub(super) fn stop_signal(&self, reason: StopReason) -> u8 {
+        match reason {
+            StopReason::Interrupted if !self.rules.is_script => SIGINT,
+            StopReason::Signal(signal) => signal,
+            _ => SIGTERM,
         }
     }
 
@@ -216,14 +226,5 @@ impl Job {
         self.is_running(subtask, attempt) && !self.has_ended_in_gang(subtask)
             || self.is_unknown(subtask, attempt)
                 && self.durable.entries[subtask.index()].phase == super::Phase::Computing
-    }
-}
-
-/// The signal with which ranks are stopped.
-pub(super) fn stop_signal(reason: StopReason) -> u8 {
-    match reason {
-        StopReason::Interrupted => SIGINT,
-        StopReason::Signal(signal) => signal,
-        _ => SIGTERM,
     }
 }

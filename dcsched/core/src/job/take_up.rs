@@ -3,7 +3,7 @@
 
 use super::durable::JobPhase;
 use super::event::Action;
-use super::on::{SIGTERM, stop_signal};
+use super::on::SIGTERM;
 use super::running::Running;
 use super::{Job, Phase};
 use dc_model::{Attempt, CpuSet, GiveUp, Rank, Record, SubtaskId};
@@ -94,7 +94,7 @@ impl Job {
         let number = self.durable.seq;
         self.live.on_launched(Running { subtask, attempt, rank, placement, number, behind, follower: None });
         if let JobPhase::Stopping(reason) = self.durable.phase {
-            out.push(Action::Stop { subtask, attempt, part, signal: stop_signal(reason) });
+            out.push(Action::Stop { subtask, attempt, part, signal: self.stop_signal(reason) });
         }
         true
     }

@@ -2,7 +2,7 @@
 
 use super::{ended, row, submitted};
 use dc_integration::process::{self, signal};
-use dc_integration::{Ask, Small, Terminal, until};
+use dc_integration::{Ask, Small, Terminal, built, until};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -41,7 +41,10 @@ fn until_exists(small: &Small, name: &str) {
 #[test]
 fn only_ctrl_c_of_a_watcher_stops_a_script() {
     let small = Small::start();
-    assert_eq!(small.said("dcbatch", &["--parsable", "--wrap", WAITS]).1, "1\n");
+    // bash goes on after SIGINT if the program that it waits for has caught that.
+    fs::write(small.path("job"), format!("#!/bin/bash\nsh -c 'trap exit INT; {WAITS}'\ntouch next\n"))
+        .unwrap();
+    assert_eq!(small.said("dcbatch", &["--parsable", "job"]).1, "1\n");
     until_exists(&small, "begun");
     for what in [Signal::SIGHUP, Signal::SIGTERM, Signal::SIGQUIT] {
         let watcher = attach(&small, "1");
@@ -65,6 +68,40 @@ fn only_ctrl_c_of_a_watcher_stops_a_script() {
         (row(&small, "1")["state"] != "running").then_some(())
     });
     assert_eq!(ended(&small, "1")["status"], 130);
+    assert!(!small.path("next").exists());
+}
+
+#[test]
+fn a_watcher_of_a_step_takes_neither_its_output_nor_its_life() {
+    let small = Small::start();
+    std::os::unix::fs::symlink(built("dcrun"), small.path("srun")).unwrap();
+    fs::write(small.path("task"), format!("{WAITS}; rm go begun; echo output")).unwrap();
+    let script = format!("{} sh task; echo $?; ./srun sh task; echo $?", built("dcrun").display());
+    assert_eq!(small.said("dcbatch", &["--parsable", "--wrap", &script]).1, "1\n");
+    for step in ["2", "3"] {
+        until("the step", || (small.said("dcqueue", &["-j", step]).0 == 0).then_some(()));
+        until_exists(&small, "begun");
+        let ended = attach(&small, step);
+        send(&ended, Signal::SIGTERM);
+        assert_eq!(status(ended), Some(143));
+        let stays = attach(&small, step);
+        fs::write(small.path("go"), "").unwrap();
+        assert_eq!((status(stays), &*text(&small, "watcher.out")), (Some(0), ""));
+    }
+    assert_eq!(ended(&small, "1")["status"], 0);
+    assert_eq!(text(&small, "dc-1.out"), "output\n0\noutput\n0\n");
+}
+
+#[test]
+fn srun_says_that_its_step_was_cancelled_although_its_task_succeeds() {
+    let small = Small::start();
+    std::os::unix::fs::symlink(built("dcrun"), small.path("srun")).unwrap();
+    let script = format!("./srun sh -c 'trap \"exit 0\" TERM; {WAITS}'");
+    assert_eq!(small.said("dcbatch", &["--parsable", "--wrap", &script]).1, "1\n");
+    until_exists(&small, "begun");
+    assert_eq!(small.said("dccancel", &["2"]).0, 0);
+    ended(&small, "1");
+    assert!(text(&small, "dc-1.out").contains("srun: error: *** STEP OF JOB 1 CANCELLED ***"));
 }
 
 #[test]
