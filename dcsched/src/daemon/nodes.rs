@@ -29,6 +29,8 @@ pub struct NodeFacts {
     /// Hardware threads of its allowed cores.
     pub threads: u32,
     pub enforced: Option<Enforced>,
+    /// The id of its dcd's state directory.
+    pub home: [u8; 16],
     /// State directories of dcds that were turned away for having its name, and that were logged.
     pub twins: BTreeSet<[u8; 16]>,
     /// The newest version of the messages that its dcd speaks.
@@ -254,6 +256,7 @@ impl Daemon {
             ranks: 0,
             spool_percent: 0,
             threads,
+            home: incarnation.home,
             twins: BTreeSet::new(),
             version: self.version_of(link),
             told_record: 0,
@@ -283,7 +286,10 @@ impl Daemon {
         self.registering.remove(&name);
         let node = self.links.get(link).and_then(super::links::Link::node);
         let Some(node) = node else { return Ok(Err("the node was not accepted".to_owned())) };
-        self.facts.insert(node, facts);
+        if self.facts.insert(node, facts).is_some_and(|old| old.home != incarnation.home) {
+            // A new state directory numbers its starters anew, and their reports would look like repeats.
+            self.passed_on.retain(|(_, of, _), _| *of != node);
+        }
         self.clocks.on_registered(node, register.up_ns);
         self.note_provided_nodes(clock::now());
         self.on_nodes_changed();

@@ -81,11 +81,13 @@ fn lose_the_only_node(keep: &'static str, out: &str, line: &str) {
     assert!(ended.out == out && ended.err.contains(line), "{}{}", ended.out, ended.err);
 }
 
-/// The node comes back within its lease and on the same boot, as after the restart of a container.
+/// The node comes back on the same boot, as after the restart of a container. Without its state it is lost first.
 #[test]
 fn a_node_that_returns_without_its_spool_gets_its_checkpoints_back() {
-    for options in ["-n 1", "--mpi=native -n 1"] {
-        let plan = Plan { first_node: 1, ..Plan::new(3, 1).lease_ms(30_000).keep("") };
+    for (options, lost, lease_ms) in
+        [("-n 1", "jobs/* home start", 2500), ("--mpi=native -n 1", "jobs/*", 30_000)]
+    {
+        let plan = Plan { first_node: 1, ..Plan::new(3, 1).lease_ms(lease_ms).keep("") };
         let Some(mut cluster) = Cluster::start("a node that returns empty", plan) else { return };
         let script = "[ ! -e on.0 ] || { echo $DC_ATTEMPT from $(dcspool restore); exit; }
             echo 7 | dcspool save --step 7; hostname >on.0; exec sleep 1000";
@@ -96,10 +98,11 @@ fn a_node_that_returns_without_its_spool_gets_its_checkpoints_back() {
         assert_eq!(host_of(&cluster, 0), 1);
         cluster.kill_dcd(1);
         cluster.kill_starters(1);
-        cluster.host(1).sh(&format!("rm -r {state}/jobs/*")).run().ends_with(0);
+        cluster.host(1).sh(&format!("cd {state} && rm -r {lost}")).run().ends_with(0);
         cluster.start_dcd(1);
         let ended = running.finish().ends_with(0);
         assert_eq!(ended.out, "2 from 7\n", "{options}: {}", ended.err);
+        assert!(ended.err.contains("goes on from step 7"), "{options}: {}", ended.err);
     }
 }
 
