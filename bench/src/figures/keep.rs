@@ -19,7 +19,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         Cluster::start(setting, 2, 1, 60)?,
         Cluster::start_with(setting, (2, 1), 60, "[checkpoints]\nkeep = \"local\"\n")?,
     ];
-    let subtasks = if setting.quick { 200 } else { 10_000 };
+    let subtasks = if setting.quick { 200 } else { 2000 };
     let list = setting.dir.join("subtasks");
     let lines: String = (0..subtasks).map(|number| format!("s{number} 1\n")).collect();
     std::fs::write(&list, lines).map_err(BenchError::io("write", &list))?;
