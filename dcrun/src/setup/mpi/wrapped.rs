@@ -20,6 +20,12 @@ const WORDS_OF_COMMAND: usize = 4;
 const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
 /// Programs that run the first program among their arguments, once.
 const WRAPPERS: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
+/// Commands that start no other program. To look up their words would slow every start of a script.
+const UTILITIES: [&str; 30] = [
+    "[", "[[", "basename", "cat", "cd", "chmod", "cp", "cut", "date", "dirname", "echo", "exit", "grep",
+    "head", "hostname", "ln", "ls", "mkdir", "mv", "printf", "pwd", "rm", "sed", "set", "sleep", "tail",
+    "tee", "test", "touch", "true",
+];
 /// Python modules that are searched for an import of mpi4py.
 const MODULES_MAX: usize = 32;
 
@@ -135,7 +141,13 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<V
     let mut add_script = |text: &str, words: &mut Vec<String>| {
         for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
             let line = variables.expand(line);
-            let commands = line.split([';', '&', '|', '(', '{']);
+            let is_utility = |command: &&str| {
+                split(command).next().is_some_and(|it| {
+                    UTILITIES.contains(&it.trim_start_matches("/usr").trim_start_matches("/bin/"))
+                })
+            };
+            let commands =
+                line.split([';', '&', '|', '(', ')', '{', '`']).filter(|command| !is_utility(command));
             let named = commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned);
             words.extend(named.filter(|word| !word.starts_with('-') && seen.insert(word.clone())));
         }
@@ -173,6 +185,9 @@ pub fn is_launcher(word: &str) -> bool {
 
 /// The file of the program that a word of these scripts names.
 pub fn program(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBuf> {
+    if word.starts_with("/dev/") || word.contains('$') && !word.contains('/') {
+        return None;
+    }
     let find = |name: &OsStr| kernel::find(name, paths.path, paths.cwd).ok();
     // A script names a program beside itself as `$(dirname "$0")/model` or `$HERE/model`.
     let beside = |script: &&Path| find(script.with_file_name(word.rsplit_once('/')?.1).as_os_str());

@@ -67,9 +67,10 @@ impl Cluster {
     /// How many nodes a job has to get at once. Independent subtasks need those of `-N` only for their first start, and
     /// no more than their script has left.
     pub(super) fn nodes_needed(&self, id: JobId) -> u32 {
-        let Some(kept) = self.durable.jobs.get(&id) else { return 1 };
-        let live = self.jobs.get(&id);
-        let asked = kept.wants.nodes.nodes_min.max(1);
+        let Some(kept) = self.durable.jobs.get(&id).filter(|kept| kept.wants.nodes.nodes_min > 1) else {
+            return 1;
+        };
+        let (live, asked) = (self.jobs.get(&id), kept.wants.nodes.nodes_min);
         if live.and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang()) {
             return asked;
         }
@@ -150,7 +151,7 @@ impl Cluster {
         let offer = if spreads || wants.nodes_max > 0 { Offer::All } else { Offer::Enough };
         let mut nodes = self.offered(id, &wants, appetite, offer, looks);
         let cores = if wants.exclusive { 1 } else { appetite.piece };
-        let nodes_min = self.nodes_needed(id) as usize;
+        let nodes_min = if wants.nodes_min > 1 { self.nodes_needed(id) as usize } else { 1 };
         let whole = Whole { nodes: nodes_min, cores, ranks: Spread::default(), is_alone: wants.exclusive };
         // A job that needs only one core has the first that becomes free, without a reservation.
         let is_overdue = self.order.gate.is_some_and(|gate| gate.rank.is_overdue());

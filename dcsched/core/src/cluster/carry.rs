@@ -26,7 +26,8 @@ impl Cluster {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_none() && live.ended.is_none()) {
             self.wake(now, id, out);
         }
-        let lacks_nodes = self.must_move(id) || self.awaits_held_nodes(id);
+        let lacks_nodes =
+            self.durable.allocations.contains_key(&id) && (self.must_move(id) || self.awaits_held_nodes(id));
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
         let Some(kept) = self.durable.jobs.get(&id) else { return };

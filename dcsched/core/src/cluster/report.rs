@@ -2,7 +2,7 @@
 
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::Event as JobEvent;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{FileFootprint, FromStarter};
 use dc_model::{JobUuid, Tick};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -86,7 +86,9 @@ impl Cluster {
                 self.note_launch_arrived(id, subtask, attempt);
                 self.note_started(now, node, id, subtask, out);
                 self.note_running(now, id);
-                self.lift_preemption_bar(id, subtask, out);
+                if self.preemption.is_on() {
+                    self.lift_preemption_bar(id, subtask, out);
+                }
             }
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
                 self.on_saved(id, subtask, attempt, has_checkpoint)
@@ -114,8 +116,14 @@ impl Cluster {
                 usage,
                 ..
             } => {
-                let job = self.job(id).and_then(|view| view.job());
-                let is_heard = job.is_some_and(|job| job.is_heard(subtask, attempt));
+                // Most jobs have no incidents, and need none of the look-ups that concern those.
+                let has_incidents = self.durable.jobs.get(&id).is_some_and(|kept| kept.incidents.is_some());
+                let is_judged = has_incidents || !outcome.success();
+                let is_heard = is_judged
+                    && self
+                        .job(id)
+                        .and_then(|view| view.job())
+                        .is_some_and(|job| job.is_heard(subtask, attempt));
                 if is_heard && !stopped {
                     self.judge_start(now, id, subtask, outcome, out);
                 }
@@ -127,8 +135,9 @@ impl Cluster {
                 }
                 let last_run = self.note_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
                 let stopped = stopped
-                    || self.knows_of_stop(id, subtask, attempt)
-                    || self.has_lost_step(id, subtask, attempt);
+                    || has_incidents
+                        && (self.knows_of_stop(id, subtask, attempt)
+                            || self.has_lost_step(id, subtask, attempt));
                 if is_heard && !stopped {
                     self.note_own_end(id, Some((subtask, attempt)), out);
                 }
@@ -167,7 +176,8 @@ impl Cluster {
                     attempt,
                     bytes: usage.peak_bytes,
                 });
-                let footprint = JobEvent::Footprint { subtask, attempt, footprint: usage.footprint };
+                let footprint = (usage.footprint != FileFootprint::default())
+                    .then_some(JobEvent::Footprint { subtask, attempt, footprint: usage.footprint });
                 let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
                 self.step_job_all(
                     now,
@@ -176,7 +186,8 @@ impl Cluster {
                         .then_some(measured)
                         .into_iter()
                         .chain(peak)
-                        .chain([footprint, ended, yields]),
+                        .chain(footprint)
+                        .chain([ended, yields]),
                     out,
                 );
                 self.reported_end = None;
