@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The limit for any wait. Generous, because test machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(3);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Polls until `look` returns something.
 pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
@@ -19,12 +21,14 @@ pub fn holds_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool
 pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
+        let before = Instant::now();
         if let Some(found) = look() {
             return Some(found);
         }
         if start.elapsed() > limit {
             return None;
         }
-        std::thread::sleep(Duration::from_millis(3));
+        // A look that starts a command is costly: in a long wait it must leave the CPU to other tests.
+        std::thread::sleep(PAUSE_MIN + (before.elapsed() * 4).min(start.elapsed() / 4).min(PAUSE_MAX));
     }
 }

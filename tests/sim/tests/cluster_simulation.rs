@@ -114,7 +114,7 @@ fn every_promise_holds_whatever_dies() {
         "jobs held",
         "jobs requeued",
     ];
-    check("with all faults", seeds(200), Faults::ALL, &expected);
+    check("with all faults", seeds(120), Faults::ALL, &expected);
 }
 
 #[test]

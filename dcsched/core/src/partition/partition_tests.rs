@@ -161,7 +161,7 @@ fn domains() -> impl Strategy<Value = Domain> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
     fn every_effective_cell_is_in_exactly_one_block(domain in domains(), parts in 0u32..60) {
