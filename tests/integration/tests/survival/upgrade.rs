@@ -32,7 +32,7 @@ fn nodes(cluster: &mut Cluster) {
     }
 }
 
-/// Old commands cancel a job, and list one in a state that their release does not have.
+/// Old commands cancel a job, and list it beside one whose node was lost.
 fn old_commands_see_other_ends(cluster: &Cluster, old: &Path) {
     let cancelled = submit(cluster, "cancelled", "-H", "true");
     cluster.ask(1, old.join("dccancel")).arg(cancelled.to_string()).run().ends_with(0);
@@ -41,12 +41,9 @@ fn old_commands_see_other_ends(cluster: &Cluster, old: &Path) {
     cluster.host(2).power_off();
     let ended = cluster.all_end(0, DEADLINE);
     assert_eq!(ended.len(), 2, "{ended:?}");
-    // dcacct gets states as text, so that it can show any.
-    for (program, options, lost) in
-        [("dcqueue", "--all --json", "failed"), ("dcacct", "-S now-1days --json", "node-failed")]
-    {
+    for (program, options) in [("dcqueue", "--all --json"), ("dcacct", "-S now-1days --json")] {
         let listed = rows(&cluster.ask(1, old.join(program)).words(options).run().ends_with(0).out, "jobs");
-        for (name, state) in [("cancelled", "cancelled"), ("lost", lost)] {
+        for (name, state) in [("cancelled", "cancelled"), ("lost", "node-failed")] {
             assert_eq!(listed.iter().find(|row| row["name"] == name).unwrap()["state"], state, "{program}");
         }
     }
