@@ -107,7 +107,10 @@ impl Draft {
         }
         let (argv, environment) = (made.argv(&job), environment(&job, &cwd, at));
         let Made { subtasks, ranks, domain, list, piped, better_split, .. } = made;
-        job.options.failure.protects_files = mpi.protects_files;
+        job.options.failure.protects_files = match job.work {
+            Work::Commands { .. } => mpi::commands_protect_files(&job, &subtasks, at, &cwd),
+            _ => mpi.protects_files,
+        };
         job.options.node.mpi = mpi.for_nodes(&job, ranks);
         let mut record = JobBuilder::new(uuid, kernel, argv, cwd)
             .name(job.name.clone())

@@ -210,9 +210,22 @@ pub fn decide_job(
             )
         });
     }
+    let is_mpi = decision.launcher.is_some();
     decision.protects_files =
-        protection::applies(job, &scripts, decision.launcher.is_some(), || wrapped.is_some(), paths);
+        protection::applies(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)
+}
+
+/// Whether a job of `--commands` protects its files. `cwd`: the ranks' directory.
+pub fn commands_protect_files(
+    job: &NewJob,
+    commands: &dc_model::job::Subtasks,
+    at: &Surroundings,
+    cwd: &Path,
+) -> bool {
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
+    protection::applies_to_commands(job, commands, paths)
 }
 
 /// Finds the programs of an MPI job with several: `:` begins another one, as for mpirun. For any other kernel it is an

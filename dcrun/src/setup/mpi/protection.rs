@@ -4,41 +4,66 @@
 use super::elf::{defines, facts};
 use super::wrapped::{self, Paths};
 use crate::request::{Mpi, NewJob, Work};
+use dc_model::job::Subtasks;
 use object::ReadCache;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// A program that has dc's library linked in defines one of these.
 const FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
+/// The commands of a list are searched until this many bytes of them are read.
+const COMMAND_BYTES_MAX: usize = 64 << 10;
 
-/// `scripts`: the kernel's file, and that of the program that it is given. `is_mpi`: its ranks are one MPI job.
-/// `wraps_mpi`: whether these files name an MPI program.
+/// `argv`: the command that is searched. `scripts`: the kernel's file, and that of the program that it is given.
+/// `is_mpi`: its ranks are one MPI job. `wraps_mpi`: whether these name an MPI program.
 pub fn applies(
     job: &NewJob,
+    argv: &[OsString],
     scripts: &[&Path],
     is_mpi: bool,
     wraps_mpi: impl Fn() -> bool,
     paths: Paths<'_>,
 ) -> bool {
-    let has_results = !job.options.merges.is_empty() && !job.options.streams.result_stdout;
-    // The subtasks of a list are dc's to repeat, whatever each of them runs.
-    let may_wrap_mpi = job.work == Work::Plain && job.mpi == Mpi::Auto && job.options.items.is_none();
-    if job.wants_restarts || has_results || !is_mpi && !may_wrap_mpi {
+    // The kernel of a domain reads its block from dc, and workers and filters write answers only.
+    let is_any_program = matches!(job.work, Work::Plain | Work::List { .. } | Work::Commands { .. });
+    let may_wrap_mpi = is_any_program && job.mpi == Mpi::Auto && job.options.items.is_none();
+    if job.wants_restarts || !is_mpi && !may_wrap_mpi {
         return false;
     }
-    let words = wrapped::words(&job.kernel, scripts, paths).unwrap_or_default();
+    let words = wrapped::words(argv, scripts, paths).unwrap_or_default();
     let starts_mpi = || {
-        let first = job.kernel.first().map(|name| name.to_string_lossy().into_owned());
+        let first = argv.first().map(|name| name.to_string_lossy().into_owned());
         first.iter().chain(&words).any(|word| wrapped::is_launcher(word)) || !words.is_empty() && wraps_mpi()
     };
-    let uses_dc = || {
+    let links_library = || {
         let named = words.iter().filter(|word| word.contains('/'));
         let mut named = named.filter_map(|word| wrapped::program(word, scripts, paths));
-        words.iter().any(|word| Path::new(word).ends_with("dcspool"))
-            || scripts.iter().copied().chain(job.parts.iter().map(|part| &*part.file)).any(links_dc)
+        scripts.iter().copied().chain(job.parts.iter().map(|part| &*part.file)).any(links_dc)
             || named.any(|file| links_dc(&file))
     };
-    (is_mpi || starts_mpi()) && !uses_dc()
+    let is_unaware = if words.iter().any(|word| Path::new(word).ends_with("dcspool")) {
+        // A script that only hands over the result, as `lmp && dcspool result`, starts its program from the beginning.
+        !words.iter().any(|word| word == "save" || word == "restore") && starts_mpi()
+    } else {
+        let has_results = !job.options.merges.is_empty() && !job.options.streams.result_stdout;
+        !has_results && (is_mpi || starts_mpi())
+    };
+    is_unaware && !links_library()
+}
+
+/// The same for the lines of `--commands`. One line that runs such a program protects all.
+pub fn applies_to_commands(job: &NewJob, commands: &Subtasks, paths: Paths<'_>) -> bool {
+    let mut bytes = 0;
+    let lines = commands.iter().flat_map(|command| command.args.iter()).take_while(|line| {
+        let is_read = bytes < COMMAND_BYTES_MAX;
+        bytes += line.len();
+        is_read
+    });
+    let argv: Vec<_> =
+        job.kernel.iter().cloned().chain(lines.map(|line| OsStr::from_bytes(line).into())).collect();
+    applies(job, &argv, &[], false, || wrapped::find(&argv, &[], paths).is_some(), paths)
 }
 
 fn links_dc(program: &Path) -> bool {

@@ -68,6 +68,32 @@ fn a_plain_job_that_starts_an_mpi_program_is_protected_too() {
 }
 
 #[test]
+fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
+    let Some(place) = place_with("mpicc.mpich") else { return };
+    place.script("model", "./unaware dies 'echo 1 >state'");
+    place.script("reports", "./model && echo 1 | dcspool result");
+    place.write("list", "a 1\n");
+    place.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
+    place.write("nested", "./model\n");
+    for options in [
+        "--subtasks list ./model",
+        "--commands direct",
+        "--commands nested",
+        "--merge concat:all ./reports",
+        "-n 2 --oversubscribe --mpi=native ./reports",
+    ] {
+        let done = place.dcrun(options).run().ends_with(137).says_in_a_line(&REFUSED);
+        assert!(!done.out().contains("attempt 2"), "{options}");
+    }
+
+    place.script("saves", "./model && echo 1 | dcspool save --step 1");
+    place.write("serial", "echo 1 >state; [ $DC_ATTEMPT = 2 ] || kill -9 $$; echo attempt 2 runs\n");
+    for options in ["./saves", "--commands serial", "--restarts 1 --commands direct"] {
+        assert!(place.dcrun(options).run().ends_with(0).out().contains("attempt 2 runs"), "{options}");
+    }
+}
+
+#[test]
 fn the_user_and_a_kernel_that_uses_dc_get_restarts() {
     let Some(place) = place_with("mpicc.mpich") else { return };
     // No file shows that this wrapper uses dcspool.
