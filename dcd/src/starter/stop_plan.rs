@@ -9,6 +9,10 @@ use nix::unistd::Pid;
 const LAUNCHERS: [&str; 8] =
     ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
 
+/// Filters that hold data back until their input ends. They catch a signal only to clean up, and then die of it.
+const BUFFERING_FILTERS: [&str; 9] =
+    ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StopAction {
     Signal,
@@ -31,6 +35,8 @@ impl StopPlan {
     /// `group`: the process group of the rank.
     #[must_use]
     pub fn of(tree: &[TreeProcess], group: Pid) -> Self {
+        let is_filter = |at: usize| BUFFERING_FILTERS.contains(&&*tree[at].name);
+        let survives = |at: usize| tree[at].survives && !is_filter(at);
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
         let mut is_launcher = vec![false; tree.len()];
         for at in tree.iter().filter_map(|process| process.parent) {
@@ -40,22 +46,29 @@ impl StopPlan {
 
         // A program that handles the signal is in charge of its children outside of the rank's group, as timeout(1) is.
         // Shells pass no signal on.
-        let passes_on = |at: usize| tree[at].survives && !tree[at].is_shell && !is_launcher[at];
+        let passes_on = |at: usize| survives(at) && !tree[at].is_shell && !is_launcher[at];
         let is_reached = |at: usize| tree[at].group == group || !ancestors(at).any(passes_on);
         let action =
             |at| if is_reached(at) && !is_launcher[at] { StopAction::Signal } else { StopAction::Spare };
         let mut actions: Vec<_> = (0..tree.len()).map(action).collect();
 
-        let survivors = || (0..tree.len()).filter(|at| tree[*at].survives);
+        let survivors = || (0..tree.len()).filter(|at| survives(*at));
         let mut writers: Vec<usize> = survivors().collect();
         while let Some(writer) = writers.pop() {
-            for (at, reader) in tree.iter().enumerate().filter(|(_, reader)| !reader.survives) {
+            for (at, reader) in tree.iter().enumerate().filter(|(at, _)| !survives(*at)) {
                 let is_fed = reader.reads.is_some_and(|pipe| tree[writer].writes.contains(&pipe));
                 let is_ranks_input = is_launcher[writer] && is_launched(at);
                 if is_fed && !is_ranks_input && actions[at] == StopAction::Signal {
                     actions[at] = StopAction::Spare;
                     writers.push(at);
                 }
+            }
+        }
+
+        // A writer that dies of the signal ends the filter's input, and the filter then writes what it holds.
+        for at in (0..tree.len()).filter(|at| is_filter(*at)) {
+            if tree[at].reads.is_some_and(|pipe| tree.iter().any(|writer| writer.writes.contains(&pipe))) {
+                actions[at] = StopAction::Spare;
             }
         }
 
@@ -74,7 +87,7 @@ impl StopPlan {
                 std::iter::successors(Some(program), filter).take(tree.len()).last().unwrap_or(program);
             let collects = |at: usize| {
                 let feeds = tree[program].reads.is_some_and(|pipe| tree[at].writes.contains(&pipe));
-                !tree[at].survives
+                !survives(at)
                     && !feeds
                     && tree[last].prints.is_some_and(|pipe| tree[at].collects.contains(&pipe))
             };
@@ -133,6 +146,10 @@ mod tests {
             ("python - 0 >2 $1, worker! 0 0 <2 >1", ""),
             ("sh - 0 $1, model 0 0 >1", ""),
             ("sh - 0, model 0 0 >1, tee 0 0 <1", ""),
+            ("sh - 0, model! 0 0 >1, gzip! 0 0 <1 >2, tee 0 0 <2", "-gzip -tee"),
+            ("sh - 0, model 0 0 >1, xz! 0 0 <1", "-xz"),
+            ("sh - 0, gzip! 0 0 >1, model 0 0 <1", ""),
+            ("sh - 0, sort! 0 0 <1", ""),
             ("sh - 0, cat 0 0 >1, model! 0 0 <1", ""),
             ("sh! - 0, timeout! 0 1, model! 1 1", "-model"),
             ("sh - 0, sh 0 1, model! 1 1", ""),

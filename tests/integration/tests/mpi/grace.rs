@@ -47,6 +47,22 @@ fn behind_wrappers_and_in_pipelines() {
 }
 
 #[test]
+fn a_compressor_behind_the_program_finishes_its_file() {
+    let place = Scratch::new();
+    for (trap, all) in [("trap 'echo saved; exit' TERM", "begun\nsaved\n"), (":", "begun\n")] {
+        // gzip sets its handlers before it reads.
+        let fills_pipe = "head -c 200000 /dev/zero";
+        place.script("model", &format!("{trap}; {fills_pipe}; echo begun; echo ready >&2; sleep 999 & wait"));
+        let dcrun = place.dcrun("-n 1 sh -c").arg("./model | gzip >log.gz").env("DC_GRACE", GRACE).start();
+        dcrun.says("ready");
+        dcrun.signal(Signal::SIGTERM);
+        let _ = dcrun.finish().ends_with(143);
+        let log = place.ask("gzip").words("-dc log.gz").run().ends_with(0).out();
+        assert_eq!(log.trim_start_matches('\0'), all);
+    }
+}
+
+#[test]
 fn under_the_launchers_of_both_mpis() {
     for (mpicc, mpirun) in
         [("mpicc.mpich", "mpiexec.hydra"), ("mpicc.openmpi", "mpirun.openmpi --oversubscribe")]
