@@ -82,6 +82,7 @@ fn three_heads_wait_until_each_member_of_etcd_has_room() {
     assert!(succeeds(&heads, &format!("{MAKE_ROOM}; ctl defrag")));
     let refused = sh(&heads, 0, "dcqueue").run();
     is_refused(&refused, 125, "etcd is full");
+    is_refused(&sh(&heads, 0, "dcbatch --wrap true").run(), 125, "etcd is full");
     assert!(!refused.err.contains("quorum") && says("disarmed") == 0, "{}", heads.said());
 
     assert!(succeeds(&heads, "ctl defrag --cluster"));
