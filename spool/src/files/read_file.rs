@@ -86,7 +86,11 @@ impl ReadFile {
         let bytes = usize::try_from(bytes.min(self.len_bytes())).unwrap_or(usize::MAX);
         let no_memory = |_| FileError::os(Op::Read, &self.path, Errno::ENOMEM);
         out.try_reserve_exact(bytes).map_err(no_memory)?;
-        out.resize(bytes, 0);
+        // Without optimisation `resize` fills byte by byte, which takes 0.1 s for a journal's segment.
+        static ZEROS: [u8; 4096] = [0; 4096];
+        while out.len() < bytes {
+            out.extend_from_slice(&ZEROS[..ZEROS.len().min(bytes - out.len())]);
+        }
         self.read_exact_at(&mut out, 0)?;
         Ok(out)
     }

@@ -108,7 +108,8 @@ fn symbols<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
     table.iter().find_map(|symbol| {
         let is_defined = symbol.st_shndx(endian) != elf::SHN_UNDEF && symbol.st_type() == elf::STT_FUNC;
         let at = is_defined.then(|| symbol.st_name(endian) as usize)?;
-        let name = strings.get(at..)?.split(|byte| *byte == 0).next()?;
-        names.iter().copied().find(|wanted| wanted.as_bytes() == name)
+        let rest = strings.get(at..)?;
+        let is_named = |name: &&str| rest.get(name.len()) == Some(&0) && rest.starts_with(name.as_bytes());
+        names.iter().copied().find(is_named)
     })
 }
