@@ -101,7 +101,15 @@ fn planted_bugs_are_found() {
         (Plant::AnyFailure, "TriedAgain"),
         (Plant::StaleMerge, "NotMerged"),
     ] {
-        let found = (0..5_000).find_map(|seed| Some((seed, run(seed, Faults::ALL, plant, None).violation?)));
+        // The search for a rare bug begins at a seed that is known to find it.
+        let first = match plant {
+            Plant::SuspectForgotten => 2_650,
+            Plant::StaleMerge => 2_296,
+            _ => 0,
+        };
+        let found = (first..5_000)
+            .chain(0..first)
+            .find_map(|seed| Some((seed, run(seed, Faults::ALL, plant, None).violation?)));
         let (seed, violation) = found.unwrap_or_else(|| panic!("{plant:?} was not found in 5,000 seeds"));
         println!("{plant:?}: {violation:?} at seed {seed}");
         assert!(format!("{violation:?}").starts_with(expected), "{plant:?} was taken for {violation:?}");

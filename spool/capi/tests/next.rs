@@ -19,7 +19,7 @@ fn with_kernel(compiler: &str, sources: &[&str]) -> Scratch {
         .args(["-Wall", "-Werror", "-o", "k", "-I"])
         .arg(source().join("include"));
     command.args(sources.iter().map(|name| source().join(name))).arg(library().join("libdcspool.a"));
-    good(command.args(["-lm", "-lpthread", "-ldl"]));
+    good(command.args(["-lm", "-lpthread", "-ldl"]).args(dc_kit::fast_linker()));
     place.write("list.csv", TABLE);
     place
 }

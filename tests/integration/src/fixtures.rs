@@ -81,7 +81,12 @@ fn compile_by(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]
     }
     // Compiled under another name and renamed: a running program must not be written to.
     let unfinished = made.join(format!("{made_name}.unfinished"));
-    gcc.arg("-o").arg(&unfinished).arg(&source).args(libraries).args(["-lm", "-ldl"]);
+    gcc.arg("-o")
+        .arg(&unfinished)
+        .arg(&source)
+        .args(libraries)
+        .args(["-lm", "-ldl"])
+        .args(dc_kit::fast_linker());
     let output = gcc.output().unwrap_or_else(|e| panic!("gcc (Debian package gcc) is needed: {e}"));
     assert!(output.status.success(), "{gcc:?}:\n{}", String::from_utf8_lossy(&output.stderr));
     fs::rename(&unfinished, &program).unwrap();

@@ -16,6 +16,12 @@ pub fn dir_in_memory() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
+/// gcc's option for mold, if that is installed: the usual linker takes a second for dc's unoptimised library.
+#[must_use]
+pub fn fast_linker() -> Option<&'static str> {
+    std::path::Path::new("/usr/bin/ld.mold").exists().then_some("-fuse-ld=mold")
+}
+
 /// A program's output, whatever its bytes.
 #[must_use]
 pub fn text(bytes: &[u8]) -> String {

@@ -46,8 +46,11 @@ impl Process {
 
 #[must_use]
 pub fn all() -> Vec<Process> {
-    let pids = fs::read_dir("/proc").unwrap().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
-    pids.filter_map(Process::of).collect()
+    pids().filter_map(Process::of).collect()
+}
+
+fn pids() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").unwrap().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok())
 }
 
 /// Whether a process with this id lives.
@@ -73,11 +76,15 @@ pub fn children(pid: i32) -> Vec<Process> {
 pub fn tagged(name: &str, value: impl AsRef<OsStr>) -> Vec<Process> {
     let wanted = [name.as_bytes(), b"=", value.as_ref().as_bytes()].concat();
     let own = std::process::id() as i32;
-    let has = |process: &Process| {
-        let environ = fs::read(format!("/proc/{}/environ", process.pid)).unwrap_or_default();
+    let has = |pid: &i32| {
+        let environ = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environ.split(|byte| *byte == 0).any(|variable| variable == wanted)
     };
-    all().into_iter().filter(|process| process.pid != own && process.state != 'Z' && has(process)).collect()
+    pids()
+        .filter(|pid| *pid != own && has(pid))
+        .filter_map(Process::of)
+        .filter(|it| it.state != 'Z')
+        .collect()
 }
 
 /// A variable of the environment that a process was started with.
