@@ -19,7 +19,8 @@ impl Connection {
         self.node_rows(|request| FromClient::ListNodes { request }, signals)
     }
 
-    /// The nodes that a job may get: in an allocation its nodes, with the cores that it holds.
+    /// The nodes that a job may get: in an allocation its nodes, with the cores that it holds; in an array's task only
+    /// those of that task.
     pub fn nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
         match self.allocation {
             Some(allocation) => {

@@ -93,11 +93,12 @@ impl Connection {
         }
     }
 
-    /// Precedes a request that may stop the job that this process runs in.
+    /// Precedes a request that may stop the job that this process runs in, or whose answer depends on its task.
     fn name_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
-        use FromClient::{Cancel, CancelTasks, Change, InJob};
-        let may_stop = matches!(question, Cancel { .. } | CancelTasks { .. } | Change { .. });
-        let own_job = self.own_job.filter(|_| may_stop && self.version() >= dc_model::VERSION_7);
+        use FromClient::{Cancel, CancelTasks, Change, InJob, ListHeld};
+        let is_needed =
+            matches!(question, Cancel { .. } | CancelTasks { .. } | Change { .. } | ListHeld { .. });
+        let own_job = self.own_job.filter(|_| is_needed && self.version() >= dc_model::VERSION_7);
         own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
     }
 

@@ -27,7 +27,7 @@ layouts! { Stored;
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
         no_requeue | priority | task_time_s,
-        policy, notes, step, no_kill,
+        policy, notes, step, no_kill, array_task,
     }
     struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyWants {

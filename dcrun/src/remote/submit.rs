@@ -124,7 +124,8 @@ pub fn submit_step(
     target: Target,
     make: impl FnOnce(&[NodeRow], &mut View) -> Result<ClusterJob, Failed>,
 ) -> Result<u8, Failed> {
-    let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
+    // With `--jobid` the step is for another task than this process runs in, so it needs the nodes of all.
+    let scheduler = Scheduler::dial(Target { own_job: None, ..target }, &session)?.enrolled()?;
     let job = make(&scheduler.nodes, &mut session.view)?;
     Ok(deliver(session, scheduler, job, (false, &Waits::default()), None)?)
 }
@@ -192,6 +193,9 @@ fn send(
             }
         }
     }
+    let names_task = scheduler.target.allocation.is_some()
+        && view.step.is_none()
+        && scheduler.connection.version() >= dc_model::VERSION_7;
     let wants = Wants {
         nodes: job.wants.clone(),
         time_limit_ns: view.time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
@@ -203,6 +207,7 @@ fn send(
         allocation: scheduler.target.allocation,
         step: view.step.as_ref().map(|step| step.wants.clone()),
         no_kill: view.step.as_ref().is_some_and(|step| step.no_kill),
+        array_task: scheduler.target.own_job.and_then(|(_, task)| task).filter(|_| names_task),
         state: job.state.clone(),
         waits: waits.clone(),
         ..Wants::default()

@@ -113,6 +113,8 @@ impl Daemon {
             // A resume takes these over.
             ticket: if is_recent { view.wants().ticket.clone() } else { Default::default() },
             policy: view.wants().policy.clone().filter(|_| is_recent),
+            no_kill: false,
+            array_task: None,
             ..view.wants().clone()
         });
         if record.len() + state.len() + wants.inputs.len() > BYTES_MAX {

@@ -61,7 +61,13 @@ pub(super) fn cause_of_end(view: &JobView<'_>) -> &'static str {
 }
 
 impl Daemon {
-    pub(super) fn details(&self, party: Party, request: u64, selection: &Selection) -> ToClient {
+    pub(super) fn details(
+        &self,
+        version: u16,
+        party: Party,
+        request: u64,
+        selection: &Selection,
+    ) -> ToClient {
         let now = Now { tick: clock::now(), unix_ms: clock::unix_ms() };
         let ids: BTreeSet<JobId> = selection.ids.iter().copied().collect();
         let uids: BTreeSet<u32> = selection.uids.iter().copied().collect();
@@ -85,7 +91,11 @@ impl Daemon {
             }
             let has_files =
                 selection.files && authority::may(self.own_uid, party, Verb::Attach, Some(view.uid()));
-            let job = self.detail(&view, has_files, now);
+            let mut job = self.detail(&view, has_files, now);
+            if version < dc_model::VERSION_7 {
+                // An older command cannot read these fields.
+                (job.wants.no_kill, job.wants.array_task) = (false, None);
+            }
             bytes += estimated_bytes(&job);
             jobs.push(job);
         }
@@ -172,7 +182,8 @@ impl Daemon {
 
     fn runs_of_tasks(&self, view: &JobView<'_>, array: &Array, at_once: u32, now: Now) -> Vec<Run> {
         let wants = view.wants();
-        let cores = wants.ticket.cores_min / if wants.holds.is_some() { at_once.max(1) } else { 1 };
+        let at_once = wants.policy().lanes_or(at_once);
+        let cores = wants.ticket.cores_min / if wants.holds.is_some() { at_once } else { 1 };
         let (mut runs, mut waiting) = (Vec::new(), Vec::new());
         let entries = view.job().into_iter().flat_map(|job| &job.durable().entries);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
@@ -189,7 +200,7 @@ impl Daemon {
             runs.push(Run {
                 tasks: Array::of(vec![index]).ok(),
                 state: state.to_owned(),
-                nodes: vec![self.node_name(entry.node)],
+                nodes: self.node_names_of_task(view.id, entry.node),
                 cores,
                 started_ms: now.date(since),
                 elapsed_ms: now.tick.saturating_sub(since) / 1_000_000,

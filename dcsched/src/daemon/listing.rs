@@ -40,7 +40,9 @@ impl Daemon {
         if !self.may(link, party, request, Verb::Look, None) {
             return;
         }
-        let held = self.core.held(allocation);
+        let task = self.links.get(link).and_then(|it| it.in_job?.1);
+        let held =
+            self.core.held(allocation).filter(|(node, _)| self.core.task_has_node(allocation, task, *node));
         let row = |(node, cores)| Some(NodeRow { cores, ..self.node_row(node)? });
         let mut nodes: Vec<NodeRow> = held.filter_map(row).collect();
         if self.core.job(allocation).is_some_and(|view| view.wants().holds.is_none()) {

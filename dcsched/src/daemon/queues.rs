@@ -156,7 +156,10 @@ impl Daemon {
             }
             Inquiry::Nodes(ticket) => self.nodes_for(request, uid, &ticket, &PolicyWants::default()),
             Inquiry::NodesFor(ticket, policy) => self.nodes_for(request, uid, &ticket, &policy),
-            Inquiry::Details(selection) => Ok(self.details(party, request, &selection)),
+            Inquiry::Details(selection) => {
+                let version = self.version_of(link);
+                Ok(self.details(version, party, request, &selection))
+            }
             Inquiry::Cores { node } => Ok(ToClient::Cores { request, cores: self.cores_of(node) }),
             Inquiry::Alarms => self.alarm_rows().map(|alarms| ToClient::Alarms { request, alarms }),
             Inquiry::Setup { uid } => Ok(ToClient::Setup { request, setup: self.setup(uid) }),

@@ -13,6 +13,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         uid: 1000,
         wants: Box::new(Wants {
             no_kill: false,
+            array_task: None,
             no_requeue: false,
             priority: 0,
             task_time_s: None,

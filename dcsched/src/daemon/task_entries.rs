@@ -1,12 +1,13 @@
 //! The entries of an array's tasks: one for each task that ran, and lists of indices for the others.
 
+use super::usage::node_list;
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::books::{Entry, NOT_ENDED};
 use dc_model::job::Array;
 use dc_model::{EndState, Outcome};
 use dc_model::{Record, SubtaskId, exit};
 use dcsched_books::note::Note;
-use dcsched_core::cluster::JobId;
+use dcsched_core::cluster::{JobId, NodeId};
 use dcsched_core::job::{JobPhase, Phase};
 
 /// Ranges in one entry: each takes up to 33 bytes of its text.
@@ -79,6 +80,13 @@ impl Daemon {
         self.note(Note::Closing(task.into_iter().collect()).encode())
     }
 
+    /// The nodes of an array's task whose script runs on `first`, beginning with that one.
+    pub(super) fn node_names_of_task(&self, array: JobId, first: NodeId) -> Vec<String> {
+        let others = self.core.nodes_of_script(array, first).into_iter().map(|(node, _)| node);
+        let others = others.filter(|node| *node != first);
+        std::iter::once(first).chain(others).map(|node| self.node_name(node)).collect()
+    }
+
     fn running_task(&self, array: &Entry, subtask: SubtaskId) -> Option<Entry> {
         let running = self.noted.ledger.attempt(array.id, subtask)?;
         let view = self.core.job(array.id)?;
@@ -92,9 +100,10 @@ impl Daemon {
         let uncounted_ms =
             self.books.reported.age_ns.saturating_add(self.books.reported.paused_ns) / 1_000_000;
         let gpus = match view.wants().holds {
-            Some(_) => array.gpus / u64::from(options.ranks.max(1)),
+            Some(_) => array.gpus / u64::from(view.wants().policy().lanes_or(options.ranks)),
             None => options.resources.get(dc_model::resources::GPU).unwrap_or(0).into(),
         };
+        let names = if node == 0 { Vec::new() } else { self.node_names_of_task(array.id, node) };
         Some(Entry {
             gpus,
             gpu_ms: elapsed_ms.saturating_mul(gpus),
@@ -105,8 +114,8 @@ impl Daemon {
             elapsed_ms,
             limit_ms: u64::from(options.failure.subtask_time_s.unwrap_or(0)) * 1000,
             cores,
-            nodes: 1,
-            nodelist: if node == 0 { String::new() } else { self.node_name(node) },
+            nodes: names.len().max(1) as u64,
+            nodelist: node_list(names),
             subtasks: 1,
             restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
             preemptions: view.preemptions().subtasks.get(&subtask).map_or(0, |count| (*count).into()),

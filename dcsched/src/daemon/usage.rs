@@ -12,6 +12,20 @@ use dcsched_core::job::Durable;
 
 const SIGKILL: u8 = 9;
 
+/// The `nodelist` of an entry. It ends with `...` if the names do not fit.
+pub(super) fn node_list(names: impl IntoIterator<Item = String>) -> String {
+    let (mut list, mut bytes) = (Vec::new(), "...".len());
+    for name in names {
+        bytes += name.len() + 1;
+        if bytes > TEXT_BYTES_MAX {
+            list.push("...".to_owned());
+            break;
+        }
+        list.push(name);
+    }
+    list.join(",")
+}
+
 impl Daemon {
     /// Call before the decision is appended.
     pub(super) fn account_for(&mut self, decision: &ClusterRecord) -> Result<(), Failed> {
@@ -146,16 +160,6 @@ impl Daemon {
         );
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
-        let mut nodelist = Vec::new();
-        let mut bytes = "...".len();
-        for name in self.noted.ledger.nodes(job).map(|node| self.node_name(node)) {
-            bytes += name.len() + 1;
-            if bytes > TEXT_BYTES_MAX {
-                nodelist.push("...".to_owned());
-                break;
-            }
-            nodelist.push(name);
-        }
         let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
         Some(Entry {
             gpus,
@@ -180,7 +184,7 @@ impl Daemon {
                 program.to_string_lossy().into_owned()
             },
             state: rows::state(&view).to_owned(),
-            nodelist: nodelist.join(","),
+            nodelist: node_list(self.noted.ledger.nodes(job).map(|node| self.node_name(node))),
             comment: wants.notes.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.notes.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
             step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {

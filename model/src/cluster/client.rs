@@ -151,7 +151,8 @@ pub enum FromClient {
         job: u64,
         tasks: Array,
     },
-    /// The command runs in this job, which its next requests may stop. It has no answer. Since version 7.
+    /// The command runs in this job, which its next requests may stop or list the nodes of. It has no answer. Since
+    /// version 7.
     InJob {
         job: u64,
         /// The index of the task, in an array.

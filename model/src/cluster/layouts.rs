@@ -151,7 +151,7 @@ layouts! { Wire;
     struct Wants {
         nodes, time_limit_ns, detached, keep, inputs;
         allocation: ZeroIsNone<Wire>, state, holds: Holds<Wire>, waits, ticket, no_requeue | priority | task_time_s,
-        policy, notes, step, no_kill,
+        policy, notes, step, no_kill, array_task,
     }
     struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyWants {

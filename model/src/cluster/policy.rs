@@ -22,7 +22,8 @@ pub struct PolicyWants {
     pub queues: Vec<String>,
     /// Set by the scheduler: its time limit is the default of the queue in which it starts.
     pub has_default_time: bool,
-    /// Set by the scheduler for an array with an allocation for several tasks at a time: their number.
+    /// Set by the scheduler for an array with an allocation for several tasks at a time: their number. It may be
+    /// lowered and raised again while the array waits.
     pub array_lanes: u32,
 }
 
@@ -73,6 +74,12 @@ impl PolicyWants {
     #[must_use]
     pub fn shared(self) -> Option<Arc<Self>> {
         (self != *Self::none()).then(|| Arc::new(self))
+    }
+
+    /// The tasks at a time that an array with this many ranks runs, or waits for the nodes of. At least 1.
+    #[must_use]
+    pub fn lanes_or(&self, ranks: u32) -> u32 {
+        if self.array_lanes > 0 { self.array_lanes } else { ranks.max(1) }
     }
 
     #[must_use]

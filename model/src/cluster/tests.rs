@@ -14,6 +14,7 @@ fn wants() -> Box<Wants> {
     Box::new(Wants {
         no_requeue: false,
         no_kill: false,
+        array_task: None,
         priority: 0,
         task_time_s: None,
         policy: None,

@@ -58,6 +58,8 @@ pub struct Wants {
     pub step: Option<Arc<super::StepWants>>,
     /// `--no-kill`: a script runs on when an srun step loses a node, and so do a step's other tasks. Since version 7.
     pub no_kill: bool,
+    /// The index of the task that has submitted it, if `allocation` is an array's and it is no srun step. Since version 7.
+    pub array_task: Option<u32>,
 }
 
 /// What an allocation requires.
@@ -78,6 +80,12 @@ impl Wants {
     #[must_use]
     pub fn policy(&self) -> &PolicyWants {
         self.policy.as_deref().unwrap_or(PolicyWants::none())
+    }
+
+    /// The index of the array's task that it runs in, as a step of srun or as another job.
+    #[must_use]
+    pub fn parent_task(&self) -> Option<u32> {
+        self.step.as_ref().map_or(self.array_task, |step| step.task)
     }
 }
 

@@ -58,6 +58,37 @@ fn a_script_runs_once_with_cores_for_its_dcruns() {
 }
 
 #[test]
+fn a_dcrun_in_a_task_of_several_nodes_has_its_nodes_and_ends_with_it() {
+    let mut small = Small::start();
+    ["n3", "n4"].into_iter().for_each(|name| small.spawn("dcd", &["--name", name]));
+    until("four nodes", || (small.rows("dcinfo", &["-t", "up"], "nodes").len() == 4).then_some(()));
+    let dcrun = built("dcrun").display().to_string();
+    let text = format!(
+        "task=$DC_ARRAY_TASK_ID
+         {dcrun} -q -N 3 -n 3 true 2>refused.$task
+         {dcrun} -q --detach -J left$task -- sleep 600
+         until [ -e end.$task ]; do sleep 0.05; done"
+    );
+    let array = submit(&small, &["-N", "2", "-n", "2", "-a", "1-2%2", "--wrap", &text]);
+    let [first, second] = ["left1", "left2"].map(|name| {
+        until("the job of a task", || {
+            let rows = small.rows("dcqueue", &["-t", "running"], "jobs");
+            rows.iter().find(|row| row["name"] == name).map(|row| row["id"].to_string())
+        })
+    });
+    assert!(fs::read_to_string(small.path("refused.1")).unwrap().contains("there are 2 nodes for this job"));
+    fs::write(small.path("end.1"), "").unwrap();
+    assert_eq!(ended(&small, &first)["status"], 137);
+    assert_eq!(small.rows("dcqueue", &["-j", &second], "jobs")[0]["state"], "running");
+    fs::write(small.path("end.2"), "").unwrap();
+    assert_eq!(ended(&small, &array)["status"], 0);
+    let books = small.rows("dcacct", &["-j", &array], "jobs");
+    let lists =
+        ["1", "2"].map(|task| books.iter().find(|row| row["tasks"] == task).map(|row| &row["nodelist"]));
+    assert_eq!(lists, [Some(&"n1,n3".into()), Some(&"n2,n4".into())], "{books:?}");
+}
+
+#[test]
 fn cancelling_a_script_ends_all_that_runs_in_it() {
     let small = Small::start();
     let dcrun = built("dcrun").display().to_string();
@@ -169,7 +200,7 @@ fn jobs_are_held_changed_and_requeued() {
     assert!(reason(&small).contains("--begin"));
     assert_eq!(dcctl(&small, "update 1 begin=now").0, 0);
     has_text(&small, "runs", "ocean 1\n");
-    assert!(dcctl(&small, "hold 1").2.contains("runs already"));
+    assert!(dcctl(&small, "update 1 name=sea").2.contains("runs already"));
     assert_eq!(dcctl(&small, "requeue --hold 1").0, 0);
     submit(&small, &["-W", "-n", "4", "--wrap", "echo other >>runs; touch go"]);
     assert_eq!(dcctl(&small, "release 1").0, 0);

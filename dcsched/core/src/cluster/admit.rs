@@ -296,6 +296,7 @@ impl Cluster {
 
     /// Writes the job's size into its ticket.
     pub(super) fn stamp(&self, job: &mut Submission, queue: usize) {
+        let lanes = job.wants.policy().lanes_or(job.told.spec().options.ranks);
         let (spec, Wants { ticket, nodes, holds, .. }) = (job.told.spec(), &mut *job.wants);
         let (mut widest, mut all) = (1, 0u32);
         ticket.subtasks = spec.needs.len() as u32;
@@ -312,7 +313,7 @@ impl Cluster {
             let each = if holds.cores == 0 { whole_node } else { holds.cores };
             ticket.cores = each.saturating_mul(holds.nodes.nodes_min.max(1));
             // Each run of the script counts as one cell on each of its cores.
-            ticket.cells = u64::from(ticket.subtasks) * u64::from(ticket.cores / spec.options.ranks.max(1));
+            ticket.cells = u64::from(ticket.subtasks) * u64::from(ticket.cores / lanes);
             ticket.cores_min = ticket.cores;
             return;
         }

@@ -31,7 +31,8 @@ impl Cluster {
         let holds = |id: &JobId| {
             self.durable.allocations.get(id).is_some_and(|allocation| allocation.holds.contains_key(&node))
         };
-        if !self.is_inside(id) && holds(&id) {
+        let is_open = if self.is_inside(id) { self.lanes_allow(id, node) } else { !holds(&id) };
+        if !is_open {
             return false;
         }
         wants.allows(&seen.name)
@@ -78,9 +79,9 @@ impl Cluster {
             return 1;
         }
         let script = kept.wants.allocation.and_then(|id| self.durable.allocations.get(&id));
-        script
-            .filter(|held| held.has_lost_node)
-            .map_or(asked, |held| asked.min(held.holds.len().max(1) as u32))
+        script.filter(|held| held.has_lost_node).map_or(asked, |held| {
+            asked.min(held.holds.keys().filter(|node| self.lanes_allow(id, **node)).count().max(1) as u32)
+        })
     }
 
     pub(super) fn is_exclusive(&self, id: JobId) -> bool {

@@ -49,13 +49,15 @@ impl Cluster {
         Some(if id == allocation { &live.own } else { &live.cores })
     }
 
-    /// Cores and memory in bytes that an allocation holds on each of its nodes; empty while one of them is away.
-    pub(super) fn sizes_in(&self, allocation: JobId) -> Vec<(u32, u64)> {
+    /// Cores and memory in bytes that an allocation holds on each of its nodes, or on those of an array's task; empty
+    /// while one of its nodes is away.
+    pub(super) fn sizes_in(&self, allocation: JobId, task: Option<u32>) -> Vec<(u32, u64)> {
         let held =
             self.durable.allocations.get(&allocation).map_or(0, |held| held.holds.len() + held.missing());
         let live = self.allocations.get(&allocation).filter(|live| live.cores.len() == held);
-        let pools = live.into_iter().flat_map(|live| live.cores.values());
-        pools.map(|cores| (cores.all_carved(), cores.memory_bytes())).collect()
+        let pools = live.into_iter().flat_map(|live| &live.cores);
+        let pools = pools.filter(|(node, _)| self.task_has_node(allocation, task, **node));
+        pools.map(|(_, cores)| (cores.all_carved(), cores.memory_bytes())).collect()
     }
 
     /// The pool on a node that a job takes cores from: its allocation's, or the node's own.

@@ -43,7 +43,7 @@ impl Cluster {
         }
         let runs = self.runs(id);
         // A restore holds running jobs of any kind.
-        let may_hold = self.is_array(id) || live.is_held_back;
+        let may_hold = self.is_script(id) || live.is_held_back;
         let needs_waiting = change.held.is_some() && !may_hold
             || change.ticket.is_some() && self.lost_admission(id).is_none()
             || change.begin_ns.is_some()
@@ -134,6 +134,11 @@ impl Cluster {
             return false;
         }
         if !job.is_idle() || !live.parts.is_empty() || !inside.is_empty() {
+            return false;
+        }
+        if self.has_lanes(id) && self.pending.iter().any(|(_, job, _)| *job == id) {
+            // The books look up a task's nodes when its end is written, so the lanes last until that is on disk.
+            self.ask_sync(out);
             return false;
         }
         self.set_due(id, |live| live.time_due = None);

@@ -53,6 +53,8 @@ fn jobs_change_as_the_document_says() {
     assert_eq!(table.len(), 5);
     for (from, row) in &table {
         for ((verb, to), wants) in row.iter().flat_map(|cell| [(cell, plain()), (cell, script())]) {
+            let (to, of_script) = to.split_once("; a script: ").unwrap_or((to, to));
+            let to = if wants.holds.is_some() { of_script } else { to };
             let mut world = World::new();
             let job = world.submit_with(1, &[1], wants);
             if !["waiting", "held"].contains(&from.as_str()) {
@@ -68,6 +70,27 @@ fn jobs_change_as_the_document_says() {
             let is = if change(&mut world, job, verb) { state(&world, job) } else { "refused" };
             assert_eq!(is, to, "{from}, {verb}");
         }
+    }
+}
+
+#[test]
+fn a_script_that_is_held_while_it_runs_goes_on_and_is_not_rerun() {
+    for is_requeued in [false, true] {
+        let mut world = World::new();
+        let a = world.node("a", 1);
+        let job = world.submit_with(1, &[1], script());
+        assert!(change(&mut world, job, "hold"));
+        let inside = world.submit_with(2, &[1], Wants { allocation: Some(job), ..plain() });
+        assert_eq!(world.nodes_of(inside), [a]);
+        world.ends(inside, 0, Outcome::Exited(0));
+        if is_requeued {
+            assert!(change(&mut world, job, "requeue"));
+            world.obeys_stop(job, 0);
+            assert_eq!(state(&world, job), "held");
+            assert!(change(&mut world, job, "release"));
+        }
+        world.ends(job, 0, Outcome::Exited(0));
+        assert_eq!(world.cluster.job(job).unwrap().status(), Some(0));
     }
 }
 

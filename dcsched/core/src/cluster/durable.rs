@@ -1,6 +1,7 @@
 //! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
 
 use super::incidents::{Incidents, Preemptions};
+use super::lanes::{NodePositions, set_lanes};
 use super::preemptor::PreemptorState;
 use super::records::{Bases, Stored};
 use super::stopped::StopNotes;
@@ -95,6 +96,8 @@ pub(super) struct Allocation {
     pub holds: BTreeMap<NodeId, CpuSet>,
     /// The devices that it holds, on those nodes where it has any.
     pub devices: BTreeMap<NodeId, Vec<dc_model::Device>>,
+    /// The places of an array's nodes in its lanes; empty for other allocations, and until it has begun.
+    pub positions: NodePositions,
 }
 
 impl Allocation {
@@ -108,12 +111,14 @@ impl Allocation {
             has_lost_node: false,
             holds: BTreeMap::new(),
             devices: BTreeMap::new(),
+            positions: NodePositions::default(),
         }
     }
 
     fn drop_node(&mut self, node: NodeId) {
         self.has_lost_node |= self.holds.remove(&node).is_some();
         self.devices.remove(&node);
+        self.positions.remove(node);
     }
 
     /// When its time limit ends.
@@ -347,12 +352,14 @@ impl Durable {
                     self.allocation(*allocation)?.devices.insert(*node, devices.clone());
                 }
                 self.allocation(*allocation)?.holds.insert(*node, cpus.clone());
+                self.position_nodes(*allocation);
             }
             ClusterRecord::AllocationDrops { allocation, node } => {
                 self.allocation(*allocation)?.drop_node(*node)
             }
             ClusterRecord::AllocationBegan { allocation, at } => {
                 self.allocation(*allocation)?.began = Some(*at);
+                self.position_nodes(*allocation);
             }
             ClusterRecord::AllocationFreed { allocation } => self.allocation(*allocation)?.is_freed = true,
             ClusterRecord::AllocationEnded { allocation } => {
@@ -389,6 +396,10 @@ impl Durable {
 
     fn change(&mut self, id: JobId, change: &Change) -> Result<(), ReplayError> {
         let kept = self.jobs.get_mut(&id).ok_or(NO_JOB)?;
+        if let Some(lanes) = change.ticket.as_ref().and(change.policy.as_ref()).and_then(|it| it.array_lanes)
+        {
+            set_lanes(&mut kept.wants, lanes);
+        }
         change.apply(&mut kept.wants);
         if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&kept.record.bytes(), name))
         {
@@ -399,6 +410,15 @@ impl Durable {
             held.wants = wants;
         }
         Ok(())
+    }
+
+    /// Gives a position to each node that lacks one, if the allocation is an array's and has begun.
+    pub fn position_nodes(&mut self, id: JobId) {
+        let Some(held) = self.allocations.get_mut(&id).filter(|held| held.began.is_some()) else { return };
+        if self.jobs.get(&id).is_some_and(|kept| kept.wants.ticket.subtasks > 1) {
+            let name = |node: NodeId| self.nodes.get(&node).map_or("", |seen| &seen.name);
+            held.positions.add(held.holds.keys().map(|node| (*node, name(*node))));
+        }
     }
 
     pub fn insert_job(&mut self, id: JobId, mut kept: Kept) {

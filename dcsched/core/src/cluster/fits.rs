@@ -58,8 +58,9 @@ impl Cluster {
     fn whole_ground(&self, job: &Submission, queue: usize) -> Ground {
         if let Some(id) = job.wants.allocation.filter(|_| job.wants.holds.is_none()) {
             let held = self.durable.allocations.get(&id).map(|held| held.holds.len() + held.missing());
-            let nodes = held.unwrap_or(usize::MAX);
-            return Ground { only: None, sizes: self.sizes_in(id), nodes, of: " of its allocation" };
+            let task = job.wants.array_task;
+            let nodes = held.map_or(usize::MAX, |held| held / task.map_or(1, |_| self.lanes(id) as usize));
+            return Ground { only: None, sizes: self.sizes_in(id, task), nodes, of: " of its allocation" };
         }
         let (extent, on_demand) = (self.extent(queue), self.sizes_on_demand(queue));
         let of = if self.order.policy.queues[queue].nodes == Among::All { "" } else { " of its queue" };
@@ -84,6 +85,7 @@ impl Cluster {
         let (wants, mut only, mut sizes) = (node_wants(job), BTreeSet::new(), Vec::new());
         for (node, seen) in &self.durable.nodes {
             let pool = match outer {
+                Some(id) if !self.task_has_node(id, job.wants.array_task, *node) => None,
                 Some(id) => self.holds(id)?.get(node).map(|_| self.allocations.get(&id)?.cores.get(node)),
                 None => self.queue_has(queue, *node).then(|| self.nodes.get(node).map(|node| &node.cores)),
             };

@@ -20,14 +20,10 @@ impl Cluster {
         self.is_array(id) && !self.allocations.contains_key(&id)
     }
 
-    fn lanes(&self, id: JobId) -> u64 {
-        self.durable.jobs.get(&id).map_or(1, |kept| kept.wants.policy().array_lanes.max(1)).into()
-    }
-
     /// The runs of a job with cores of the cluster. Those of an allocation count while its nodes are away, too.
     pub(super) fn runs_held(&self, id: JobId) -> u64 {
         if let Some(holds) = self.holds(id) {
-            return if holds.is_empty() { 0 } else { self.lanes(id) };
+            return if holds.is_empty() { 0 } else { self.lanes(id).into() };
         }
         let Some(live) = self.jobs.get(&id).filter(|live| !live.parts.is_empty()) else { return 0 };
         match live.job.as_ref().map(|job| job.spec()).filter(|spec| spec.options.array.is_some()) {
@@ -71,7 +67,7 @@ impl Cluster {
             Held::Gpus => self.least_gpus(id),
             Held::Runs if self.runs_by_task(id) => 1,
             Held::Runs if self.runs_held(id) > 0 => 0,
-            Held::Runs => self.lanes(id),
+            Held::Runs => self.lanes(id).into(),
         }
     }
 

@@ -34,6 +34,7 @@ mod holding;
 mod incidents;
 mod job;
 mod keep;
+mod lanes;
 mod lease;
 mod licenses;
 mod limits;

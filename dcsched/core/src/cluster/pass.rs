@@ -119,6 +119,7 @@ impl Cluster {
         looks: &mut u32,
         out: &mut Vec<Action>,
     ) -> Result<Served, Barred> {
+        self.fit_lanes(now, rank.id, looks, out);
         self.open_gate(rank, awaited)?;
         let served = self.serve(now, rank.id, looks, out);
         self.order.gate = None;

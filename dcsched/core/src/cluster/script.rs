@@ -78,7 +78,7 @@ impl Cluster {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
         let is_bad = |node: &NodeId| !self.is_in_service(*node) || self.cannot_run(*node, id);
         let has_had_its_turn = || match self.is_array(id) {
-            true => held.holds.keys().any(|node| self.is_ruled_out(id, *node)),
+            true => held.holds.keys().any(|node| self.is_ruled_out(id, *node)) || self.could_add_lanes(id),
             false => kept.incidents().interruptions.values().any(|it| it.attempt.is_some()),
         };
         live.is_held_back

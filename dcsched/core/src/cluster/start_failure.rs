@@ -48,7 +48,12 @@ impl Cluster {
             let pool = if is_step { self.pool(id, *node)? } else { &there.cores };
             let cores = if is_step { pool.all_carved() } else { pool.all() };
             let is_in_queue = || self.order.line_of(id).is_none_or(|line| self.queue_has(line.queue, *node));
-            let suits = (is_step || self.is_in_service(*node) && is_in_queue())
+            let is_open = if is_step {
+                self.lanes_allow(id, *node)
+            } else {
+                self.is_in_service(*node) && is_in_queue()
+            };
+            let suits = is_open
                 && wants.allows(self.name_of(*node))
                 && !self.cannot_run(*node, id)
                 && self.is_equipped(id, *node)

@@ -2,12 +2,13 @@
 
 use super::durable::{Allocation, Durable, Kept, Over, Replayed, Seen};
 use super::job::{LiveJob, State};
+use super::lanes::NodePositions;
 use super::{Cluster, Config};
 use crate::job::{self, JobSpec};
-use dc_model::cluster::Wants;
+use dc_model::cluster::{AllocationWants, Wants};
 use dc_model::codec::{DecodeError, Delimited, Layout, Reader, Writer};
 use dc_model::stored::Stored;
-use dc_model::{Pieces, Tick, layout, layouts};
+use dc_model::{Pieces, Tick, layout};
 use std::fmt::Write as _;
 
 const VERSION: u16 = 3;
@@ -130,6 +131,13 @@ impl Cluster {
         }
         if version > VERSION_1 {
             durable.allocations = Stored::get(r)?;
+            durable
+                .allocations
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| durable.position_nodes(id));
         }
         durable.history.gpu_ms = r.appended(Stored::get)?.unwrap_or_default();
         durable.axis_check = r.appended(Stored::get)?.unwrap_or_default();
@@ -171,19 +179,30 @@ impl Cluster {
     }
 }
 
-layouts! { Stored;
-    struct Allocation { key, uid, wants, began | is_freed | has_lost_node: AllocationFlags, holds, devices }
-}
-
-struct AllocationFlags;
-layout!(AllocationFlags: (Option<Tick>, bool, bool), 9,
-|&(began, is_freed, has_lost_node), w| {
-    w.u8(u8::from(began.is_some()) | u8::from(is_freed) << 1 | u8::from(has_lost_node) << 2);
+layout!(Stored: Allocation, 37 + <Stored as Layout<AllocationWants>>::BYTES_MIN,
+|Allocation { key, uid, wants, began, is_freed, has_lost_node, holds, devices, positions }, w| {
+    // Until a node is lost, the positions follow from the names.
+    let has_positions = *has_lost_node && !positions.is_empty();
+    Stored::put(&(*key, *uid), w);
+    Stored::put(wants, w);
+    w.u8(u8::from(began.is_some())
+        | u8::from(*is_freed) << 1
+        | u8::from(*has_lost_node) << 2
+        | u8::from(has_positions) << 3);
     w.u64(began.unwrap_or(0));
+    Stored::put(holds, w);
+    Stored::put(devices, w);
+    if has_positions {
+        Stored::put(positions, w);
+    }
 },
-|r| match (r.u8()?, r.u64()?) {
-    (bits @ 0..=7, at) => Ok(((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0)),
-    _ => Err(DecodeError::Impossible("allocation")),
+|r| {
+    let ((key, uid), wants) = Stored::get(r)?;
+    let (bits @ 0..=15, at) = (r.u8()?, r.u64()?) else { return Err(DecodeError::Impossible("allocation")) };
+    let (began, is_freed, has_lost_node) = ((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0);
+    let (holds, devices) = Stored::get(r)?;
+    let positions = if bits & 8 != 0 { Stored::get(r)? } else { NodePositions::default() };
+    Ok(Allocation { key, uid, wants, began, is_freed, has_lost_node, holds, devices, positions })
 });
 
 layout!(Stored: Seen, 9,

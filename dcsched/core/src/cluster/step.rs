@@ -100,13 +100,14 @@ impl Cluster {
         Some(((wants.allocation?, step.task), wants, step))
     }
 
-    /// The steps and other jobs that have not ended in a script. With `task`, the steps of other tasks are left out.
+    /// The steps and other jobs that have not ended in a script. With `task`, those of other tasks are left out.
     #[must_use]
     pub fn steps_of(&self, script: JobId, task: Option<u32>) -> Vec<JobId> {
         let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
         let mut ids: BTreeSet<JobId> = self.steps.open.range(range).map(|(_, id)| *id).collect();
         let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
-        ids.extend(held.filter(|id| **id != script && self.step_wants(**id).is_none()));
+        let is_of_other = |id: JobId| task.zip(self.array_task_of(id)).is_some_and(|(task, its)| its != task);
+        ids.extend(held.filter(|id| **id != script && self.step_wants(**id).is_none() && !is_of_other(**id)));
         ids.into_iter().collect()
     }
 
@@ -117,11 +118,15 @@ impl Cluster {
         Some(&job.running(subtask_of(job, task)?)?.placement)
     }
 
-    /// Whether the submission of an srun step has to wait, as it would be refused for a passing reason.
+    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a passing reason.
     #[must_use]
     pub fn must_step_wait(&self, wants: &Wants) -> bool {
         let step = wants.allocation.zip(wants.step.as_ref());
         step.is_some_and(|(script, step)| !self.has_space || self.is_script_unreported(script, step.task))
+            || wants
+                .allocation
+                .zip(wants.array_task)
+                .is_some_and(|(array, task)| self.is_script_unreported(array, Some(task)))
     }
 
     /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart. Its steps
@@ -146,13 +151,9 @@ impl Cluster {
             let whole = self.nodes.get(&node).filter(|_| view.wants().nodes.exclusive);
             return vec![(node, whole.map_or(options.cores, |it| it.cores.all()))];
         }
-        let mut held: Vec<_> = self.held(script).collect();
-        held.sort_by_key(|(id, _)| hostlist::order(self.name_of(*id)));
-        // The tasks of an array run on the first nodes, one on each, and divide the others among them.
-        let lanes = options.ranks.max(1) as usize;
-        let lane = held.iter().position(|(id, _)| *id == node).unwrap_or(0) % lanes;
-        let mut own: Vec<_> = held.into_iter().skip(lane).step_by(lanes).collect();
-        own.sort_by_key(|(id, _)| *id != node);
+        let mut own: Vec<_> =
+            self.held(script).filter(|(id, _)| self.share_lane(script, node, *id)).collect();
+        own.sort_by_key(|(id, _)| (*id != node, hostlist::order(self.name_of(*id))));
         own
     }
 
@@ -399,7 +400,7 @@ impl Cluster {
         }
     }
 
-    /// Kills the steps of an array's task whose attempt this decision ends.
+    /// Kills the steps and other jobs of an array's task whose attempt this decision ends.
     pub(super) fn stop_steps_of_task(
         &mut self,
         now: Tick,
@@ -410,7 +411,7 @@ impl Cluster {
         if let Record::Done { subtask, .. }
         | Record::AttemptFailed { subtask, .. }
         | Record::GivenUp { subtask, .. } = record
-            && !self.steps.counts.is_empty()
+            && (!self.steps.counts.is_empty() || self.allocations.contains_key(&id))
             && let Some(array) = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref())
         {
             self.end_steps(now, (id, array.index(*subtask)), out);
@@ -420,7 +421,8 @@ impl Cluster {
     fn end_steps(&mut self, now: Tick, (id, task): Script, out: &mut Vec<Action>) {
         self.steps.counts.remove(&(id, task));
         // An allocation stops its jobs itself.
-        for step in self.steps.of_run((id, task)).filter(|_| task.is_some()).collect::<Vec<_>>() {
+        let Some(index) = task else { return };
+        for step in self.steps.of_run((id, task)).chain(self.jobs_of_task(id, index)).collect::<Vec<_>>() {
             self.stop_job(now, step, KILLED, format!("its task of array {id} has ended"), out);
         }
     }

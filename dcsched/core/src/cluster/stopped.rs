@@ -70,7 +70,7 @@ impl Cluster {
     #[must_use]
     pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
         let wants = self.job(id)?.wants();
-        let task = wants.step.as_ref().map_or(task, |step| step.task);
+        let task = wants.step.as_ref().map_or(wants.array_task.or(task), |step| step.task);
         let script = self.job(wants.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
         let array = script.job()?.spec().options.array.as_ref();
         Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))

@@ -36,17 +36,20 @@ impl Cluster {
             ));
             return;
         }
+        let is_in_array =
+            job.wants.allocation.is_some_and(|id| self.is_array(id)) && job.wants.step.is_none();
+        job.wants.array_task = job.wants.array_task.filter(|_| is_in_array);
         let mut gather = None;
         let allocation = match job.wants.allocation {
             _ if job.wants.step.is_some() || job.told.spec().options.is_step => self.admit_step(&mut job),
             Some(of) if self.is_merging(of) => {
                 self.admit_gather(of, &mut job).map(|pools| gather = Some((of, pools)))
             }
-            Some(id) => self.check_allocation(id, job.uid),
+            Some(id) => self.check_allocation(id, job.uid).and_then(|()| self.check_parent_task(&job.wants)),
             None => Ok(()),
         };
         if let Some(script) = job.wants.allocation.filter(|_| allocation.is_err()) {
-            self.note_step_denied(job.uid, script, job.wants.step.as_ref().and_then(|step| step.task), out);
+            self.note_step_denied(job.uid, script, job.wants.parent_task(), out);
         }
         let waits = || self.check_waits(&job.wants.waits.after, JobId::MAX);
         let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit(&mut job));

@@ -27,7 +27,16 @@ pub(super) struct World {
     pub seen: Vec<Action>,
 }
 
+/// The first byte of an array's record; its limit and the number of its tasks follow.
+pub(super) const ARRAY: u8 = u8::MAX;
+
 pub(super) fn spec(record: &[u8]) -> JobSpec {
+    if let [ARRAY, limit, tasks] = *record {
+        return spec(&vec![1; tasks.into()]).with(|options| {
+            options.array = dc_model::job::Array::of((0..tasks.into()).collect()).ok();
+            (options.ranks, options.failure.keep_going) = (limit.into(), true);
+        });
+    }
     let needs = record.iter().map(|cores| Need { cells: 1000, cores: u32::from(*cores), mem_bytes: 0 });
     let mut spec = JobSpec::plain(needs.collect(), record.len() as u32);
     spec.topology.cores.clear();

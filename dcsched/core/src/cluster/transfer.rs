@@ -1,5 +1,6 @@
 //! Moves a waiting job to another queue, account, QOS or reservation, with the checks of a submission there.
 
+use super::lanes::set_lanes;
 use super::limits::Load;
 use super::predict::time_limit_ns;
 use super::several::edit;
@@ -70,6 +71,10 @@ impl Cluster {
                 it.queues.clear();
             }
         });
+        if !self.runs(id) {
+            // The new queue has to admit all the lanes that the array may get back.
+            set_lanes(&mut wants, spec.options.ranks);
+        }
         if before.has_default_time && change.time_limit_ns.is_none() {
             Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut wants);
         }

@@ -17,6 +17,11 @@ impl Job {
         self.live.unknown.contains(subtask) && entry.is_some_and(|entry| entry.attempt == attempt)
     }
 
+    /// How many subtasks have not finished and do not run.
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.unfinished.saturating_sub(self.live.all_running().len())
+    }
+
     /// Whether every subtask is done or has failed.
     pub(crate) fn has_finished_all(&self) -> bool {
         self.unfinished == 0

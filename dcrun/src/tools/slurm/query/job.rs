@@ -154,9 +154,8 @@ pub fn step_label(number: Option<u32>, id: u64) -> String {
 pub fn steps(connection: &mut Connection, ids: Vec<u64>) -> Result<Vec<Step>, Failed> {
     let all = connection.details(Selection { ids, steps: true, ..Selection::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
-        let step = detail.wants.step.as_ref();
-        let (task, label) =
-            (step.and_then(|step| step.task), step_label(step.map(|step| step.number), detail.id));
+        let number = detail.wants.step.as_ref().map(|step| step.number);
+        let (task, label) = (detail.wants.parent_task(), step_label(number, detail.id));
         Some(Step { job: detail.wants.allocation?, task, label, detail })
     });
     Ok(steps.collect())
@@ -168,7 +167,8 @@ pub fn node_wants(job: &Detail) -> &NodeWants {
 
 /// The nodes that a job, or each task of an array, asks for.
 pub fn nodes_asked(job: &Detail) -> u32 {
-    (node_wants(job).nodes_min / if job.is_array { job.ranks.max(1) } else { 1 }).max(1)
+    let lanes = if job.is_array { job.wants.policy().lanes_or(job.ranks) } else { 1 };
+    (node_wants(job).nodes_min / lanes).max(1)
 }
 
 /// A file's name; placeholders stay where their values are not known yet.
