@@ -69,7 +69,7 @@ fn a_dcrun_in_a_task_of_several_nodes_has_its_nodes_and_ends_with_it() {
          {dcrun} -q --detach -J left$task -- sleep 600
          until [ -e end.$task ]; do sleep 0.05; done"
     );
-    let array = submit(&small, &["-N", "2", "-n", "2", "-a", "1-2%2", "--wrap", &text]);
+    let array = submit(&small, &["-N", "2", "-n", "2", "-a", "1-3%2", "--wrap", &text]);
     let [first, second] = ["left1", "left2"].map(|name| {
         until("the job of a task", || {
             let rows = small.rows("dcqueue", &["-t", "running"], "jobs");
@@ -77,7 +77,9 @@ fn a_dcrun_in_a_task_of_several_nodes_has_its_nodes_and_ends_with_it() {
         })
     });
     assert!(fs::read_to_string(small.path("refused.1")).unwrap().contains("there are 2 nodes for this job"));
-    fs::write(small.path("end.1"), "").unwrap();
+    // The third task needs other nodes, which must not be booked for the second.
+    assert_eq!(small.said("dcctl", &["drain", "n4"]).0, 0);
+    ["end.1", "end.3"].into_iter().for_each(|name| fs::write(small.path(name), "").unwrap());
     assert_eq!(ended(&small, &first)["status"], 137);
     assert_eq!(small.rows("dcqueue", &["-j", &second], "jobs")[0]["state"], "running");
     fs::write(small.path("end.2"), "").unwrap();
