@@ -230,6 +230,26 @@ fn a_step_uses_the_replacement_of_a_lost_node_at_once() {
 }
 
 #[test]
+fn a_script_gets_back_the_time_in_which_its_step_only_waited_for_a_lost_node() {
+    for is_stalled in [true, false] {
+        let mut world = World::new();
+        let (a, b, c) = (world.node("a", 1), world.node("b", 1), world.node("c", 1));
+        let script = submit_script(&mut world, 1, 2, 1, Some(30));
+        let step = submit_into(&mut world, 3, &[1, 1], script);
+        if is_stalled {
+            ends_on(&mut world, step, a);
+        }
+        world.step(Event::Gone { node: b });
+        for number in 1..=70 {
+            world.wait(SECOND);
+            [a, c].into_iter().for_each(|node| world.step(Event::Heard { node, number }));
+        }
+        let phase = world.cluster.job(script).unwrap().phase();
+        assert_eq!(phase == crate::job::JobPhase::Running, is_stalled, "{phase:?}");
+    }
+}
+
+#[test]
 fn subtasks_need_the_nodes_of_their_job_only_for_its_start() {
     let mut world = World::new();
     let (a, b) = (world.node("a", 1), world.node("b", 1));

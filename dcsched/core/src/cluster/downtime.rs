@@ -176,16 +176,14 @@ impl Cluster {
         let load = self.charged_load(id);
         let share =
             Load { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
-        // The other ranks of an MPI job only wait for the lost ones.
-        let stands_still =
-            !subtasks.is_empty() && (job.spec().is_gang() || job.launched_count() == subtasks.len());
-        let still_since = if job.spec().is_gang() { since } else { since.max(live.last_end) };
+        let still_since =
+            self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
         // Pauses have moved the job's begin, and are subtracted below.
         let since = if kept.incidents().paused_until == 0 { since.max(began) } else { since };
         if let Some(standstill) = self.downtime.standstill(id) {
             standstill.since = standstill.since.max(since);
         }
-        if stands_still {
+        if let Some(still_since) = still_since {
             if self.downtime.standstill(id).is_some_and(|it| it.until.is_some()) {
                 self.end_standstill(now, id, out);
             }
@@ -197,6 +195,28 @@ impl Cluster {
             self.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
             self.refund(id, share, now.saturating_sub(ns)..now, out);
         }
+    }
+
+    /// Since when a job has only waited for a node that is down `since`; `None` if it has gone on without that node.
+    fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+        let live = self.jobs.get(&id)?;
+        let job = live.job.as_ref()?;
+        let there =
+            job.launched_in(|part| live.parts.node_of(part) == Some(node)).len() + job.unknown_on(node).len();
+        match there {
+            0 => None,
+            // The other ranks of an MPI job only wait for the lost ones.
+            _ if job.spec().is_gang() => Some(since),
+            _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
+        }
+    }
+
+    /// The same for a script that waits for its steps: it has some, and all of them are stalled.
+    fn steps_stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+        let jobs = &self.allocations.get(&id).filter(|_| !self.is_array(id))?.jobs;
+        let mut steps = jobs.iter().filter(|step| **step != id).peekable();
+        steps.peek()?;
+        steps.try_fold(since, |latest, step| Some(latest.max(self.stalled_since(*step, node, since)?)))
     }
 
     /// A node that is back lists no attempt of a job. It may only have held idle cores for it.
