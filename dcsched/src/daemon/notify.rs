@@ -160,7 +160,10 @@ impl Daemon {
                 break;
             }
             let Some((_, job, tries)) = owed.queue.pop_first() else { break };
-            let Some(Notification { uid, wants, record }) = owed.by_job.get(&job).cloned() else { continue };
+            let Some(Notification { uid, mut wants, record }) = owed.by_job.get(&job).cloned() else {
+                continue;
+            };
+            self.core.fit_time_limit(uid, &mut wants);
             match self.submit_for(uid, [*notify::KEY, job.to_le_bytes()], wants, &record)? {
                 Ok(_) => {}
                 Err(_) if tries < TRIES_MAX => {

@@ -230,6 +230,8 @@ fn each_end_is_notified_once() {
     let mut small = Small::without_nodes();
     out(&small, "dcbatch", &["-J", "$(id)", "--notify", &format!("{TELL}; echo oops >&2"), "--wrap", "true"]);
     out(&small, "dccancel", &["1"]);
+    // The command's usual time limit is more than this queue allows.
+    small.configure("[[queues]]\nname = 'main'\ntime_max = '59s'");
     restart(&mut small);
     small.spawn("dcd", &["--name", "n1"]);
     let settle = || until("an empty queue", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));

@@ -11,6 +11,14 @@ use dc_model::cluster::{PolicyWants, Ticket, Wants};
 use dc_model::job::JobOptions;
 
 impl Policy {
+    /// The longest time limit that the queue and the QOS of such a job allow.
+    fn time_max_ns(&self, uid: u32, wants: &Wants) -> Option<u64> {
+        let account = self.choose_account(uid, &wants.ticket.account).ok()?;
+        let queue = self.choose_queue(uid, account, &wants.ticket.queue).ok()?;
+        let qos = self.choose_qos((uid, account, queue), wants.policy()).ok()?;
+        self.queues[queue].time_max_ns.into_iter().chain(qos.and_then(|at| self.qos[at].time_max_ns)).min()
+    }
+
     /// The account that a user names, or the first that has the user. Without accounts a name is only a label.
     fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
         let own = || (1..self.accounts.len()).filter(|at| self.accounts[*at].users.has(&uid));
@@ -230,6 +238,12 @@ impl Cluster {
             return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
         }
         self.order.check_limits(&line.tallies, Load::default(), load)
+    }
+
+    /// Lowers the time limit of a job that dc submits for a user to what the site allows.
+    pub fn fit_time_limit(&self, uid: u32, wants: &mut Wants) {
+        let max = self.order.policy.time_max_ns(uid, wants);
+        wants.time_limit_ns = wants.time_limit_ns.into_iter().chain(max).min();
     }
 
     /// Gives the index of the queue.
