@@ -9,6 +9,14 @@ use nix::unistd::Pid;
 const LAUNCHERS: [&str; 8] =
     ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
 
+/// Programs that pass the signal on to their children. A launcher among these would cut its ranks' grace short.
+const FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
+
+#[must_use]
+pub fn is_mpi_launcher(process_name: &str) -> bool {
+    LAUNCHERS.iter().any(|name| process_name.starts_with(name))
+}
+
 /// Filters that hold data back until their input ends. They catch a signal only to clean up, and then die of it.
 const BUFFERING_FILTERS: [&str; 9] =
     ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
@@ -18,8 +26,8 @@ pub enum StopAction {
     Signal,
     /// No signal: it ends after the process that it serves, or its parent passes the signal on.
     Spare,
-    /// A wrapper between a launcher and its program, or one that collects a program's output: it is suspended, and
-    /// signalled when the programs have ended.
+    /// A wrapper between a launcher and its program, one that would signal the launcher, or one that collects a
+    /// program's output: it is suspended, and signalled when the programs have ended.
     Suspend,
 }
 
@@ -40,14 +48,25 @@ impl StopPlan {
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
         let mut is_launcher = vec![false; tree.len()];
         for at in tree.iter().filter_map(|process| process.parent) {
-            is_launcher[at] = LAUNCHERS.iter().any(|name| tree[at].name.starts_with(name));
+            is_launcher[at] = is_mpi_launcher(&tree[at].name);
         }
         let is_launched = |at: usize| ancestors(at).any(|at| is_launcher[at]);
 
+        let mut forwards_to_launcher = vec![false; tree.len()];
+        for at in (0..tree.len()).filter(|at| is_launcher[*at]).flat_map(ancestors) {
+            forwards_to_launcher[at] = FORWARDERS.contains(&&*tree[at].name);
+        }
+
         // A program that handles the signal is in charge of its children outside of the rank's group, as timeout(1) is.
         // Shells pass no signal on.
-        let passes_on = |at: usize| survives(at) && !tree[at].is_shell && !is_launcher[at];
-        let is_reached = |at: usize| tree[at].group == group || !ancestors(at).any(passes_on);
+        let passes_on =
+            |at: usize| survives(at) && !tree[at].is_shell && !is_launcher[at] && !forwards_to_launcher[at];
+        // A launcher puts its ranks into groups of their own, of which the programs above it know nothing.
+        let is_reached = |at: usize| {
+            let above: Vec<_> = ancestors(at).collect();
+            let known = above.iter().position(|at| is_launcher[*at] && tree[*at].group == group);
+            tree[at].group == group || !above[..known.unwrap_or(above.len())].iter().any(|at| passes_on(*at))
+        };
         let action =
             |at| if is_reached(at) && !is_launcher[at] { StopAction::Signal } else { StopAction::Spare };
         let mut actions: Vec<_> = (0..tree.len()).map(action).collect();
@@ -73,7 +92,7 @@ impl StopPlan {
         }
 
         let mut awaited = Vec::new();
-        for program in survivors().filter(|at| !is_launcher[*at]).rev() {
+        for program in survivors().filter(|at| !is_launcher[*at] && !forwards_to_launcher[*at]).rev() {
             if actions[program] == StopAction::Suspend {
                 continue;
             }
@@ -91,8 +110,11 @@ impl StopPlan {
                     && !feeds
                     && tree[last].prints.is_some_and(|pipe| tree[at].collects.contains(&pipe))
             };
-            let wrappers = ancestors(program)
-                .filter(|at| is_launched(*at) && !is_launcher[*at] && !passes_on(*at) || collects(*at));
+            let wrappers = ancestors(program).filter(|at| {
+                is_launched(*at) && !is_launcher[*at] && !passes_on(*at)
+                    || is_launched(program) && forwards_to_launcher[*at]
+                    || collects(*at)
+            });
             let wrappers: Vec<_> = wrappers.filter(|at| actions[*at] != StopAction::Spare).collect();
             awaited.extend(wrappers.first().map(|_| tree[program].pid));
             wrappers.into_iter().for_each(|at| actions[at] = StopAction::Suspend);
@@ -155,6 +177,11 @@ mod tests {
             ("sh - 0, sh 0 1, model! 1 1", ""),
             ("sh - 0, dcrun! 0 0, dc-starter! 1 2, model 2 3", "-dc-starter -model"),
             ("sh - 0, mpirun! 0 0", ""),
+            ("python! - 0, sh 0 0, mpirun! 1 0, model! 2 3", "-mpirun"),
+            ("make! - 0, mpirun! 0 0, model! 1 2", "~make -mpirun +model"),
+            ("make! - 0, mpirun! 0 0, model 1 2", "-mpirun"),
+            ("sh - 0, timeout! 0 1, mpirun! 1 1, model! 2 3", "~timeout -mpirun +model"),
+            ("dcrun! - 0, dc-starter! 0 1, mpirun! 1 2, model! 2 3", "-dc-starter -mpirun -model"),
             ("sh - 0, mpirun! 0 0 >1 >2, tee 0 0 <1, model 1 3 <2, srun! 1 0", "-mpirun -tee"),
             ("orted! - 0, sh! 0 1, time 1 1, model! 2 1 >1, tee 1 1 <1", "-orted ~sh ~time +model -tee"),
             ("mpiexec.hydra! - 0, hydra_pmi_proxy 0 1, sh 1 2, model 2 2", "-mpiexec.hydra -hydra_pmi_proxy"),

@@ -71,6 +71,15 @@ fn under_the_launchers_of_both_mpis() {
         // Open MPI's mpirun would kill its ranks after a second.
         let script = format!("SAVE_MS=700 {mpirun} -n 2 ./wrapper saves | tee log; exit");
         both_save(&place, "-n 1 -c 1 --bind none", &script, Signal::SIGTERM);
+        place.write("Makefile", format!("all:\n\t{mpirun} -n 2 ./unaware saves\n"));
+        for wrapper in ["make".to_owned(), format!("timeout 999 {mpirun} -n 2 ./unaware saves")] {
+            both_save(
+                &place,
+                "-n 1 -c 1 --bind none",
+                &format!("SAVE_MS=700 {wrapper}; exit"),
+                Signal::SIGTERM,
+            );
+        }
     }
 }
 
