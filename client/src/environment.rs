@@ -61,6 +61,7 @@ const STRIPPED: &[&str] = &[
     "DC_COMPAT_ENV",
     "DC_MPI_HINT",
     "DC_PROTECTS_FILES",
+    "DC_WATCHES_LAUNCHERS",
     "DC_OPEN_MODE",
     "DC_ONE_THREAD",
     "DC_PIDS",

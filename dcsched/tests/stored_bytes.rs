@@ -75,6 +75,7 @@ fn job_record() -> JobRecord {
     };
     let failure = FailurePolicy {
         protects_files: false,
+        protects_launched_mpi: false,
         restarts: 4,
         restart_on: RestartOn::NONE,
         keep_going: true,

@@ -37,6 +37,7 @@ const OWN: &[&str] = &[
     // For the starter alone.
     "DC_MPI_HINT",
     "DC_PROTECTS_FILES",
+    "DC_WATCHES_LAUNCHERS",
 ];
 
 /// A variable with a number.

@@ -169,6 +169,7 @@ struct Starter {
     /// How many notices about idle leftover processes were sent.
     left_told: u32,
     has_watched_for_mpi: bool,
+    is_watching_launchers: bool,
     /// Attempts whose forerunner has ended: launched once its leftover processes are killed.
     freed: Vec<AttemptKey>,
     /// Attempts that wait for room for open files.
@@ -243,6 +244,7 @@ impl Starter {
             is_frozen: false,
             left_told: 0,
             has_watched_for_mpi: false,
+            is_watching_launchers: false,
             freed: Vec::new(),
             waiting: fd_budget::Waiting::default(),
             executing: Vec::new(),

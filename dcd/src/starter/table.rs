@@ -350,6 +350,10 @@ impl Table {
         self.entries.values()
     }
 
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.entries.values_mut()
+    }
+
     pub fn drain(&mut self) -> Vec<Entry> {
         self.by_pid.clear();
         self.by_left_group.clear();

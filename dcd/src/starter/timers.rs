@@ -24,6 +24,8 @@ pub enum Timer {
     Look(AttemptKey),
     /// The libraries of a running attempt are to be checked for an MPI.
     Libraries(AttemptKey),
+    /// The processes of all running attempts are to be checked for an MPI's launcher.
+    Launchers,
     /// The processes that an attempt left behind are to be checked.
     Left(AttemptKey),
     /// The programs behind an attempt's suspended wrappers are to be checked.

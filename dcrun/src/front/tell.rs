@@ -150,6 +150,8 @@ impl Front {
         let entry = durable.gang.as_ref().or_else(|| durable.entries.get(subtask.index()));
         let from = entry.map_or(NextStart::Beginning, dcsched_core::job::Entry::next_start);
         let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
+        let may_protect_files =
+            spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;
         let then = match (retry, outcome) {
             (true, _) if job.is_stopping() => Then::Stopping,
             (true, _) => Then::Restart(from),
@@ -163,7 +165,7 @@ impl Front {
                 }
                 _ => Then::NotAsked(spec.options.failure.restart_on),
             },
-            (false, _) if spec.options.failure.protects_files && has_restarts => Then::FilesProtected,
+            (false, _) if may_protect_files && has_restarts => Then::FilesProtected,
             (false, _) => Then::NoRestartsLeft(spec.options.failure.restarts),
         };
         let failure = Failure {

@@ -184,14 +184,14 @@ impl Local {
             (Closed::Ended, None) => "closed its socket".to_owned(),
         };
         self.front.say_unsaid();
-        for lane in self.job.all_running().into_iter().filter(|lane| self.slots.read(lane.rank).is_some()) {
-            let (subtask, attempt, footprint) = (lane.subtask, lane.attempt, FileFootprint::UsesDc);
+        let mut uses_dc = false;
+        for lane in self.job.all_running() {
+            let Some(slot) = self.slots.read(lane.rank) else { continue };
+            let (subtask, attempt) = (lane.subtask, lane.attempt);
+            let footprint = FileFootprint::of_slot(slot.checkpoints.try_into().unwrap_or(u32::MAX));
+            uses_dc |= self.job.spec().is_gang() || footprint == FileFootprint::Checkpointed;
             self.events.push_back(Event::Footprint { subtask, attempt, footprint });
         }
-        let uses_dc = self
-            .events
-            .iter()
-            .any(|it| matches!(it, Event::Footprint { footprint: FileFootprint::UsesDc, .. }));
         self.front.tell_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
         self.measure_lost();
         self.events.push_back(Event::StarterLost);

@@ -107,10 +107,12 @@ impl Draft {
         }
         let (argv, environment) = (made.argv(&job), environment(&job, &cwd, at));
         let Made { subtasks, ranks, domain, list, piped, better_split, .. } = made;
-        job.options.failure.protects_files = match job.work {
-            Work::Commands { .. } => mpi::commands_protect_files(&job, &subtasks, at, &cwd),
-            _ => mpi.protects_files,
+        let protection = match job.work {
+            Work::Commands { .. } => mpi::protection_of_commands(&job, &subtasks, at, &cwd),
+            _ => mpi.protection,
         };
+        job.options.failure.protects_files = protection == mpi::FileProtection::Always;
+        job.options.failure.protects_launched_mpi = protection == mpi::FileProtection::AfterLauncher;
         job.options.node.mpi = mpi.for_nodes(&job, ranks);
         let mut record = JobBuilder::new(uuid, kernel, argv, cwd)
             .name(job.name.clone())

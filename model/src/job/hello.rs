@@ -24,7 +24,11 @@ impl Hello {
             program: record.kernel.path.as_os_str().as_bytes().to_vec(),
             argv: record.argv.clone(),
             env: environment(record),
-            options: NodeOptions { protects_files: options.failure.protects_files, ..options.node.clone() },
+            options: NodeOptions {
+                protects_files: options.failure.protects_files,
+                watches_launchers: options.failure.protects_launched_mpi,
+                ..options.node.clone()
+            },
             broadcast_dir: None,
             ranks: options.ranks,
             grace_ms: options.grace_ms,

@@ -14,12 +14,13 @@ const MPI: &str = "DC_MPI_HINT=";
 const OPEN_MODE: &str = "DC_OPEN_MODE=";
 const ONE_THREAD: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES: &str = "DC_PROTECTS_FILES=";
+const WATCHES_LAUNCHERS: &str = "DC_WATCHES_LAUNCHERS=";
 /// Reserved in a starter's first message only.
 const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
 /// The first variable that a starter's first message adds to those of the job record.
 const JOB_NAME: &str = "DC_JOB_NAME=";
 
-/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` and `protects_files` as a variable (dc-kernel(7)).
+/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` and the last two as a variable (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -39,6 +40,8 @@ pub struct NodeOptions {
     pub has_items: bool,
     /// [`super::FailurePolicy::protects_files`], in a starter's first message only.
     pub protects_files: bool,
+    /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
+    pub watches_launchers: bool,
 }
 
 /// `--open-mode`.
@@ -116,6 +119,7 @@ impl NodeOptions {
             one_thread,
             has_items,
             protects_files,
+            watches_launchers,
         } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV}1")),
@@ -127,6 +131,7 @@ impl NodeOptions {
             open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.word())),
             one_thread.then(|| format!("{ONE_THREAD}1")),
             protects_files.then(|| format!("{PROTECTS_FILES}1")),
+            watches_launchers.then(|| format!("{WATCHES_LAUNCHERS}1")),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -144,6 +149,7 @@ impl NodeOptions {
             options.has_items |= value(ITEMS) == Some("1");
             options.one_thread |= value(ONE_THREAD) == Some("1");
             options.protects_files |= value(PROTECTS_FILES) == Some("1");
+            options.watches_launchers |= value(WATCHES_LAUNCHERS) == Some("1");
             options.open_mode = options.open_mode.or_else(|| OpenMode::parse(value(OPEN_MODE)?));
             if options.broadcast.is_empty() {
                 options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
@@ -184,9 +190,20 @@ pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
 
 fn is_reserved(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
-        && [COMPAT_ENV, MPI_TIME, BROADCAST, RESUMED_JOB, MPI, OPEN_MODE, ONE_THREAD, ITEMS, PROTECTS_FILES]
-            .iter()
-            .any(|name| entry.starts_with(name.as_bytes()))
+        && [
+            COMPAT_ENV,
+            MPI_TIME,
+            BROADCAST,
+            RESUMED_JOB,
+            MPI,
+            OPEN_MODE,
+            ONE_THREAD,
+            ITEMS,
+            PROTECTS_FILES,
+            WATCHES_LAUNCHERS,
+        ]
+        .iter()
+        .any(|name| entry.starts_with(name.as_bytes()))
 }
 
 fn unreserved(env: &[Vec<u8>]) -> Entries<'_> {

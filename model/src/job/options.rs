@@ -76,6 +76,8 @@ options! {
         /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
         /// not run again after an attempt that may have written files.
         protects_files: bool = false, section 0x8020 "protects-files" Stored;
+        /// Whether the same holds once a node has seen the kernel start an MPI's launcher.
+        protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" Stored;
     }
 }
 

@@ -30,8 +30,20 @@ pub enum FileFootprint {
     MayHaveWritten = 0,
     /// It has written none. In a gang this counts only if all subtasks say so: a node's last one answers for the node.
     NoFiles = 1,
-    /// It uses dc's library or dcspool, and so expects restarts.
+    /// It uses dc's library, or reports progress by dcspool. The rank of a gang so expects restarts.
     UsesDc = 2,
+    /// It has started an MPI's launcher, and may have written files.
+    LaunchedMpi = 3,
+    /// It has written a checkpoint, and so expects restarts.
+    Checkpointed = 4,
+}
+
+impl FileFootprint {
+    /// That of an attempt that has opened its progress slot.
+    #[must_use]
+    pub fn of_slot(checkpoints: u32) -> Self {
+        if checkpoints > 0 { Self::Checkpointed } else { Self::UsesDc }
+    }
 }
 
 impl Usage {

@@ -128,6 +128,8 @@ where
 layout!(Wire: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
     1 => FileFootprint::NoFiles,
     2 => FileFootprint::UsesDc,
+    3 => FileFootprint::LaunchedMpi,
+    4 => FileFootprint::Checkpointed,
     _ => FileFootprint::MayHaveWritten,
 }));
 

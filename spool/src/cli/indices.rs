@@ -6,6 +6,6 @@ use dc_spool::kernel::Kernel;
 use std::io::Write;
 
 pub fn run(out: &mut impl Write) -> Ended {
-    Kernel::from_env()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
+    Kernel::without_progress()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
     Ok(exit::OK)
 }

@@ -31,6 +31,6 @@ pub fn run(args: &Args) -> Ended {
     let usual = if args.dtype.is_some() { Layout::Effective } else { Layout::Bytes };
     let (dtype, layout) = (args.dtype.unwrap_or(Dtype::U1), args.layout.unwrap_or(usual));
     let mut input = io::stdin().lock();
-    Kernel::from_env()?.result_stream(dtype, layout, args.values, &mut input, "standard input")?;
+    Kernel::without_progress()?.result_stream(dtype, layout, args.values, &mut input, "standard input")?;
     Ok(exit::OK)
 }

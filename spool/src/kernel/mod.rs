@@ -58,6 +58,14 @@ impl Kernel {
         Ok(Self::new(Environment::read(std::env::var_os)?, Arc::new(Linux)))
     }
 
+    /// The same without the progress slot, whose use tells dc that the rank expects restarts.
+    ///
+    /// # Errors
+    /// As [`Self::from_env`].
+    pub fn without_progress() -> Result<Self, KernelError> {
+        Ok(Self::new(Environment { progress: None, ..Environment::read(std::env::var_os)? }, Arc::new(Linux)))
+    }
+
     /// Uses the given environment and disk. Only the progress slot is opened at once, and it is optional.
     #[must_use]
     pub fn new(env: Environment, disk: Arc<dyn Disk>) -> Self {

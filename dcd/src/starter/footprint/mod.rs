@@ -2,6 +2,7 @@
 //! they run nothing is done. After a failure the system's count of their writes is read, and then `search` looks for
 //! what that count misses.
 
+mod launchers;
 mod mounts;
 mod search;
 

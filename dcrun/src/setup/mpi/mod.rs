@@ -19,6 +19,7 @@ use crate::show::amount::{count, counted};
 use dc_model::job::NodeMpi;
 use dc_model::{MpiFamily, exit, size};
 pub use programs::make as make_programs;
+pub use protection::FileProtection;
 use recognise::{Kind, recognise};
 pub use room::check_gang;
 use std::ffi::{OsStr, OsString};
@@ -169,8 +170,7 @@ pub struct Decision {
     pub warning: Option<String>,
     /// The kernel is known not to spawn.
     cannot_spawn: bool,
-    /// See [`dc_model::job::FailurePolicy::protects_files`].
-    pub protects_files: bool,
+    pub protection: FileProtection,
 }
 
 impl Decision {
@@ -211,21 +211,20 @@ pub fn decide_job(
         });
     }
     let is_mpi = decision.launcher.is_some();
-    decision.protects_files =
-        protection::applies(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
+    decision.protection = protection::decide(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)
 }
 
 /// Whether a job of `--commands` protects its files. `cwd`: the ranks' directory.
-pub fn commands_protect_files(
+pub fn protection_of_commands(
     job: &NewJob,
     commands: &dc_model::job::Subtasks,
     at: &Surroundings,
     cwd: &Path,
-) -> bool {
+) -> FileProtection {
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
-    protection::applies_to_commands(job, commands, paths)
+    protection::decide_commands(job, commands, paths)
 }
 
 /// Finds the programs of an MPI job with several: `:` begins another one, as for mpirun. For any other kernel it is an

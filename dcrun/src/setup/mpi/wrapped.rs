@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 /// Distinct words that are looked up as programs.
 const WORDS_MAX: usize = 64;
-/// Words at the beginning of a script's command that may name a program: `exec nice ./ocean`.
+/// Words at the beginning of a script's command that may name a program, without options and numbers: `exec nice ./ocean`.
 const WORDS_OF_COMMAND: usize = 4;
 /// A kernel that uses one of these starts MPI ranks without dcrun.
 const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
@@ -138,6 +138,7 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<V
     }
     let mut seen = BTreeSet::new();
     words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
+    let is_name = |word: &&str| !word.starts_with('-') && word.parse::<u32>().is_err();
     let mut add_script = |text: &str, words: &mut Vec<String>| {
         for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
             let line = variables.expand(line);
@@ -148,8 +149,8 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<V
             };
             let commands =
                 line.split([';', '&', '|', '(', ')', '{', '`']).filter(|command| !is_utility(command));
-            let named = commands.flat_map(|command| split(command).take(WORDS_OF_COMMAND)).map(str::to_owned);
-            words.extend(named.filter(|word| !word.starts_with('-') && seen.insert(word.clone())));
+            let named = commands.flat_map(|command| split(command).filter(is_name).take(WORDS_OF_COMMAND));
+            words.extend(named.map(str::to_owned).filter(|word| seen.insert(word.clone())));
         }
     };
     for script in scripts {

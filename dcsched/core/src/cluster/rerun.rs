@@ -32,10 +32,10 @@ impl Cluster {
         out: &mut Vec<Action>,
     ) {
         if self.protects_files(id) {
-            let event = |&RankProgress { subtask, attempt, .. }| JobEvent::Footprint {
+            let event = |&RankProgress { subtask, attempt, checkpoints, .. }| JobEvent::Footprint {
                 subtask,
                 attempt,
-                footprint: FileFootprint::UsesDc,
+                footprint: FileFootprint::of_slot(checkpoints),
             };
             self.step_job_all(now, id, said.iter().map(event), out);
         }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Default, Debug)]
 pub(super) struct RerunEvidence {
     uses_dc: bool,
+    has_launched_mpi: bool,
     /// The last attempt of each subtask that wrote no files.
     without_files: BTreeMap<SubtaskId, Attempt>,
     /// The subtask that has failed because it was not run again.
@@ -21,7 +22,8 @@ impl Job {
     /// Whether an attempt that may have written files would not be run again.
     #[must_use]
     pub fn protects_files(&self) -> bool {
-        self.spec.options.failure.protects_files
+        let failure = &self.spec.options.failure;
+        (failure.protects_files || failure.protects_launched_mpi && self.evidence.has_launched_mpi)
             && !self.evidence.uses_dc
             && self.durable.gang.as_ref().is_none_or(|shared| shared.checkpoints.is_none())
     }
@@ -32,19 +34,25 @@ impl Job {
     }
 
     pub(super) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: FileFootprint) {
-        if !self.protects_files() || !self.is_heard(subtask, attempt) {
+        let is_news = self.protects_files() || footprint == FileFootprint::LaunchedMpi;
+        if !is_news || !self.is_heard(subtask, attempt) {
             return;
         }
         match footprint {
             FileFootprint::MayHaveWritten => {}
             FileFootprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
-            FileFootprint::UsesDc => self.evidence.uses_dc = true,
+            // Outside of a gang it is a script around the MPI program that has called dc: only a checkpoint counts.
+            FileFootprint::UsesDc => self.evidence.uses_dc |= self.spec.is_gang(),
+            FileFootprint::Checkpointed => self.evidence.uses_dc = true,
+            FileFootprint::LaunchedMpi => self.evidence.has_launched_mpi = true,
         }
     }
 
     /// Takes the evidence that any end has, also one from a node of an earlier release.
     pub(super) fn note_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &End) {
-        if end.checkpoint.is_some() || end.progress_cells > 0 {
+        if end.checkpoint.is_some() {
+            self.on_footprint(subtask, attempt, FileFootprint::Checkpointed);
+        } else if end.progress_cells > 0 {
             self.on_footprint(subtask, attempt, FileFootprint::UsesDc);
         } else if end.outcome.is_start_failure() {
             self.on_footprint(subtask, attempt, FileFootprint::NoFiles);

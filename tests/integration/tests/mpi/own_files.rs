@@ -72,6 +72,9 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
     let Some(place) = place_with("mpicc.mpich") else { return };
     place.script("model", "./unaware dies 'echo 1 >state'");
     place.script("reports", "./model && echo 1 | dcspool result");
+    place.script("pipes", "./unaware dies 'echo 1 >state' | dcspool result; exit 137");
+    place.script("progress", "dcspool progress 1; ./model");
+    place.script("inner", "dcrun -q --oversubscribe -n 2 ./unaware dies 'echo 1 >state' 2>/dev/null");
     place.write("list", "a 1\n");
     place.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
     place.write("nested", "./model\n");
@@ -81,6 +84,9 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
         "--commands nested",
         "--merge concat:all ./reports",
         "-n 2 --oversubscribe --mpi=native ./reports",
+        "-n 2 --oversubscribe --mpi=native ./pipes",
+        "./progress",
+        "./inner",
     ] {
         let done = place.dcrun(options).run().ends_with(137).says_in_a_line(&REFUSED);
         assert!(!done.out().contains("attempt 2"), "{options}");
@@ -91,6 +97,17 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
     for options in ["./saves", "--commands serial", "--restarts 1 --commands direct"] {
         assert!(place.dcrun(options).run().ends_with(0).out().contains("attempt 2 runs"), "{options}");
     }
+}
+
+#[test]
+fn a_launcher_that_no_file_names_is_noticed_while_it_runs() {
+    let Some(place) = place_with("mpicc.mpich") else { return };
+    // The starter's first search comes after 0.1 s.
+    place.write("hidden", "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; sleep 2'");
+    place.script("k", "eval \"$(cat hidden)\" || exit 137");
+    let done = place.dcrun("./k").run().ends_with(137).says_in_a_line(&REFUSED);
+    assert!(!done.out().contains("attempt 2"));
+    assert!(place.dcrun("--restarts 1 ./k").run().ends_with(0).out().contains("attempt 2 runs"));
 }
 
 #[test]
