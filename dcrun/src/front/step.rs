@@ -82,7 +82,7 @@ fn text(outcome: Outcome) -> String {
 impl Front {
     /// Takes in a starter's report; returns whether nothing else is to be done with it.
     pub(super) fn take_for_step(&mut self, node: u32, report: &FromStarter) -> bool {
-        let Some(on_failure) = self.view.step.as_ref().map(|step| step.on_failure) else { return false };
+        let Some(&StepView { on_failure, job, .. }) = self.view.step.as_ref() else { return false };
         match *report {
             FromStarter::Ended { subtask, outcome, stopped, .. } => {
                 let is_mpi = self.step.has_mpi_failed || !self.record.options.failure.keep_going;
@@ -96,6 +96,12 @@ impl Front {
             }
             FromStarter::Notice { ref text } if text == dcd::starter::STEP_FAILS => {
                 self.step.has_mpi_failed = true;
+                true
+            }
+            // The scheduler names a step by a number of its own, which srun's user does not know.
+            FromStarter::Refused { ref text } if text.starts_with("job ") => {
+                let Some((_, why)) = text.split_once(" has failed: ") else { return false };
+                self.say(format!("error: the step of job {job} has failed: {why}"));
                 true
             }
             _ => false,
@@ -115,6 +121,9 @@ impl Front {
         if self.step.has_mpi_failed && self.record.options.failure.keep_going {
             self.step.stop = Some(SIGKILL);
         }
+        if outcome == Outcome::NODE_FAILED {
+            return self.tell_node_failure(node);
+        }
         if let Outcome::NotLaunched { stage: LaunchStage::Exec, errno } = outcome {
             let program =
                 self.record.argv.first().map(|name| String::from_utf8_lossy(name)).unwrap_or_default();
@@ -123,6 +132,10 @@ impl Front {
         }
         self.step.untold.entry((self.job.host(node).to_owned(), text(outcome))).or_default().push(task);
         self.step.tell_ns.get_or_insert(now_ns + TOGETHER_NS);
+    }
+
+    fn tell_node_failure(&mut self, node: u32) {
+        self.say_once(format!("error: Node failure on {}", self.job.host(node)));
     }
 
     pub(super) fn note_for_step(&mut self, record: &Record, ended: Option<Ended>) {
@@ -143,7 +156,7 @@ impl Front {
                 Record::GivenUp { why: GiveUp::NodeLost | GiveUp::StarterLost, subtask, .. },
                 Some(Ended { lane, .. }),
             ) if !self.step.ends.contains_key(&subtask.0) => {
-                self.say_once(format!("error: Node failure on {}", self.job.host(lane.node)));
+                self.tell_node_failure(lane.node);
             }
             (Record::Stopping { reason: StopReason::TimeLimit }, _) => {
                 self.say(format!("error: *** STEP OF JOB {job} CANCELLED DUE TO TIME LIMIT ***"));

@@ -46,6 +46,8 @@ impl Daemon {
             Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => {
                 format!("cannot enter {}: {}", shown(&record.cwd), Error::from_raw_os_error(errno))
             }
+            // Only a batch script has --no-requeue from its user.
+            Outcome::NODE_FAILED if !view.wants().detached => "the node failed".to_owned(),
             outcome => outcome.to_string(),
         };
         let others = match failed.count() {

@@ -127,3 +127,21 @@ fn salloc_and_srun_hold_cores_while_their_commands_run() {
     );
     until("the end of all jobs", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));
 }
+
+#[test]
+fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
+    let mut small = Small::start();
+    small.kill_dcsched();
+    small.configure("lease = \"60s\"\nclient_lost = \"3s\"");
+    small.start_dcsched();
+    let commands = r#"
+        until [ $(sinfo -h -N -t idle | wc -l) = 2 ]; do sleep 0.05; done
+        srun -N2 --exclusive sh -c 'touch up; exec sleep 600' & runs=$!; after up
+        salloc -Q true & waits=$!
+        until [ "$(squeue -h -t PD)" ]; do sleep 0.05; done
+        disown -a; kill -9 $waits $runs
+        while [ "$(squeue -h)" ]; do sleep 0.1; done
+        sacct -X -n -P -o state
+    "#;
+    assert_lines(&login(&small, "", commands), "CANCELLED | CANCELLED");
+}

@@ -28,11 +28,7 @@ impl SchedulerOutage {
 
     /// `None`: the failure is no outage.
     pub fn of(failed: &Failed) -> Option<Self> {
-        let Failed::Own(error) = failed else { return None };
-        let error = match error.downcast_ref() {
-            Some(crate::error::Error::Cluster(error)) => error,
-            _ => error.downcast_ref::<ClusterError>()?,
-        };
+        let error = cluster_error(failed)?;
         let is_outcome_unknown = matches!(error, ClusterError::Unknown(_));
         error.is_transient().then(|| Self { is_silent: error.is_silence(), is_outcome_unknown })
     }
@@ -54,6 +50,14 @@ impl fmt::Display for SchedulerOutage {
             true => "Socket timed out on send/recv operation",
             false => "Unable to contact slurm controller (connect failure)",
         })
+    }
+}
+
+pub fn cluster_error(failed: &Failed) -> Option<&ClusterError> {
+    let Failed::Own(error) = failed else { return None };
+    match error.downcast_ref() {
+        Some(crate::error::Error::Cluster(error)) => Some(error),
+        _ => error.downcast_ref(),
     }
 }
 

@@ -122,7 +122,7 @@ impl Cluster {
 
     fn place(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
         if self.durable.allocations.contains_key(&id) {
-            if !self.serve_allocation(now, id, looks, out) {
+            if !self.is_moving_placeholder(id) && !self.serve_allocation(now, id, looks, out) {
                 return Served::Waits;
             }
             // A script runs on the cores of its allocation, which has passed the gate.

@@ -97,7 +97,9 @@ impl Cluster {
     /// Whether cores are looked for within an allocation. For the number of an allocation that still waits for
     /// nodes they are not, though a job of that number is in it.
     pub(super) fn is_inside(&self, id: JobId) -> bool {
-        self.allocation_of(id).is_some_and(|allocation| allocation != id || !self.lacks_nodes(id))
+        self.allocation_of(id).is_some_and(|allocation| {
+            allocation != id || !self.lacks_nodes(id) || self.is_moving_placeholder(id)
+        })
     }
 
     /// Whether it is an allocation that waits for nodes.
@@ -168,8 +170,11 @@ impl Cluster {
             self.note_served(id);
             return true;
         }
+        if self.has_lost_command(id) {
+            return false;
+        }
         let free = self.nodes_for_allocation(id, looks);
-        if free.len() < count {
+        if free.len() < count || self.lacks_command(id) {
             let whole =
                 super::keep::Whole { nodes: count, cores, ranks: Spread::default(), is_alone: cores == 0 };
             self.keep_nodes(id, &wants, whole);

@@ -26,17 +26,20 @@ impl Cluster {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_none() && live.ended.is_none()) {
             self.wake(now, id, out);
         }
-        let lacks_nodes =
-            self.durable.allocations.contains_key(&id) && (self.must_move(id) || self.awaits_held_nodes(id));
+        let has_allocation = self.durable.allocations.contains_key(&id);
+        let lacks_nodes = has_allocation && (self.must_move(id) || self.awaits_held_nodes(id));
+        let can_move = has_allocation && self.can_move_placeholder(id);
+        let (awaits_steps, requeues_script) = (self.has_steps_of_lost_run(id), self.requeues_script(id));
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
         let Some(kept) = self.durable.jobs.get(&id) else { return };
         job.set_rules(Rules {
             is_script: kept.wants.holds.is_some() || job.spec().options.array.is_some(),
-            no_requeue: kept.wants.no_requeue,
+            no_requeue: kept.wants.no_requeue && !can_move,
             no_kill: kept.wants.no_kill,
+            requeues_script,
             is_preempted: kept.is_run_preempted(),
-            is_held: live.is_held_back || lacks_nodes,
+            is_held: live.is_held_back || lacks_nodes || awaits_steps,
             attempt_min: kept.incidents().attempt_min,
         });
         kept.wants.task_time_s.into_iter().for_each(|seconds| job.set_task_time(seconds));
@@ -191,6 +194,8 @@ impl Cluster {
         if before != after {
             before.map(|due| self.due_jobs.remove(&(due, id)));
             after.map(|due| self.due_jobs.insert((due, id)));
+            // The time limit of its allocation may have had the same entry.
+            self.limit_allocation(id);
         }
     }
 

@@ -9,6 +9,10 @@ use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_model::wire::FromStarter;
 use dc_model::{EndState, JobUuid, LaunchStage, Outcome, RestartOn, SubtaskId};
 
+#[path = "interactive_tests.rs"]
+mod interactive;
+#[path = "step_failure_tests.rs"]
+mod step_failure;
 #[path = "time_tests.rs"]
 mod time;
 

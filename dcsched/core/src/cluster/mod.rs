@@ -32,6 +32,7 @@ mod gather;
 mod history;
 mod holding;
 mod incidents;
+mod interactive;
 mod job;
 mod keep;
 mod lanes;
@@ -431,6 +432,7 @@ impl Cluster {
             self.due_jobs.remove(&(due, job));
             if self.durable.allocations.contains_key(&job) {
                 self.on_allocation_due(now, job, out);
+                self.on_command_due(now, job, out);
             } else {
                 self.on_job_due(now, job, out);
             }

@@ -201,7 +201,7 @@ impl Cluster {
     /// Returns whether the job has got a claim.
     fn search_for(&mut self, now: Tick, rank: Rank, search: &mut Search, out: &mut Vec<Action>) -> bool {
         let scope = self.preemption_scope(rank.id);
-        if scope == PreemptionScope::Nothing {
+        if scope == PreemptionScope::Nothing || self.lacks_command(rank.id) {
             return false;
         }
         let has_claim = self.open_gate(rank, &mut BTreeSet::new()).is_ok()

@@ -4,7 +4,7 @@ use super::{Action, Cluster, JobId, NodeId};
 use crate::job::{Event as JobEvent, JobPhase};
 use dc_model::cluster::node::Held;
 use dc_model::cluster::{Change, ClusterRecord};
-use dc_model::{Attempt, Outcome, SubtaskId, Tick, exit};
+use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick, exit};
 
 impl Cluster {
     pub(super) fn is_array(&self, id: JobId) -> bool {
@@ -81,15 +81,17 @@ impl Cluster {
             true => held.holds.keys().any(|node| self.is_ruled_out(id, *node)) || self.could_add_lanes(id),
             false => kept.incidents().interruptions.values().any(|it| it.attempt.is_some()),
         };
-        live.is_held_back
+        let is_unfit = live.is_held_back
             || held.missing() > 0
             || held.holds.keys().any(is_bad)
-            || kept.began.is_some() && has_had_its_turn()
+            || kept.began.is_some() && has_had_its_turn();
+        is_unfit && !self.is_moving_placeholder(id)
     }
 
     /// Whether a node that a script holds is away. A script starts on all its nodes or not at all.
     pub(super) fn awaits_held_nodes(&self, id: JobId) -> bool {
         self.holds(id).is_some_and(|holds| !holds.keys().all(|node| self.is_ready(*node)))
+            && !self.is_moving_placeholder(id)
     }
 
     /// Whether a script still has this node. The tasks of an array without an allocation have those that they run on.
@@ -104,7 +106,9 @@ impl Cluster {
             let Some(view) = self.job(id).filter(|_| self.must_move(id) && !self.is_requeued(id)) else {
                 continue;
             };
-            if view.job().is_none_or(|job| job.is_idle()) {
+            if self.has_lost_placeholder(id) {
+                self.stop_job(now, id, StopReason::Error, "all its nodes have failed".to_owned(), out);
+            } else if view.job().is_none_or(|job| job.is_idle()) {
                 self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
                 self.want_waiting(now, out);
             } else if view.phase() == JobPhase::Running {

@@ -129,8 +129,8 @@ impl Cluster {
                 .is_some_and(|(array, task)| self.is_script_unreported(array, Some(task)))
     }
 
-    /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart. Its steps
-    /// cannot be judged until then.
+    /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart, or its
+    /// placeholder is moving. Its steps cannot be judged until then.
     #[must_use]
     pub fn is_script_unreported(&self, script: JobId, task: Option<u32>) -> bool {
         let is_unknown = || {
@@ -140,6 +140,7 @@ impl Cluster {
         };
         self.holds(script).is_some_and(|holds| holds.keys().any(|node| self.expected.contains(node)))
             || is_unknown() == Some(true)
+            || self.is_moving_placeholder(script)
     }
 
     /// The nodes of a script or task that runs on `node`, with its cores on each. That node is the first.
@@ -392,11 +393,12 @@ impl Cluster {
             self.steps.pools.remove(&(script, Some(id)));
             if self.steps.of_run(script).next().is_none() {
                 self.steps.pools.remove(&(script, None));
+                self.allow_rerun(now, script.0, out);
             }
         }
         let counted = self.steps.counts.range((id, None)..=(id, Some(u32::MAX))).map(|(script, _)| *script);
         for script in counted.collect::<Vec<_>>() {
-            self.end_steps(now, script, out);
+            self.end_steps(now, script, KILLED, out);
         }
     }
 
@@ -414,16 +416,22 @@ impl Cluster {
             && (!self.steps.counts.is_empty() || self.allocations.contains_key(&id))
             && let Some(array) = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref())
         {
-            self.end_steps(now, (id, array.index(*subtask)), out);
+            // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
+            let has_time = matches!(record, Record::GivenUp { .. }) && self.holds(id).is_some();
+            let reason = if has_time { super::allocation::STOPPED } else { KILLED };
+            self.end_steps(now, (id, array.index(*subtask)), reason, out);
         }
     }
 
-    fn end_steps(&mut self, now: Tick, (id, task): Script, out: &mut Vec<Action>) {
+    fn end_steps(&mut self, now: Tick, (id, task): Script, reason: StopReason, out: &mut Vec<Action>) {
         self.steps.counts.remove(&(id, task));
         // An allocation stops its jobs itself.
         let Some(index) = task else { return };
-        for step in self.steps.of_run((id, task)).chain(self.jobs_of_task(id, index)).collect::<Vec<_>>() {
-            self.stop_job(now, step, KILLED, format!("its task of array {id} has ended"), out);
+        // A rerun waits only for the steps of srun.
+        let others = self.jobs_of_task(id, index).map(|job| (job, KILLED));
+        let steps = self.steps.of_run((id, task)).map(|step| (step, reason));
+        for (step, reason) in steps.chain(others).collect::<Vec<_>>() {
+            self.stop_job(now, step, reason, format!("its task of array {id} has ended"), out);
         }
     }
 }

@@ -34,6 +34,11 @@ impl Cluster {
     /// A step has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped for that.
     pub(super) fn interrupt_script(&mut self, step: JobId, node: NodeId, out: &mut Vec<Action>) -> bool {
         let Some(((id, task), ..)) = self.step_wants(step) else { return false };
+        if self.is_leaving(id) && self.requeues_script(step) {
+            // The script may have ended before the signal of its stop, but without this step's work.
+            let subtask = self.script_of(step, task).and_then(|(_, subtask)| subtask);
+            self.note_stop_known(id, subtask, out);
+        }
         let Some((subtask, attempt)) = self.current_run(id, task) else { return false };
         if self.has_lost_step(id, subtask, attempt) {
             return true;
@@ -49,6 +54,32 @@ impl Cluster {
         self.jobs.entry(id).and_modify(|live| live.faults_mut().trouble = why);
         self.unsettled_scripts.insert(id);
         true
+    }
+
+    /// Whether a job is a step whose script does not outlive the loss of its tasks.
+    pub(super) fn requeues_script(&self, step: JobId) -> bool {
+        let script = self.step_wants(step).and_then(|((script, _), ..)| self.durable.jobs.get(&script));
+        script.is_some_and(|script| !script.wants.no_kill)
+    }
+
+    /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
+    /// step never meets a later run than its own.
+    pub(super) fn has_steps_of_lost_run(&self, id: JobId) -> bool {
+        if !self.steps.has_any_of(id) {
+            return false;
+        }
+        let array = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref());
+        let (Some(array), Some(kept)) = (array, self.durable.jobs.get(&id)) else { return false };
+        let mut lost = kept.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
+        lost.any(|(subtask, _)| self.steps.of_run((id, array.index(*subtask))).next().is_some())
+    }
+
+    /// The last step of a script or task has ended. An array may have waited for that.
+    pub(super) fn allow_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        let kept = self.durable.jobs.get(&id);
+        if kept.is_some_and(|kept| !kept.incidents().interruptions.is_empty()) && self.is_array(id) {
+            self.apply_rules(now, id, out);
+        }
     }
 
     /// The attempt of a script or task that runs, or may run, and is not being ended.

@@ -128,6 +128,7 @@ impl Cluster {
         if self.jobs.get(&id).is_none_or(|live| live.ended.is_some()) {
             return;
         }
+        self.is_dirty |= super::interactive::is_interactive(&kept.wants);
         self.set_due(id, |live| {
             let was_followed = live.followers > 0;
             live.followers = count;
@@ -142,36 +143,37 @@ impl Cluster {
 
     /// Handles a job's deadlines that have passed.
     pub(super) fn on_job_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
-        let may_be_paused = self.is_run_time_open(now, id);
+        if self.jobs.get(&id).and_then(|live| live.time_due).is_some_and(|due| due <= now) {
+            let later = self.is_run_time_open(now, id).then_some(now + DEFERRAL_NS);
+            self.set_due(id, |live| live.time_due = later);
+            if later.is_none() {
+                self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
+            }
+        }
+        self.on_command_due(now, id, out);
+        self.due_jobs.extend(self.jobs.get(&id).and_then(|live| live.due()).map(|due| (due, id)));
+    }
+
+    /// Stops a job whose command has been gone for too long.
+    pub(super) fn on_command_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+        const SIGHUP: u8 = 1;
+        if self.jobs.get(&id).and_then(|live| live.orphan_due).is_none_or(|due| due > now) {
+            return;
+        }
         // A step's dcrun is paused with its script.
         let may_be_cut_off = self.is_isolated(now)
-            || self.allocation_of(id).is_some_and(|script| self.is_out_of_touch(now, script));
-        let Some(live) = self.jobs.get_mut(&id) else { return };
-        let is_due = |due: Option<Tick>| due.is_some_and(|due| due <= now);
-        if may_be_paused && is_due(live.time_due) {
-            live.time_due = Some(now + DEFERRAL_NS);
-        }
-        if may_be_cut_off && is_due(live.orphan_due) {
-            live.orphan_due = Some(now + self.config.client_lost_ns.max(DEFERRAL_NS));
-        }
-        let (orphan, time) = (is_due(live.orphan_due), is_due(live.time_due));
-        if orphan {
-            live.orphan_due = None;
-        }
-        if time {
-            live.time_due = None;
-        }
-        if let Some(due) = live.due() {
-            self.due_jobs.insert((due, id));
-        }
-        if time {
-            self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
-        }
-        if orphan {
-            const SIGHUP: u8 = 1;
+            || self.allocation_of(id).is_some_and(|script| script != id && self.is_out_of_touch(now, script));
+        let later = may_be_cut_off.then(|| now + self.config.client_lost_ns.max(DEFERRAL_NS));
+        self.set_due(id, |live| live.orphan_due = later);
+        if later.is_none() {
+            // The placeholder of an interactive job ignores SIGHUP.
+            let (reason, command) = match self.lacks_command(id) {
+                true => (super::allocation::STOPPED, "srun or salloc"),
+                false => (StopReason::Signal(SIGHUP), "dcrun"),
+            };
             let s = self.config.client_lost_ns / 1_000_000_000;
-            let why = format!("no dcrun has followed it for {s} s (client_lost in dc.toml)");
-            self.stop_job(now, id, StopReason::Signal(SIGHUP), why, out);
+            let why = format!("no {command} has followed it for {s} s (client_lost in dc.toml)");
+            self.stop_job(now, id, reason, why, out);
         }
     }
 

@@ -4,7 +4,7 @@ use super::durable::JobPhase;
 use super::event::Action;
 use super::gang::{Flight, Gang};
 use super::gang_lists::{lists, needs_of};
-use super::on::End;
+use super::on::{End, SIGTERM};
 use super::parts::Spread;
 use super::spec::Need;
 use super::take_up::Adopted;
@@ -193,7 +193,7 @@ impl Job {
             },
         };
         flight.seats[at] = Some(placement.clone());
-        let is_stopped = flight.is_stopped();
+        let (is_stopped, is_given_up) = (flight.is_stopped(), flight.given_up.is_some());
         self.live.unknown.remove(subtask);
         if self.durable.entries[subtask.index()].phase == Phase::Granted {
             let (cpus, node) = (placement.cpus.clone(), placement.node);
@@ -203,6 +203,7 @@ impl Job {
         self.live.on_launched(Running { subtask, attempt, rank, placement, number, behind, follower });
         let signal = match self.durable.phase {
             JobPhase::Stopping(reason) => Some(self.stop_signal(reason)),
+            _ if is_given_up => Some(self.signal_after_loss()),
             _ => is_stopped.then_some(SIGKILL),
         };
         if let Some(signal) = signal {
@@ -241,8 +242,13 @@ impl Job {
         if flight.ends.len() == count {
             self.on_gang_over(out);
         } else {
-            self.stop_gang(SIGKILL, out);
+            self.stop_gang(self.signal_after_loss(), out);
         }
+    }
+
+    /// The signal for the ranks that are left when others are lost.
+    fn signal_after_loss(&self) -> u8 {
+        if self.rules.requeues_script { SIGTERM } else { SIGKILL }
     }
 }
 

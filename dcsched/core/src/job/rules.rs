@@ -11,6 +11,8 @@ pub(crate) struct Rules {
     pub no_requeue: bool,
     /// A step's tasks on a lost node fail, and its other tasks run on.
     pub no_kill: bool,
+    /// A step that loses tasks takes its script's run with it, so its other tasks get time to save their work.
+    pub requeues_script: bool,
     /// This run was stopped for another job, and not at the user's request.
     pub is_preempted: bool,
     /// Nothing is launched and free cores are released; running attempts go on.

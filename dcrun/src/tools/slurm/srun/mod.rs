@@ -17,7 +17,7 @@ use crate::setup::Surroundings;
 use crate::signals::Signals;
 use crate::tools::Failed;
 use crate::{pty, remote, request, words};
-use dc_client::{ALLOCATION_VARIABLE, Connection, Target};
+use dc_client::{ALLOCATION_VARIABLE, ClusterError, Connection, Target};
 use dc_model::slurm::{OWN_JOB, job_and_task, job_id};
 use options::Cli;
 use std::os::unix::process::CommandExt;
@@ -140,7 +140,10 @@ fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Resul
         match failed {
             Failed::Own(_) => {
                 // A scheduler without steps does not know their section of the job record.
-                let why = outage::reason(&failed);
+                let why = match outage::cluster_error(&failed) {
+                    Some(ClusterError::Signal(signal)) => format!("srun was stopped by signal {signal}"),
+                    _ => outage::reason(&failed),
+                };
                 let why = if why.contains("record cannot be read") {
                     "the scheduler must be upgraded for srun"
                 } else {

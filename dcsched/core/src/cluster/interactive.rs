@@ -1,0 +1,44 @@
+//! Interactive jobs: those of salloc, and of an srun outside of a job. The command runs on another host, and the job's
+//! script is a placeholder that only waits. docs/cluster-states.md has the table.
+
+use super::{Cluster, JobId};
+use dc_model::SubtaskId;
+use dc_model::cluster::Wants;
+
+/// Batch scripts are always detached.
+pub(super) fn is_interactive(wants: &Wants) -> bool {
+    !wants.detached && wants.no_requeue && wants.holds.is_some()
+}
+
+impl Cluster {
+    /// Whether no command is connected to an interactive job. It gets no nodes then, and preempts nobody.
+    pub(super) fn lacks_command(&self, id: JobId) -> bool {
+        self.job(id).is_some_and(|view| is_interactive(view.wants()) && view.followers() == 0)
+    }
+
+    /// Whether such a job's command was connected before. After a restart of the scheduler it may just be late.
+    pub(super) fn has_lost_command(&self, id: JobId) -> bool {
+        self.lacks_command(id) && self.jobs.get(&id).is_some_and(|live| live.was_followed)
+    }
+
+    /// Whether an interactive job with `--no-kill` holds a node that can run its placeholder.
+    pub(super) fn can_move_placeholder(&self, id: JobId) -> bool {
+        let is_left = |node: &_| self.is_in_service(*node) && !self.cannot_run(*node, id);
+        self.has_movable_placeholder(id) && self.holds(id).is_some_and(|holds| holds.keys().any(is_left))
+    }
+
+    /// Whether such a job's placeholder was lost, and is not launched again yet.
+    pub(super) fn has_lost_placeholder(&self, id: JobId) -> bool {
+        let interruption = || self.job(id)?.interruption(SubtaskId(0))?.attempt;
+        self.has_movable_placeholder(id) && interruption().is_some() && !self.is_leaving(id)
+    }
+
+    /// Whether a lost placeholder is about to be launched on another of the job's nodes. The job's steps run on.
+    pub(super) fn is_moving_placeholder(&self, id: JobId) -> bool {
+        self.has_lost_placeholder(id) && self.can_move_placeholder(id)
+    }
+
+    fn has_movable_placeholder(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.no_kill && is_interactive(&kept.wants))
+    }
+}

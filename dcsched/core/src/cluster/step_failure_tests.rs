@@ -1,0 +1,119 @@
+//! Scripts whose srun steps lose a node.
+
+use super::{FIRST, SECOND, World, script, spec};
+use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
+use dc_model::cluster::{Change, ClusterRecord, NodeWants, StepWants, Wants};
+use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason};
+
+impl World {
+    /// Submits an srun of one task on each of these nodes. It is detached, and so needs no command.
+    pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
+        let (key, record) = ([self.cluster.last_job() as u8 + 1; 16], vec![1; nodes.len()]);
+        let told = Told::of(spec(&record).with(|options| {
+            (options.is_step, options.mpi, options.failure.keep_going) = (true, Some(MpiFamily::Pmi), true);
+            options.distribution = Distribution::Block;
+        }));
+        let only = nodes.iter().map(|node| format!("n{node}")).collect();
+        let wants = Wants {
+            allocation: Some(script),
+            step: Some(StepWants { task, ..StepWants::default() }.into()),
+            nodes: NodeWants { nodes_min: nodes.len() as u32, only, ..NodeWants::default() },
+            detached: true,
+            no_kill: true,
+            ..Wants::default()
+        };
+        let job =
+            Submission { uuid: JobUuid(key), key, uid: 1, wants: wants.into(), record: record.into(), told };
+        self.step(Event::Submit { request: 1, job: Box::new(job) });
+        self.sync();
+        let step = self.cluster.job_by_uuid(JobUuid(key)).unwrap();
+        for running in self.cluster.job(step).unwrap().job().unwrap().all_running() {
+            let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
+            self.launched.insert((step, running.subtask), launch);
+        }
+        assert_eq!(self.nodes_of(step), nodes);
+        step
+    }
+
+    /// The different signals that were ordered for a job.
+    pub(super) fn signals(&self, id: JobId) -> Vec<u8> {
+        let signal = |action: &Action| match action {
+            Action::Stop { job, signal, .. } if *job == self.uuid(id) => Some(*signal),
+            _ => None,
+        };
+        let mut signals: Vec<_> = self.seen.iter().filter_map(signal).collect();
+        signals.dedup();
+        signals
+    }
+
+    fn has_rerun(&self, job: JobId) -> bool {
+        self.launched.get(&(job, FIRST)).is_some_and(|(_, attempt, ..)| *attempt > Attempt(1))
+    }
+}
+
+#[test]
+fn a_script_that_is_stopped_after_mpirun_has_lost_a_node_does_not_complete() {
+    let requeue = |job| Event::Change { job, change: Change { requeue: true, ..Change::default() }.into() };
+    let stops: [(&dyn Fn(JobId) -> Event, _); 3] = [
+        (&|job| Event::Cancel { jobs: vec![job] }, Some(EndState::Cancelled)),
+        (&|job| Event::Stop { job, reason: StopReason::TimeLimit }, Some(EndState::Timeout)),
+        // A preemption requeues too.
+        (&requeue, None),
+    ];
+    for (stop, state) in stops {
+        for is_lost in [true, false] {
+            let mut world = World::of_nodes(3);
+            let job = world.batch(1, 1, script(2));
+            let step = world.srun(job, None, &[1, 2]);
+            world.ends(job, 0, Outcome::Exited(0));
+            world.obeys_stop(step, 0);
+            world.step(stop(job));
+            if is_lost {
+                world.pass(80, &[1, 3]);
+                assert_eq!((world.end_state(job), world.has_rerun(job)), (state, state.is_none()));
+            } else {
+                // The script has only left a step behind.
+                world.obeys_stop(step, 1);
+                assert_eq!(world.end_state(job), Some(EndState::Completed));
+            }
+        }
+    }
+}
+
+#[test]
+fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
+    for (tasks, lost, left) in [(1, 1, 2), (1, 2, 1), (2, 1, 2), (2, 2, 1)] {
+        let mut world = World::of_nodes(3);
+        let job = world.batch(1, tasks, script(2));
+        let step = world.srun(job, (tasks > 1).then_some(0), &[1, 2]);
+        world.pass(80, &[left, 3]);
+        if lost == 2 {
+            world.obeys_stop(job, 0);
+        }
+        world.pass(5, &[left, 3]);
+        let case = format!("{tasks} tasks, without node {lost}");
+        assert_eq!((world.signals(step), world.has_rerun(job)), (vec![15], false), "{case}");
+
+        world.obeys_stop(step, left - 1);
+        world.wait(SECOND);
+        assert!(world.launched.keys().any(|(id, _)| *id == job), "{case}");
+        assert!(world.has_rerun(job) || tasks > 1, "{case}");
+        let is_rerun_stopped =
+            |record: &_| matches!(record, ClusterRecord::StepLost { attempt: Attempt(2..), .. });
+        assert!(!world.records.iter().any(is_rerun_stopped), "{case}");
+    }
+}
+
+#[test]
+fn the_step_of_a_lost_task_does_not_stop_its_rerun() {
+    let mut world = World::of_nodes(3);
+    let job = world.batch(1, 2, script(2));
+    let step = world.srun(job, Some(0), &[1, 2]);
+    world.pass(80, &[2, 3]);
+    world.obeys_stop(step, 1);
+    // The next task may come first.
+    if !world.has_rerun(job) {
+        world.ends(job, 1, Outcome::Exited(0));
+    }
+    assert_eq!((world.has_rerun(job), world.signals(job)), (true, vec![]));
+}
