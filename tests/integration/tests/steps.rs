@@ -145,3 +145,17 @@ fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
     "#;
     assert_lines(&login(&small, "", commands), "CANCELLED | CANCELLED");
 }
+
+#[test]
+fn a_step_that_never_ran_names_its_job() {
+    let job = r#"
+        srun sh -c 'touch up; exec sleep 600' 2>/dev/null & after up
+        (srun true 2>said; touch over) &
+        until grep -qs retrying said; do sleep 0.05; done
+    "#;
+    let commands = "salloc -Q bash job; after over; grep failed said";
+    assert_lines(
+        &login(&Small::start(), job, commands),
+        "srun: error: the step of job 1 has failed: its allocation 1 has ended",
+    );
+}

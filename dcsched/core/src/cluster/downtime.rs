@@ -165,7 +165,9 @@ impl Cluster {
             Vec::new()
         };
         let unknown = job.unknown_on(node).into_iter().map(|(subtask, _)| subtask);
-        let subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
+        let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
+        // The steps of an interactive job run on without its placeholder.
+        subtasks.retain(|_| !self.can_move_placeholder(id));
         let holds = self.holds(id).filter(|holds| holds.contains_key(&node));
         if subtasks.is_empty() && holds.is_none() {
             return;

@@ -38,6 +38,11 @@ impl Cluster {
         self.has_lost_placeholder(id) && self.can_move_placeholder(id)
     }
 
+    /// Whether a job's latest launch is that of a moved placeholder, and so not the job's beginning.
+    pub(super) fn has_moved_placeholder(&self, id: JobId) -> bool {
+        self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.reruns() > 0)
+    }
+
     fn has_movable_placeholder(&self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.no_kill && is_interactive(&kept.wants))
     }

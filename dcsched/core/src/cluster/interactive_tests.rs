@@ -100,6 +100,17 @@ fn with_no_kill_a_job_goes_on_with_the_nodes_that_are_left() {
 }
 
 #[test]
+fn the_clock_of_a_job_with_no_kill_runs_on_without_its_first_node() {
+    let mut world = World::of_nodes(2);
+    let job = world.salloc(Wants { no_kill: true, ..script(2) });
+    world.pass(99, &[2]);
+    assert!(!world.has_stopped());
+    world.pass(2, &[2]);
+    world.obeys_stop(job, 0);
+    assert_eq!(world.end_state(job), Some(EndState::Timeout));
+}
+
+#[test]
 fn a_job_fails_with_its_first_node_without_no_kill_and_with_its_last_one_in_any_case() {
     for (no_kill, heard) in [(false, &[2, 3][..]), (true, &[3])] {
         let mut world = World::of_nodes(3);

@@ -66,7 +66,7 @@ impl Cluster {
     pub(super) fn credit_delayed_launch(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let began = self.durable.allocations.get(&id).and_then(|held| held.began);
         let ns = began.map_or(0, |began| now.saturating_sub(began));
-        if ns >= DEFERRAL_NS && !self.is_array(id) {
+        if ns >= DEFERRAL_NS && !self.is_array(id) && !self.has_moved_placeholder(id) {
             self.commit(ClusterRecord::Paused { job: id, until: now, ns }, out);
             self.limit_allocation(id);
         }

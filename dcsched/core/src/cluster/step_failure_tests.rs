@@ -1,9 +1,9 @@
 //! Scripts whose srun steps lose a node.
 
-use super::{FIRST, SECOND, World, script, spec};
+use super::{SECOND, World, script, spec};
 use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
-use dc_model::cluster::{Change, ClusterRecord, NodeWants, StepWants, Wants};
-use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason};
+use dc_model::cluster::{Change, NodeWants, StepWants, Wants};
+use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason, SubtaskId};
 
 impl World {
     /// Submits an srun of one task on each of these nodes. It is detached, and so needs no command.
@@ -47,7 +47,7 @@ impl World {
     }
 
     fn has_rerun(&self, job: JobId) -> bool {
-        self.launched.get(&(job, FIRST)).is_some_and(|(_, attempt, ..)| *attempt > Attempt(1))
+        self.launched.iter().any(|((id, _), (_, attempt, ..))| *id == job && *attempt > Attempt(1))
     }
 }
 
@@ -85,10 +85,11 @@ fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
     for (tasks, lost, left) in [(1, 1, 2), (1, 2, 1), (2, 1, 2), (2, 2, 1)] {
         let mut world = World::of_nodes(3);
         let job = world.batch(1, tasks, script(2));
-        let step = world.srun(job, (tasks > 1).then_some(0), &[1, 2]);
+        (0..tasks - 1).for_each(|task| world.ends(job, task, Outcome::Exited(0)));
+        let step = world.srun(job, (tasks > 1).then_some(1), &[1, 2]);
         world.pass(80, &[left, 3]);
         if lost == 2 {
-            world.obeys_stop(job, 0);
+            world.obeys_stop(job, tasks - 1);
         }
         world.pass(5, &[left, 3]);
         let case = format!("{tasks} tasks, without node {lost}");
@@ -96,11 +97,7 @@ fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
 
         world.obeys_stop(step, left - 1);
         world.wait(SECOND);
-        assert!(world.launched.keys().any(|(id, _)| *id == job), "{case}");
-        assert!(world.has_rerun(job) || tasks > 1, "{case}");
-        let is_rerun_stopped =
-            |record: &_| matches!(record, ClusterRecord::StepLost { attempt: Attempt(2..), .. });
-        assert!(!world.records.iter().any(is_rerun_stopped), "{case}");
+        assert!(world.has_rerun(job), "{case}");
     }
 }
 
@@ -108,12 +105,10 @@ fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
 fn the_step_of_a_lost_task_does_not_stop_its_rerun() {
     let mut world = World::of_nodes(3);
     let job = world.batch(1, 2, script(2));
-    let step = world.srun(job, Some(0), &[1, 2]);
+    world.ends(job, 0, Outcome::Exited(0));
+    let step = world.srun(job, Some(1), &[1, 2]);
     world.pass(80, &[2, 3]);
     world.obeys_stop(step, 1);
-    // The next task may come first.
-    if !world.has_rerun(job) {
-        world.ends(job, 1, Outcome::Exited(0));
-    }
-    assert_eq!((world.has_rerun(job), world.signals(job)), (true, vec![]));
+    world.wait(SECOND);
+    assert_eq!((world.launched[&(job, SubtaskId(1))].1, world.signals(job)), (Attempt(2), vec![]));
 }

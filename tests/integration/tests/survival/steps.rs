@@ -171,6 +171,7 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
         assert_eq!(found, ((state.to_owned(), reruns), done.to_owned(), last), "{name}: {out}");
         let is_stopped = out.contains("is stopped: an srun step has lost n3");
         assert!(is_stopped || !["srun", "later", "no-requeue"].contains(&name), "{name}: {out}");
+        assert!(name != "survivors" || out.contains("srun: error: Node failure on n3\n"), "{out}");
     }
     cluster.ends_clean();
 }
