@@ -3,12 +3,22 @@
 use super::{SECOND, World, script, spec};
 use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
 use dc_model::cluster::{Change, NodeWants, StepWants, Wants};
-use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason, SubtaskId};
+use dc_model::job::Array;
+use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason};
 
 impl World {
+    fn submit_told(&mut self, record: &[u8], wants: Wants, told: Told) -> JobId {
+        let key = [self.cluster.last_job() as u8 + 1; 16];
+        let job =
+            Submission { uuid: JobUuid(key), key, uid: 1, wants: wants.into(), record: record.into(), told };
+        self.step(Event::Submit { request: 1, job: Box::new(job) });
+        self.sync();
+        self.cluster.job_by_uuid(JobUuid(key)).unwrap()
+    }
+
     /// Submits an srun of one task on each of these nodes. It is detached, and so needs no command.
     pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
-        let (key, record) = ([self.cluster.last_job() as u8 + 1; 16], vec![1; nodes.len()]);
+        let record = vec![1; nodes.len()];
         let told = Told::of(spec(&record).with(|options| {
             (options.is_step, options.mpi, options.failure.keep_going) = (true, Some(MpiFamily::Pmi), true);
             options.distribution = Distribution::Block;
@@ -22,11 +32,7 @@ impl World {
             no_kill: true,
             ..Wants::default()
         };
-        let job =
-            Submission { uuid: JobUuid(key), key, uid: 1, wants: wants.into(), record: record.into(), told };
-        self.step(Event::Submit { request: 1, job: Box::new(job) });
-        self.sync();
-        let step = self.cluster.job_by_uuid(JobUuid(key)).unwrap();
+        let step = self.submit_told(&record, wants, told);
         for running in self.cluster.job(step).unwrap().job().unwrap().all_running() {
             let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
             self.launched.insert((step, running.subtask), launch);
@@ -102,13 +108,16 @@ fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
 }
 
 #[test]
-fn the_step_of_a_lost_task_does_not_stop_its_rerun() {
-    let mut world = World::of_nodes(3);
-    let job = world.batch(1, 2, script(2));
-    world.ends(job, 0, Outcome::Exited(0));
-    let step = world.srun(job, Some(1), &[1, 2]);
-    world.pass(80, &[2, 3]);
+fn the_step_of_a_lost_task_neither_meets_nor_stops_its_rerun() {
+    // Two tasks at a time, so the array as a whole is not requeued.
+    let mut world = World::of_nodes(5);
+    let told = Told::of(spec(&[1, 1]).with(|options| options.array = Array::of(vec![0, 1]).ok()));
+    let wants = Wants { nodes: NodeWants { ranks_per_node: 1, ..NodeWants::default() }, ..script(4) };
+    let job = world.submit_told(&[1, 1], wants, told);
+    let step = world.srun(job, Some(0), &[1, 3]);
+    world.pass(80, &[2, 3, 4, 5]);
+    let has_met = world.has_rerun(job);
     world.obeys_stop(step, 1);
-    world.wait(SECOND);
-    assert_eq!((world.launched[&(job, SubtaskId(1))].1, world.signals(job)), (Attempt(2), vec![]));
+    assert_eq!((has_met, world.has_rerun(job)), (false, true));
+    assert_eq!((world.signals(step), world.signals(job)), (vec![15], vec![]));
 }
