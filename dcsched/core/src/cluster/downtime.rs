@@ -201,14 +201,14 @@ impl Cluster {
 
     /// Since when a job has only waited for a node that is down `since`; `None` if it has gone on without that node.
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-        let live = self.jobs.get(&id)?;
+        let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
         let there =
             job.launched_in(|part| live.parts.node_of(part) == Some(node)).len() + job.unknown_on(node).len();
         match there {
             0 => None,
-            // The other ranks of an MPI job only wait for the lost ones.
-            _ if job.spec().is_gang() => Some(since),
+            // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
+            _ if job.spec().is_gang() && !self.durable.jobs.get(&id)?.wants.no_kill => Some(since),
             _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
         }
     }
