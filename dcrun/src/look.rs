@@ -20,6 +20,8 @@ pub fn plan(
     // Other programs' formats and described machines are about one host's CPUs.
     let offer =
         (format.is_none() && machine.must_be_here().is_ok()).then(|| offer(job, sched, view, at)).flatten();
+    let is_resumable = view.continues || offer.as_ref().is_none_or(|(_, is_private)| !is_private);
+    let offer = offer.map(|(offer, _)| offer);
     let planned = setup::plan_only(job, offer.as_ref(), view, at, machine)?;
     if let Some(format) = format {
         return written(export::write(format, job, &planned)?);
@@ -29,19 +31,18 @@ pub fn plan(
         return give_out_by(view, at, |out| show::plan::events(&record, &plan, &found, out));
     }
     let canvas = show::canvas::Canvas::of(|name| at.var(name));
-    let late = plan
-        .forecast
-        .as_ref()
-        .and_then(|forecast| show::late::line(forecast.makespan_ns, view.time_limit, slurm::ask_left()));
+    let late = plan.forecast.as_ref().and_then(|forecast| {
+        show::late::line(forecast.makespan_ns, view.time_limit, slurm::ask_left(), is_resumable)
+    });
     late.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|text| words::say(text));
     give_out_by(view, at, |out| show::plan::page(&record, &plan, &found, canvas, out))
 }
 
-/// The nodes that the job would run on; `None`: this machine.
-fn offer(job: &request::NewJob, sched: &Sched, view: &View, at: &Surroundings) -> Option<Offer> {
+/// The nodes that the job would run on, and whether their daemons end with it; `None`: this machine.
+fn offer(job: &request::NewJob, sched: &Sched, view: &View, at: &Surroundings) -> Option<(Offer, bool)> {
     let target = remote::find(sched, at).map_err(Error::from);
-    let offer = target
-        .and_then(|target| target.map(|target| remote::offer(&target, &job.nodes.wants, view)).transpose());
+    let ask = |target| remote::offer(&target, &job.nodes.wants, view).map(|offer| (offer, target.is_private));
+    let offer = target.and_then(|target| target.map(ask).transpose());
     offer.unwrap_or_else(|error| {
         words::say(&format!("{error}; the plan is for this machine"));
         None

@@ -138,6 +138,9 @@ fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine)
         Task::Resume { spool: None, force, merges, nodes, typed } => {
             let past = history::latest(at, "resume", history::to_resume)?;
             let task = match past.id {
+                Some(id) if matches!(sched, Sched::On(_)) => {
+                    return Err(RequestError::ResumeOnHosts { id }.into());
+                }
                 Some(id) => Task::ResumeJob { id, force, merges, detach: false },
                 None => Task::Resume { spool: Some(past.spool), force, merges, nodes, typed },
             };

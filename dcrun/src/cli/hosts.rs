@@ -10,7 +10,7 @@ pub struct HostOptions {
         long,
         alias = "machinefile",
         value_name = "FILE",
-        conflicts_with_all = ["sched", "local", "detach", "attach", "plan", "resume", "report", "list"],
+        conflicts_with_all = ["sched", "local", "detach", "attach", "plan", "report", "list"],
         help_heading = "Cluster"
     )]
     pub hostfile: Option<PathBuf>,

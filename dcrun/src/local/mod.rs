@@ -100,7 +100,15 @@ pub fn run(session: Session<'_>, ready: Ready) -> Result<u8, Error> {
     let (slots, launcher) = (Cores::here(job.spec()).slots(), prepared.inputs.launcher.clone());
     let replica = Replica::here(job.shared_spec(), job.durable().clone(), job.cost().clone());
     let directory = Some(spool.path().to_owned());
-    let start = Start { prepared, replica, slots, hello: hello.clone(), directory, at_scheduler: None };
+    let start = Start {
+        prepared,
+        replica,
+        slots,
+        hello: hello.clone(),
+        directory,
+        at_scheduler: None,
+        is_resumable: true,
+    };
     run::run(session, start, |mut front| {
         let mailbox = Mailbox::new()?;
         front.attach(crew.output);

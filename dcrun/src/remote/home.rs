@@ -15,6 +15,19 @@ use dc_spool::spool::Spool;
 use dcsched_core::job::{JobPhase, Phase};
 use std::io;
 
+/// The last line of a job whose work goes with the daemons of a host file or an allocation.
+const NOT_KEPT: &str = "the job cannot be resumed: its checkpoints and results are not kept; start it with --continue DIR, \
+                        on a file system that all nodes share, to keep them";
+
+/// The line at the start of such a job, if the user has named its directory.
+pub fn spool_warning(directory: &std::path::Path) -> String {
+    let directory = quoted(directory);
+    format!(
+        "--spool {directory} gets only the results that are merged, and the job cannot be resumed from it: \
+         --continue {directory} keeps checkpoints and results there, if all nodes share it"
+    )
+}
+
 impl From<Told> for Notice {
     fn from(told: Told) -> Self {
         Self::Journal(told)
@@ -70,6 +83,7 @@ impl Remote {
     pub(super) fn leave_files(&mut self, status: Option<u8>) -> Left {
         let (has_failed, keep) = (status != Some(exit::OK), self.front.view.keep);
         let mut advice = format!("resume with: {}", self.resume_command());
+        let mut is_work_lost = false;
         let can_resume = match self.home.take() {
             Some(Home { spool, journal, .. }) if has_failed || keep => {
                 if self.front.view.continues {
@@ -89,7 +103,13 @@ impl Remote {
             }
             None if status.is_none() => false,
             None => {
-                let can_resume = self.has_left_work();
+                is_work_lost = self.target.is_private && self.has_work_to_resume();
+                let can_resume = self.has_left_work() && !self.target.is_private;
+                if can_resume && self.named_spool {
+                    let directory = quoted(&self.results_dir);
+                    self.front
+                        .say_if_not_quiet(format!("the job's files are on its nodes, not in {directory}"));
+                }
                 self.remove_copies(can_resume);
                 can_resume
             }
@@ -97,19 +117,22 @@ impl Remote {
         Left {
             status: status.unwrap_or(exit::DC_ERROR),
             is_kept: can_resume || keep,
-            advice: can_resume.then_some(advice),
+            advice: can_resume.then_some(advice).or_else(|| is_work_lost.then(|| NOT_KEPT.to_owned())),
         }
     }
 
-    /// Whether the scheduler keeps something of the job to go on from.
+    /// Whether the scheduler has something of the job to go on from.
     fn has_left_work(&self) -> bool {
         let state = self.front.job.durable();
         let has_work = self.has_checkpoints
             || state.entries.iter().any(|entry| matches!(entry.phase, Phase::Computed | Phase::Merging));
-        has_work
-            && state.phase != JobPhase::Ended(exit::OK)
-            && !self.target.is_private
-            && !self.front.record.is_short()
+        has_work && state.phase != JobPhase::Ended(exit::OK) && !self.front.record.is_short()
+    }
+
+    /// Whether the job has left work that its user would miss. Most jobs without any are no more than commands.
+    fn has_work_to_resume(&self) -> bool {
+        self.has_left_work()
+            && (self.has_checkpoints || self.named_spool || self.front.record.has_work_to_keep())
     }
 
     /// Removes the directory that results were copied into, unless a resume needs the domain in it. A copy that cannot be

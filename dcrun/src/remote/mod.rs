@@ -168,11 +168,9 @@ fn follow(
     let mut replica = Replica::new(Arc::new(spec), prepared.outlook.seed());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);
-    if target.is_private
-        && home.is_none()
-        && has_submitted
-        && session.view.verbosity > crate::request::Verbosity::Quiet
-    {
+    let is_resumable = !target.is_private || home.is_some();
+    if !is_resumable && has_submitted && session.view.verbosity > crate::request::Verbosity::Quiet {
+        spool.map(home::spool_warning).iter().for_each(|text| words::say(text));
         stranded::warning(record, replica.spec(), &nodes).iter().for_each(|text| words::say(text));
     }
     replica.on_nodes(nodes);
@@ -208,6 +206,7 @@ fn follow(
         has_input,
         role,
     };
-    let start = Start { prepared, replica, slots, hello, directory, at_scheduler: Some((id, place)) };
+    let start =
+        Start { prepared, replica, slots, hello, directory, at_scheduler: Some((id, place)), is_resumable };
     run::run(session, start, |front| Remote::new(front, parts))
 }

@@ -229,7 +229,7 @@ fn send(
 
 fn detached(id: u64, job: &ClusterJob, session: &Session<'_>) -> Result<u8, Error> {
     let record = &job.prepared.record;
-    announce(&job.prepared, &session.view);
+    announce(&job.prepared, &session.view, true);
     let _ = Log::begin(record, Path::new(""), Some(id), session.at);
     if session.view.verbosity > Verbosity::Quiet {
         let merges = if record.options.merges.is_empty() { "" } else { ", and merges its results" };

@@ -159,6 +159,10 @@ pub enum RequestError {
     /// An option that cannot be changed at a resume.
     #[error("{option} cannot be given with --resume: the job goes on as it was started")]
     FixedAtStart { option: &'static str },
+    #[error(
+        "the latest job here, {id}, has its files on a cluster's nodes: --resume with --hostfile needs a directory"
+    )]
+    ResumeOnHosts { id: u64 },
     #[error("--resume takes no kernel: the job goes on with the one it was started with")]
     KernelWithResume,
     /// A plan of a run that has begun.

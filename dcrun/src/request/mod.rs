@@ -121,7 +121,9 @@ impl Request {
         }
         let absent =
             cli.resume.iter().flatten().find(|given| !has_job(given) && cli.report.is_none() && !cli.list);
-        if let Some(id) = absent.and_then(|given| digits(given.to_str()?)).filter(|_| cli.attach.is_none()) {
+        // The scheduler of a host file is new, and knows no job by its number.
+        let may_be_number = cli.attach.is_none() && cli.hosts.hostfile.is_none();
+        if let Some(id) = absent.and_then(|given| digits(given.to_str()?)).filter(|_| may_be_number) {
             let detach = std::mem::take(&mut cli.detach);
             check_resume(&cli)?;
             let task = Task::ResumeJob { id, force: cli.force, merges: merges(&cli)?, detach };

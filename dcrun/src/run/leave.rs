@@ -50,7 +50,8 @@ impl<B: Backend> Run<B> {
         let merges = front.job.spec().has_merge() && !is_partial;
         front.tell_status(job_status, merges);
         if merges && front.tally.failed > 0 {
-            front.say_if_not_quiet("--partial merges the available results, also with --resume");
+            let later = if self.is_resumable { ", also with --resume" } else { "" };
+            front.say_if_not_quiet(format!("--partial merges the available results{later}"));
         }
         // The back end may wait for a disk that hangs: only a later signal ends dcrun then.
         while self.signals.next().is_some() {}
@@ -77,11 +78,15 @@ impl<B: Backend> Run<B> {
             Some(of_step) => (of_step, None),
             None => (status, advice),
         };
-        self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept));
+        self.log.iter().for_each(|log| log.end(front.account.standing(false), is_kept && self.is_resumable));
         front.tell_report();
         tell_kept(front, &kept);
         front.tell_end(status, is_kept);
-        if advice.is_some() && cut.is_none() && front.record.options.failure.protects_files {
+        if advice.is_some()
+            && self.is_resumable
+            && cut.is_none()
+            && front.record.options.failure.protects_files
+        {
             front.say(crate::show::failure::RESUME_OVERWRITES);
         }
         if cut.is_some() {

@@ -56,7 +56,7 @@ impl<B: Backend> Run<B> {
                 if refused.is_empty() {
                     Verdict::Merged(result.map_or_else(|failed| failed.status, |_| exit::OK))
                 } else {
-                    front.say(refused_text(&refused));
+                    front.say(refused_text(&refused, self.is_resumable));
                     Verdict::Refused(refused)
                 }
             }
@@ -90,14 +90,14 @@ pub(super) fn results_are(count: usize) -> String {
 }
 
 /// The message about results that a merge refuses.
-fn refused_text(subtasks: &[SubtaskId]) -> String {
+fn refused_text(subtasks: &[SubtaskId], is_resumable: bool) -> String {
     let shown: Vec<String> = subtasks.iter().take(REFUSED_SHOWN_MAX).map(SubtaskId::to_string).collect();
     let more = subtasks.len() - shown.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let plural = if subtasks.len() > 1 { "s" } else { "" };
-    format!(
-        "the result{plural} of subtask{plural} {}{more} will be computed again: fix the kernel, then \
-         resume, with --force if its file has changed",
-        shown.join(", ")
-    )
+    let advice = match is_resumable {
+        true => "will be computed again: fix the kernel, then resume, with --force if its file has changed",
+        false => "cannot be merged: fix the kernel, then run the job again",
+    };
+    format!("the result{plural} of subtask{plural} {}{more} {advice}", shown.join(", "))
 }

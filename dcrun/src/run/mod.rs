@@ -53,6 +53,8 @@ pub struct Start {
     pub directory: Option<PathBuf>,
     /// In a cluster: its number, and the scheduler's address.
     pub at_scheduler: Option<(u64, String)>,
+    /// Whether its checkpoints and results outlast this run.
+    pub is_resumable: bool,
 }
 
 struct Run<B> {
@@ -62,10 +64,11 @@ struct Run<B> {
     domain: Option<DomainFile>,
     learning: Option<Learning>,
     log: Option<Log>,
+    is_resumable: bool,
 }
 
 /// Prints what the user should know before anything runs.
-pub fn announce(prepared: &Prepared, view: &View) {
+pub fn announce(prepared: &Prepared, view: &View, is_resumable: bool) {
     let Prepared { record, outlook, .. } = prepared;
     if view.verbosity == Verbosity::Quiet {
         return;
@@ -81,7 +84,7 @@ pub fn announce(prepared: &Prepared, view: &View) {
     }
     let late = outlook
         .predicted_ns
-        .and_then(|ns| show::late::line(ns, view.time_limit, slurm::left_by_environment()));
+        .and_then(|ns| show::late::line(ns, view.time_limit, slurm::left_by_environment(), is_resumable));
     late.iter().for_each(|text| words::say(text));
 }
 
@@ -95,8 +98,8 @@ pub fn run<B: Backend>(
     make: impl FnOnce(Front) -> std::io::Result<B>,
 ) -> Result<u8, Error> {
     let Session { view, events, at, signals, began } = session;
-    let Start { prepared, replica: job, slots, hello, directory, at_scheduler } = start;
-    announce(&prepared, &view);
+    let Start { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable } = start;
+    announce(&prepared, &view, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued && !view.continues && prepared.account.next_run() <= 1;
     if begins_anew && prepared.record.has_work_to_keep() && view.verbosity > Verbosity::Quiet {
@@ -133,7 +136,7 @@ pub fn run<B: Backend>(
         ));
     }
 
-    let mut run = Run { backend, signals, hello, domain, learning: outlook.learning, log };
+    let mut run = Run { backend, signals, hello, domain, learning: outlook.learning, log, is_resumable };
     let finish = run.work();
     let notify = notify.filter(|_| matches!(finish, Finish::Job(_)));
     let front = run.backend.front();

@@ -5,9 +5,19 @@ use std::time::Duration;
 
 /// The job's own time limit, or the end of the Slurm job, whichever is earlier, against the predicted time.
 #[must_use]
-pub fn line(predicted_ns: u64, time_limit: Option<Duration>, slurm_left: Option<Duration>) -> Option<String> {
+pub fn line(
+    predicted_ns: u64,
+    time_limit: Option<Duration>,
+    slurm_left: Option<Duration>,
+    is_resumable: bool,
+) -> Option<String> {
     let limit_ns = time_limit.map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX));
+    let advice = match is_resumable {
+        true => "dcrun --resume then continues the job",
+        false => "the job can go on after that only if it is started with --continue DIR",
+    };
     past(predicted_ns, limit_ns, slurm_left.map(|left| left.as_secs()))
+        .map(|text| format!("{text}; {advice}"))
 }
 
 fn past(predicted_ns: u64, limit_ns: Option<u64>, slurm_left_s: Option<u64>) -> Option<String> {
@@ -15,11 +25,7 @@ fn past(predicted_ns: u64, limit_ns: Option<u64>, slurm_left_s: Option<u64>) -> 
     let slurm = slurm_left_s.map(|s| (s.saturating_mul(1_000_000_000), "the end of the Slurm job"));
     let (limit_ns, name) = own.into_iter().chain(slurm).min()?;
     (predicted_ns > limit_ns).then(|| {
-        format!(
-            "predicted to take {}, but {name} comes after {}; dcrun --resume then continues the job",
-            duration(predicted_ns),
-            duration(limit_ns)
-        )
+        format!("predicted to take {}, but {name} comes after {}", duration(predicted_ns), duration(limit_ns))
     })
 }
 

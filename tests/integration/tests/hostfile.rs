@@ -75,6 +75,24 @@ fn one_dcrun_uses_the_hosts_of_a_file() {
     lab.nothing_is_left();
 }
 
+#[test]
+fn the_advice_after_a_failure_is_true() {
+    let Some(lab) = Lab::start("a failed job with a host file") else { return };
+    let dcrun = |options: &str| lab.dcrun("n2:1\n").dir(lab.net.shared()).words(options);
+    let job = "-n 2 --result stdout --merge concat:all sh -c";
+    let script = "[ $DC_SUBTASK = 0 -o -e mended ] && echo $DC_SUBTASK $DC_ATTEMPT $(hostname)";
+    let said = dcrun(&format!("--spool job {job}")).arg(script).run().ends_with(1).err;
+    for part in ["--spool job gets only the results that are merged", "start it with --continue DIR"] {
+        assert!(said.contains(part) && !said.contains("--resume"), "{said}");
+    }
+    let said = dcrun(&format!("--continue job {job}")).arg(script).run().ends_with(1).err;
+    assert!(said.contains("also with --resume") && !said.contains("cannot be resumed"), "{said}");
+    lab.write("mended", "");
+    dcrun("--resume job").run().ends_with(0);
+    assert_eq!(fs::read_to_string(lab.net.shared().join("all")).unwrap(), "0 1 n2\n1 2 n2\n");
+    lab.nothing_is_left();
+}
+
 const DASK_CLIENT: &str = r#"
 import socket
 from distributed import Client
