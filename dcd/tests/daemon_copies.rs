@@ -203,6 +203,39 @@ fn a_checkpoint_of_an_attempt_that_may_still_run_is_never_taken() {
     assert_eq!(std::fs::read_to_string(&went_on).unwrap(), "0");
 }
 
+/// A job that has left a checkpoint on `a` and its copy on `b`, and is closed there, as after a preemption.
+fn waiting_job(three: &mut Three, dir: &Path) -> TestJob {
+    three.tell(&[0, 1, 2]);
+    let job = TestJob::quiet(dir);
+    three.run(0, &job, launch(1, &dir.join("went-on"), None));
+    three.talks[0].ended(job.uuid, 0, 1);
+    until("the copy", || copy_of(&three.nodes[1], job.uuid, STEPS).exists());
+    let starter = starter_of(&three.nodes[0].job(job.uuid));
+    three.talks[0].close(job.uuid, false);
+    until("the starter's end", || !lives(starter));
+    job
+}
+
+#[test]
+fn a_waiting_job_s_checkpoint_is_copied_again_when_either_node_is_lost() {
+    for (lost, others) in [(0, [1, 2]), (1, [0, 2])] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut three = Three::new(PARTNER);
+        let job = waiting_job(&mut three, dir.path());
+        three.nodes[lost].kill();
+        three.tell(&others);
+        until("the second copy", || copy_of(&three.nodes[2], job.uuid, STEPS).exists());
+        let results = three.nodes[2].state.join("copies").join(job.uuid.to_string()).join(layout::RESULT);
+        until("that of the result", || results.join(layout::result(SubtaskId(0), Attempt(1))).exists());
+        three.nodes[others[0]].kill();
+        three.tell(&[2]);
+        let went_on = dir.path().join("went-on");
+        three.run(2, &job, launch(2, &went_on, None));
+        assert_eq!(three.talks[2].ended(job.uuid, 0, 2).2, Outcome::Exited(0));
+        assert_eq!(std::fs::read_to_string(&went_on).unwrap(), STEPS.to_string());
+    }
+}
+
 #[test]
 fn in_a_shared_directory_all_nodes_have_them() {
     let dir = tempfile::tempdir().unwrap();

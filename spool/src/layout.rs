@@ -10,6 +10,8 @@ pub const JOB: &str = "job";
 pub const LOCK: &str = "lock";
 /// The directory of checkpoints, with one directory per subtask.
 pub const CKPT: &str = "ckpt";
+/// Among a subtask's copies on another node: the list of checkpoints that are not pruned.
+pub const HELD: &str = "held";
 pub const RESULT: &str = "result";
 /// The domain, where it came from a pipe: ranks and a resume read it here.
 pub const DOMAIN: &str = "domain";

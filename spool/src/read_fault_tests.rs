@@ -308,7 +308,7 @@ fn a_set_is_chosen_that_is_valid_and_the_newest_outlive_every_prune() {
     with_every_fault("prune sets", &faults, false, |sample, disk| {
         let prune = || {
             let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            Checkpoints::open(&spool, sample.job.uuid).ok()?.prune_sets(&[SUBTASK], 2, true).ok()
+            Checkpoints::open(&spool, sample.job.uuid).ok()?.prune_sets(&[SUBTASK], 2, &[]).ok()
         };
         let removed = prune();
         assert!(sample.checkpoint(5).exists() && sample.checkpoint(3).exists(), "{removed:?}");

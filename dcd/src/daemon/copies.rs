@@ -6,7 +6,7 @@
 use super::uplink::Identities;
 use super::workers::ResultSender;
 use super::{Answer, Daemon, Settings, StateDir, System};
-use crate::data::copies::{Copies, CopyTarget, FinishedResult, Store};
+use crate::data::copies::{Copies, CopyEvent, CopyTarget, FinishedResult, Store};
 use crate::data::nodes::Nodes;
 use crate::starter::client::JobDirs;
 use dc_config::{Keep, Partner};
@@ -85,7 +85,12 @@ pub(super) fn begin(
         (Keep::Partner, Partner::Named(name)) => Some(CopyTarget::Named(name.as_str().to_owned())),
     };
     let tls = own.map(|own| (own.endpoint.clone(), own.trust.clone()));
-    let notify = Box::new(move |job, text| answers.send(Answer::Notice { job, text }));
+    let notify = Box::new(move |job, event| {
+        answers.send(match event {
+            CopyEvent::Notice(text) => Answer::Notice { job, text },
+            CopyEvent::SetCopied(part) => Answer::SetCopied { job, part },
+        });
+    });
     Copies::begin(Nodes::new(&settings.name, tls), state.path(), job_dirs, target, notify)
 }
 
@@ -112,7 +117,7 @@ impl System {
 
     /// The store of copies kept for other nodes.
     pub(super) fn copy_store(&self) -> Store {
-        Store::new(self.state.path())
+        self.copies.store().clone()
     }
 
     /// Has a result copied, or remembers a failure.

@@ -76,6 +76,11 @@ enum Answer {
         job: JobUuid,
         number: u64,
     },
+    /// The checkpoints that this part of an exchange offers are copied, or need no copies.
+    SetCopied {
+        job: JobUuid,
+        part: dc_model::wire::Fence,
+    },
     /// A line for a job's user.
     Notice {
         job: JobUuid,

@@ -7,7 +7,7 @@ use dc_link::PeersChange;
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{FromStarter, Hello, ToStarter};
+use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -220,6 +220,12 @@ impl Host for System {
 
     fn on_ended(&mut self, job: JobUuid, report: &FromStarter) {
         self.note_ended(job, report);
+    }
+
+    fn await_copies(&mut self, job: JobUuid, part: Fence) {
+        if let Some(part) = self.copies.on_set_part(job, part) {
+            self.workers.start(move || Answer::SetCopied { job, part });
+        }
     }
 
     fn on_close(&mut self, job: JobUuid, remove: bool) {

@@ -178,6 +178,9 @@ impl Daemon {
                     self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
                 Answer::Brought { job, number } => self.on_brought(job, number, now),
+                Answer::SetCopied { job, part } => {
+                    self.agent.report(&mut self.system, job, &dc_model::wire::FromStarter::Fence(part), now);
+                }
                 Answer::Notice { job, text } => self.agent.notify(&mut self.system, job, text, now),
                 Answer::Reached { job, reached } => {
                     let host = &self.system.facts.inventory.host;

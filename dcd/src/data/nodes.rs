@@ -36,6 +36,10 @@ impl Nodes {
         Self(Arc::new(Inner { name: name.to_owned(), tls, nodes: Mutex::default(), news: Condvar::new() }))
     }
 
+    pub fn own_name(&self) -> &str {
+        &self.0.name
+    }
+
     fn nodes(&self) -> MutexGuard<'_, Vec<NodeAddress>> {
         // The list is only replaced as a whole, so a panic cannot leave it inconsistent.
         self.0.nodes.lock().unwrap_or_else(PoisonError::into_inner)

@@ -2,7 +2,7 @@
 
 use super::access::{is_node, may_have, may_have_files_of, owner_of_file};
 use super::broadcast;
-use super::copies::{ResultOwner, Store};
+use super::copies::{ResultOwner, Store, StoredCopy};
 use super::results;
 use super::serve::{Over, Serving};
 use super::visit;
@@ -21,7 +21,7 @@ use tracing::warn;
 /// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
 const REQUEST_NS: u64 = 600_000_000_000;
 
-/// How many checkpoints of a subtask are kept as copies.
+/// How many checkpoints of a subtask are kept as copies, besides the held ones.
 const KEPT: usize = 2;
 
 /// Whether this message kind belongs to data transfers.
@@ -77,10 +77,17 @@ fn answer(
         {
             Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
         }
-        FromData::PutCopy { job, subtask, restart, bytes } => {
+        FromData::PutCopy { job, subtask, restart, bytes, from, held, is_passed_on } => {
+            if !held.is_empty()
+                && let Err(error) = serving.copies.hold(job, subtask, held, is_passed_on)
+            {
+                return line.say(&ToData::No(error.to_string()));
+            }
+            serving.copies.pair(job, StoredCopy::Checkpoints(subtask), &from);
             keep(line, &serving.copies, job, subtask, restart, bytes)
         }
-        FromData::PutResult { job, subtask, attempt, uid, bytes } => {
+        FromData::PutResult { job, subtask, attempt, uid, bytes, from } => {
+            serving.copies.pair(job, StoredCopy::Result(subtask, attempt), &from);
             let owner = uid.map_or(ResultOwner::OnlyUser, ResultOwner::User);
             keep_result(line, &serving.copies, (job, owner), subtask, attempt, bytes)
         }

@@ -5,6 +5,7 @@ use super::files::{Files, shows_all};
 use super::lookups::Answers;
 use super::pruner::{GangSets, Pruner};
 use super::python;
+use super::safe_sets::SetAgreement;
 use dc_host::launch::Refused;
 use dc_host::limits;
 use dc_host::process::calls::affinity;
@@ -55,6 +56,10 @@ pub struct Job {
     pub gang: Vec<SubtaskId>,
     /// See [`GangSets::awaits_copies`].
     awaits_copies: bool,
+    /// Other nodes, or the copies on them, decide which of the gang's sets may be pruned.
+    needs_agreement: bool,
+    /// Its state at the beginning, while such a gang runs.
+    agreement: Option<SetAgreement>,
     pub pruner: Pruner,
 }
 
@@ -114,6 +119,8 @@ impl Job {
             results: try_results(&spool, hello.job, missing),
             gang: Vec::new(),
             awaits_copies: false,
+            needs_agreement: false,
+            agreement: None,
             pruner: Pruner::Asleep,
             spool,
         })
@@ -144,18 +151,34 @@ impl Job {
 
     /// There are checkpoints, or may soon be: starts to prune them.
     pub fn wake_keeper(&mut self, answers: Answers) {
-        if let Pruner::Asleep = self.pruner {
-            let sets = GangSets { subtasks: self.gang.clone(), awaits_copies: self.awaits_copies };
-            self.pruner.wake(&self.spool, self.uuid, &sets, answers);
+        if matches!(self.pruner, Pruner::Asleep) && self.needs_agreement == self.agreement.is_some() {
+            let (subtasks, agreement) = (self.gang.clone(), self.agreement.clone());
+            let sets = GangSets { subtasks, awaits_copies: self.awaits_copies, agreement };
+            self.pruner.wake(&self.spool, self.uuid, sets, answers);
         }
     }
 
-    /// A gang begins with these subtasks here. After the loss of a node they may be others than before.
-    pub fn set_gang(&mut self, subtasks: &[SubtaskId], has_other_nodes: bool) {
+    /// A gang begins with these subtasks here. After the loss of a node they may be others than before. `nodes`: how
+    /// many it has, if dc launches it in a cluster.
+    pub fn set_gang(&mut self, subtasks: &[SubtaskId], nodes: Option<u32>) {
         // Only a job's directory on a node has the starter's socket.
-        let awaits_copies = has_other_nodes && self.spool.join(super::client::SOCKET).exists();
-        if (subtasks, awaits_copies) != (&self.gang, self.awaits_copies) {
-            (self.gang, self.awaits_copies) = (subtasks.to_vec(), awaits_copies);
+        let is_on_node = nodes.is_some() && self.spool.join(super::client::SOCKET).exists();
+        let has_other_nodes = nodes > Some(1);
+        (self.needs_agreement, self.awaits_copies) =
+            (is_on_node || has_other_nodes, is_on_node && has_other_nodes);
+        if self.needs_agreement || subtasks != self.gang {
+            self.gang = subtasks.to_vec();
+            self.pruner.stop();
+        }
+    }
+
+    pub fn begin_agreement(&mut self, agreement: SetAgreement) {
+        self.agreement = self.needs_agreement.then_some(agreement);
+    }
+
+    /// Nothing is pruned until the next gang has chosen its set: any may be the only one that all nodes have.
+    pub fn end_agreement(&mut self) {
+        if self.agreement.take().is_some() {
             self.pruner.stop();
         }
     }

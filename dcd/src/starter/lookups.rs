@@ -3,9 +3,10 @@
 
 use super::drains::Failed;
 use super::env::Origin;
+use super::safe_sets::SetPart;
 use super::table::AttemptKey;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Choice, Found, SETS_MAX};
+use dc_spool::checkpoint::{Checkpoints, Choice, Found};
 use dc_spool::files::{Dir, FileError};
 use dc_spool::layout;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -28,6 +29,8 @@ pub enum Answer {
     },
     /// The sets of checkpoints from which a gang can continue, the newest first.
     PickedSets(Vec<PickedSet>),
+    /// This node's part of an exchange about the gang's safe set.
+    SetPart { attempt: Attempt, part: SetPart },
     Left {
         key: AttemptKey,
         checkpoint: Option<Restart>,
@@ -244,8 +247,8 @@ fn pick_set(
     answers: &Answers,
 ) -> Result<Answer, FileError> {
     let subtasks: Vec<SubtaskId> = of.iter().map(|(_, subtask)| *subtask).collect();
-    // Any of the sets may be the only one that all nodes have.
-    if let Err(e) = checkpoints.prune_sets(&subtasks, SETS_MAX, true) {
+    // No set is pruned: any may be the only one that all nodes have.
+    if let Err(e) = checkpoints.sweep(&subtasks) {
         answers.send(Answer::Notice(format!("checkpoints were not pruned: {e}")));
     }
     let found = checkpoints.newest_sets(&subtasks, before, attempt)?;

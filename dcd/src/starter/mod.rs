@@ -47,6 +47,7 @@ mod program;
 mod pruner;
 pub mod pty;
 mod python;
+pub(crate) mod safe_sets;
 mod save;
 mod script;
 mod serve;

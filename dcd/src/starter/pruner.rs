@@ -3,6 +3,7 @@
 //! because closing an inotify descriptor takes longer than such a job.
 
 use super::lookups::{Answer, Answers, CHECKPOINTS_KEPT};
+use super::safe_sets::{SetAgreement, SetPart};
 use dc_model::{JobUuid, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, SETS_MAX};
 use dc_spool::files::{Dir, FileError};
@@ -27,8 +28,10 @@ const LOOKS_APART_MS: u16 = 10_000;
 /// How long the starter's end waits for the last pruning.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(2);
 
-/// How far the copies of one node's checkpoints may lag behind the checkpoints of the gang's other nodes.
+/// How far copies usually lag at most. A gang's sets of this time are kept: one may be newer than the safe set.
 const COPY_LAG: Duration = Duration::from_secs(30);
+/// The most sets that are kept besides the two held ones.
+const RECENT_MAX: usize = SETS_MAX - 2;
 
 /// The subtasks of a gang on this node, whose checkpoints are kept by sets; none in other jobs.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -37,11 +40,32 @@ pub struct GangSets {
     /// Other nodes have ranks too, and checkpoints on their own disks. After the loss of one the gang needs the set
     /// that was last copied from there.
     pub awaits_copies: bool,
+    pub agreement: Option<SetAgreement>,
 }
 
 impl GangSets {
-    /// How many sets to keep: where copies are awaited, those within [`COPY_LAG`] of the newest, and one more.
+    /// Takes the agreement's next step, and removes the sets that are neither held nor recent.
+    fn prune(&mut self, spool: &Path, checkpoints: &Checkpoints, answers: &Answers) -> Result<(), FileError> {
+        let mut held = Vec::new();
+        if let Some(agreement) = &mut self.agreement {
+            let sets = checkpoints.list_sets(&self.subtasks)?;
+            let is_valid = |set| checkpoints.is_valid_set(&self.subtasks, set).unwrap_or(false);
+            if let Some(part) = agreement.on_sets(&self.subtasks, &sets, is_valid) {
+                answers.send(Answer::SetPart { attempt: agreement.attempt, part });
+            }
+            held = agreement.held(&sets);
+            // Sets that were completed since the list was made: one of them may be the next to offer.
+            let later = checkpoints.list_sets(&self.subtasks)?;
+            held.extend(later.into_iter().filter(|set| Some(set) > sets.last()));
+        }
+        checkpoints.prune_sets(&self.subtasks, self.kept(spool, checkpoints), &held).map(drop)
+    }
+
+    /// How many recent sets to keep: where copies are awaited, those within [`COPY_LAG`] of the newest, and one more.
     fn kept(&self, spool: &Path, checkpoints: &Checkpoints) -> usize {
+        if self.agreement.as_ref().is_some_and(SetAgreement::is_comparing) {
+            return RECENT_MAX;
+        }
         let Some(first) = self.subtasks.first().filter(|_| self.awaits_copies) else {
             return CHECKPOINTS_KEPT;
         };
@@ -51,33 +75,37 @@ impl GangSets {
             checkpoints.list(*first).unwrap_or_default().into_iter().filter_map(written).collect();
         let Some(newest) = times.last() else { return CHECKPOINTS_KEPT };
         let recent = times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < COPY_LAG);
-        (recent.count() + 1).clamp(CHECKPOINTS_KEPT, SETS_MAX)
+        (recent.count() + 1).clamp(CHECKPOINTS_KEPT, RECENT_MAX)
     }
+}
+
+/// A message to the thread.
+#[derive(Debug)]
+pub enum ToPruner {
+    /// A subtask has no live attempt.
+    AtRest(SubtaskId),
+    /// The answer of an exchange about the gang's safe set.
+    SetParts(Vec<SetPart>),
 }
 
 /// The loop's handle of the thread.
 #[derive(Debug)]
 pub enum Pruner {
     Asleep,
-    Awake {
-        /// Subtasks without a live attempt.
-        at_rest: Sender<SubtaskId>,
-        bell: Arc<EventFd>,
-        done: Receiver<()>,
-    },
+    Awake { queue: Sender<ToPruner>, bell: Arc<EventFd>, done: Receiver<()> },
 }
 
 impl Pruner {
     /// Starts the thread unless it runs: there are checkpoints, or may soon be.
-    pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: &GangSets, answers: Answers) {
+    pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: GangSets, answers: Answers) {
         let Self::Asleep = self else { return };
         let Ok(bell) = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK) else { return };
         let bell = Arc::new(bell);
-        let ((at_rest, receive), (ending, done)) = (channel(), channel());
+        let ((queue, receive), (ending, done)) = (channel(), channel());
         let round = Round {
             spool: spool.to_owned(),
             job,
-            gang: gang.clone(),
+            gang,
             inotify: None,
             bell: Arc::clone(&bell),
             answers,
@@ -91,30 +119,38 @@ impl Pruner {
             drop::<Sender<()>>(ending);
         });
         if begun.is_ok() {
-            *self = Self::Awake { at_rest, bell, done };
+            *self = Self::Awake { queue, bell, done };
         }
     }
 
     /// No attempt of this subtask is alive, and none will start soon.
     pub fn on_at_rest(&self, subtask: SubtaskId) {
-        if let Self::Awake { at_rest, bell, .. } = self {
-            let _ = at_rest.send(subtask);
+        self.send(ToPruner::AtRest(subtask));
+    }
+
+    pub fn on_set_parts(&self, parts: Vec<SetPart>) {
+        self.send(ToPruner::SetParts(parts));
+    }
+
+    fn send(&self, message: ToPruner) {
+        if let Self::Awake { queue, bell, .. } = self {
+            let _ = queue.send(message);
             let _ = bell.write(1);
         }
     }
 
     /// Ends the thread without waiting for it; [`Pruner::wake`] starts another.
     pub fn stop(&mut self) {
-        if let Self::Awake { at_rest, bell, .. } = std::mem::replace(self, Self::Asleep) {
-            drop(at_rest);
+        if let Self::Awake { queue, bell, .. } = std::mem::replace(self, Self::Asleep) {
+            drop(queue);
             let _ = bell.write(1);
         }
     }
 
     /// Nothing runs any more: lets the thread prune once more.
     pub fn finish(self) {
-        if let Self::Awake { at_rest, bell, done } = self {
-            drop(at_rest);
+        if let Self::Awake { queue, bell, done } = self {
+            drop(queue);
             let _ = bell.write(1);
             let _ = done.recv_timeout(LAST_ROUND_MAX);
         }
@@ -139,7 +175,7 @@ struct Round {
 }
 
 impl Round {
-    fn serve(mut self, at_rest: &Receiver<SubtaskId>) {
+    fn serve(mut self, queue: &Receiver<ToPruner>) {
         match self.watch() {
             Ok(inotify) => self.inotify = Some(inotify),
             Err(e) => self
@@ -161,13 +197,13 @@ impl Round {
             let round_end = Instant::now() + ROUNDS_APART;
             self.wait();
             self.on_events();
-            is_last = self.on_at_rest(at_rest);
+            is_last = self.take_messages(queue);
             while !is_last && Instant::now() < round_end {
                 // The first event is handled at once, the next ones after a pause, which the starter's end
                 // cuts short.
                 let left = round_end.saturating_duration_since(Instant::now());
-                match at_rest.recv_timeout(left) {
-                    Ok(subtask) => self.rest(subtask),
+                match queue.recv_timeout(left) {
+                    Ok(message) => self.on_message(message),
                     Err(RecvTimeoutError::Timeout) => break,
                     Err(RecvTimeoutError::Disconnected) => is_last = true,
                 }
@@ -198,20 +234,28 @@ impl Round {
         let _ = self.bell.read();
     }
 
-    /// Takes the subtasks that have come to rest; returns whether the loop has ended.
-    fn on_at_rest(&mut self, at_rest: &Receiver<SubtaskId>) -> bool {
+    /// Returns whether the loop has ended.
+    fn take_messages(&mut self, queue: &Receiver<ToPruner>) -> bool {
         loop {
-            match at_rest.try_recv() {
-                Ok(subtask) => self.rest(subtask),
+            match queue.try_recv() {
+                Ok(message) => self.on_message(message),
                 Err(TryRecvError::Empty) => return false,
                 Err(TryRecvError::Disconnected) => return true,
             }
         }
     }
 
-    fn rest(&mut self, subtask: SubtaskId) {
-        self.at_rest.insert(subtask);
-        self.dirty.insert(subtask);
+    fn on_message(&mut self, message: ToPruner) {
+        match message {
+            ToPruner::AtRest(subtask) => {
+                self.at_rest.insert(subtask);
+                self.dirty.insert(subtask);
+            }
+            ToPruner::SetParts(parts) => {
+                self.gang.agreement.iter_mut().for_each(|agreement| agreement.on_answer(&parts));
+                self.dirty.extend(self.gang.subtasks.first());
+            }
+        }
     }
 
     fn prune(&mut self) -> Result<(), FileError> {
@@ -220,10 +264,10 @@ impl Round {
         }
         let checkpoints = Checkpoints::open(&Dir::open(&self.spool)?, self.job)?;
         if !self.gang.subtasks.is_empty() {
-            let (dirty, kept) = (std::mem::take(&mut self.dirty), self.gang.kept(&self.spool, &checkpoints));
-            return checkpoints.prune_sets(&self.gang.subtasks, kept, false).map(drop).inspect_err(|_| {
-                self.dirty.extend(dirty);
-            });
+            return self
+                .gang
+                .prune(&self.spool, &checkpoints, &self.answers)
+                .inspect(|()| self.dirty.clear());
         }
         let mut result = Ok(());
         for subtask in std::mem::take(&mut self.dirty) {

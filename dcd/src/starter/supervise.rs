@@ -529,6 +529,7 @@ impl Starter {
                 }
                 self.on_event(key, Event::Picked);
             }
+            Answer::SetPart { attempt, part } => self.on_set_part(attempt, &part),
             Answer::PickedSets(sets) => self.on_sets_picked(sets),
             Answer::Left { key, checkpoint, age } => {
                 if let Some(report) = self.table.get_mut(key).and_then(|entry| entry.report.as_mut()) {

@@ -32,7 +32,7 @@ pub const NOT_COPIED: &str = "checkpoints and results are not copied to another 
 /// What the connecting side may send.
 pub const FROM_DATA: &[Kind] = &[
     (0xa0, "fetch results", 32 + RESULTS_MAX * 28),
-    (0xa1, "put copy", 128),
+    (0xa1, "put copy", 256),
     (0xa2, "piece", PIECE_BYTES_MAX + 4),
     (0xa3, "list copies", 64 + COPIES_MAX * 8),
     (0xa4, "get copy", 64),
@@ -118,6 +118,12 @@ pub enum FromData {
         restart: Restart,
         /// Length of the whole file, in bytes.
         bytes: u64,
+        /// The sending node: when it is lost, the copy is passed on. This field and the next two are of version 7.
+        from: String,
+        /// The subtask's checkpoints that stay when newer ones come, at most two; empty: the same as before.
+        held: Vec<Restart>,
+        /// This is a copy of a copy: `held` adds to those of before, which may be newer.
+        is_passed_on: bool,
     },
     /// The next bytes of the announced data.
     Piece(Vec<u8>),
@@ -199,6 +205,8 @@ pub enum FromData {
         uid: Option<u32>,
         /// Length of the whole file, in bytes.
         bytes: u64,
+        /// The sending node.
+        from: String,
     },
 }
 

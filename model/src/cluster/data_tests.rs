@@ -13,7 +13,15 @@ fn from_data() -> Vec<FromData> {
     let node = NodeAddress { name: "n1".into(), address: "n1:7".into(), fingerprint: "dc1:x".into() };
     vec![
         FromData::FetchResults { job: JOB, wanted: vec![WantedResult { subtask, attempt, at: 3, meta }] },
-        FromData::PutCopy { job: JOB, subtask, restart: RESTART, bytes: 6 },
+        FromData::PutCopy {
+            job: JOB,
+            subtask,
+            restart: RESTART,
+            bytes: 6,
+            from: String::new(),
+            held: Vec::new(),
+            is_passed_on: false,
+        },
         FromData::Piece(vec![1, 2]),
         FromData::ListCopies { job: JOB, below: vec![(subtask, attempt)] },
         FromData::GetCopy { job: JOB, subtask, restart: RESTART },
@@ -44,8 +52,14 @@ fn from_data_6() -> Vec<FromData> {
     vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written, items]
 }
 
-const PUT_RESULT: FromData =
-    FromData::PutResult { job: JOB, subtask: SubtaskId(1), attempt: Attempt(2), uid: Some(3), bytes: 4 };
+const PUT_RESULT: FromData = FromData::PutResult {
+    job: JOB,
+    subtask: SubtaskId(1),
+    attempt: Attempt(2),
+    uid: Some(3),
+    bytes: 4,
+    from: String::new(),
+};
 
 fn to_data_6() -> Vec<ToData> {
     let backtrace = Backtrace {

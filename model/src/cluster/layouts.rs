@@ -314,7 +314,7 @@ layouts! { Wire;
     struct StreamEnd { subtask, attempt, rank }
     enum FromData: u8, "message" {
         0xa0 => FetchResults { job, wanted: List<Wire, RESULTS_MAX> },
-        0xa1 => PutCopy { job, subtask, restart, bytes },
+        0xa1 => PutCopy { job, subtask, restart, bytes; from: Text<64>, held: List<Wire, 2>, is_passed_on },
         0xa2 => Piece(bytes: Piece),
         0xa3 => ListCopies { job, below: List<Wire, COPIES_MAX> },
         0xa4 => GetCopy { job, subtask, restart },
@@ -328,7 +328,7 @@ layouts! { Wire;
         0xac => Signal(signal),
         0xad => Written,
         0xae => Items { job, is_framed, deaths_max },
-        0xaf => PutResult { job, subtask, attempt, uid, bytes },
+        0xaf => PutResult { job, subtask, attempt, uid, bytes; from: Text<64> },
     }
     struct WantedResult { subtask, attempt, at, meta }
     enum ToData: u8, "message" {

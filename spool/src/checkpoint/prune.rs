@@ -1,9 +1,11 @@
 //! Removes checkpoints that no attempt will resume from. Only the starter does this.
 
 use super::{Checkpoints, list_in};
-use crate::files::FileError;
+use crate::files::{Dir, FileError};
 use crate::layout;
 use dc_model::{Restart, SubtaskId};
+
+const HELD_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Pruned {
@@ -16,8 +18,8 @@ pub struct Pruned {
 
 impl Checkpoints {
     /// Keeps the newest `keep` (at least one) valid checkpoints of a subtask, whatever attempts wrote them,
-    /// and removes all older ones, valid or not. Damaged ones newer than the last of those stay, for
-    /// inspection. Nothing is removed before `keep` newer ones were verified. `idle`: no attempt of this
+    /// and removes all older ones, valid or not, unless they are held. Damaged ones newer than the last of
+    /// those stay, for inspection. Nothing is removed before `keep` newer ones were verified. `idle`: no attempt of this
     /// subtask is alive, so unfinished files are removed too.
     ///
     /// # Errors
@@ -32,13 +34,42 @@ impl Checkpoints {
         if all.len() <= keep {
             return Ok(pruned);
         }
+        let held = held_in(&dir)?;
         for restart in all.into_iter().rev() {
             if pruned.kept.len() == keep {
-                pruned.removed += usize::from(dir.remove(layout::checkpoint(restart))?);
+                pruned.removed +=
+                    usize::from(!held.contains(&restart) && dir.remove(layout::checkpoint(restart))?);
             } else if self.verify_trying(&dir, subtask, restart).is_ok() {
                 pruned.kept.push(restart);
             }
         }
         Ok(pruned)
     }
+
+    /// Names the checkpoints of a subtask that [`Checkpoints::prune`] spares, in place of those named before.
+    ///
+    /// # Errors
+    /// When the list cannot be written.
+    pub fn hold(&self, subtask: SubtaskId, held: &[Restart]) -> Result<(), FileError> {
+        let mut file = self.subtask_dir_to_write(subtask)?.new_file(layout::FILE_MODE)?;
+        let lines: String = held.iter().map(|restart| layout::checkpoint(*restart) + "\n").collect();
+        file.append(lines.as_bytes())?;
+        file.commit_hint(layout::HELD)
+    }
+
+    /// The checkpoints that were last named to [`Checkpoints::hold`].
+    pub fn held(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
+        self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| held_in(&dir))
+    }
+}
+
+fn held_in(dir: &Dir) -> Result<Vec<Restart>, FileError> {
+    let bytes = match dir.read(layout::HELD, HELD_BYTES_MAX) {
+        Err(error) if error.is_not_found() => return Ok(Vec::new()),
+        other => other?,
+    };
+    Ok(String::from_utf8_lossy(&bytes)
+        .lines()
+        .filter_map(|name| layout::parse_checkpoint(name.as_ref()))
+        .collect())
 }

@@ -7,21 +7,21 @@ use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::BTreeMap;
 
-/// The most sets that a node keeps, and that it offers at a restart.
+/// The most sets that a node keeps while a gang runs.
 pub const SETS_MAX: usize = 8;
 /// Sets that are verified before an older one is removed.
 const VERIFIED_SETS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SetChoice {
-    /// The complete sets, newest first, at most [`SETS_MAX`]; each with its files, in the order of the subtasks asked for.
+    /// The complete sets, newest first; each with its files, in the order of the subtasks asked for.
     pub sets: Vec<(Restart, Vec<Found>)>,
     /// One line for each file that is there and cannot be used.
     pub passed_over: Vec<String>,
 }
 
 impl Checkpoints {
-    /// Looks for the newest complete sets written by attempts before `below`. With `before`,
+    /// Looks for the complete sets written by attempts before `below`. With `before`,
     /// only those older than that one count. Every file of a candidate is read whole.
     ///
     /// # Errors
@@ -49,32 +49,48 @@ impl Checkpoints {
             }
             if files.len() == dirs.len() {
                 choice.sets.push((restart, files));
-                if choice.sets.len() == SETS_MAX {
-                    break;
-                }
             }
         }
         Ok(choice)
     }
 
-    /// Keeps the newest `keep` (at least one) complete sets and every file newer than the last of them, in a
-    /// set or not; removes older files. Nothing is removed before two of the kept sets (or the only one) were verified. `idle`: no rank
-    /// is alive. Returns how many files were removed.
+    /// The complete sets by their files' names, oldest first.
+    pub fn list_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
+        self.dirs_of(subtasks)?.map_or(Ok(Vec::new()), |dirs| common(&dirs))
+    }
+
+    /// Whether every subtask has a valid checkpoint of this set.
+    pub fn is_valid_set(&self, subtasks: &[SubtaskId], set: Restart) -> Result<bool, FileError> {
+        let is_valid = |(subtask, dir): &(SubtaskId, Dir)| self.verify_trying(dir, *subtask, set).is_ok();
+        Ok(self.dirs_of(subtasks)?.is_some_and(|dirs| dirs.iter().all(is_valid)))
+    }
+
+    /// Removes the unfinished files of subtasks whose ranks have ended.
+    pub fn sweep(&self, subtasks: &[SubtaskId]) -> Result<(), FileError> {
+        for subtask in subtasks {
+            if let Some(dir) = self.subtask_dir(*subtask)? {
+                dir.sweep_tmp()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the sets in `held`, the newest `keep` (at least one) complete sets, and every file newer than the last of
+    /// those, in a set or not; removes older files. Nothing is removed before two of the newest sets (or the only one)
+    /// were verified. Returns how many files were removed.
     ///
     /// # Errors
     /// When a directory cannot be listed, or a file not removed.
-    pub fn prune_sets(&self, subtasks: &[SubtaskId], keep: usize, idle: bool) -> Result<usize, FileError> {
-        if idle {
-            for subtask in subtasks {
-                if let Some(dir) = self.subtask_dir(*subtask)? {
-                    dir.sweep_tmp()?;
-                }
-            }
-        }
+    pub fn prune_sets(
+        &self,
+        subtasks: &[SubtaskId],
+        keep: usize,
+        held: &[Restart],
+    ) -> Result<usize, FileError> {
         let Some(dirs) = self.dirs_of(subtasks)? else { return Ok(0) };
         let (keep, mut kept, mut removed) = (keep.max(1), 0, 0);
         let all = common(&dirs)?;
-        if all.len() <= keep {
+        if all.iter().rev().skip(keep).all(|set| held.contains(set)) {
             return Ok(0);
         }
         for restart in all.into_iter().rev() {
@@ -85,7 +101,7 @@ impl Checkpoints {
                 continue;
             }
             for (_, dir) in &dirs {
-                for old in list_in(dir)?.into_iter().filter(|old| *old < restart) {
+                for old in list_in(dir)?.into_iter().filter(|old| *old < restart && !held.contains(old)) {
                     removed += usize::from(dir.remove(layout::checkpoint(old))?);
                 }
             }

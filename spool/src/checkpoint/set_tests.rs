@@ -57,7 +57,7 @@ fn a_set_is_whole_or_none() {
 fn all_sets_that_are_kept_are_offered() {
     let (_dir, checkpoints) = spool();
     (1..=6).for_each(|step| save_all(&checkpoints, at(1, step)));
-    assert_eq!(checkpoints.prune_sets(&GANG, 4, false).unwrap(), 2 * GANG.len());
+    assert_eq!(checkpoints.prune_sets(&GANG, 4, &[]).unwrap(), 2 * GANG.len());
     assert_eq!(sets(&checkpoints, None, 2), [6, 5, 4, 3].map(|step| at(1, step)));
 }
 
@@ -71,10 +71,21 @@ fn a_rank_that_runs_ahead_loses_no_set() {
         save(&checkpoints, 0, at(1, step));
     }
     spoil(dir.path(), 2, at(1, 30));
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, false).unwrap(), 0, "two whole ones are needed for that");
+    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 0, "two whole ones are needed for that");
     save_all(&checkpoints, at(1, 80));
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, false).unwrap(), 3, "step 10 of three");
+    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 3, "step 10 of three");
     assert_eq!(sets(&checkpoints, None, 2), [at(1, 80), at(1, 20)]);
     assert_eq!(checkpoints.list(SubtaskId(0)).unwrap().len(), 7, "whatever is newer stays");
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, true).unwrap(), 0, "nothing the second time");
+    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 0, "nothing the second time");
+}
+
+#[test]
+fn held_sets_and_held_copies_are_not_pruned() {
+    let (_dir, checkpoints) = spool();
+    (1..=6).for_each(|step| save_all(&checkpoints, at(1, step)));
+    checkpoints.prune_sets(&GANG, 2, &[at(1, 1), at(1, 3)]).unwrap();
+    assert_eq!(checkpoints.list_sets(&GANG).unwrap(), [1, 3, 5, 6].map(|step| at(1, step)));
+    checkpoints.hold(GANG[0], &[at(1, 3)]).unwrap();
+    checkpoints.prune(GANG[0], 1, false).unwrap();
+    assert_eq!(checkpoints.list(GANG[0]).unwrap(), [3, 6].map(|step| at(1, step)));
 }

@@ -82,7 +82,9 @@ fn checkpoints(dir: &Dir, entry: &Entry, left: &mut Vec<PathBuf>) -> Result<(), 
     for subtask in ckpt.list()? {
         let Some(kind) = ckpt.kind(&subtask.name)? else { continue };
         if kind == Kind::Dir && layout::parse_subtask_dir(&subtask.name).is_some() {
-            files(&ckpt, &subtask, left, |name| layout::parse_checkpoint(name).is_some())?;
+            files(&ckpt, &subtask, left, |name| {
+                layout::parse_checkpoint(name).is_some() || name == layout::HELD
+            })?;
         } else {
             left.push(ckpt.path_of(&subtask.name));
         }

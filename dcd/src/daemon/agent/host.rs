@@ -3,7 +3,7 @@
 use crate::starter::client::{ConnectError, Event, JobDir, Lost};
 use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{FromStarter, Hello, ToStarter};
+use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
 use std::fmt::Debug;
 
 /// The control connection to a starter. Dropping it closes it.
@@ -78,6 +78,8 @@ pub trait Host {
     fn drop_orders(&mut self) {}
     /// An attempt has ended with a result, or has failed.
     fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
+    /// Copies the checkpoints that a part of an exchange offers; `Agent::report` then passes the part on.
+    fn await_copies(&mut self, _job: JobUuid, _part: Fence) {}
     /// dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// No process of the job is left.

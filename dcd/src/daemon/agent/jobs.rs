@@ -98,7 +98,12 @@ impl<H: Host> Agent<H> {
 
     /// Sends the job's user a line.
     pub fn notify(&mut self, host: &mut H, uuid: JobUuid, text: String, now: u64) {
-        self.with_job(host, uuid, now, |job, wants| job.tell(0, &FromStarter::Notice { text }, wants));
+        self.report(host, uuid, &FromStarter::Notice { text }, now);
+    }
+
+    /// Sends dcsched a report that may be lost.
+    pub fn report(&mut self, host: &mut H, uuid: JobUuid, report: &FromStarter, now: u64) {
+        self.with_job(host, uuid, now, |job, wants| job.tell(0, report, wants));
     }
 
     /// Orders from dcsched, which the host may delay.
@@ -176,6 +181,7 @@ impl<H: Host> Agent<H> {
                 Want::Log(line) => warn!(job = %uuid, "{}", plain(&line)),
                 Want::Done => self.done += 1,
                 Want::Ended(report) => host.on_ended(uuid, &report),
+                Want::SetPart(part) => host.await_copies(uuid, part),
                 Want::Input(want) => host.want_input(uuid, want),
                 Want::Renew => {
                     self.lose(host, "reconnecting: a connection to a starter was lost".to_owned(), now)

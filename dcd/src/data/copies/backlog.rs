@@ -1,5 +1,6 @@
 //! What is still to be copied of one job, and where its copies are. No I/O.
 
+use super::held::HeldSets;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,12 @@ pub(crate) struct FinishedResult {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CopyItem {
     Checkpoint(SubtaskId, Restart),
+    /// A checkpoint that the partner does not prune, nor `other`, until it is told of others.
+    Held {
+        subtask: SubtaskId,
+        restart: Restart,
+        other: Option<Restart>,
+    },
     Result(FinishedResult),
     /// Nothing is sent: it only shows that a partner answers.
     Probe,
@@ -31,9 +38,15 @@ pub(super) struct JobBacklog {
     /// Subtasks that may have a new checkpoint.
     pub changed: BTreeSet<SubtaskId>,
     pub needs_probe: bool,
+    pub held: HeldSets,
     results: BTreeSet<FinishedResult>,
     /// The last checkpoint of each subtask that was copied, and the node that has it.
     copied_checkpoints: BTreeMap<SubtaskId, (Restart, String)>,
+    /// When each subtask's last copy was made, in ns.
+    copied_at_ns: BTreeMap<SubtaskId, u64>,
+    /// Checkpoints whose copies are lost, for a job that is closed: nothing looks for its newest ones.
+    lost_copies: BTreeMap<SubtaskId, Restart>,
+    is_closed: bool,
     /// Every node that has got a copy, with the results among them.
     holders: BTreeMap<String, Vec<FinishedResult>>,
 }
@@ -57,6 +70,7 @@ impl JobBacklog {
     ) -> Vec<CopyItem> {
         let changed = std::mem::take(&mut self.changed);
         let due: Vec<(SubtaskId, Restart)> = match self.gang.is_empty() || changed.is_empty() {
+            _ if self.is_closed => std::mem::take(&mut self.lost_copies).into_iter().collect(),
             true => changed.into_iter().filter_map(|subtask| Some((subtask, newest(subtask)?))).collect(),
             false => {
                 let of_all = self.gang.iter().map(|subtask| newest(*subtask)).min().flatten();
@@ -72,6 +86,13 @@ impl JobBacklog {
             .collect()
     }
 
+    /// The order of checkpoints in a round. Where copying is slow, the last ones are pruned before their turn: so
+    /// those come first whose subtask has waited longest.
+    pub fn turn_of(&self, item: CopyItem) -> Option<u64> {
+        let CopyItem::Checkpoint(subtask, _) = item else { return None };
+        self.copied_at_ns.get(&subtask).copied()
+    }
+
     /// The results of one round, those that took longest first.
     pub fn take_results(&mut self) -> Vec<CopyItem> {
         let costly = self.results.iter().rev().take_while(|result| result.ran_ns >= CHEAP_NS).count();
@@ -83,17 +104,26 @@ impl JobBacklog {
     /// No partner has answered: the item is due again.
     pub fn put_back(&mut self, item: CopyItem) {
         match item {
+            CopyItem::Checkpoint(subtask, restart) if self.is_closed => {
+                self.lost_copies.insert(subtask, restart);
+            }
             CopyItem::Checkpoint(subtask, _) => drop(self.changed.insert(subtask)),
+            CopyItem::Held { .. } => self.held.is_due = true,
             CopyItem::Result(result) => self.add_result(result),
             CopyItem::Probe => self.needs_probe = true,
         }
     }
 
-    pub fn on_copied(&mut self, item: CopyItem, node: &str) {
+    pub fn on_copied(&mut self, item: CopyItem, node: &str, now_ns: u64) {
         match item {
             CopyItem::Checkpoint(subtask, restart) => {
                 self.add_holder(node);
                 self.copied_checkpoints.insert(subtask, (restart, node.to_owned()));
+                self.copied_at_ns.insert(subtask, now_ns);
+            }
+            CopyItem::Held { subtask, restart, .. } => {
+                self.add_holder(node);
+                self.held.on_copied(subtask, restart, node);
             }
             CopyItem::Result(result) => self.add_holder(node).push(result),
             CopyItem::Probe => {}
@@ -108,13 +138,16 @@ impl JobBacklog {
     pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
         let gone = self.holders.iter_mut().filter(|(node, _)| !is_present(node));
         self.results.extend(gone.flat_map(|(_, results)| std::mem::take(results)));
+        let lost = self.copied_checkpoints.iter().filter(|(_, (_, node))| !is_present(node));
+        self.lost_copies.extend(lost.map(|(subtask, (restart, _))| (*subtask, *restart)));
         self.copied_checkpoints.retain(|_, (_, node)| is_present(node));
+        self.held.on_nodes(is_present);
     }
 
-    /// The job was closed: only the nodes that have its copies are remembered.
-    pub fn close(&mut self) {
-        let holders = self.holders().map(|node| (node.to_owned(), Vec::new())).collect();
-        *self = Self { holders, ..Self::default() };
+    /// A job that is closed here may be resumed later: copies that are lost meanwhile are made again.
+    pub fn set_closed(&mut self, is_closed: bool) {
+        (self.is_closed, self.needs_probe) = (is_closed, false);
+        self.lost_copies.clear();
     }
 
     pub fn holders(&self) -> impl Iterator<Item = &str> {
@@ -139,11 +172,21 @@ mod tests {
         (backlog.gang, backlog.changed) = (vec![first, second], [first].into());
         let set = backlog.take_checkpoints("b", newest);
         assert_eq!(set, [first, second].map(|subtask| CopyItem::Checkpoint(subtask, at(10))));
-        set.iter().for_each(|item| backlog.on_copied(*item, "b"));
+        set.iter().for_each(|item| backlog.on_copied(*item, "b", 1));
         for (partner, wanted) in [("b", &[][..]), ("c", &set)] {
             backlog.changed.insert(first);
             assert_eq!(backlog.take_checkpoints(partner, newest), wanted);
         }
+    }
+
+    #[test]
+    fn the_subtask_that_has_waited_longest_is_copied_first() {
+        let mut items = [0, 1, 2].map(|subtask| CopyItem::Checkpoint(SubtaskId(subtask), at(1)));
+        let (mut backlog, [recent, old, never]) = (JobBacklog::default(), items);
+        backlog.on_copied(old, "b", 1);
+        backlog.on_copied(recent, "b", 2);
+        items.sort_by_key(|item| backlog.turn_of(*item));
+        assert_eq!(items, [never, old, recent]);
     }
 
     #[test]
@@ -154,7 +197,7 @@ mod tests {
         }
         let round = backlog.take_results();
         assert_eq!(round.len(), 100 + CHEAP_A_ROUND);
-        round.iter().for_each(|item| backlog.on_copied(*item, "b"));
+        round.iter().for_each(|item| backlog.on_copied(*item, "b", 1));
         backlog.on_nodes(|_| true);
         assert_eq!(backlog.take_results().len(), CHEAP_A_ROUND);
         backlog.on_nodes(|node| node != "b");

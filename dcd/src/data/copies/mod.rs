@@ -1,13 +1,16 @@
 //! Copies of checkpoints and results on other nodes, so that work survives the loss of a node. A thread ([`watch`])
 //! decides what is due ([`backlog`]) and sends it to this node's partner ([`partners`]), which keeps it in its
 //! [`store`]. Before a restarted attempt is launched, all nodes are asked for newer checkpoints than the local ones
-//! ([`restore`]); a command asks them for results that their own node does not give.
+//! ([`restore`]); a command asks them for results that their own node does not give. A gang's safe set stays on the partner
+//! ([`held`]), and the copies of a lost node are copied once more ([`passed_on`]).
 //!
 //! Only checkpoints of earlier attempts are used, as the scheduler knows that those have ended. Every copy is
 //! verified before it is used; a damaged one counts as missing.
 
 mod backlog;
+mod held;
 mod partners;
+mod passed_on;
 mod reported;
 pub(crate) mod restore;
 mod store;
@@ -15,14 +18,16 @@ mod watch;
 
 pub(crate) use backlog::FinishedResult;
 pub(crate) use partners::CopyTarget;
-pub(crate) use store::{ResultOwner, Store};
+pub(crate) use store::{ResultOwner, Store, StoredCopy};
 
 use super::nodes::Nodes;
 use crate::data::mailbox::Mailbox;
 use crate::starter::client::{JobDir, JobDirs, Life};
+use crate::starter::safe_sets::SetPart;
 use crate::starter::transfer::hear_changes;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::job::JobRecord;
+use dc_model::wire::Fence;
 use dc_model::{JobUuid, Restart, SubtaskId};
 use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
@@ -35,8 +40,15 @@ const HEAR_AFTER: Duration = Duration::from_millis(500);
 /// Limit of queued checkpoint reports; above it the reporting starters have to wait.
 const TOLD_MAX: usize = 4096;
 
-/// Sends a job's user a line.
-pub(crate) type UserNotifier = Box<dyn Fn(JobUuid, String) + Send>;
+/// A message from the copying thread about a job.
+pub(crate) enum CopyEvent {
+    /// A line for the user.
+    Notice(String),
+    /// The set that this part of an exchange offers is copied.
+    SetCopied(Fence),
+}
+
+pub(crate) type EventSender = Box<dyn Fn(JobUuid, CopyEvent) + Send>;
 
 /// A message to the copying thread.
 #[derive(Debug)]
@@ -50,6 +62,8 @@ pub(crate) enum ToWatch {
     Expected(JobUuid),
     /// The subtasks of the job's gang on this node.
     Gang(JobUuid, Vec<SubtaskId>),
+    /// The job's gang offers a set, by this part of an exchange.
+    Offer(JobUuid, SetPart, Fence),
     /// A subtask of another user's job has a new checkpoint.
     New(JobUuid, SubtaskId, Restart),
     Result(JobUuid, FinishedResult),
@@ -73,7 +87,7 @@ impl Copies {
         state: &Path,
         job_dirs: JobDirs,
         target: Option<CopyTarget>,
-        notify: UserNotifier,
+        notify: EventSender,
     ) -> Self {
         let store = Store::new(state);
         let are_made = matches!(target, Some(CopyTarget::NextNode | CopyTarget::Named(_)));
@@ -90,6 +104,10 @@ impl Copies {
 
     pub fn known_nodes(&self) -> &Nodes {
         &self.known_nodes
+    }
+
+    pub fn store(&self) -> &Store {
+        &self.store
     }
 
     fn tell(&self, what: ToWatch) {
@@ -154,6 +172,20 @@ impl Copies {
 
     pub fn on_gang(&self, job: JobUuid, subtasks: Vec<SubtaskId>) {
         self.tell(ToWatch::Gang(job, subtasks));
+    }
+
+    /// Returns the part if it waits for no copies; else [`CopyEvent::SetCopied`] does.
+    pub fn on_set_part(&self, job: JobUuid, mut fence: Fence) -> Option<Fence> {
+        let part = SetPart::decode_all(&fence.bytes).ok()?.pop()?;
+        // The other nodes need not know the subtasks.
+        fence.bytes = SetPart { subtasks: Vec::new(), ..part }.encode();
+        if !self.are_made || part.subtasks.is_empty() {
+            return Some(fence);
+        }
+        if part.subtasks.len() <= reported::KNOWN_MAX {
+            self.tell(ToWatch::Offer(job, part, fence));
+        }
+        None
     }
 
     pub fn on_result(&self, job: JobUuid, result: FinishedResult) {

@@ -5,6 +5,7 @@
 
 use super::super::nodes::Nodes;
 use super::backlog::CopyItem;
+use super::store::{ResultOwner, Store};
 use crate::starter::client::JobDirs;
 use crate::starter::transfer::location::{UP_NS, upload};
 use dc_data::clock;
@@ -71,11 +72,12 @@ impl PartnerNodes {
         ring
     }
 
-    /// Sends each item to the first node of the ring that takes it.
+    /// Sends each item to the first node of the ring that takes it. The files are those in `store`, or the jobs' own.
     pub fn send(
         &self,
         ring: &[NodeAddress],
         items: Vec<(JobUuid, CopyItem)>,
+        store: Option<&Store>,
     ) -> Vec<(JobUuid, CopyItem, CopyOutcome)> {
         let (tried, untried) = match self.target {
             CopyTarget::Nowhere(why) => (0, CopyOutcome::Refused(why.to_owned())),
@@ -91,7 +93,7 @@ impl PartnerNodes {
             }
             let sent = self.with_line(node, |line| {
                 while let Some((job, item, outcome)) = open.front_mut() {
-                    *outcome = match self.send_item(line, *job, *item) {
+                    *outcome = match self.send_item(line, *job, *item, store) {
                         Ok(true) => CopyOutcome::Copied(node.name.clone()),
                         Ok(false) => CopyOutcome::Missing,
                         Err(LineError::Refused(why)) => CopyOutcome::Refused(format!("{}: {why}", node.name)),
@@ -114,24 +116,45 @@ impl PartnerNodes {
     }
 
     /// `false` if the item's file does not exist.
-    fn send_item(&self, line: &mut Line<'_>, job: JobUuid, item: CopyItem) -> Result<bool, LineError> {
+    fn send_item(
+        &self,
+        line: &mut Line<'_>,
+        job: JobUuid,
+        item: CopyItem,
+        store: Option<&Store>,
+    ) -> Result<bool, LineError> {
         let name = match item {
-            CopyItem::Checkpoint(subtask, restart) => {
+            CopyItem::Checkpoint(subtask, restart) | CopyItem::Held { subtask, restart, .. } => {
                 format!("{}/{}/{}", layout::CKPT, layout::subtask_dir(subtask), layout::checkpoint(restart))
             }
             CopyItem::Result(it) => format!("{}/{}", layout::RESULT, layout::result(it.subtask, it.attempt)),
             CopyItem::Probe => return Ok(true),
         };
-        let opened = self.job_dirs.of(job).and_then(|job_dir| {
-            let uid = job_dir.is_other_users().then(|| job_dir.dir().symlink_metadata()).transpose()?;
-            let file = job_dir.open_in_job(&name)?;
-            Ok((uid.map(|stat| stat.uid()), file.metadata()?.len(), file))
-        });
-        let Ok((uid, bytes, file)) = opened else { return Ok(false) };
+        let Ok((uid, bytes, file)) = self.open(job, &name, store) else { return Ok(false) };
+        let (is_current, from) = (line.their_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
+        let put = |subtask, restart, from, held, is_passed_on| FromData::PutCopy {
+            job,
+            subtask,
+            restart,
+            bytes,
+            from,
+            held,
+            is_passed_on,
+        };
         let request = match item {
-            CopyItem::Checkpoint(subtask, restart) => FromData::PutCopy { job, subtask, restart, bytes },
-            CopyItem::Result(it) if line.their_version() >= VERSION_7 => {
-                FromData::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes }
+            CopyItem::Checkpoint(subtask, restart) | CopyItem::Held { subtask, restart, .. }
+                if !is_current =>
+            {
+                put(subtask, restart, String::new(), Vec::new(), false)
+            }
+            CopyItem::Checkpoint(subtask, restart) => {
+                put(subtask, restart, from, Vec::new(), store.is_some())
+            }
+            CopyItem::Held { subtask, restart, other } => {
+                put(subtask, restart, from, other.into_iter().chain([restart]).collect(), store.is_some())
+            }
+            CopyItem::Result(it) if is_current => {
+                FromData::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes, from }
             }
             _ => {
                 return Err(LineError::Refused(
@@ -144,6 +167,29 @@ impl PartnerNodes {
             (0..bytes).step_by(PIECE_BYTES_MAX).map(piece).try_for_each(take)
         })?;
         Ok(true)
+    }
+
+    /// A file with its user, where jobs belong to several, and its length.
+    fn open(
+        &self,
+        job: JobUuid,
+        name: &str,
+        store: Option<&Store>,
+    ) -> std::io::Result<(Option<u32>, u64, File)> {
+        let (job_dir, uid) = match store.map(|store| store.files_of(job)) {
+            Some((job_dir, Some(ResultOwner::User(uid)))) => (job_dir, Some(uid)),
+            Some((_, None)) if name.starts_with(layout::RESULT) => {
+                return Err(std::io::ErrorKind::NotFound.into());
+            }
+            Some((job_dir, _)) => (job_dir, None),
+            None => {
+                let job_dir = self.job_dirs.of(job)?;
+                let stat = job_dir.is_other_users().then(|| job_dir.dir().symlink_metadata()).transpose()?;
+                (job_dir, stat.map(|stat| stat.uid()))
+            }
+        };
+        let file = job_dir.open_in_job(name)?;
+        Ok((uid, file.metadata()?.len(), file))
     }
 
     /// Sends a message to these nodes, ignoring errors: copies that are not removed this way expire.

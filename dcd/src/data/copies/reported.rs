@@ -7,7 +7,7 @@ use dc_model::{JobUuid, Restart};
 use std::collections::BTreeMap;
 
 /// Limit of subtasks whose checkpoints are tracked: more than a node runs.
-const KNOWN_MAX: usize = 1 << 18;
+pub(super) const KNOWN_MAX: usize = 1 << 18;
 
 /// The newest reported checkpoint of each subtask.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 use super::super::nodes::Nodes;
 use super::store::Store;
 use crate::starter::client::{JobDir, JobDirs};
-use crate::starter::transfer::location::{LISTED, Location, copy};
+use crate::starter::transfer::location::{Location, copy};
 use dc_data::clock;
 use dc_data::line::LineError;
 use dc_link::Conn;
@@ -35,7 +35,7 @@ type Where = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
 
 impl Restore {
     /// Fetches checkpoints newer than the local ones, from attempts before those in `launches`. `all`:
-    /// fetches older ones too, as all ranks of a gang need the same step. Ends early when
+    /// fetches every set that all these subtasks have, as all ranks of a gang need the same step. Ends early when
     /// `stop` is set.
     pub fn bring(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
         let mut found = self.ask(job, launches);
@@ -54,13 +54,23 @@ impl Restore {
                 here.entry(subtask).or_default().insert(restart);
             }
         }
+        let has = |subtask: &SubtaskId, restart: &Restart| {
+            found.get(subtask).is_some_and(|it| it.contains_key(restart))
+                || here.get(subtask).is_some_and(|it| it.contains(restart))
+        };
+        let mut sets: BTreeSet<Restart> = found.values().flat_map(BTreeMap::keys).copied().collect();
+        sets.retain(|restart| all && launches.iter().all(|(subtask, _)| has(subtask, restart)));
         for (subtask, below) in launches {
             let here = here.remove(subtask).unwrap_or_default();
             let is_wanted = |restart: &Restart| match all {
-                true => !here.contains(restart) && Some(restart.attempt) >= here.first().map(|it| it.attempt),
+                true => {
+                    sets.contains(restart)
+                        && !here.contains(restart)
+                        && Some(restart.attempt) >= here.first().map(|it| it.attempt)
+                }
                 false => Some(restart) > here.last(),
             };
-            let newest = found.get(subtask).into_iter().flatten().rev().take(LISTED);
+            let newest = found.get(subtask).into_iter().flatten().rev();
             for (restart, nodes) in newest.filter(|(restart, _)| is_wanted(restart)) {
                 if stop.load(Ordering::Relaxed) {
                     return;

@@ -1,15 +1,17 @@
 //! Copies kept for other nodes: `copies/UUID/` in the state directory, laid out like a job's own directory, with
-//! results and the last two checkpoints of each subtask. Removed when the job is forgotten, or after a day
-//! without a request.
+//! results, the last two checkpoints of each subtask, and those that its gang holds. Removed when the job is forgotten, or
+//! after a day without a request.
 
 use crate::starter::client::JobDir;
-use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::Spool;
 use dc_spool::checkpoint::{Checkpoints, Incoming};
 use dc_spool::files::{Dir, FileError, NewFile};
 use dc_spool::layout;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// A job's copies are removed after this time without a request for them.
@@ -27,15 +29,56 @@ pub(crate) enum ResultOwner {
     User(u32),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum StoredCopy {
+    /// All checkpoints of a subtask.
+    Checkpoints(SubtaskId),
+    Result(SubtaskId, Attempt),
+}
+
+/// Copies by their job, and by the other node that has the same files.
+pub(super) type PairedCopies = BTreeMap<(JobUuid, String), BTreeSet<StoredCopy>>;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     root: PathBuf,
+    /// The copies that have come since dcd was started.
+    paired: Arc<Mutex<PairedCopies>>,
 }
 
 impl Store {
     /// The store in a state directory; creates nothing.
     pub fn new(state: &Path) -> Self {
-        Self { root: state.join("copies") }
+        Self { root: state.join("copies"), paired: Arc::default() }
+    }
+
+    fn paired(&self) -> MutexGuard<'_, PairedCopies> {
+        self.paired.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that this node has the same files. A node of an older release does not give its name.
+    pub fn pair(&self, job: JobUuid, copy: StoredCopy, node: &str) {
+        if !node.is_empty() {
+            self.paired().entry((job, node.to_owned())).or_default().insert(copy);
+        }
+    }
+
+    /// The copies whose other node has left.
+    pub(super) fn take_unpaired(&self, is_present: impl Fn(&str) -> bool) -> PairedCopies {
+        let mut paired = self.paired();
+        let (kept, unpaired) =
+            std::mem::take(&mut *paired).into_iter().partition(|((_, node), _)| is_present(node));
+        *paired = kept;
+        unpaired
+    }
+
+    pub fn has_job(&self, job: JobUuid) -> bool {
+        self.dir(job).is_dir()
+    }
+
+    /// A job's copies as a job's directory, and their user.
+    pub(super) fn files_of(&self, job: JobUuid) -> (JobDir, Option<ResultOwner>) {
+        (JobDir::new(job, self.dir(job), None), self.owner(job))
     }
 
     fn dir(&self, job: JobUuid) -> PathBuf {
@@ -59,12 +102,33 @@ impl Store {
         restart: Restart,
         bytes: u64,
     ) -> Result<(Checkpoints, Incoming), FileError> {
-        let dir = self.make(job)?;
-        dir.subdir_or_make(layout::CKPT, layout::DIR_MODE)?;
-        let copies = Checkpoints::open(&dir, job)?;
+        let copies = self.make_checkpoints(job)?;
         let incoming = copies.take(subtask, restart, bytes)?;
         self.touch(job);
         Ok((copies, incoming))
+    }
+
+    /// Names the checkpoints of a subtask that stay when newer ones come; `adds`: besides those named before.
+    pub fn hold(
+        &self,
+        job: JobUuid,
+        subtask: SubtaskId,
+        mut held: Vec<Restart>,
+        adds: bool,
+    ) -> Result<(), FileError> {
+        let copies = self.make_checkpoints(job)?;
+        if adds {
+            held.extend(copies.held(subtask)?);
+            held.sort_unstable();
+            held.dedup();
+        }
+        copies.hold(subtask, &held)
+    }
+
+    fn make_checkpoints(&self, job: JobUuid) -> Result<Checkpoints, FileError> {
+        let dir = self.make(job)?;
+        dir.subdir_or_make(layout::CKPT, layout::DIR_MODE)?;
+        Checkpoints::open(&dir, job)
     }
 
     fn make(&self, job: JobUuid) -> Result<Dir, FileError> {
@@ -98,7 +162,8 @@ impl Store {
 
     /// The directory with the copies of a job's results; `None` if there are none.
     pub fn results_of(&self, job: JobUuid) -> Option<(JobDir, ResultOwner)> {
-        Some((JobDir::new(job, self.dir(job), None), self.owner(job)?))
+        let (dir, owner) = self.files_of(job);
+        Some((dir, owner?))
     }
 
     /// The job is still needed: restarts the time until its copies are removed.
@@ -113,6 +178,7 @@ impl Store {
     pub fn forget(&self, job: JobUuid) {
         let dir = self.dir(job);
         if dir.is_dir() {
+            self.paired().retain(|(of, _), _| *of != job);
             // What is left is removed when it is old enough.
             let _ = Spool::remove_at(&dir, &[OWNER]);
         }
@@ -127,5 +193,6 @@ impl Store {
                 let _ = Spool::remove_at(&entry.path(), &[OWNER]);
             }
         }
+        self.paired().retain(|(job, _), _| self.has_job(*job));
     }
 }

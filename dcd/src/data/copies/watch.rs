@@ -2,9 +2,11 @@
 //! go at once; results go in rounds, so that many share one connection. docs/node-states.md has the rules.
 
 use super::backlog::{CopyItem, JobBacklog};
+use super::held::HeldSets;
 use super::partners::{CopyOutcome, PartnerNodes};
+use super::passed_on::PassedOnCopies;
 use super::reported::Reported;
-use super::{Store, ToWatch, UserNotifier};
+use super::{CopyEvent, EventSender, Store, ToWatch};
 use crate::data::mailbox::Mailbox;
 use crate::starter::client::JobDirs;
 use crate::starter::transfer::changes::{Changes, Key};
@@ -45,7 +47,8 @@ pub(super) struct Watch {
     store: Store,
     job_dirs: JobDirs,
     mailbox: Mailbox<ToWatch>,
-    notify: UserNotifier,
+    notify: EventSender,
+    passed_on: PassedOnCopies,
     /// New checkpoints of this user's jobs.
     changes: Changes,
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
@@ -66,7 +69,7 @@ impl Watch {
         store: Store,
         job_dirs: JobDirs,
         mailbox: Mailbox<ToWatch>,
-        notify: UserNotifier,
+        notify: EventSender,
     ) -> Self {
         Self {
             partners,
@@ -75,6 +78,7 @@ impl Watch {
             job_dirs,
             mailbox,
             notify,
+            passed_on: PassedOnCopies::default(),
             changes: Changes::default(),
             others: Reported::default(),
             jobs: BTreeMap::new(),
@@ -97,6 +101,8 @@ impl Watch {
                 let with_results = self.round_at_ns.take_if(|at| now >= *at).is_some();
                 self.push(with_results || self.unanswered.is_some());
             }
+            self.pass_on_offers();
+            self.passed_on.serve(&self.store, &self.partners, &self.ring, now);
             if now >= self.refresh_at_ns {
                 self.refresh_at_ns = now.saturating_add(REFRESH_NS);
                 self.store.sweep();
@@ -114,11 +120,22 @@ impl Watch {
         let look_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.look_again_ns()));
         // Short subtasks must not wake this thread one by one: before a round their results stay in the mailbox.
         let mail_at_ns = has_results.then(|| now.saturating_add(ROUND_NS));
-        let at = [push_at_ns, mail_at_ns].into_iter().flatten().fold(look_at_ns, u64::min);
+        let at = [push_at_ns, mail_at_ns, self.passed_on.due_at_ns]
+            .into_iter()
+            .flatten()
+            .fold(look_at_ns, u64::min);
         let ms = at.saturating_sub(now).div_ceil(1_000_000).min(60_000);
         let fds = (!has_results).then(|| self.mailbox.as_fd()).into_iter().chain(self.changes.as_fd());
         let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let _ = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX));
+    }
+
+    fn pass_on_offers(&mut self) {
+        for (uuid, job) in &mut self.jobs {
+            if let Some(part) = job.backlog.held.take_copied() {
+                (self.notify)(*uuid, CopyEvent::SetCopied(part));
+            }
+        }
     }
 
     fn look_at_changes(&mut self) {
@@ -142,6 +159,7 @@ impl Watch {
                 (self.ring, self.unanswered) = (self.partners.ring(), None);
                 let is_present = |name: &str| self.ring.iter().any(|node| node.name == name);
                 self.jobs.values_mut().for_each(|job| job.backlog.on_nodes(is_present));
+                self.passed_on.look_later(clock::boottime_ns());
                 self.changes.look_at_all();
                 self.others
                     .keys()
@@ -154,6 +172,7 @@ impl Watch {
                 dir.iter().for_each(|dir| self.changes.open(job, dir.clone()));
                 let watched = self.jobs.entry(job).or_default();
                 (watched.dir, watched.is_open) = (dir, true);
+                watched.backlog.set_closed(false);
             }
             ToWatch::Inherited(job) => self.jobs.entry(job).or_default().is_inherited = true,
             ToWatch::Expected(job) => {
@@ -162,7 +181,22 @@ impl Watch {
                     self.round_at_ns = Some(0);
                 }
             }
-            ToWatch::Gang(job, subtasks) => self.with_open(job, |job| job.backlog.gang = subtasks),
+            ToWatch::Gang(job, subtasks) => {
+                self.with_open(job, |job| {
+                    (job.backlog.gang, job.backlog.held) = (subtasks, HeldSets::default())
+                });
+            }
+            ToWatch::Offer(uuid, offer, part) => {
+                // An empty ring is believed only of a gang's only node: the list of nodes may be incomplete.
+                let has_partner = !self.ring.is_empty() || part.nodes > 1;
+                match self.jobs.get_mut(&uuid).filter(|job| job.is_open && has_partner) {
+                    Some(job) => {
+                        job.backlog.gang.clone_from(&offer.subtasks);
+                        job.backlog.held.on_offer(offer, part);
+                    }
+                    None => (self.notify)(uuid, CopyEvent::SetCopied(part)),
+                }
+            }
             ToWatch::New(job, subtask, restart) => {
                 let is_open = self.jobs.get(&job).is_some_and(|job| job.is_open);
                 if is_open && self.others.on_told((job, subtask), restart) {
@@ -188,7 +222,7 @@ impl Watch {
             self.partners.say_to(backlog.holders(), &FromData::Forget { job });
             self.to_forget.extend((is_inherited && !self.partners.are_disabled()).then_some(job));
         } else if is_inherited || backlog.holders().next().is_some() {
-            backlog.close();
+            backlog.set_closed(true);
             self.jobs.insert(job, WatchedJob { backlog, is_inherited, ..WatchedJob::default() });
         }
     }
@@ -212,11 +246,14 @@ impl Watch {
                 None => self.others.newest((*uuid, subtask)),
             };
             let of_job = |item| (*uuid, item);
+            checkpoints.extend(job.backlog.held.take_due().into_iter().map(of_job));
             checkpoints.extend(job.backlog.take_checkpoints(&partner.name, newest).into_iter().map(of_job));
             if with_results {
                 results.extend(job.backlog.take_results().into_iter().map(of_job));
             }
         }
+        checkpoints
+            .sort_by_key(|(uuid, item)| self.jobs.get(uuid).and_then(|job| job.backlog.turn_of(*item)));
         checkpoints.append(&mut results);
         checkpoints
     }
@@ -224,11 +261,11 @@ impl Watch {
     fn push(&mut self, with_results: bool) {
         let due = self.take_due(with_results);
         let rounds = self.unanswered.take().map_or(1, |(rounds, _)| rounds.saturating_add(1));
-        for (uuid, item, outcome) in self.partners.send(&self.ring, due) {
+        for (uuid, item, outcome) in self.partners.send(&self.ring, due, None) {
             let Some(job) = self.jobs.get_mut(&uuid) else { continue };
             let failure = match outcome {
                 CopyOutcome::Copied(node) => {
-                    job.backlog.on_copied(item, &node);
+                    job.backlog.on_copied(item, &node, clock::boottime_ns());
                     None
                 }
                 CopyOutcome::Missing => None,
@@ -245,7 +282,7 @@ impl Watch {
                 if !self.partners.are_disabled() {
                     warn!(job = %uuid, "{text}");
                 }
-                (self.notify)(uuid, text);
+                (self.notify)(uuid, CopyEvent::Notice(text));
             }
         }
     }

@@ -16,6 +16,7 @@ mod pmi_requests;
 mod pmix;
 mod requests;
 mod services;
+mod sets;
 mod shared_memory;
 mod shims;
 mod spawned;
@@ -168,10 +169,11 @@ impl Starter {
             Ok(listener) => listener,
             Err(errno) => return self.refuse_gang(&lists, errno),
         };
+        let is_in_cluster = self.is_serving();
         let subtasks: Vec<_> = lists.iter().flatten().map(|launch| launch.subtask).collect();
         let first = lists.iter().flatten().next().map(|launch| (launch.attempt, launch.before));
         let (Some(job), Some((attempt, before))) = (&mut self.job, first) else { return };
-        job.set_gang(&subtasks, native.as_ref().is_some_and(|native| native.nodes > 1));
+        job.set_gang(&subtasks, native.as_ref().filter(|_| is_in_cluster).map(|native| native.nodes));
         let mut seats = Vec::with_capacity(lists.len());
         for list in lists {
             let keys: Vec<_> =
@@ -248,6 +250,7 @@ impl Starter {
         if !self.gang.as_ref().is_some_and(|gang| gang.stage == Stage::Picking) {
             return;
         }
+        self.begin_pruning(origins.first().map(|(_, origin)| origin.from));
         for (key, origin) in origins {
             if let Some(entry) = self.table.get_mut(key) {
                 entry.origin = Some(origin);
@@ -468,6 +471,7 @@ impl Starter {
     fn forget_gang(&mut self) {
         self.on_chatter();
         let Some(gang) = self.gang.take() else { return };
+        self.job.iter_mut().for_each(|job| job.end_agreement());
         if gang.failed || gang.what.verbose {
             for line in String::from_utf8_lossy(&gang.chatter).lines().filter(|line| !line.trim().is_empty())
             {

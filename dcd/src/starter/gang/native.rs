@@ -66,6 +66,7 @@ pub enum Waiter {
         ticket: u32,
     },
     Round,
+    SafeSet,
 }
 
 #[derive(Debug)]
@@ -87,7 +88,7 @@ pub struct Native {
     pub(super) requests: Requests,
     pub(super) pmix: Option<Pmix>,
     /// By the group of the exchange.
-    waiters: BTreeMap<u64, Waiter>,
+    pub(super) waiters: BTreeMap<u64, Waiter>,
     /// The seats of ranks that were killed after MPI_Abort, or because they were stranded.
     pub(super) aborts_ended: BTreeSet<usize>,
     /// Why there is no PMIx server, until that is reported.
@@ -365,6 +366,7 @@ impl Starter {
                 self.tell_pmix(&ToServer::Reply { ticket, reply: Reply::Done(bytes.to_vec()) })
             }
             Waiter::Round => self.on_round(bytes),
+            Waiter::SafeSet => self.on_set_parts(bytes),
         }
     }
 

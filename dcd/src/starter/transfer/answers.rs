@@ -1,6 +1,6 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
-use super::location::{LISTED, Location, PieceSink};
+use super::location::{LISTED, Location, PieceSink, listed};
 use dc_data::clock;
 use dc_data::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
@@ -24,6 +24,8 @@ pub(crate) fn list(
             found.entry(subtask).or_default().insert(restart);
         }
     }
+    let found: Vec<_> =
+        found.into_iter().map(|(subtask, all)| (subtask, listed(all.into_iter().collect()))).collect();
     // The newest of every subtask first: an older dcd asks for more subtasks at once than fit.
     let newest = (0..LISTED).flat_map(|age| {
         found.iter().filter_map(move |(subtask, all)| Some((*subtask, *all.iter().nth_back(age)?)))

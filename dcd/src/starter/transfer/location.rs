@@ -10,12 +10,12 @@ use dc_link::Conn;
 use dc_model::cluster::data::{COPIES_MAX, FromData, ToData};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::Checkpoints;
+use dc_spool::checkpoint::{Checkpoints, SETS_MAX};
 use dc_spool::files::Dir;
 use std::path::Path;
 
 /// How many checkpoints of a subtask are listed.
-pub(crate) const LISTED: usize = dc_spool::checkpoint::SETS_MAX;
+pub(crate) const LISTED: usize = 2 * SETS_MAX;
 pub(crate) const UP_NS: u64 = 2_000_000_000;
 /// Timeout for a list, in ns.
 const LIST_NS: u64 = 5_000_000_000;
@@ -37,6 +37,15 @@ pub(crate) enum Location<'a> {
 
 fn refused(error: impl ToString) -> LineError {
     LineError::Refused(error.to_string())
+}
+
+/// The oldest and the newest of a subtask's sorted checkpoints. A rank that runs ahead of others on its node has many,
+/// and its gang's sets are the oldest.
+pub(super) fn listed(mut all: Vec<Restart>) -> Vec<Restart> {
+    if all.len() > LISTED {
+        all.drain(SETS_MAX..all.len() - SETS_MAX);
+    }
+    all
 }
 
 /// Copies a checkpoint; `false` if `from` does not have it.
@@ -80,7 +89,7 @@ impl Location<'_> {
         Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
-    /// The newest checkpoints of each subtask from attempts before the given one; at most [`LISTED`] for each. They
+    /// The checkpoints of each subtask from attempts before the given one; at most [`LISTED`] for each. They
     /// are listed by name: reading them would take minutes where they are large.
     pub fn newest(
         &mut self,
@@ -91,9 +100,9 @@ impl Location<'_> {
         match self {
             Self::Local(own) => {
                 for (subtask, attempt) in below {
-                    let all = own.list(*subtask).unwrap_or_default().into_iter().rev();
-                    let newest = all.filter(|restart| restart.attempt < *attempt).take(LISTED);
-                    found.extend(newest.map(|restart| (*subtask, restart)));
+                    let mut all = own.list(*subtask).unwrap_or_default();
+                    all.retain(|restart| restart.attempt < *attempt);
+                    found.extend(listed(all).into_iter().rev().map(|restart| (*subtask, restart)));
                     alive()?;
                 }
             }
@@ -154,7 +163,12 @@ impl Location<'_> {
                 incoming.finish().map_err(refused)
             }
             Self::Remote(job, line) => {
-                upload(line, &FromData::PutCopy { job: *job, subtask, restart, bytes }, give)
+                let (job, from, held) = (*job, String::new(), Vec::new());
+                upload(
+                    line,
+                    &FromData::PutCopy { job, subtask, restart, bytes, from, held, is_passed_on: false },
+                    give,
+                )
             }
         }
     }

@@ -107,7 +107,7 @@ fn answer(line: &mut Line<'_>, dir: &Path, message: FromData) -> Result<(), Line
         FromData::GetCopy { job, subtask, restart } => {
             answers::send(line, &mut [Location::here(dir, job)?], subtask, restart)
         }
-        FromData::PutCopy { job, subtask, restart, bytes } => {
+        FromData::PutCopy { job, subtask, restart, bytes, .. } => {
             let Location::Local(own) = Location::here(dir, job)? else { return Ok(()) };
             match own.take(subtask, restart, bytes) {
                 Ok(incoming) => answers::take(line, incoming, bytes),

@@ -31,7 +31,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let restart = Restart { attempt: Attempt(2), step: 9 };
     let node = NodeAddress { name: "n1".into(), address: "n1:7".into(), fingerprint: String::new() };
     let from = [
-        FromData::PutCopy { job, subtask, restart, bytes: 6 },
+        FromData::PutCopy {
+            job,
+            subtask,
+            restart,
+            bytes: 6,
+            from: "n1".to_owned(),
+            held: vec![restart],
+            is_passed_on: true,
+        },
         FromData::ListCopies { job, below: vec![(subtask, Attempt(2))] },
         FromData::PushFile { hash: [8; 32], bytes: 9, uid: 10, below: vec![node] },
         FromData::Piece(vec![1, 2]),

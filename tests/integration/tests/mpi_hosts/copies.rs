@@ -66,6 +66,52 @@ fn an_mpi_job_goes_on_from_the_last_set_that_was_copied() {
     assert!(ended.err.contains(&line) && !ended.err.contains(NOT_COPIED), "{}", ended.err);
 }
 
+/// Both ranks save until the first set is pruned. After `go`, subtask 0 runs further ahead than recent sets are kept.
+const DRIFTS: &str = r#"if step=$(dcspool restore); then echo from $step; exit; fi
+    [ $DC_ATTEMPT = 1 ] || exit 0
+    own=$DC_SPOOL/ckpt/0000000$DC_SUBTASK; step=0
+    save() { step=$((step + 1)); echo $step | dcspool save --step $step; }
+    save; first=$(ls $own/*.ckpt)
+    while [ -e $first ]; do save; sleep 0.1; done
+    echo $step >last.$DC_SUBTASK; hostname >on.$DC_SUBTASK
+    until [ -e go ]; do sleep 0.05; done
+    while [ $DC_SUBTASK = 0 -a $step -lt $(($(cat last.1) + 12)) ]; do save; done
+    until [ $(ls $own | wc -l) -le 8 ]; do sleep 0.05; done
+    touch ahead.$DC_SUBTASK; exec sleep 1000"#;
+
+fn goes_on_after_a_drift(keep: &'static str, lost_subtask: usize, loses_only_dcd: bool) {
+    let Some(mut cluster) = start("an MPI job whose ranks drift apart", keep) else { return };
+    let running = dcrun(&cluster, "--mpi=native -n 2", DRIFTS).start();
+    let victim = [0, 1].map(|subtask| host_of(&cluster, subtask))[lost_subtask];
+    if loses_only_dcd {
+        cluster.kill_dcd(victim);
+    }
+    fs::write(cluster.net.shared().join("go"), "").unwrap();
+    if !loses_only_dcd {
+        until("the drift", || cluster.net.shared().join("ahead.0").exists().then_some(()));
+        cluster.host(victim).power_off();
+    }
+    let ended = running.finish().ends_with(0);
+    let steps: Vec<u32> =
+        ended.out.lines().filter_map(|line| line.strip_prefix("from ")?.parse().ok()).collect();
+    assert!(matches!(steps[..], [one, other] if one == other && one > 1), "{}{}", ended.out, ended.err);
+}
+
+#[test]
+fn the_safe_set_stays_while_ranks_run_on_after_the_loss_of_a_dcd() {
+    goes_on_after_a_drift("", 1, true);
+}
+
+#[test]
+fn the_safe_set_stays_among_the_copies_of_a_node_that_runs_ahead() {
+    goes_on_after_a_drift("", 0, false);
+}
+
+#[test]
+fn the_safe_set_stays_in_a_shared_directory() {
+    goes_on_after_a_drift("shared", 1, false);
+}
+
 fn lose_the_only_node(keep: &'static str, out: &str, line: &str) {
     let Some(cluster) = start("a job that loses its only node", keep) else { return };
     let script = "[ $DC_ATTEMPT = 1 ] || { echo from $(dcspool restore); exit; }

@@ -37,6 +37,8 @@ pub enum Want {
     Nodes(JobDir),
     /// A rank wants input: tell the attached command.
     Input(FromStarter),
+    /// A part of an exchange about a gang's safe set, which may have to wait for copies.
+    SetPart(dc_model::wire::Fence),
     /// A line for the log.
     Log(String),
     /// One more subtask has succeeded.

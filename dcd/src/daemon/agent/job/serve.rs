@@ -222,6 +222,9 @@ impl<C: Channel> Job<C> {
             FromStarter::Vacated { .. } => self.tell(0, &said, wants),
             // If this message is lost, the attempt is stopped at the end of its grace.
             FromStarter::Saved { .. } => self.tell(0, &said, wants),
+            FromStarter::Fence(part) if part.id.group == crate::starter::safe_sets::SAFE_SETS => {
+                wants.push(Want::SetPart(part.clone()));
+            }
             // If this message is lost, the starter repeats it.
             FromStarter::Fence(_) | FromStarter::Paused { .. } => self.tell(0, &said, wants),
             _ => {}

@@ -1,0 +1,79 @@
+//! The sets of a gang that this node's partner holds: the safe one, and the one that the starter offers as the next.
+//! The offer reaches the gang's other nodes only when all its files are copied. No I/O.
+
+use super::backlog::CopyItem;
+use crate::starter::safe_sets::SetPart;
+use dc_model::wire::Fence;
+use dc_model::{Restart, SubtaskId};
+use std::collections::BTreeMap;
+
+#[derive(Default, Debug)]
+pub(super) struct HeldSets {
+    offer: Option<SetPart>,
+    /// The offer for the other nodes, while it waits.
+    waiting: Option<Fence>,
+    /// The node that holds each file.
+    holders: BTreeMap<(SubtaskId, Restart), String>,
+    /// Whether files without a holder are to be sent.
+    pub is_due: bool,
+}
+
+impl HeldSets {
+    pub fn on_offer(&mut self, offer: SetPart, fence: Fence) {
+        self.holders.retain(|(_, set), _| *set == offer.set || Some(*set) == offer.safe);
+        (self.offer, self.waiting, self.is_due) = (Some(offer), Some(fence), true);
+    }
+
+    pub fn take_due(&mut self) -> Vec<CopyItem> {
+        let is_due = std::mem::take(&mut self.is_due);
+        let Some(offer) = self.offer.as_ref().filter(|_| is_due) else { return Vec::new() };
+        let sets =
+            offer.safe.map(|safe| (safe, Some(offer.set))).into_iter().chain([(offer.set, offer.safe)]);
+        let holders = &self.holders;
+        sets.flat_map(|(restart, other)| {
+            let lacking =
+                offer.subtasks.iter().filter(move |subtask| !holders.contains_key(&(**subtask, restart)));
+            lacking.map(move |subtask| CopyItem::Held { subtask: *subtask, restart, other })
+        })
+        .collect()
+    }
+
+    pub fn on_copied(&mut self, subtask: SubtaskId, restart: Restart, node: &str) {
+        self.holders.insert((subtask, restart), node.to_owned());
+    }
+
+    /// What was on a node that has left is copied again.
+    pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
+        self.holders.retain(|_, node| is_present(node));
+        self.is_due = true;
+    }
+
+    /// The offer for the other nodes, once its set is copied.
+    pub fn take_copied(&mut self) -> Option<Fence> {
+        let offer = self.offer.as_ref()?;
+        let is_held = |subtask: &SubtaskId| self.holders.contains_key(&(*subtask, offer.set));
+        self.waiting.take_if(|_| offer.subtasks.iter().all(is_held))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_model::Attempt;
+    use dc_model::wire::FenceId;
+
+    #[test]
+    fn an_offer_waits_for_all_its_copies_and_a_lost_holder_is_replaced() {
+        let (set, subtasks) = (Restart { attempt: Attempt(1), step: 5 }, [SubtaskId(0), SubtaskId(1)]);
+        let fence = Fence::whole(FenceId { attempt: Attempt(1), group: 1, number: 1 }, 2, Vec::new());
+        let mut held = HeldSets::default();
+        held.on_offer(SetPart { set, safe: None, subtasks: subtasks.to_vec() }, fence.clone());
+        assert_eq!(held.take_due().len(), 2);
+        held.on_copied(subtasks[0], set, "b");
+        assert_eq!(held.take_copied(), None);
+        held.on_copied(subtasks[1], set, "c");
+        assert_eq!(held.take_copied(), Some(fence));
+        held.on_nodes(|node| node == "b");
+        assert_eq!(held.take_due(), [CopyItem::Held { subtask: subtasks[1], restart: set, other: None }]);
+    }
+}

@@ -1,0 +1,78 @@
+//! When a node is lost, the copies that it has left here are the only ones: they are passed on to this node's partner.
+
+use super::backlog::{CopyItem, FinishedResult};
+use super::partners::{CopyOutcome, PartnerNodes};
+use super::store::{Store, StoredCopy};
+use dc_model::JobUuid;
+use dc_model::cluster::data::{FromData, NodeAddress};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Time from a change of the nodes to the search for such copies, in ns: a daemon that restarts is back by then.
+const ABSENT_NS: u64 = 5_000_000_000;
+
+#[derive(Default, Debug)]
+pub(super) struct PassedOnCopies {
+    pub due_at_ns: Option<u64>,
+    /// The nodes that have got a job's copies from here.
+    holders: BTreeMap<JobUuid, BTreeSet<String>>,
+}
+
+impl PassedOnCopies {
+    pub fn look_later(&mut self, now_ns: u64) {
+        self.due_at_ns.get_or_insert(now_ns.saturating_add(ABSENT_NS));
+    }
+
+    pub fn serve(&mut self, store: &Store, partners: &PartnerNodes, ring: &[NodeAddress], now_ns: u64) {
+        self.holders.retain(|job, holders| {
+            let is_needed = store.has_job(*job);
+            if !is_needed {
+                partners.say_to(holders.iter().map(String::as_str), &FromData::Forget { job: *job });
+            }
+            is_needed
+        });
+        if self.due_at_ns.take_if(|at| now_ns >= *at).is_none() || ring.is_empty() {
+            return;
+        }
+        for ((job, lost), copies) in store.take_unpaired(|name| ring.iter().any(|node| node.name == name)) {
+            let items =
+                copies.into_iter().flat_map(|copy| items_of(store, job, copy)).map(|item| (job, item));
+            for (_, item, outcome) in partners.send(ring, items.collect(), Some(store)) {
+                let copy = match item {
+                    CopyItem::Checkpoint(subtask, _) | CopyItem::Held { subtask, .. } => {
+                        StoredCopy::Checkpoints(subtask)
+                    }
+                    CopyItem::Result(result) => StoredCopy::Result(result.subtask, result.attempt),
+                    CopyItem::Probe => continue,
+                };
+                match outcome {
+                    CopyOutcome::Copied(node) => {
+                        store.pair(job, copy, &node);
+                        self.holders.entry(job).or_default().insert(node);
+                    }
+                    CopyOutcome::Unanswered(_) => {
+                        store.pair(job, copy, &lost);
+                        self.look_later(dc_data::clock::boottime_ns());
+                    }
+                    CopyOutcome::Missing | CopyOutcome::Refused(_) => {}
+                }
+            }
+        }
+    }
+}
+
+fn items_of(store: &Store, job: JobUuid, copy: StoredCopy) -> Vec<CopyItem> {
+    match (copy, store.of(job)) {
+        (StoredCopy::Result(subtask, attempt), _) => {
+            vec![CopyItem::Result(FinishedResult { ran_ns: 0, subtask, attempt })]
+        }
+        (StoredCopy::Checkpoints(subtask), Some(copies)) => {
+            let held = copies.held(subtask).unwrap_or_default();
+            let item = |restart| match held.contains(&restart) {
+                true => CopyItem::Held { subtask, restart, other: None },
+                false => CopyItem::Checkpoint(subtask, restart),
+            };
+            copies.list(subtask).unwrap_or_default().into_iter().map(item).collect()
+        }
+        (StoredCopy::Checkpoints(_), None) => Vec::new(),
+    }
+}

@@ -1,0 +1,182 @@
+//! How the nodes of a gang agree on a *safe* set of checkpoints: one that every node has, and has copied. A node keeps
+//! it until a newer one is safe, however far its ranks run ahead. No I/O; docs/starter-states.md has the states.
+
+use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
+use dc_model::{Attempt, Restart, SubtaskId};
+
+/// The group of these exchanges among a gang's.
+pub const SAFE_SETS: u64 = u64::MAX - 1;
+
+/// One node's part of an exchange.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetPart {
+    /// The set that the node offers, or its newest one.
+    pub set: Restart,
+    pub safe: Option<Restart>,
+    /// In an offer, the subtasks on the node: its dcd copies their files of both sets before it passes the part on.
+    pub subtasks: Vec<SubtaskId>,
+}
+
+struct Exchanged;
+impl Format for Exchanged {}
+
+dc_model::layouts! { Exchanged;
+    struct SetPart { set, safe, subtasks }
+}
+
+impl SetPart {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new();
+        Exchanged::put(self, &mut w);
+        w.bytes
+    }
+
+    /// Reads parts that follow one another.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
+        let (r, mut parts) = (&mut Reader::new(bytes), Vec::new());
+        while !r.rest().is_empty() {
+            parts.push(Exchanged::get(r)?);
+        }
+        Ok(parts)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AgreementPhase {
+    /// The ranks go on from this set, which has to be copied from their new nodes.
+    Resumed(Restart),
+    /// The first set of this attempt after this one is the next to be offered.
+    Waiting(Option<Restart>),
+    Offered(Restart),
+    /// The offer of this set is answered.
+    Answered(Restart),
+    /// The other nodes are told that this is the newest set here.
+    Comparing(Restart),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetAgreement {
+    pub attempt: Attempt,
+    safe: Option<Restart>,
+    phase: AgreementPhase,
+}
+
+impl SetAgreement {
+    /// `from`: the set that the attempt goes on from.
+    #[must_use]
+    pub fn new(attempt: Attempt, from: Option<Restart>) -> Self {
+        Self {
+            attempt,
+            safe: from,
+            phase: from.map_or(AgreementPhase::Waiting(None), AgreementPhase::Resumed),
+        }
+    }
+
+    /// This node's part of the next exchange, if that is due. `sets`: the complete sets here, oldest first.
+    pub fn on_sets(
+        &mut self,
+        subtasks: &[SubtaskId],
+        sets: &[Restart],
+        is_valid: impl Fn(Restart) -> bool,
+    ) -> Option<SetPart> {
+        let set = match self.phase {
+            AgreementPhase::Resumed(set) => set,
+            AgreementPhase::Waiting(after) => self.later(sets, after).find(|set| is_valid(*set))?,
+            AgreementPhase::Answered(offered) => {
+                let newest = self.later(sets, Some(offered)).last().unwrap_or(offered);
+                self.phase = AgreementPhase::Comparing(newest);
+                return Some(SetPart { set: newest, safe: None, subtasks: Vec::new() });
+            }
+            AgreementPhase::Offered(_) | AgreementPhase::Comparing(_) => return None,
+        };
+        self.phase = AgreementPhase::Offered(set);
+        Some(SetPart { set, safe: self.safe.filter(|safe| *safe != set), subtasks: subtasks.to_vec() })
+    }
+
+    /// Takes the parts of all nodes.
+    pub fn on_answer(&mut self, parts: &[SetPart]) {
+        match self.phase {
+            AgreementPhase::Offered(set) => {
+                if parts.iter().all(|part| part.set == set) {
+                    self.safe = Some(set);
+                }
+                self.phase = AgreementPhase::Answered(set);
+            }
+            // No node has pruned a set that the fastest one has yet to write.
+            AgreementPhase::Comparing(_) => {
+                self.phase = AgreementPhase::Waiting(parts.iter().map(|part| part.set).max());
+            }
+            _ => {}
+        }
+    }
+
+    /// The sets that must not be pruned: the safe one, and the one that may become safe next.
+    #[must_use]
+    pub fn held(&self, sets: &[Restart]) -> Vec<Restart> {
+        let next = match self.phase {
+            AgreementPhase::Offered(set) => Some(set),
+            AgreementPhase::Comparing(newest) => self.later(sets, Some(newest)).next(),
+            _ => None,
+        };
+        self.safe.into_iter().chain(next).collect()
+    }
+
+    /// Whether any of the latest sets may turn out to be the next one to offer.
+    #[must_use]
+    pub fn is_comparing(&self) -> bool {
+        matches!(self.phase, AgreementPhase::Comparing(_))
+    }
+
+    fn later<'a>(
+        &self,
+        sets: &'a [Restart],
+        after: Option<Restart>,
+    ) -> impl Iterator<Item = Restart> + use<'a> {
+        let attempt = self.attempt;
+        sets.iter().copied().filter(move |set| set.attempt == attempt && Some(*set) > after)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(step: u64) -> Restart {
+        Restart { attempt: Attempt(1), step }
+    }
+
+    /// Nodes save a set at these intervals, and keep two besides the held ones. Returns the last safe set.
+    fn run(intervals: [u64; 2], damaged: u64) -> Option<Restart> {
+        let mut nodes = intervals.map(|every| (every, SetAgreement::new(Attempt(1), None), Vec::new(), None));
+        for tick in 1..=2000 {
+            for (every, agreement, sets, part) in &mut nodes {
+                sets.extend((tick % *every == 0).then(|| at(tick / *every)));
+                let is_valid = |set| *every == intervals[0] || set != at(damaged);
+                *part = agreement.on_sets(&[SubtaskId(0)], sets, is_valid).or(part.take());
+                let (held, newest) = (agreement.held(sets), sets.iter().nth_back(1).copied());
+                sets.retain(|set| held.contains(set) || Some(*set) >= newest);
+                assert!(sets.len() <= 4);
+            }
+            if nodes.iter().all(|node| node.3.is_some()) {
+                let bytes: Vec<u8> =
+                    nodes.iter_mut().flat_map(|node| node.3.take().unwrap().encode()).collect();
+                nodes.iter_mut().for_each(|node| node.1.on_answer(&SetPart::decode_all(&bytes).unwrap()));
+            }
+            let safe = nodes[0].1.safe;
+            assert_ne!(safe, Some(at(damaged)));
+            assert!(safe.is_none_or(|safe| nodes.iter().all(|node| node.2.contains(&safe))), "tick {tick}");
+        }
+        nodes[0].1.safe
+    }
+
+    #[test]
+    fn the_safe_set_follows_nodes_in_step_also_past_a_damaged_one() {
+        assert_eq!([0, 7].map(|damaged| run([10, 10], damaged)), [Some(at(200)); 2]);
+    }
+
+    #[test]
+    fn the_safe_set_advances_while_one_node_runs_ever_further_ahead() {
+        assert!(run([1, 5], 0) > Some(at(100)));
+    }
+}
