@@ -150,9 +150,9 @@ mod tests {
     fn run(intervals: [u64; 2], damaged: u64) -> Option<Restart> {
         let mut nodes = intervals.map(|every| (every, SetAgreement::new(Attempt(1), None), Vec::new(), None));
         for tick in 1..=2000 {
-            for (every, agreement, sets, part) in &mut nodes {
+            for (index, (every, agreement, sets, part)) in nodes.iter_mut().enumerate() {
                 sets.extend((tick % *every == 0).then(|| at(tick / *every)));
-                let is_valid = |set| *every == intervals[0] || set != at(damaged);
+                let is_valid = |set| index == 0 || set != at(damaged);
                 *part = agreement.on_sets(&[SubtaskId(0)], sets, is_valid).or(part.take());
                 let (held, newest) = (agreement.held(sets), sets.iter().nth_back(1).copied());
                 sets.retain(|set| held.contains(set) || Some(*set) >= newest);
