@@ -76,7 +76,8 @@ fn a_list_is_ordered_by_its_times() {
     assert!(!order(2, list)[..2].contains(&4));
     assert!(order(2, &format!("true\n{list}"))[..2].contains(&5), "a line was added");
     let plan = parse(&place.dcrun("-n 1 --commands list --plan --json").run().ends_with(0).out());
-    assert!(plan.last().unwrap()["predicted_ns"].as_u64().unwrap() >= 2_000_000_000);
+    // A busy starter reads its clock some time after the launch, so a measured time may be short of two seconds.
+    assert!(plan.last().unwrap()["predicted_ns"].as_u64().unwrap() >= 1_000_000_000);
     assert!(
         !place.dcrun("-n 1 --commands list --plan").run().ends_with(0).out().contains("of measured times")
     );
