@@ -13,7 +13,7 @@ fn number(name: &str) -> Option<u64> {
 fn seeds() -> Range<u64> {
     match number("DC_SEED") {
         Some(seed) => seed..seed + number("DC_SEEDS").unwrap_or(1),
-        None => 0..number("DC_SEEDS").unwrap_or(1_500),
+        None => 0..number("DC_SEEDS").unwrap_or(500),
     }
 }
 

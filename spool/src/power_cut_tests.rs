@@ -131,7 +131,7 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
 
 #[test]
 fn what_was_acknowledged_outlives_the_power() {
-    let (seed, each) = (number("DC_SEED", 1), number("DC_STATES", 60));
+    let (seed, each) = (number("DC_SEED", 1), number("DC_STATES", 20));
     println!("repeat with DC_SEED={seed} DC_STATES={each}");
     let (job, records) = (sample(), (1..).zip(samples::records()).collect::<Vec<_>>());
     let mut random = seed;

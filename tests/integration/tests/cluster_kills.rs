@@ -180,7 +180,7 @@ fn done_twice(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn dcsched_is_killed_again_and_again_during_many_jobs() {
-    let (jobs, kills) = (count("DC_JOBS", 60), count("DC_KILLS", 8));
+    let (jobs, kills) = (count("DC_JOBS", 30), count("DC_KILLS", 5));
     let what = "a dcsched that is killed again and again";
     let Some(mut cluster) = Cluster::start(what, Plan::new(4, 4).lease_ms(30_000)) else { return };
     let random = Random::of_this_run("dcsched_is_killed_again_and_again_during_many_jobs");

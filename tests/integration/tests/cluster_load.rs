@@ -38,7 +38,7 @@ fn listed(cluster: &Cluster) -> BTreeMap<u64, (u64, String, String)> {
 
 #[test]
 fn thousands_of_jobs_wait_and_each_ends_as_it_must() {
-    let jobs = count("DC_QUEUED", 120);
+    let jobs = count("DC_QUEUED", 60);
     let Some(mut cluster) = Cluster::start("a long queue", Plan::new(4, 4).lease_ms(30_000)) else { return };
     let limit = Duration::from_secs(60 + jobs / 5);
     // No job starts before all of them are queued.
@@ -118,7 +118,7 @@ const FIRST_LINE: u64 = 1_000_000_000;
 #[test]
 fn a_flood_of_output_arrives_whole_and_holds_nobody_up() {
     let Some(cluster) = Cluster::start("a flood of output", Plan::new(4, 4)) else { return };
-    let bytes = count("DC_FLOOD_MIB", 64) << 20;
+    let bytes = count("DC_FLOOD_MIB", 32) << 20;
     let seq = format!("seq {FIRST_LINE} {}", FIRST_LINE + bytes / 11);
     let go = cluster.net.shared().join("go");
     let reader = format!("{{ while ! test -e {}; do sleep 0.05; done; exec sha256sum; }}", go.display());

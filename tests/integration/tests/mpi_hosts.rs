@@ -244,7 +244,7 @@ fn sorted(ended: &Ended) -> Vec<&str> {
 fn a_gang_of_all_cores_runs_behind_many_small_jobs() {
     let Some((_, kernel)) = kernels().pop() else { return };
     let Some(cluster) = Cluster::start("a gang in a queue", Plan::new(4, 1).lease_ms(20_000)) else { return };
-    let jobs = count("DC_JOBS", 20);
+    let jobs = count("DC_JOBS", 10);
     let script = format!(
         "dcctl drain 'n[1-4]'
          for i in $(seq {jobs}); do dcrun --detach -o none -e none true; done

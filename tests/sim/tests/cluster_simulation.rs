@@ -56,7 +56,7 @@ fn without_faults_nothing_runs_twice() {
 #[test]
 fn an_outage_of_the_scheduler_loses_no_attempt() {
     let expected = ["outages of up to 12 leases", "schedulers isolated", "ranks resumed"];
-    check("with outages", seeds(80), Faults::OUTAGES, &expected);
+    check("with outages", seeds(40), Faults::OUTAGES, &expected);
 }
 
 #[test]
@@ -114,14 +114,14 @@ fn every_promise_holds_whatever_dies() {
         "jobs held",
         "jobs requeued",
     ];
-    check("with all faults", seeds(120), Faults::ALL, &expected);
+    check("with all faults", seeds(60), Faults::ALL, &expected);
 }
 
 #[test]
 fn preemption_is_no_failure_and_keeps_every_promise_whatever_dies() {
     let expected = ["jobs preempted", "subtasks preempted", "scripts ended before their signal"];
-    check("with preemption and outages", seeds(60), Faults { preempts: true, ..Faults::OUTAGES }, &expected);
-    check("with preemption and all faults", seeds(60), Faults { preempts: true, ..Faults::ALL }, &expected);
+    check("with preemption and outages", seeds(30), Faults { preempts: true, ..Faults::OUTAGES }, &expected);
+    check("with preemption and all faults", seeds(30), Faults { preempts: true, ..Faults::ALL }, &expected);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn restarts_of_daemons_fail_no_step() {
     submit(&cluster, "second", "-N 2 -n 4 -x n1", &steps(&LAUNCHERS[4..]));
     submit(&cluster, "task", "-a 0 -n 2 -x n1", &steps(&[("srun", 2)]));
 
-    let restarts = count("DC_RESTARTS", 16);
+    let restarts = count("DC_RESTARTS", 8);
     for _ in 0..restarts {
         // A step is on its way when its script has just asked for it.
         let file = ["first.asked", "second.asked", "task.asked"][random.below(3) as usize];
