@@ -85,7 +85,15 @@ impl Cluster {
         });
         let Some(jobs) = all else {
             let left = self.jobs().unwrap_or_default().into_iter().filter(|job| !is_over(job));
-            let left: String = left.map(|job| format!("{job}\n")).collect();
+            let journal = self.journal();
+            let with_records = |job: serde_json::Value| {
+                let is_its = |row: &&serde_json::Value| {
+                    row["fields"]["job"] == job["id"] || row["fields"]["allocation"] == job["id"]
+                };
+                let records: String = journal.iter().filter(is_its).map(|row| format!("{row}\n")).collect();
+                format!("{job}\n{records}")
+            };
+            let left: String = left.map(with_records).collect();
             panic!("not all of {count} jobs end:\n{left}{}", self.said())
         };
         jobs.into_iter().filter(|job| field(job, "state") != "completed").collect()
