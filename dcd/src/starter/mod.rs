@@ -170,7 +170,7 @@ struct Starter {
     /// How many notices about idle leftover processes were sent.
     left_told: u32,
     has_watched_for_mpi: bool,
-    is_watching_launchers: bool,
+    launcher_watch: footprint::LauncherWatch,
     /// Attempts whose forerunner has ended: launched once its leftover processes are killed.
     freed: Vec<AttemptKey>,
     /// Attempts that wait for room for open files.
@@ -245,7 +245,7 @@ impl Starter {
             is_frozen: false,
             left_told: 0,
             has_watched_for_mpi: false,
-            is_watching_launchers: false,
+            launcher_watch: footprint::LauncherWatch::default(),
             freed: Vec::new(),
             waiting: fd_budget::Waiting::default(),
             executing: Vec::new(),

@@ -254,7 +254,9 @@ impl Starter {
     pub(super) fn tell_started(&mut self, key: AttemptKey) {
         self.want_first_look(key);
         self.watch_for_mpi(key);
-        self.watch_for_launchers();
+        if self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers) {
+            self.launcher_watch.begin(&mut self.timers);
+        }
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
         entry.told_started = true;
@@ -504,7 +506,7 @@ impl Starter {
             Timer::SaveEnds(seq) => self.save_ends(seq),
             Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             Timer::Look(key) => self.on_look(key, now),
-            Timer::Launchers => self.on_look_for_launchers(now),
+            Timer::Launchers => self.launcher_watch.search(&mut self.table, &mut self.timers, now),
             Timer::Libraries(key) => self.on_look_for_mpi(key, now),
             Timer::Left(key) => self.on_look_at_left(key, now),
             Timer::Wrappers(key) => self.on_look_at_wrappers(key, now),

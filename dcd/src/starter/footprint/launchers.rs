@@ -1,9 +1,9 @@
 //! Notices an MPI job that no file of the kernel has shown, such as an mpirun behind make or Python. The processes of
 //! all attempts are listed at growing intervals, so that short subtasks cost nothing.
 
-use crate::starter::Starter;
 use crate::starter::stop_plan::is_mpi_launcher;
-use crate::starter::timers::Timer;
+use crate::starter::table::Table;
+use crate::starter::timers::{Timer, Timers};
 use dc_host::process::children::descendants;
 use dc_model::wire::FileFootprint;
 use nix::time::{ClockId, clock_gettime};
@@ -24,21 +24,24 @@ fn has_launcher(rank: Pid) -> bool {
     descendants(rank).into_iter().chain([rank]).any(|pid| is_mpi_launcher(&name(pid)))
 }
 
-impl Starter {
-    /// An attempt has started.
-    pub(in crate::starter) fn watch_for_launchers(&mut self) {
-        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers);
-        if is_wanted && !std::mem::replace(&mut self.is_watching_launchers, true) {
-            self.timers.set(Instant::now() + INTERVAL_MIN, Timer::Launchers);
+#[derive(Default, Debug)]
+pub struct LauncherWatch {
+    has_timer: bool,
+}
+
+impl LauncherWatch {
+    /// Sets the timer of the first search, unless a search is due already.
+    pub(in crate::starter) fn begin(&mut self, timers: &mut Timers) {
+        if !std::mem::replace(&mut self.has_timer, true) {
+            timers.set(Instant::now() + INTERVAL_MIN, Timer::Launchers);
         }
     }
 
-    pub(in crate::starter) fn on_look_for_launchers(&mut self, now: Instant) {
+    /// Gives the attempts that run a launcher their footprint, and sets the next timer while others run.
+    pub(in crate::starter) fn search(&mut self, table: &mut Table, timers: &mut Timers, now: Instant) {
         let cpu_before = cpu_time();
         let mut youngest: Option<Duration> = None;
-        for entry in
-            self.table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none())
-        {
+        for entry in table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none()) {
             let Some(process) = entry.process else { continue };
             let age = now.saturating_duration_since(process.since);
             if age >= INTERVAL_MIN / 2 && has_launcher(process.pid) {
@@ -47,11 +50,11 @@ impl Starter {
                 youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
             }
         }
-        self.is_watching_launchers = youngest.is_some();
+        self.has_timer = youngest.is_some();
         if let Some(age) = youngest {
             let cost = cpu_time().saturating_sub(cpu_before);
             let interval = (age / 4).clamp(INTERVAL_MIN, INTERVAL_MAX).max(cost * PAUSE_FACTOR);
-            self.timers.set(now + interval, Timer::Launchers);
+            timers.set(now + interval, Timer::Launchers);
         }
     }
 }

@@ -6,6 +6,8 @@ mod launchers;
 mod mounts;
 mod search;
 
+pub use launchers::LauncherWatch;
+
 use super::Starter;
 use super::attempt::State;
 use super::lookups::Answer;
