@@ -17,10 +17,10 @@ pub struct SetPart {
     pub subtasks: Vec<SubtaskId>,
 }
 
-struct Exchanged;
-impl Format for Exchanged {}
+struct ExchangeFormat;
+impl Format for ExchangeFormat {}
 
-dc_model::layouts! { Exchanged;
+dc_model::layouts! { ExchangeFormat;
     struct SetPart { set, safe, subtasks }
 }
 
@@ -28,7 +28,7 @@ impl SetPart {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
-        Exchanged::put(self, &mut w);
+        ExchangeFormat::put(self, &mut w);
         w.bytes
     }
 
@@ -36,7 +36,7 @@ impl SetPart {
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
         let (r, mut parts) = (&mut Reader::new(bytes), Vec::new());
         while !r.rest().is_empty() {
-            parts.push(Exchanged::get(r)?);
+            parts.push(ExchangeFormat::get(r)?);
         }
         Ok(parts)
     }

@@ -205,7 +205,7 @@ pub enum FromData {
         uid: Option<u32>,
         /// Length of the whole file, in bytes.
         bytes: u64,
-        /// The sending node.
+        /// The sending node's name: when it is lost, the copy is passed on.
         from: String,
     },
 }
