@@ -1,7 +1,7 @@
 //! The job as it is shown: its durable state, changed only by records, and which attempts run where. The
 //! records may be this process's or a scheduler's.
 
-use dc_model::cluster::NodeRow;
+use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::codec::Reader;
 use dc_model::{Attempt, CpuSet, Rank, Record, SubtaskId};
 use dc_model::{EndState, StopReason};
@@ -98,6 +98,13 @@ impl Replica {
     #[must_use]
     pub fn node(&self, number: u32) -> Option<&NodeRow> {
         self.nodes.get(&number)
+    }
+
+    /// Whether the job has run on a lost node, and this node is not one. All ranks of an MPI job are given up with it.
+    #[must_use]
+    pub fn is_surviving_node(&self, number: u32) -> bool {
+        let is_lost = |node: u32| self.node(node).is_some_and(|row| row.state == NodeState::Lost);
+        self.spec.is_gang() && !is_lost(number) && self.durable.entries.iter().any(|it| is_lost(it.node))
     }
 
     /// A node's row, or one without an address if the scheduler has not listed the node.
@@ -272,5 +279,25 @@ impl Replica {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         matches!(self.durable.phase, JobPhase::Stopping(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dcsched_core::job::Need;
+
+    #[test]
+    fn only_the_lost_node_of_an_mpi_job_is_blamed() {
+        let spec = JobSpec::plain(vec![Need { cells: 1, cores: 1, mem_bytes: 0 }; 2], 2)
+            .with(|options| options.mpi = Some(dc_model::MpiFamily::Pmi));
+        let mut job = Replica::new(Arc::new(spec), CostModel::default());
+        job.durable.entries.iter_mut().zip(1..).for_each(|(entry, node)| entry.node = node);
+        let lost = |number| vec![NodeRow { number, state: NodeState::Lost, ..NodeRow::default() }];
+        // A node that has rebooted is not listed as lost, and node 3 is none of the job's.
+        job.on_nodes(lost(3));
+        assert_eq!([1, 2].map(|node| job.is_surviving_node(node)), [false, false]);
+        job.on_nodes(lost(2));
+        assert_eq!([1, 2].map(|node| job.is_surviving_node(node)), [true, false]);
     }
 }

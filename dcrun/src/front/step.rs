@@ -155,7 +155,7 @@ impl Front {
             (
                 Record::GivenUp { why: GiveUp::NodeLost | GiveUp::StarterLost, subtask, .. },
                 Some(Ended { lane, .. }),
-            ) if !self.step.ends.contains_key(&subtask.0) => {
+            ) if !self.step.ends.contains_key(&subtask.0) && !self.job.is_surviving_node(lane.node) => {
                 self.tell_node_failure(lane.node);
             }
             (Record::Stopping { reason: StopReason::TimeLimit }, _) => {

@@ -94,7 +94,8 @@ impl Front {
         // The ranks of an MPI job are all given up for one lost node; the other nodes have reported their ends.
         let is_reported = self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt);
         let has_failed = self.job.spec().is_gang() && self.tally.failed > 0;
-        if why == GiveUp::NodeLost && self.job.names_nodes() && !is_reported && !has_failed {
+        let is_lost = why == GiveUp::NodeLost && !is_reported && !self.job.is_surviving_node(lane.node);
+        if is_lost && self.job.names_nodes() && !has_failed {
             self.lost_checkpoints.on_node_lost(lane);
             let host = self.job.host(lane.node);
             self.say_if_not_quiet(format!(

@@ -41,12 +41,12 @@ impl World {
 
     /// Continues the axis of the journal, before the core begins.
     pub fn set_head_clock(&mut self) {
-        let Some(scheduler) = self.scheduler.as_ref().filter(|_| self.faults.wrong_clocks > 0) else {
-            return;
-        };
-        let (known_boot, known_offset) = scheduler.cluster.axis().unwrap_or(([0; 16], FIRST_OFFSET));
         self.clock.times.truncate(self.disk.records.len());
         let last = self.clock.times.last().copied().unwrap_or(0);
+        let Some(scheduler) = self.scheduler.as_ref().filter(|_| self.faults.wrong_clocks > 0) else {
+            return self.step(Event::Resumed { last, is_guessed: false });
+        };
+        let (known_boot, known_offset) = scheduler.cluster.axis().unwrap_or(([0; 16], FIRST_OFFSET));
         self.clock.boot += u128::from(self.random.chance(self.faults.wrong_clocks));
         let boot = self.clock.boot.to_le_bytes();
         self.clock.offset = known_offset;

@@ -2,7 +2,7 @@
 //! so only the scheduler can keep it from completing without its work.
 
 use crate::any::{Wanted, any_work};
-use crate::check::Checker;
+use crate::check::{Checker, Run};
 use crate::run::World;
 use crate::violation::{Key, Violation};
 use crate::work::{Kind, SubmitCommand, Work};
@@ -12,7 +12,7 @@ use dcsched::sim::Random;
 use dcsched_core::job::Need;
 
 /// A step for this run of a script, whose variables name `nodes`.
-pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), nodes: &[String]) -> Wanted {
+pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), mut nodes: &[String]) -> Wanted {
     let cores = script.wants.holds.as_ref().map_or(1, |holds| holds.cores);
     let all = nodes.len() as u32;
     let (launcher, count, tasks, cores_each) = match random.below(10) {
@@ -21,7 +21,13 @@ pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), nod
                 if random.chance(300) { (Kind::Gang, (cores * all).into()) } else { (Kind::Plain, 4) };
             return Wanted { step_of: Some(run), ..Wanted::new(script.uid, any_work(random, kind, most)) };
         }
-        3..5 => (SubmitCommand::Mpirun, all, all, cores),
+        3..5 => {
+            // Open MPI starts no daemon on the script's own node.
+            if all > 1 && random.chance(500) {
+                nodes = &nodes[1..];
+            }
+            (SubmitCommand::Mpirun, nodes.len() as u32, nodes.len() as u32, cores)
+        }
         drawn => {
             let count = if random.chance(700) { all } else { random.between(1, all.into()) as u32 };
             let tasks = random.between(count.into(), (count * cores).into()) as u32;
@@ -103,8 +109,10 @@ impl World {
     /// Whether a node of the script was lost, or a fault has hit a task of its steps.
     pub fn has_fault_hit_steps(&self, script: Key) -> bool {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.of_job(step));
+        // After a reboot nobody knows whether a launch had arrived.
+        let is_in_doubt = |task: &Run| !task.has_begun && self.nodes[task.node].booted > task.ordered;
         self.checker.runs.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
-            || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start)
+            || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
     }
 
     /// A completed script has had every task of its steps run to its end, unless a task has failed by itself.

@@ -59,7 +59,9 @@ impl Cluster {
             self.open_pools(id);
             let has_room =
                 self.pools(id, allocation).is_some_and(|pools| pools.values().any(|it| it.free() > 0));
-            if has_room && self.serve(now, id, &mut looks, out) != Served::Some {
+            // A step may have no pools because its nodes are lost, and then has to fail.
+            let is_served = has_room || self.pools_key(id).is_some();
+            if is_served && self.serve(now, id, &mut looks, out) != Served::Some {
                 passed_over += 1;
             }
             // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 /// The cores of a task are given to others at its end, so its steps get no grace period.
 const KILLED: StopReason = StopReason::Signal(9);
+const NO_ROOM: &str = "Requested node configuration is not available";
 
 /// A script, and the index of its task.
 pub(super) type Script = (JobId, Option<u32>);
@@ -91,6 +92,10 @@ fn choose<'a>(
     let first =
         |share: &Share| pools.find_map(|(node, pool)| Some((node, share.cores_in(pool, may_overcommit)?)));
     shares.iter().map(first).collect()
+}
+
+fn fits(shares: &[Share], may_overcommit: bool, pools: &[(NodeId, Cores)]) -> bool {
+    choose(shares, may_overcommit, pools.iter().map(|(node, pool)| (*node, pool))).is_some()
 }
 
 impl Cluster {
@@ -189,12 +194,9 @@ impl Cluster {
         let own = self.nodes_of_script(id, at.node);
         let is_own = |name: &String| own.iter().any(|(node, _)| self.name_of(*node) == name);
         let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node);
-        if has_lost_node && !wants.nodes.only.iter().all(is_own) {
-            // The script's variables still name the lost node. `serve_step` decides if the step can do without it.
-            wants.step = Some(Arc::new(step));
-            return Ok(());
-        }
-        wants.nodes.only.retain(is_own);
+        // The script's variables still name a lost node. `serve_step` decides if the step can do without it.
+        let names_lost_node = has_lost_node && !wants.nodes.only.iter().all(is_own);
+        wants.nodes.only.retain(|name| names_lost_node || is_own(name));
         let idle: Vec<_> = self.idle_pools(id, wants, &step).collect();
         if let Bind::Fixed(masks) = spec.bind() {
             let has_all = |pool: &Cores| {
@@ -206,10 +208,8 @@ impl Cluster {
             }
         }
         let shares = Share::all(spec, wants, &step);
-        if choose(&shares, spec.options.oversubscribe, idle.iter().map(|(node, pool)| (*node, pool)))
-            .is_none()
-        {
-            return Err("Requested node configuration is not available".to_owned());
+        if !names_lost_node && !fits(&shares, spec.options.oversubscribe, &idle) {
+            return Err(NO_ROOM.to_owned());
         }
         wants.step = Some(Arc::new(step));
         Ok(())
@@ -273,31 +273,55 @@ impl Cluster {
     /// Gives a step all its cores, or none.
     pub(super) fn serve_step(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) -> Served {
         let spec = self.jobs.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
-        let (Some(((script, _), wants, step)), Some(spec)) = (self.step_wants(id), spec) else {
+        let (Some(((script, task), wants, step)), Some(spec)) = (self.step_wants(id), spec) else {
             return Served::Nothing;
         };
         let shares = Share::all(spec, wants, step);
         let is_left = |node: &NodeId| {
             self.durable.nodes.get(node).is_some_and(|seen| seen.up)
                 && self.holds_node(script, *node)
+                && self.task_has_node(script, task, *node)
                 && !self.cannot_run(*node, id)
         };
-        if self.named_nodes(wants).filter(is_left).count() < shares.len() {
-            // A forgotten node has no number.
-            let lost = self.named_nodes(wants).find(|node| !is_left(node)).unwrap_or(0);
-            if self.interrupt_script(id, lost, out) {
-                // The signal has to reach the script before its srun fails.
-                self.stop_interrupted_runs(now, script, out);
-            }
-            self.stop_job(now, id, StopReason::Error, "a node of its script has failed".to_owned(), out);
-            return Served::Some;
-        }
-        let ready = self.named_nodes(wants).filter(|node| is_left(node) && self.is_usable_for(id, *node));
+        let left: BTreeSet<NodeId> = self.named_nodes(wants).filter(is_left).collect();
+        let ready =
+            self.named_nodes(wants).filter(|node| left.contains(node) && self.is_usable_for(id, *node));
         let pools = ready.filter_map(|node| Some((node, self.pool(id, node)?)));
-        let Some(chosen) = choose(&shares, spec.options.oversubscribe, pools) else { return Served::Waits };
+        let Some(chosen) = choose(&shares, spec.options.oversubscribe, pools) else {
+            let is_whole = |name: &String| self.node_by_name(name).is_some_and(|node| left.contains(&node));
+            let is_whole = wants.nodes.only.iter().all(is_whole);
+            // Admission has checked the fit, unless the script had lost a node.
+            let is_checked =
+                is_whole && self.durable.allocations.get(&script).is_none_or(|held| !held.has_lost_node);
+            let may_fit = || {
+                let idle = self.idle_pools(script, wants, step).filter(|(node, _)| left.contains(node));
+                let idle: Vec<_> = idle.collect();
+                // After a restart a node's size is unknown until it has registered.
+                idle.len() < left.len() || fits(&shares, spec.options.oversubscribe, &idle)
+            };
+            if left.len() >= shares.len() && (is_checked || may_fit()) {
+                return Served::Waits;
+            }
+            // A forgotten node has no number.
+            let lost = self.named_nodes(wants).find(|node| !left.contains(node)).unwrap_or(0);
+            self.fail_waiting_step(now, id, (!is_whole).then_some(lost), out);
+            return Served::Some;
+        };
         let events = self.take_step_cores(now, id, &shares, |at| chosen.get(at).copied());
         self.step_job_all(now, id, events, out);
         Served::Some
+    }
+
+    /// Ends a step that can never start: for lack of this node, or else for its size.
+    fn fail_waiting_step(&mut self, now: Tick, id: JobId, lost: Option<NodeId>, out: &mut Vec<Action>) {
+        if let (Some(lost), Some(script)) = (lost, self.allocation_of(id))
+            && self.interrupt_script(id, lost, out)
+        {
+            // The signal has to reach the script before its srun fails.
+            self.stop_interrupted_runs(now, script, out);
+        }
+        let why = if lost.is_some() { "a node of its script has failed" } else { NO_ROOM };
+        self.stop_job(now, id, StopReason::Error, why.to_owned(), out);
     }
 
     /// After a restart of the scheduler: the parts for a step's tasks on one node. `nodes`: the node of each task.

@@ -16,9 +16,16 @@ impl World {
         self.cluster.job_by_uuid(JobUuid(key)).unwrap()
     }
 
-    /// Submits an srun of one task on each of these nodes. It is detached, and so needs no command.
-    pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
-        let record = vec![1; nodes.len()];
+    /// Submits an srun of `tasks` on `count` of these nodes. It is detached, and so needs no command.
+    fn submit_step(
+        &mut self,
+        script: JobId,
+        step: StepWants,
+        tasks: usize,
+        count: usize,
+        nodes: &[NodeId],
+    ) -> JobId {
+        let record = vec![1; tasks];
         let told = Told::of(spec(&record).with(|options| {
             (options.is_step, options.mpi, options.failure.keep_going) = (true, Some(MpiFamily::Pmi), true);
             options.distribution = Distribution::Block;
@@ -26,13 +33,19 @@ impl World {
         let only = nodes.iter().map(|node| format!("n{node}")).collect();
         let wants = Wants {
             allocation: Some(script),
-            step: Some(StepWants { task, ..StepWants::default() }.into()),
-            nodes: NodeWants { nodes_min: nodes.len() as u32, only, ..NodeWants::default() },
+            step: Some(step.into()),
+            nodes: NodeWants { nodes_min: count as u32, only, ..NodeWants::default() },
             detached: true,
             no_kill: true,
             ..Wants::default()
         };
-        let step = self.submit_told(&record, wants, told);
+        self.submit_told(&record, wants, told)
+    }
+
+    /// Starts an srun of one task on each of these nodes.
+    pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
+        let step = StepWants { task, ..StepWants::default() };
+        let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
         for running in self.cluster.job(step).unwrap().job().unwrap().all_running() {
             let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
             self.launched.insert((step, running.subtask), launch);
@@ -120,4 +133,30 @@ fn the_step_of_a_lost_task_neither_meets_nor_stops_its_rerun() {
     world.obeys_stop(step, 1);
     assert_eq!((has_met, world.has_rerun(job)), (false, true));
     assert_eq!((world.signals(step), world.signals(job)), (vec![15], vec![]));
+}
+
+#[test]
+fn a_step_that_cannot_start_without_a_lost_node_does_not_wait_for_it() {
+    // mpirun names only the other nodes. Two tasks do not fit on the node that is left.
+    let steps: [(bool, usize, &[NodeId]); 4] =
+        [(true, 1, &[2]), (false, 1, &[2]), (true, 2, &[1, 2]), (false, 2, &[1, 2])];
+    for (overlaps, tasks, nodes) in steps {
+        for is_restarted in [false, true] {
+            let mut world = World::of_nodes(3);
+            let job = world.batch(1, 1, script(2));
+            world.pass(80, &[1, 3]);
+            assert_eq!(world.held_nodes(job), [1, 3]);
+            if is_restarted {
+                let launched = world.launched;
+                world = World { launched, ..World::after(world.records, world.now).pausing() };
+                world.register("n1", 1, 1);
+                world.lists(job, false);
+                world.node("n3", 1);
+            }
+            let step =
+                world.submit_step(job, StepWants { overlaps, ..StepWants::default() }, tasks, 1, nodes);
+            let found = (world.end_state(step), world.signals(job));
+            assert_eq!(found, (Some(EndState::Failed), vec![15]), "{overlaps} {tasks} {nodes:?}");
+        }
+    }
 }

@@ -110,9 +110,13 @@ impl<'a> Audit<'a> {
         let nodes = read(self.cluster, &format!("{}.{}.nodes", run.job, run.attempt));
         // A result is lost if its node and that node's partner are both away.
         let has_result = run.digest.is_some() || run.job.contains("-step");
+        // A script writes no sign of life while it waits for a step.
+        let steps = format!("{}-step{}-", run.job, run.attempt);
+        let tasks = self.entries.iter().filter(|task| task.job.starts_with(&steps));
+        let alive_ns = tasks.map(|task| task.alive_ns).fold(run.alive_ns, u64::max);
         let is_cause = |it: &&Absence| match it.host == run.host {
             true => has_result,
-            false => nodes.lines().any(|node| node == it.host) && it.from_ns < run.alive_ns + LEASE_NS,
+            false => nodes.lines().any(|node| node == it.host) && it.from_ns < alive_ns + LEASE_NS,
         };
         let mut causes = self.absences.iter().filter(|it| run.start_ns < it.to_ns).filter(is_cause);
         self.absence_of(run).into_iter().chain(causes.next()).any(|it| it.from_ns < until_ns)
