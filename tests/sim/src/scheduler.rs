@@ -28,6 +28,7 @@ pub struct Scheduler {
 impl World {
     pub fn start_scheduler(&mut self) {
         self.epochs += 1;
+        self.scheduler_starts.push(self.queue.now);
         if self.plant == Plant::LostHold {
             let is_lost = |record: &&ClusterRecord| matches!(record, ClusterRecord::AllocationHolds { .. });
             self.disk.hidden = self.disk.records.iter().filter(is_lost).cloned().collect();

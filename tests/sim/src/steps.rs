@@ -3,13 +3,16 @@
 
 use crate::any::{Wanted, any_work};
 use crate::check::{Checker, Run};
-use crate::run::World;
+use crate::run::{LEASE, World};
 use crate::violation::{Key, Violation};
 use crate::work::{Kind, SubmitCommand, Work};
 use dc_model::cluster::{ClusterRecord, NodeWants, StepWants};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::Random;
 use dcsched_core::job::Need;
+
+/// As in docs/cluster-states.md.
+const RERUNS_MAX: u32 = 8;
 
 /// A step for this run of a script, whose variables name `nodes`.
 pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), mut nodes: &[String]) -> Wanted {
@@ -109,8 +112,11 @@ impl World {
     /// Whether a node of the script was lost, or a fault has hit a task of its steps.
     pub fn has_fault_hit_steps(&self, script: Key) -> bool {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.of_job(step));
-        // After a reboot nobody knows whether a launch had arrived.
-        let is_in_doubt = |task: &Run| !task.has_begun && self.nodes[task.node].booted > task.ordered;
+        // Nobody knows whether a launch had arrived after a reboot, or when two schedulers have started long after it.
+        let is_in_doubt = |task: &Run| {
+            let mut late_starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered + 2 * LEASE);
+            !task.has_begun && (self.nodes[task.node].booted > task.ordered || late_starts.nth(1).is_some())
+        };
         self.checker.runs.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
     }
@@ -119,6 +125,10 @@ impl World {
     fn check_work_done(&mut self, script: Key) {
         if self.jobs[script.0].wants.no_kill && self.has_fault_hit_steps(script) {
             return self.checker.count("faults under --no-kill");
+        }
+        // A step that loses its starter fails, once its script has been rerun often.
+        if script.2.0 > RERUNS_MAX && self.has_fault_hit_steps(script) {
+            return self.checker.count("faults after the last rerun");
         }
         for (at, step) in self.slurm_steps(script).map(|(at, _)| (at, &self.jobs[at])).collect::<Vec<_>>() {
             let tasks = || self.checker.of_job(at);

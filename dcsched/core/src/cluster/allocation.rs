@@ -107,6 +107,11 @@ impl Cluster {
         self.durable.allocations.get(&id).is_some_and(|allocation| allocation.missing() > 0)
     }
 
+    /// Whether it is an allocation that has begun, and lacks nodes since some were lost.
+    pub(super) fn needs_replacement(&self, id: JobId) -> bool {
+        self.durable.allocations.get(&id).is_some_and(|it| it.began.is_some() && it.missing() > 0)
+    }
+
     /// Creates an allocation, or answers with the existing one of the same key.
     pub(super) fn on_allocate(&mut self, request: Request, asked: AllocationRequest, out: &mut Vec<Action>) {
         let AllocationRequest { key, uid, wants } = asked;
@@ -309,6 +314,7 @@ impl Cluster {
         }
         self.commit(ClusterRecord::AllocationDrops { allocation: id, node }, out);
         self.hungry.insert(id);
+        self.order.short_allocations.insert(id);
         self.note_room(node);
         self.is_dirty = true;
     }
@@ -319,8 +325,11 @@ impl Cluster {
         for id in self.durable.allocations.keys().copied().collect::<Vec<_>>() {
             self.allocations.insert(id, LiveAllocation::default());
             self.limit_allocation(id);
-            if self.durable.allocations.get(&id).is_some_and(|allocation| allocation.missing() > 0) {
+            if self.lacks_nodes(id) {
                 self.hungry.insert(id);
+            }
+            if self.needs_replacement(id) {
+                self.order.short_allocations.insert(id);
             }
         }
         self.is_dirty = true;

@@ -133,6 +133,8 @@ pub(super) struct Order {
     pub heads: BTreeSet<Rank>,
     /// Allocations, and the jobs in them that could use more cores.
     pub inside: BTreeSet<(JobId, JobId)>,
+    /// Allocations that run and wait for a node in place of a lost one. A pass drops those that no longer do.
+    pub short_allocations: BTreeSet<JobId>,
     /// Members that have cores of the cluster.
     pub holders: BTreeSet<JobId>,
     /// Core-ms of each account with its descendants: with decay, and in total.
@@ -265,7 +267,8 @@ impl Cluster {
             self.save_all_usage(out);
             self.hungry.touched.extend(self.order.members.keys());
             self.preemption.set_policy(&policy);
-            self.order = Order { policy, now: self.order.now, ..Order::default() };
+            let short_allocations = std::mem::take(&mut self.order.short_allocations);
+            self.order = Order { policy, now: self.order.now, short_allocations, ..Order::default() };
             self.take_up_order(out);
             for id in self.order.members.keys().copied().collect::<Vec<_>>() {
                 if self.lost_admission(id).is_some() {

@@ -80,6 +80,7 @@ impl Cluster {
         let (mut passed_over, mut looks) = (0, LOOKS_MAX);
         let proving = std::mem::take(&mut self.preemption.proving);
         self.serve_claims(now, out);
+        self.serve_replacements(now, out);
         let mut search = self.begin_search(now);
         while (!self.rooms.is_empty() || !search.queues.is_empty())
             && let Some(rank) = walk.next(self)
@@ -180,6 +181,20 @@ impl Cluster {
                 if goes_on && is_unmet {
                     self.search_for(now, rank, &mut Search::default(), out);
                 }
+            }
+        }
+    }
+
+    /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
+    /// for the end of the script, whose step waits for the node.
+    fn serve_replacements(&mut self, now: Tick, out: &mut Vec<Action>) {
+        for id in self.order.short_allocations.clone() {
+            if !self.needs_replacement(id) {
+                self.order.short_allocations.remove(&id);
+            } else if let Some(rank) = self.rank(id).filter(|rank| self.still_waits(*rank)) {
+                _ = self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out);
+                // It reserves nodes only in its turn.
+                self.order.reservations.retain(|it| it.by != id);
             }
         }
     }

@@ -114,7 +114,9 @@ impl Job {
     /// or the success of some of its ranks.
     pub(super) fn has_protected_end(&self) -> bool {
         let has_ended = |entry: &super::Entry| matches!(entry.phase, Phase::Failed | Phase::Computed);
-        self.protects_files() && self.durable.entries.iter().any(has_ended) && !self.is_all_computed()
+        let entries = || self.durable.entries.iter();
+        self.protects_files() && entries().any(has_ended) && !self.is_all_computed()
+            || self.spec.options.is_step && entries().any(|entry| entry.phase == Phase::Failed)
     }
 
     /// An independent subtask is lost or was stopped; returns whether it has failed for that.
