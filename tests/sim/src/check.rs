@@ -15,6 +15,7 @@ pub struct Run {
     pub node: usize,
     pub number: u32,
     cpus: CpuSet,
+    /// When its launch was first ordered.
     pub ordered: Tick,
     pub has_begun: bool,
     pub has_failed_to_start: bool,
@@ -85,7 +86,10 @@ impl Checker {
 
     pub fn on_ordered(&mut self, key: Key, node: usize, number: u32, cpus: &CpuSet, now: Tick) {
         let run = self.run(key);
-        (run.node, run.number, run.cpus, run.ordered) = (node, number, cpus.clone(), now);
+        (run.node, run.number, run.cpus) = (node, number, cpus.clone());
+        if run.ordered == 0 {
+            run.ordered = now;
+        }
     }
 
     pub fn on_start(&mut self, key: Key, jobs: &[Wanted]) {

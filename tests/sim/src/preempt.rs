@@ -44,7 +44,7 @@ impl Starter {
         if !(may_end && process.ends.is_some() && is_step_accepted && cx.random.chance(400)) {
             return false;
         }
-        process.ends = Some(cx.clock);
+        (process.ends, process.steps_left) = (Some(cx.clock), 0);
         self.reap(cx);
         true
     }

@@ -21,7 +21,7 @@ pub struct Process {
     signal: Option<u8>,
     /// The step that this script waits for.
     pub step: Option<usize>,
-    steps_left: u32,
+    pub steps_left: u32,
 }
 
 impl Process {
@@ -152,8 +152,9 @@ impl Starter {
             } else {
                 let status = if subtask.0 == 0 { cx.jobs[job].exits } else { 0 };
                 cx.checker.run(key).exit = Some(status);
-                cx.checker.run(key).has_lost_step =
-                    process.step.is_some_and(|it| cx.jobs[it].status != Some(0));
+                cx.checker.run(key).has_lost_step = process
+                    .step
+                    .is_some_and(|it| ![Some(0), Some(cx.jobs[it].exits)].contains(&cx.jobs[it].status));
                 Outcome::Exited(status)
             };
             self.end(subtask, outcome, cx);

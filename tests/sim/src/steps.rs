@@ -53,7 +53,7 @@ pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), mut
 /// Whether mpirun has seen one of its daemons die. It exits then, without waiting for its step.
 pub fn has_mpirun_aborted(checker: &Checker, jobs: &[Wanted], step: usize) -> bool {
     jobs[step].work.launcher == SubmitCommand::Mpirun
-        && checker.of_job(step).any(|(_, run)| run.is_excused && run.exit.is_none())
+        && checker.of_job(step).any(|(_, run)| run.has_begun && run.is_excused && run.exit.is_none())
 }
 
 impl World {
@@ -94,6 +94,11 @@ impl World {
                 let run = self.checker.run(key);
                 (run.is_excused, run.is_stopped_for_step) = (true, true);
             }
+            ClusterRecord::AllocationDrops { allocation, .. } => {
+                let script = self.index_of(allocation);
+                let runs = self.checker.runs.iter_mut().filter(|(key, _)| Some(key.0) == script);
+                runs.for_each(|(_, run)| run.has_lost_node = true);
+            }
             ClusterRecord::NodeLost { node } => {
                 let name =
                     self.scheduler.as_ref().and_then(|it| Some(it.cluster.node(node)?.name().to_owned()));
@@ -112,10 +117,11 @@ impl World {
     /// Whether a node of the script was lost, or a fault has hit a task of its steps.
     pub fn has_fault_hit_steps(&self, script: Key) -> bool {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.of_job(step));
-        // Nobody knows whether a launch had arrived after a reboot, or when two schedulers have started long after it.
+        // Nobody knows whether a launch had arrived: after a reboot, or after two leases and several schedulers.
         let is_in_doubt = |task: &Run| {
-            let mut late_starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered + 2 * LEASE);
-            !task.has_begun && (self.nodes[task.node].booted > task.ordered || late_starts.nth(1).is_some())
+            let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered).count();
+            let is_old = starts > 1 && self.queue.now > task.ordered + 2 * LEASE;
+            !task.has_begun && (self.nodes[task.node].booted > task.ordered || is_old)
         };
         self.checker.runs.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
