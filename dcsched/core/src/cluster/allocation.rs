@@ -341,7 +341,7 @@ impl Cluster {
             return;
         }
         if self.is_run_time_open(now, id)
-            || self.job(id).and_then(|it| it.job()).is_some_and(|job| job.is_idle())
+            || self.job(id).is_some_and(|it| it.job().is_none_or(|job| job.is_idle()))
         {
             self.due_jobs.insert((now + super::outage::DEFERRAL_NS, id));
         } else {

@@ -125,9 +125,15 @@ impl Cluster {
     fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<Action>) {
         let Some((from, until)) = self.durable.axis_check.gap else { return };
         self.commit(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
-        if error_ns == 0 {
-            return;
+        if error_ns != 0 {
+            self.correct_live_times(now, until, error_ns, out);
         }
+        for (id, pause) in std::mem::take(&mut self.downtime.deferred_pauses) {
+            self.credit_pause(now, id, pause, out);
+        }
+    }
+
+    fn correct_live_times(&mut self, now: Tick, until: Tick, error_ns: i64, out: &mut Vec<Action>) {
         let correct = |at| corrected(at, until, error_ns);
         self.downtime.correct(correct);
         self.ended = self.ended.iter().map(|(at, id)| (correct(*at), *id)).collect();

@@ -39,6 +39,8 @@ struct FaultedJob {
 pub(super) struct JobDowntimes {
     /// The last time at which the previous scheduler is known to have run.
     pub last_run: Option<Tick>,
+    /// Pauses that nodes have reported while the time was guessed.
+    pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
     jobs: BTreeMap<JobId, FaultedJob>,
     /// Faulted jobs whose state has changed in this step.
     touched: BTreeSet<JobId>,

@@ -27,7 +27,16 @@ impl Cluster {
             return;
         }
         let until = now.saturating_sub(age_ns);
-        if self.credit(now, id, until.saturating_sub(length_ns)..until, self.charged_load(id), out) {
+        let pause = until.saturating_sub(length_ns)..until;
+        if self.is_time_guessed() {
+            // A credit would exempt the job from the correction of the guess.
+            return self.downtime.deferred_pauses.push((id, pause));
+        }
+        self.credit_pause(now, id, pause, out);
+    }
+
+    pub(super) fn credit_pause(&mut self, now: Tick, id: JobId, pause: Range<Tick>, out: &mut Vec<Action>) {
+        if self.credit(now, id, pause, self.charged_load(id), out) {
             for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
                 self.await_follower_anew(now, step);
             }

@@ -427,6 +427,10 @@ impl Cluster {
 
     fn signal_victim(&mut self, now: Tick, key: Key, signal: u8, out: &mut Vec<Action>) {
         for (job, Running { subtask, attempt, placement, .. }) in self.attempts_of(key) {
+            if job != key.0 && !self.is_leaving(job) {
+                // The step would start its killed ranks again.
+                self.stop_job(now, job, STOPPED, format!("its script {} was preempted", key.0), out);
+            }
             self.carry_out(now, job, JobAction::Stop { subtask, attempt, part: placement.part, signal }, out);
         }
     }

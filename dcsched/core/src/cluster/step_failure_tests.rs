@@ -164,8 +164,11 @@ fn a_step_that_cannot_start_without_a_lost_node_does_not_wait_for_it() {
 #[test]
 fn a_job_that_waits_for_a_script_does_not_keep_its_replacement_from_it() {
     let mut world = World::of_nodes(2);
-    let job = world.batch(1, 1, script(2));
-    let urgent = world.batch(2, 1, Wants { priority: u32::MAX, ..script(2) });
+    // Without time limits nothing is backfilled.
+    let mut wants = script(2);
+    wants.holds.iter_mut().for_each(|holds| std::sync::Arc::make_mut(holds).time_limit_ns = None);
+    let job = world.batch(1, 1, wants.clone());
+    let urgent = world.batch(2, 1, Wants { priority: u32::MAX, ..wants });
     world.pass(80, &[1]);
     assert_eq!(world.held_nodes(job), [1]);
     world.node("n2", 1);

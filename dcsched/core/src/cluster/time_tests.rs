@@ -171,3 +171,21 @@ fn a_job_that_has_run_out_of_launches_in_an_outage_gets_that_time_back() {
     world.sync();
     assert!(world.seconds_to_stop(&[1]).is_some_and(|seconds| (70..=71).contains(&seconds)));
 }
+
+#[test]
+fn a_pause_that_is_reported_before_the_guess_is_checked_counts_after_it() {
+    let mut world = World::with_boots(2);
+    let job = world.submit_with(1, &[1], limited(100));
+    world.pass(10, &[1, 2]);
+    // The journal has no boot of the job's node.
+    world.records.retain(|record| !matches!(record, ClusterRecord::NodeBooted { node: 1, .. }));
+    world.cluster.durable.axis_check.boots.remove(&1);
+    let mut world = world.rebooted(HOURS_2);
+    world.comes_back(1, 51 * SECOND);
+    world.says(job, FromStarter::Paused { length_ns: 30 * SECOND, age_ns: 0 });
+    world.lists(job, false);
+    world.comes_back(2, 51 * SECOND);
+    world.step(Event::Settled { node: 2 });
+    // Of 50 s since its start it has run for 20.
+    assert_eq!(world.seconds_to_stop(&[1, 2]), Some(80));
+}
