@@ -25,15 +25,9 @@ impl Cluster {
     pub(super) fn check_fits(&self, job: &Submission) -> Result<(), String> {
         let is_unknown = |name: &&String| !self.durable.by_name.contains_key(*name);
         let held = job.wants.holds.iter().flat_map(|holds| &holds.nodes.only);
-        if let Some(name) = job
-            .wants
-            .nodes
-            .only
-            .iter()
-            .chain(held)
-            .find(is_unknown)
-            .filter(|_| !self.durable.nodes.is_empty())
-        {
+        // A step may name a node that its script has lost, and that was forgotten since.
+        let only = job.wants.nodes.only.iter().filter(|_| job.wants.step.is_none());
+        if let Some(name) = only.chain(held).find(is_unknown).filter(|_| !self.durable.nodes.is_empty()) {
             return Err(format!("no node is called {name}: dcinfo lists them"));
         }
         if let Some(holds) = &job.wants.holds {

@@ -141,11 +141,16 @@ fn a_step_that_cannot_start_without_a_lost_node_does_not_wait_for_it() {
     let steps: [(bool, usize, &[NodeId]); 4] =
         [(true, 1, &[2]), (false, 1, &[2]), (true, 2, &[1, 2]), (false, 2, &[1, 2])];
     for (overlaps, tasks, nodes) in steps {
-        for is_restarted in [false, true] {
+        for (is_restarted, is_forgotten) in [(false, false), (true, false), (false, true)] {
             let mut world = World::of_nodes(3);
             let job = world.batch(1, 1, script(2));
             world.pass(80, &[1, 3]);
             assert_eq!(world.held_nodes(job), [1, 3]);
+            if is_forgotten {
+                world.step(Event::Drain { node: 2, drain: true, reason: String::new() });
+                world.step(Event::Forget { node: 2 });
+                assert_eq!(world.cluster.node_by_name("n2"), None);
+            }
             if is_restarted {
                 let launched = world.launched;
                 world = World { launched, ..World::after(world.records, world.now).pausing() };
