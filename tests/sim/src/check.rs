@@ -22,6 +22,7 @@ pub struct Run {
     /// Its exit status, if it has run to its end.
     pub exit: Option<u8>,
     pub is_excused: bool,
+    has_lost_cores: bool,
     /// A user has requeued its job.
     pub is_requeued: bool,
     pub is_preempted: bool,
@@ -166,6 +167,21 @@ impl Checker {
         }
     }
 
+    /// An attempt is killed if a crash gives its cores back to the allocation that had freed them.
+    pub fn on_records_lost(&mut self, lost: &[ClusterRecord]) {
+        let frees_cores = |it: &&ClusterRecord| {
+            matches!(it, ClusterRecord::AllocationEnded { .. } | ClusterRecord::Requeued { .. })
+        };
+        for record in lost.iter().skip_while(|it| !frees_cores(it)) {
+            if let ClusterRecord::Job { job, record: Record::Launched { subtask, attempt, .. } } = record
+                && let Some(&job) = self.indices.get(job)
+            {
+                let run = self.run((job, *subtask, *attempt));
+                (run.is_excused, run.has_lost_cores) = (true, true);
+            }
+        }
+    }
+
     /// The scheduler has decided this.
     pub fn on_decided(&mut self, record: &ClusterRecord, jobs: &[Wanted]) {
         if let ClusterRecord::Job { job, record } = record
@@ -173,7 +189,8 @@ impl Checker {
             && let Some(job) = self.indices.get(job).filter(|job| jobs[**job].work.kind != Kind::Gang)
         {
             let key = (*job, subtask, attempt);
-            self.require(!self.running.contains(&key), Violation::NotLost(key));
+            let is_killed = self.runs.get(&key).is_some_and(|run| run.has_lost_cores);
+            self.require(is_killed || !self.running.contains(&key), Violation::NotLost(key));
         }
     }
 

@@ -40,7 +40,7 @@ impl Disk {
         if plant == Plant::LostRecord && random.chance(300) {
             left = left.min(self.durable.saturating_sub(1));
         }
-        self.records.truncate(left);
+        checker.on_records_lost(&self.records.split_off(left));
         self.make_durable(left, checker);
         self.durable = left;
         checker.on_crash(left);

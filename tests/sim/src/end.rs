@@ -85,7 +85,10 @@ impl World {
             .iter()
             .any(|it| matches!(it, ClusterRecord::Paused { job: id, .. } if Some(*id) == job.id));
         let since = if was_paused { job.submitted } else { runs().map(|run| run.ordered).min() };
-        let is_in_doubt = |run: &Run| !run.has_begun && Some(self.nodes[run.node].booted) > since;
+        // A wrong clock may hide the time of a boot.
+        let is_in_doubt = |run: &Run| {
+            !run.has_begun && (Some(self.nodes[run.node].booted) > since || self.faults.wrong_clocks > 0)
+        };
         let is_interrupted = job.wants.no_requeue && runs().any(|run| run.is_excused || is_in_doubt(run));
         // Without other faults, a job that fits on any node must find a good one.
         let is_narrow = job.work.most_cores() == 1

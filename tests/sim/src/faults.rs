@@ -249,7 +249,8 @@ impl World {
         // If its host dies too, no connection is closed.
         let is_silent = self.random.chance(300);
         self.close_links(is_silent);
-        let length = self.outage_length();
+        // A reboot or a fail-over takes seconds.
+        let length = self.outage_length().max(if is_silent { 2 * SECOND } else { 0 });
         self.queue.after(length, What::StartScheduler);
     }
 

@@ -117,11 +117,13 @@ impl World {
     /// Whether a node of the script was lost, or a fault has hit a task of its steps.
     pub fn has_fault_hit_steps(&self, script: Key) -> bool {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.of_job(step));
-        // Nobody knows whether a launch had arrived: after a reboot, or after two leases and several schedulers.
+        // Nobody knows whether a launch had arrived: after a reboot, after two leases and several schedulers, or while
+        // a wrong clock hides the time of the node's boot.
+        let is_time_guessed = self.scheduler.as_ref().is_some_and(|it| it.cluster.is_time_guessed());
         let is_in_doubt = |task: &Run| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered).count();
             let is_old = starts > 1 && self.queue.now > task.ordered + 2 * LEASE;
-            !task.has_begun && (self.nodes[task.node].booted > task.ordered || is_old)
+            !task.has_begun && (self.nodes[task.node].booted > task.ordered || is_old || is_time_guessed)
         };
         self.checker.runs.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
