@@ -39,7 +39,10 @@ impl Cluster {
             let subtask = self.script_of(step, task).and_then(|(_, subtask)| subtask);
             self.note_stop_known(id, subtask, out);
         }
-        let Some((subtask, attempt)) = self.current_run(id, task) else { return false };
+        let Some((subtask, attempt)) = self.current_run(id, task) else {
+            self.void_late_end(id, task, node, out);
+            return false;
+        };
         if self.has_lost_step(id, subtask, attempt) {
             return true;
         }
@@ -54,6 +57,18 @@ impl Cluster {
         self.jobs.entry(id).and_modify(|live| live.faults_mut().trouble = why);
         self.unsettled_scripts.insert(id);
         true
+    }
+
+    /// Keeps a lost run from completing when its node comes back: it may have ended only because its step had.
+    fn void_late_end(&mut self, id: JobId, task: Option<u32>, node: NodeId, out: &mut Vec<Action>) {
+        let script = self.job(id).filter(|view| view.phase() == JobPhase::Running && !view.wants().no_kill);
+        let lost = script.and_then(|view| {
+            let subtask = super::step::subtask_of(view.job()?, task)?;
+            Some((subtask, view.interruption(subtask)?.attempt?))
+        });
+        if let Some((subtask, attempt)) = lost.filter(|lost| !self.has_lost_step(id, lost.0, lost.1)) {
+            self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        }
     }
 
     /// Whether a job is a step whose script does not outlive the loss of its tasks.
@@ -112,18 +127,20 @@ impl Cluster {
         }
     }
 
-    /// The srun steps of a script's task that have tasks on other nodes than `node`.
-    fn remote_steps(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+    /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
+    /// and those of mpirun, which overlap.
+    fn uncertain_steps(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
         let Some(job) = self.job(script).filter(|view| !view.wants().no_kill).and_then(|view| view.job())
         else {
             return Vec::new();
         };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
-        let is_remote = |step: &JobId| {
-            let job = self.job(*step).and_then(|view| view.job());
-            job.is_some_and(|job| !job.is_idle() && job.durable().nodes.iter().any(|other| *other != node))
+        let is_uncertain = |step: &JobId| {
+            let overlaps = self.step_wants(*step).is_some_and(|(.., step)| step.overlaps);
+            let job = self.job(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
+            job.is_some_and(|job| overlaps || job.durable().nodes.iter().any(|other| *other != node))
         };
-        self.steps.of_run((script, task)).filter(is_remote).collect()
+        self.steps.of_run((script, task)).filter(is_uncertain).collect()
     }
 
     /// Puts the end of a script aside, and stops its steps, if these may turn out to be lost. Returns whether it did.
@@ -136,7 +153,8 @@ impl Cluster {
         out: &mut Vec<Action>,
     ) -> bool {
         let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
-        let steps = if self.steps.has_any_of(id) { self.remote_steps(id, subtask, node) } else { Vec::new() };
+        let steps =
+            if self.steps.has_any_of(id) { self.uncertain_steps(id, subtask, node) } else { Vec::new() };
         let is_current =
             || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.is_heard(subtask, attempt));
         if steps.is_empty() || !is_current() {
@@ -155,7 +173,7 @@ impl Cluster {
     pub(super) fn want_deferred_ends(&mut self, now: Tick, out: &mut Vec<Action>) {
         let deferred = self.deferred_ends.0.iter();
         let due =
-            deferred.filter(|((id, subtask), end)| self.remote_steps(*id, *subtask, end.node).is_empty());
+            deferred.filter(|((id, subtask), end)| self.uncertain_steps(*id, *subtask, end.node).is_empty());
         for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
             let report = end.report.aged(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {

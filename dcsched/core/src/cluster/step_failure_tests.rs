@@ -179,3 +179,19 @@ fn a_job_that_waits_for_a_script_does_not_keep_its_replacement_from_it() {
     world.node("n2", 1);
     assert_eq!((world.held_nodes(job), world.held_nodes(urgent)), (vec![1, 2], vec![]));
 }
+
+#[test]
+fn a_late_end_does_not_count_if_a_step_was_lost_with_the_script() {
+    for (has_step, state) in [(true, None), (false, Some(EndState::Completed))] {
+        let mut world = World::of_nodes(2);
+        let job = world.batch(1, 1, script(2));
+        if has_step {
+            world.srun(job, None, &[1]);
+        }
+        world.pass(80, &[2]);
+        world.register("n1", 1, 1);
+        world.lists(job, true);
+        world.succeeds(job);
+        assert_eq!(world.end_state(job), state);
+    }
+}
