@@ -122,8 +122,11 @@ impl World {
         let is_time_guessed = self.scheduler.as_ref().is_some_and(|it| it.cluster.is_time_guessed());
         let is_in_doubt = |task: &Run| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered).count();
+            // The scheduler learns of a reboot up to a lease later.
+            let booted = self.nodes[task.node].booted;
+            let has_rebooted = booted > 0 && booted + LEASE > task.ordered;
             let is_old = starts > 1 && self.queue.now > task.ordered + 2 * LEASE;
-            !task.has_begun && (self.nodes[task.node].booted > task.ordered || is_old || is_time_guessed)
+            !task.has_begun && (has_rebooted || is_old || is_time_guessed)
         };
         self.checker.runs.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
