@@ -103,9 +103,13 @@ pub enum ClusterError {
     /// The scheduler's records of the job contradict each other.
     #[error("the scheduler at {place} sent an inconsistent job history, at decision {seq}")]
     Contradiction { place: String, seq: u64 },
-    /// A signal came before the job was accepted.
+    /// A signal came before the job was sent.
     #[error("signal {0}: the job was not submitted")]
     Signal(u8),
+    #[error(
+        "signal {0}: the scheduler has not answered, but may have taken the job: look for it with dcqueue"
+    )]
+    SignalAfterSending(u8),
     #[error("cannot {what}: {source}")]
     System { what: &'static str, source: io::Error },
 }
@@ -168,7 +172,9 @@ impl ClusterError {
     pub fn status(&self) -> u8 {
         match self {
             Self::Refused { status, .. } => *status,
-            Self::Signal(signal) => exit::SIGNAL_BASE.saturating_add(*signal),
+            Self::Signal(signal) | Self::SignalAfterSending(signal) => {
+                exit::SIGNAL_BASE.saturating_add(*signal)
+            }
             _ => exit::DC_ERROR,
         }
     }

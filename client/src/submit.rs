@@ -6,6 +6,13 @@ use dc_model::JobUuid;
 use dc_model::cluster::client::{WARNING, WhichJob};
 use dc_model::cluster::{FromClient, Inquiry, SUBMIT_BYTES_MAX, ToClient, Wants};
 use dc_model::job::{Array, JobRecord, Subtasks};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::cell::Cell;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+/// How long a signal waits for the answer to a job that was sent.
+const SIGNAL_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct Submission {
@@ -51,6 +58,7 @@ impl Submission {
         target: &Target,
         signals: &impl Interrupt,
     ) -> Result<(Connection, Accepted), ClusterError> {
+        let signals = &DelayedSignals::new(signals)?;
         until_accepted(connection, target, signals, |connection| {
             let request = self.put(connection)?;
             connection.accepted(request, signals)
@@ -65,6 +73,7 @@ impl Submission {
         target: &Target,
         signals: &impl Interrupt,
     ) -> Result<(Connection, Accepted, Attached), ClusterError> {
+        let signals = &DelayedSignals::new(signals)?;
         let both = |connection: &mut Connection| {
             let (submit, request) = (self.put(connection)?, connection.next_request());
             connection.send(&FromClient::Attach { request, job: WhichJob::Uuid(self.job), after: 0 })?;
@@ -78,7 +87,8 @@ impl Submission {
         // The scheduler reads a large job beside its loop: the second request has found no job, or an earlier run of it.
         connection.close();
         let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(accepted.id), signals);
-        let (connection, attached) = Connection::until_answered(None, target, PATIENCE, signals, attach)?;
+        let (connection, attached) =
+            Connection::until_answered(None, target, PATIENCE, signals, attach).map_err(after_sending)?;
         Ok((connection, accepted, attached))
     }
 
@@ -92,6 +102,52 @@ impl Submission {
     }
 }
 
+/// Signals that stay pending until a job that was sent is answered. The command then knows its job, and can stop it.
+struct DelayedSignals<'a, S> {
+    signals: &'a S,
+    pending_since: Cell<Option<Instant>>,
+}
+
+impl<'a, S: Interrupt> DelayedSignals<'a, S> {
+    /// Fails if a signal has come before the job is sent.
+    fn new(signals: &'a S) -> Result<Self, ClusterError> {
+        match signals.interrupted() {
+            Some(signal) => Err(ClusterError::Signal(signal)),
+            None => Ok(Self { signals, pending_since: Cell::new(None) }),
+        }
+    }
+}
+
+impl<S: Interrupt> Interrupt for DelayedSignals<'_, S> {
+    fn interrupted(&self) -> Option<u8> {
+        match (self.signals.bell(), self.pending_since.get()) {
+            (Some(bell), None) => {
+                let is_pending =
+                    poll(&mut [PollFd::new(bell, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1);
+                self.pending_since.set(is_pending.then(Instant::now));
+                None
+            }
+            (_, Some(since)) if since.elapsed() < SIGNAL_DELAY => None,
+            _ => {
+                self.pending_since.set(None);
+                self.signals.interrupted()
+            }
+        }
+    }
+
+    fn bell(&self) -> Option<BorrowedFd<'_>> {
+        self.signals.bell().filter(|_| self.pending_since.get().is_none())
+    }
+}
+
+/// Keeps an error from saying that a job which was sent is not submitted.
+fn after_sending(error: ClusterError) -> ClusterError {
+    match error {
+        ClusterError::Signal(signal) => ClusterError::SignalAfterSending(signal),
+        error => error,
+    }
+}
+
 /// Repeats a submission. Among several schedulers, and with [`Target::outage_wait`], the error says if the job may exist all the same.
 fn until_accepted<T>(
     connection: Connection,
@@ -99,13 +155,13 @@ fn until_accepted<T>(
     signals: &impl Interrupt,
     submit: impl Fn(&mut Connection) -> Result<T, ClusterError>,
 ) -> Result<(Connection, T), ClusterError> {
-    let was_lost = std::cell::Cell::new(false);
+    let was_lost = Cell::new(false);
     let submit = |connection: &mut Connection| {
         submit(connection).inspect_err(|error| was_lost.set(was_lost.get() || error.is_transient()))
     };
     Connection::until_answered(Some(connection), target, PATIENCE, signals, submit).map_err(|error| {
         match error {
-            ClusterError::Refused { .. } | ClusterError::Signal(_) => error,
+            ClusterError::Refused { .. } | ClusterError::Signal(_) => after_sending(error),
             error if was_lost.get() && (target.has_several() || target.outage_wait.is_some()) => {
                 ClusterError::Unknown(Box::new(error))
             }

@@ -145,8 +145,10 @@ pub(super) fn deliver(
         match send(&session, scheduler, &job, (detach, waits)) {
             Ok(accepted) => accepted,
             Err(error) => {
-                // A refused job leaves nothing. After a lost connection the scheduler may have it.
-                if job.state.is_empty() && !matches!(&error, Error::Cluster(error) if error.is_transient()) {
+                // A refused job leaves nothing. After a lost connection or a signal the scheduler may have it.
+                let may_exist = matches!(&error, Error::Cluster(error)
+                    if error.is_transient() || matches!(error, ClusterError::SignalAfterSending(_)));
+                if job.state.is_empty() && !may_exist {
                     let own = job.home.take().map(|home| home.spool).or_else(|| of_piped_domain(&job));
                     own.into_iter().for_each(|spool| drop(spool.remove()));
                 }

@@ -1,7 +1,7 @@
 //! dcrun with a scripted scheduler: what it submits, and what it shows of the answers.
 
 use dc_integration::fake_scheduler::{Answer, FakeScheduler, accepted, attached, node, records, submitted};
-use dc_integration::{Ask, Scratch};
+use dc_integration::{Ask, DEADLINE, Scratch};
 use dc_model::cluster::client::{FromClient, ToClient};
 use dc_model::job::RunInputs;
 use dc_model::wire::FromStarter;
@@ -301,6 +301,41 @@ fn ctrl_c_stops_the_job_by_message() {
     let finished = running.finish();
     let finished = finished.ends_with(143);
     assert!(finished.err().contains("signal 15 (SIGTERM): the job is stopped"), "{}", finished.err());
+}
+
+#[test]
+fn a_signal_while_the_job_is_under_way_leaves_no_job_unknown() {
+    for is_answered in [true, false] {
+        let scratch = Scratch::new();
+        let ((on_submit, has_arrived), (on_signal, was_signalled)) = (channel(), channel());
+        let scheduler = FakeScheduler::start(&scratch.path(""), move |_, message, answer| match message {
+            FromClient::Submit { .. } => {
+                on_submit.send(()).unwrap();
+                was_signalled.recv_timeout(DEADLINE).unwrap();
+                if is_answered {
+                    answer.say(accepted(message));
+                }
+            }
+            FromClient::Attach { .. } if is_answered => answer.say(attached(message).0),
+            FromClient::Stop { job: dc_model::cluster::client::WhichJob::Uuid(job), .. } => {
+                let stopping = Record::Stopping { reason: StopReason::Signal(15) };
+                answer.say(records(
+                    *job,
+                    1,
+                    &[Record::Epoch { epoch: 1 }, stopping, Record::Ended { status: 143 }],
+                    3,
+                ));
+            }
+            _ => {}
+        });
+        let running = ask(&scratch, &scheduler).words("-- true").start();
+        has_arrived.recv_timeout(DEADLINE).unwrap();
+        running.signal(Signal::SIGTERM);
+        on_signal.send(()).unwrap();
+        let finished = running.finish().ends_with(143);
+        let says = if is_answered { "the job is stopped" } else { "may have taken the job" };
+        assert!(finished.err().contains(says), "{}", finished.err());
+    }
 }
 
 #[test]

@@ -141,7 +141,9 @@ fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Resul
             Failed::Own(_) => {
                 // A scheduler without steps does not know their section of the job record.
                 let why = match outage::cluster_error(&failed) {
-                    Some(ClusterError::Signal(signal)) => format!("srun was stopped by signal {signal}"),
+                    Some(ClusterError::Signal(signal) | ClusterError::SignalAfterSending(signal)) => {
+                        format!("srun was stopped by signal {signal}")
+                    }
                     _ => outage::reason(&failed),
                 };
                 let why = if why.contains("record cannot be read") {
