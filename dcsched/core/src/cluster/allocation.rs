@@ -458,11 +458,16 @@ impl Cluster {
         }
     }
 
-    /// Checks that the allocation exists, belongs to this user and is not being freed.
+    /// Checks that the allocation exists, belongs to this user and is not being freed. A script that awaits its rerun
+    /// takes no job either: a late one of its last run would run beside the next.
     pub(super) fn check_allocation(&self, id: JobId, uid: u32) -> Result<(), String> {
+        // After a crash of the scheduler, a rerun may have begun without a record of its launch.
+        let is_between_runs = || {
+            self.awaits_rerun(id) && self.job(id).and_then(|view| view.job()).is_none_or(|job| job.is_idle())
+        };
         match self.durable.allocations.get(&id) {
             Some(allocation) if allocation.uid != uid => Err(format!("allocation {id} is another user's")),
-            Some(allocation) if !allocation.is_freed && !self.is_requeued(id) => Ok(()),
+            Some(allocation) if !allocation.is_freed && !self.is_requeued(id) && !is_between_runs() => Ok(()),
             _ => Err(format!("there is no allocation {id} any more")),
         }
     }

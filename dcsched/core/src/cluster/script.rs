@@ -70,6 +70,12 @@ impl Cluster {
         }
     }
 
+    /// Whether a script that is no array was interrupted, and has not been launched again.
+    pub(super) fn awaits_rerun(&self, id: JobId) -> bool {
+        let Some(kept) = self.durable.jobs.get(&id) else { return false };
+        kept.incidents().interruptions.values().any(|it| it.attempt.is_some()) && !self.is_array(id)
+    }
+
     /// Whether a script may not start on the nodes that it holds, and has to wait for nodes again.
     pub(super) fn must_move(&self, id: JobId) -> bool {
         let Some(held) = self.durable.allocations.get(&id).filter(|held| held.began.is_some()) else {
@@ -79,7 +85,7 @@ impl Cluster {
         let is_bad = |node: &NodeId| !self.is_in_service(*node) || self.cannot_run(*node, id);
         let has_had_its_turn = || match self.is_array(id) {
             true => held.holds.keys().any(|node| self.is_ruled_out(id, *node)) || self.could_add_lanes(id),
-            false => kept.incidents().interruptions.values().any(|it| it.attempt.is_some()),
+            false => self.awaits_rerun(id),
         };
         let is_unfit = live.is_held_back
             || held.missing() > 0

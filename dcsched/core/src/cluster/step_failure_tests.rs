@@ -2,7 +2,7 @@
 
 use super::{SECOND, World, script, spec};
 use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
-use dc_model::cluster::{Change, NodeWants, StepWants, Wants};
+use dc_model::cluster::{Change, Hold, NodeWants, StepWants, Wants};
 use dc_model::job::Array;
 use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason};
 
@@ -194,4 +194,23 @@ fn a_late_end_does_not_count_if_a_step_was_lost_with_the_script() {
         world.succeeds(job);
         assert_eq!(world.end_state(job), state);
     }
+}
+
+#[test]
+fn a_job_of_a_script_s_last_run_is_refused_until_the_rerun() {
+    let mut world = World::of_nodes(1);
+    let job = world.batch(1, 1, script(1));
+    let is_accepted = |world: &mut World| {
+        let last = world.cluster.last_job();
+        world.batch(1, 1, Wants { allocation: Some(job), detached: true, ..Wants::default() }) > last
+    };
+    let change =
+        |held, requeue| Event::Change { job, change: Change { requeue, held, ..Change::default() }.into() };
+    world.step(change(Some(Hold::ByUser), true));
+    world.obeys_stop(job, 0);
+    world.wait(SECOND);
+    assert!(!is_accepted(&mut world));
+    world.step(change(Some(Hold::No), false));
+    world.wait(SECOND);
+    assert!(world.has_rerun(job) && is_accepted(&mut world));
 }
