@@ -115,10 +115,15 @@ impl<'a> Audit<'a> {
         let tasks = self.entries.iter().filter(|task| task.job.starts_with(&steps));
         let alive_ns = tasks.map(|task| task.alive_ns).fold(run.alive_ns, u64::max);
         let is_cause = |it: &&Absence| match it.host == run.host {
-            true => has_result,
-            false => nodes.lines().any(|node| node == it.host) && it.from_ns < alive_ns + LEASE_NS,
+            true => has_result && run.start_ns < it.to_ns,
+            // A script's nodes are fixed at its launch, which may be seconds before its first line.
+            false => {
+                nodes.lines().any(|node| node == it.host)
+                    && it.from_ns < alive_ns + LEASE_NS
+                    && run.start_ns < it.to_ns + LEASE_NS
+            }
         };
-        let mut causes = self.absences.iter().filter(|it| run.start_ns < it.to_ns).filter(is_cause);
+        let mut causes = self.absences.iter().filter(is_cause);
         self.absence_of(run).into_iter().chain(causes.next()).any(|it| it.from_ns < until_ns)
     }
 
