@@ -29,10 +29,11 @@ impl Cluster {
         let has_allocation = self.durable.allocations.contains_key(&id);
         let lacks_nodes = has_allocation && (self.must_move(id) || self.awaits_held_nodes(id));
         let can_move = has_allocation && self.can_move_placeholder(id);
-        let (awaits_steps, requeues_script) = (self.has_steps_of_lost_run(id), self.requeues_script(id));
+        let Some(kept) = self.durable.jobs.get(&id) else { return };
+        let awaits_steps = kept.incidents.is_some() && self.has_steps_of_lost_run(id);
+        let requeues_script = kept.wants.step.is_some() && self.requeues_script(id);
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
-        let Some(kept) = self.durable.jobs.get(&id) else { return };
         job.set_rules(Rules {
             is_script: kept.wants.holds.is_some() || job.spec().options.array.is_some(),
             no_requeue: kept.wants.no_requeue && !can_move,

@@ -264,6 +264,9 @@ impl Cluster {
             let JobDowntimes { jobs, touched, .. } = &mut self.downtime;
             touched.extend(jobs.iter().filter(|(_, hit)| hit.standstill.is_some()).map(|(id, _)| *id));
         }
+        if self.downtime.touched.is_empty() {
+            return;
+        }
         for id in std::mem::take(&mut self.downtime.touched) {
             self.settle_standstill(now, id, out);
             if self.downtime.has_standstill(id) {

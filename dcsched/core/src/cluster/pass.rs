@@ -188,7 +188,7 @@ impl Cluster {
     /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
     fn serve_replacements(&mut self, now: Tick, out: &mut Vec<Action>) {
-        for id in self.order.short_allocations.clone() {
+        for id in self.order.short_allocations.iter().copied().collect::<Vec<_>>() {
             if !self.needs_replacement(id) {
                 self.order.short_allocations.remove(&id);
             } else if let Some(rank) = self.rank(id).filter(|rank| self.still_waits(*rank)) {

@@ -350,14 +350,9 @@ impl Cluster {
 
     /// Should the node later know nothing of this attempt, then it has lost its files, and not just the launch.
     pub(super) fn note_launch_arrived(&mut self, id: JobId, subtask: SubtaskId, attempt: Attempt) {
-        let is_script = self.is_script(id);
-        let Some(live) = self.jobs.get_mut(&id) else { return };
-        if live
-            .job
-            .as_ref()
-            .is_some_and(|job| (is_script || job.spec().is_gang()) && job.is_heard(subtask, attempt))
-        {
-            live.started.insert(subtask, attempt);
+        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else { return };
+        if (view.is_script() || job.spec().is_gang()) && job.is_heard(subtask, attempt) {
+            self.jobs.entry(id).and_modify(|live| _ = live.started.insert(subtask, attempt));
         }
     }
 

@@ -176,18 +176,19 @@ impl Cluster {
                     attempt,
                     bytes: usage.peak_bytes,
                 });
-                let footprint = (usage.footprint != FileFootprint::default())
-                    .then_some(JobEvent::Footprint { subtask, attempt, footprint: usage.footprint });
+                if usage.footprint != FileFootprint::default() {
+                    self.step_job(
+                        now,
+                        id,
+                        JobEvent::Footprint { subtask, attempt, footprint: usage.footprint },
+                        out,
+                    );
+                }
                 let yields = JobEvent::Yield(self.must_yield(id, node).then_some(node));
                 self.step_job_all(
                     now,
                     id,
-                    was_launched
-                        .then_some(measured)
-                        .into_iter()
-                        .chain(peak)
-                        .chain(footprint)
-                        .chain([ended, yields]),
+                    was_launched.then_some(measured).into_iter().chain(peak).chain([ended, yields]),
                     out,
                 );
                 self.reported_end = None;

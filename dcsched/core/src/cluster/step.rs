@@ -37,7 +37,8 @@ impl Steps {
     }
 
     pub fn has_any_of(&self, script: JobId) -> bool {
-        self.open.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX)).next().is_some()
+        !self.open.is_empty()
+            && self.open.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX)).next().is_some()
     }
 }
 

@@ -26,7 +26,8 @@ struct DeferredEnd {
 
 impl DeferredEnds {
     pub fn has_job(&self, script: JobId) -> bool {
-        self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
+        !self.0.is_empty()
+            && self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
     }
 }
 
@@ -171,6 +172,9 @@ impl Cluster {
 
     /// Handles the deferred ends of scripts whose steps are over.
     pub(super) fn want_deferred_ends(&mut self, now: Tick, out: &mut Vec<Action>) {
+        if self.deferred_ends.0.is_empty() {
+            return;
+        }
         let deferred = self.deferred_ends.0.iter();
         let due =
             deferred.filter(|((id, subtask), end)| self.uncertain_steps(*id, *subtask, end.node).is_empty());
