@@ -39,7 +39,7 @@ fn a_day_field_that_begins_with_a_star_must_match_with_the_other() {
 #[test]
 fn a_table_stored_by_an_earlier_release_keeps_its_days() {
     let mut replayed = Tables::default();
-    replayed.on_installed(include_bytes!("../../tests/old/cron.table")).unwrap();
+    replayed.on_installed(include_bytes!("../../tests/formats/old/cron.table")).unwrap();
     let mut snapshot = Writer::new();
     replayed.encode(&mut snapshot);
     for mut tables in [replayed, Tables::decode(&mut Reader::new(&snapshot.bytes)).unwrap()] {

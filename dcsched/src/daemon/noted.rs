@@ -122,7 +122,7 @@ mod tests {
         let bytes = noted.after(b"core".to_vec().into()).to_vec();
         let (core, again) = Noted::split(&bytes).unwrap();
         assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{noted:?}")));
-        let released = include_bytes!("../../tests/old/cluster.state");
+        let released = include_bytes!("../../tests/formats/old/cluster.state");
         assert_eq!(Noted::split(released).unwrap().0, released);
     }
 }

@@ -1,0 +1,104 @@
+//! What is left when starter and dcrun were killed. Each test runs one of the parts below in a process of its
+//! own, because orphans are adopted by whole processes.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
+
+use crate::harness::{Job, proc};
+use dc_kit::process;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const ESCAPE: &str = "setsid sh -c '(sh -c \"echo \\$\\$ > escaped; exec sleep 600\") & exit 0' & wait; \
+                      while ! test -s escaped; do sleep 0.01; done; exec sleep 600";
+
+fn part(name: &str, dir: &Path) -> Command {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", &format!("sweep::{name}"), "--ignored", "--nocapture"]);
+    command.env("SWEEP_DIR", dir).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn place() -> std::path::PathBuf {
+    std::env::var_os("SWEEP_DIR").expect("run by another test").into()
+}
+
+fn escaped_rank(job: &mut Job) -> i32 {
+    job.run(0, ESCAPE);
+    proc::number_in(&job.dir.path().join("escaped"))
+}
+
+#[test]
+#[ignore = "run by another test, in a process of its own"]
+fn part_starter_shot() {
+    dc_host::sweep::become_subreaper().unwrap();
+    let mut keep = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    let mut job = Job::shell();
+    let escaped = escaped_rank(&mut job);
+    job.starter.kill().unwrap();
+    job.starter.wait().unwrap();
+    let keep_pid = nix::unistd::Pid::from_raw(keep.id() as i32);
+    let swept = dc_host::sweep::kill_descendants(&[keep_pid]).unwrap();
+    assert!(swept >= 1 && !process::lives(escaped));
+    assert!(process::lives(keep_pid.as_raw()), "what is to be kept is kept");
+    drop(keep.stdin.take());
+    keep.wait().unwrap();
+    assert_eq!(dc_host::sweep::kill_descendants(&[]).unwrap(), 0);
+}
+
+#[test]
+fn orphans_of_a_shot_starter_are_swept_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = part("part_starter_shot", dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+#[ignore = "run by another test, in a process of its own"]
+fn part_waits_to_be_shot() {
+    let mut job = Job::shell();
+    let escaped = escaped_rank(&mut job);
+    let words = format!("{} {} {escaped}\n", job.uuid, job.starter.pid);
+    std::fs::write(place().join("words.new"), words).unwrap();
+    std::fs::rename(place().join("words.new"), place().join("words")).unwrap();
+    loop {
+        std::thread::park();
+    }
+}
+
+#[test]
+fn what_both_left_is_found_by_its_tag() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut dcrun = part("part_waits_to_be_shot", dir.path()).spawn().unwrap();
+    let file = dir.path().join("words");
+    proc::until("the other to be ready", || file.exists());
+    let words = std::fs::read_to_string(file).unwrap();
+    let words: Vec<&str> = words.split_whitespace().collect();
+    let (starter, escaped): (i32, i32) = (words[1].parse().unwrap(), words[2].parse().unwrap());
+    // Stopped first, so that it cannot notice the end of the other.
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(starter), nix::sys::signal::Signal::SIGSTOP).unwrap();
+    proc::until("the starter to be stopped", || process::state(starter) == Some('T'));
+    dcrun.kill().unwrap();
+    dcrun.wait().unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(starter), nix::sys::signal::Signal::SIGKILL).unwrap();
+    proc::until("the starter's end", || !process::lives(starter));
+    assert!(process::lives(escaped), "nobody's child any more");
+    let job = dc_model::JobUuid::parse(words[0]).unwrap();
+    assert!(dc_host::sweep::sweep_job(job).unwrap() >= 1);
+    assert!(!process::lives(escaped));
+    assert_eq!(proc::of_job(job), [0; 0]);
+    assert_eq!(dc_host::sweep::sweep_job(job).unwrap(), 0);
+}
+
+#[test]
+fn only_what_a_dead_starter_left_is_looked_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let job = dc_model::JobUuid(std::array::from_fn(|i| (std::process::id() >> (i % 4 * 8)) as u8 ^ 0x77));
+    let mut left = Command::new("sleep");
+    left.arg("600").env("DC_JOB_UUID", job.to_string()).env("DC_SPOOL", dir.path());
+    let mut left = left.spawn().unwrap();
+    // Without a lock file the starter ended regularly: no processes are searched for.
+    assert_eq!(dcd::starter::client::clean_up(job, dir.path()).unwrap(), 0);
+    assert!(left.try_wait().unwrap().is_none());
+    std::fs::write(dir.path().join(dcd::starter::client::LOCK), "").unwrap();
+    assert_eq!(dcd::starter::client::clean_up(job, dir.path()).unwrap(), 1);
+    left.wait().unwrap();
+}

@@ -1,0 +1,504 @@
+//! The order of jobs in the real core: a transcript for each rule of dc-queues(7), and replays of workloads.
+//!
+//! A transcript in `order/` is a dc.toml, then commands after `>`, each followed by what happens. Time begins
+//! on Monday, 2027-03-01, at 00:00. `DC_REWRITE=1` writes the transcripts anew.
+
+#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
+
+use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
+use dc_model::{Counts, LaunchStage, Outcome, TimeSpec, timespec};
+use dcsched::rules::Rules;
+use dcsched::sim::site::preempt::{Assumed, Victims, losses};
+use dcsched::sim::site::replay::{Figures, Scheduler, starts};
+use dcsched::sim::site::{SECOND, Saving, Seen, Site, Work, gpus, model, script, swf};
+use dcsched_core::cluster::{Event, Policy};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn ns(time: &str) -> u64 {
+    timespec::parse(time).unwrap().unwrap().ms * 1_000_000
+}
+
+fn rules(text: &str) -> Event {
+    let config = dc_config::Config::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
+    Rules::of(&config).event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
+}
+
+fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
+    let [queue, account, constraint, qos, reservation, licenses] =
+        ["p", "A", "C", "qos", "reservation", "L"].map(value);
+    PolicyTexts { queue, account, constraint, qos, reservation, licenses }
+}
+
+/// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
+/// `every` so often, and one on request in the time `saves`. A `typo` is in the `output` path or in the script.
+/// The other keys are named after the options of dcrun and dcbatch.
+fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
+    let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
+    let number = |key, default: u32| keys.get(key).map_or(default, |value| value.parse().unwrap());
+    let time_limit_ns = keys.get("t").copied().map(ns);
+    let mut work = Work {
+        cells: number("cells", 1).into(),
+        mem_bytes: u64::from(number("gib", 0)) << 30,
+        is_mpi: keys.contains_key("mpi"),
+        ranks_min: number("least", 0),
+        is_array: keys.contains_key("array"),
+        saving: Saving {
+            every_ns: keys.get("every").copied().map(ns),
+            asked_ns: keys.get("saves").copied().map(ns),
+            is_stubborn: keys.contains_key("stubborn"),
+            ..Saving::default()
+        },
+        mistake: keys.get("typo").map(|place| match *place {
+            "output" => Outcome::NotLaunched { stage: LaunchStage::Files, errno: 2 },
+            _ => Outcome::Exited(127),
+        }),
+        ..Work::of(ns(keys["takes"]))
+    };
+    let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
+    let holds = std::sync::Arc::make_mut(wants.holds.as_mut().unwrap());
+    holds.nodes.only.extend(keys.get("w").map(|name| (*name).to_owned()));
+    holds.resources = Counts::of(&gpus(number("gpus", 0)));
+    if command == "dcrun" {
+        work.gpus = number("gpus", 0);
+        (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
+        wants = Wants {
+            time_limit_ns,
+            allocation: keys.get("in").map(|id| id.parse().unwrap()),
+            ..Wants::default()
+        };
+        wants.nodes.exclusive = keys.contains_key("exclusive");
+    }
+    (wants.ticket, wants.policy) = texts(|key| keys.get(key).copied()).read().unwrap();
+    wants.no_requeue = keys.contains_key("no-requeue");
+    wants.ticket.kernel = number("kernel", 0).into();
+    let mut answer = String::new();
+    for _ in 0..number("times", 1) {
+        answer = match site.submit(number("user", 1), wants.clone(), work) {
+            Ok(id) => match site.core.time_warning(site.core.job(id).unwrap().wants()) {
+                Some(warning) => format!("job {id}: {warning}"),
+                None => format!("job {id}"),
+            },
+            Err(why) => format!("refused: {why}"),
+        };
+    }
+    answer
+}
+
+fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
+    let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
+    let (ticket, policy) =
+        texts(|key| words.iter().find_map(|it| it.strip_prefix(key)?.strip_prefix('='))).read()?;
+    let policy = policy.unwrap_or_default();
+    let policy = PolicyChange {
+        qos: value("qos=").map(str::to_owned),
+        reservation: value("reservation=").map(str::to_owned),
+        licenses: value("L=").map(|_| policy.licenses.clone()),
+        queues: Some(policy.queues.clone()).filter(|queues| !queues.is_empty()),
+        ..PolicyChange::default()
+    };
+    let policy = Some(Box::new(policy)).filter(|it| **it != PolicyChange::default());
+    let change = Change {
+        ticket: Some(ticket).filter(|it| *it != Ticket::default() || policy.is_some()),
+        policy,
+        requeue: words.contains(&"requeue"),
+        time_limit_ns: value("t=").map(ns),
+        held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
+        ..Change::default()
+    };
+    let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
+    jobs.iter().try_for_each(|job| site.core.check_change(*job, &change))?;
+    site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
+    jobs.into_iter().for_each(|job| site.step(Event::Change { job, change: Box::new(change.clone()) }));
+    Ok(())
+}
+
+fn shares(site: &Site) -> String {
+    let hours = |ms: u64| ms as f64 / 3.6e6;
+    let rows = site.core.share_rows().into_iter().map(|it| {
+        let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
+        format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
+    });
+    rows.collect()
+}
+
+fn play(transcript: &str) -> String {
+    let (head, commands) = transcript.split_at(transcript.find("\n> ").unwrap() + 1);
+    let (mut site, mut out, mut config) = (Site::default(), head.to_owned(), head.to_owned());
+    site.journal = Some(Vec::new());
+    site.step(rules(&config));
+    for line in commands.lines().filter(|line| line.starts_with(['>', '#'])) {
+        let words: Vec<&str> = line.strip_prefix("> ").unwrap_or_default().split_whitespace().collect();
+        let mut answer = String::new();
+        match words[..] {
+            [] => {}
+            ["nodes", count, "x", cores, ref more @ ..] => {
+                let devices =
+                    gpus(more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()));
+                site.add_nodes(count.parse().unwrap(), cores.parse().unwrap(), &devices);
+            }
+            ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),
+            [command @ ("dcrun" | "dcbatch"), ..] => answer = submit(&mut site, command, &words[1..]),
+            ["wait", time] => site.run_until(site.now + ns(time)),
+            ["skip", time] => {
+                site.run_until(site.now + ns(time));
+                site.seen.clear();
+            }
+            ["cancel", job] => site.step(Event::Cancel { jobs: vec![job.parse().unwrap()] }),
+            ["why", job] => answer = site.core.reason(job.parse().unwrap()),
+            ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
+            ["queue", job] => answer = site.core.queue_label(job.parse().unwrap()),
+            ["licenses"] => {
+                let rows = site.core.license_rows().into_iter();
+                answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
+            }
+            ["gpu-hours"] => {
+                answer = format!(
+                    "{:?}",
+                    site.core.site().share_gpu_ms.iter().map(|ms| ms / 3_600_000).collect::<Vec<_>>()
+                );
+            }
+            ["shares"] => answer = shares(&site),
+            ["restart"] => site.restart(rules(&config)).unwrap(),
+            ["reload", "with", new, "for", old] => {
+                config = config.replace(old, new);
+                site.step(rules(&config));
+            }
+            _ => panic!("no such command: {line}"),
+        }
+        site.step(Event::Due);
+        assert_eq!(site.core.stuck(site.now), None, "a wait raises the alarm for idle cores:\n{out}{line}");
+        out.extend([line].into_iter().chain(answer.lines()).map(|line| format!("{line}\n")));
+        for same in std::mem::take(&mut site.seen).chunk_by(|a, b| a == b) {
+            let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
+            out += &match same[0].1 {
+                Seen::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
+                Seen::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
+                Seen::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
+                Seen::Ended(_, 0) => continue,
+                Seen::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
+            };
+        }
+    }
+    out
+}
+
+#[test]
+fn transcripts() {
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/simulation/order")).unwrap() {
+        let path = entry.unwrap().path();
+        let wanted = std::fs::read_to_string(&path).unwrap();
+        let found = play(&wanted);
+        if std::env::var_os("DC_REWRITE").is_some() {
+            std::fs::write(&path, found).unwrap();
+        } else {
+            assert!(found == wanted, "{} went like this:\n{found}", path.display());
+        }
+    }
+}
+
+fn trace(processors: u32, jobs: &[[u32; 4]]) -> String {
+    let line = |[at, takes, guess, width]: &[u32; 4]| {
+        format!("1 {at} -1 {takes} {width} -1 -1 -1 {guess} -1 1 1 1 1 1 1 -1 -1\n")
+    };
+    format!("; MaxProcs: {processors}\n{}", jobs.iter().map(line).collect::<String>())
+}
+
+/// The third job ends before the second can start, the fourth takes a spare processor, the fifth would delay it.
+#[test]
+fn all_schedulers_give_the_starts_of_a_worked_example() {
+    let jobs = [[0, 100, 100, 3], [1, 50, 50, 5], [2, 10, 90, 1], [3, 500, 500, 1], [4, 10, 200, 1]];
+    let trace = swf::parse(&trace(6, &jobs)).unwrap();
+    let of = |scheduler| starts(&trace, scheduler, &Policy::default()).unwrap();
+    assert_eq!(of(Scheduler::Fcfs), [0, 100, 100, 110, 150]);
+    assert_eq!(of(Scheduler::Easy), [0, 100, 2, 3, 150]);
+    assert_eq!(of(Scheduler::Dc), of(Scheduler::Easy));
+    let Figures { mean_wait, longest_wait, slowdown } = Figures::of(&trace, &of(Scheduler::Easy));
+    assert_eq!(format!("{mean_wait:.1} {longest_wait} {slowdown:.3}"), "49.0 146 4.316");
+}
+
+#[test]
+fn a_trace_is_read_or_its_line_is_named() {
+    let text = trace(4, &[[7, 100, 60, 2], [9, 0, 50, 1]]);
+    let read = swf::parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    assert_eq!((read.processors, read.skipped, read.jobs[0].submitted, read.jobs[0].guess), (4, 1, 0, 100));
+    for bad in ["1,5", "nan", "1e30", "1 1"] {
+        assert!(swf::parse(&text.replace("100", bad)).unwrap_err().starts_with("line 2: "), "{bad}");
+    }
+}
+
+/// A crash after the end was told must not lose the charge.
+#[test]
+fn a_job_is_charged_before_its_end_is_journalled() {
+    let mut site = Site::default();
+    site.journal = Some(Vec::new());
+    site.add_nodes(1, 1, &[]);
+    submit(&mut site, "dcbatch", &["takes=5s"]);
+    site.run_until(ns("10s"));
+    let mut before =
+        site.journal.iter().flatten().take_while(|it| !matches!(it, ClusterRecord::JobOver { .. }));
+    assert!(
+        before.any(|it| matches!(it, ClusterRecord::Charged { consumed, .. } if consumed.total_ms == 5000))
+    );
+}
+
+/// One small month, which gains 24 %. The benchmark `order` holds the mean of ten months to the target of 30 %.
+#[test]
+fn a_month_of_200_users_starves_none_and_beats_easy() {
+    let trace = swf::parse(&model::month(1, 16)).unwrap();
+    assert_eq!(trace.jobs.iter().map(|job| job.user).collect::<BTreeSet<_>>().len(), 200);
+    let [easy, dc] = [Scheduler::Easy, Scheduler::Dc]
+        .map(|it| Figures::of(&trace, &starts(&trace, it, &Policy::default()).unwrap()));
+    println!("{} jobs: {easy:?} {dc:?}", trace.jobs.len());
+    assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.5 * easy.slowdown);
+    assert!(2 * dc.longest_wait < 3 * easy.longest_wait);
+}
+
+/// Random jobs with features, QOS, a reservation, licenses, GPUs and several queues; some are cancelled or requeued.
+/// What runs is counted apart from the core's tallies.
+#[test]
+fn site_rules_hold_for_random_jobs() {
+    const RULES: &str = "priority.overdue = '20m'\nlimits.gpus = 4\n\
+        nodes = [{ name = 'n[1-2]', features = ['a'] }, { name = 'n[3-4]', features = ['b'] }]\n\
+        queues = [{ name = 'x', nodes = 'n[1-3]' }, { name = 'y', nodes = 'n[2-4]', priority = 9 }]\n\
+        qos = [{ name = 'few', running_per_user = 2 }]\n\
+        licenses = [{ name = 'l', count = 3 }, { name = 'm', count = 2 }]\n\
+        reservations = [{ name = 'r', nodes = 'n2', from = '2027-03-01 00:30', until = '2027-03-01 00:50', users = [0] }]";
+    let kinds = [
+        "dcrun n=6",
+        "dcrun n=5 array",
+        "dcrun n=3 array c=2 gpus=1",
+        "dcrun n=3 mpi gpus=1 t=9m",
+        "dcrun n=4 gpus=2",
+        "dcbatch t=4m",
+        "dcbatch N=2 c=3 t=5m",
+        "dcbatch c=0",
+        "dcbatch N=2 gpus=1",
+    ];
+    for seed in 0..8 {
+        let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+        let mut pick = |count: usize| random.below(count as u64) as usize;
+        site.step(rules(RULES));
+        site.add_nodes(4, 4, &gpus(2));
+        for n in 1..=80 {
+            let mut line = format!("{} user={} takes={}s", kinds[pick(kinds.len())], pick(3), 1 + pick(200));
+            for options in [
+                &["", "p=y", "p=x,y", "p=y,x"][..],
+                &["", "", "C=a", "C=[a|b]"],
+                &["", "qos=few"],
+                &["", "L=l", "L=l:3", "L=m,l:2"],
+                &["", "", "", "reservation=r"],
+            ] {
+                line = format!("{line} {}", options[pick(options.len())]);
+            }
+            let words: Vec<_> = line.split_whitespace().collect();
+            submit(&mut site, words[0], &words[1..]);
+            match pick(10) {
+                0 => site.step(Event::Cancel { jobs: vec![1 + pick(n) as u64] }),
+                1 => _ = update(&mut site, &(1 + pick(n)).to_string(), &["requeue"]),
+                _ => {}
+            }
+            for _ in 0..4 {
+                site.run_until(site.now + 10 * SECOND);
+                check_site_rules(&site, seed);
+            }
+        }
+        site.run_until(ns("2d"));
+        for job in site.core.jobs().filter_map(|id| site.core.job(id)).filter(|job| job.status().is_none()) {
+            assert!(
+                site.core.reason(job.id).contains("r is over"),
+                "seed {seed}: {}",
+                site.core.explain_job(job.id)
+            );
+        }
+        assert!(site.core.license_rows().iter().all(|it| it.used == 0));
+    }
+}
+
+fn check_site_rules(site: &Site, seed: u64) {
+    if let Some(stuck) = site.core.stuck(site.now) {
+        panic!("seed {seed}: a wait raises the alarm for idle cores: {}", site.core.explain_job(stuck.job));
+    }
+    let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
+    for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
+        let Some(spec) = job.job().map(|it| it.spec()) else { continue };
+        let (wants, user, nodes) = (job.wants(), job.uid() as usize, site.core.nodes_in_use(job.id));
+        let ranks = u64::from(job.cores_and_nodes().0 / spec.needs[0].cores);
+        let runs = if spec.options.array.is_some() { ranks } else { (!nodes.is_empty()).into() };
+        licenses = [0, 1].map(|at| licenses[at] + runs * wants.policy().licenses.count(["l", "m"][at]));
+        few[user] += if wants.policy().qos == "few" { runs } else { 0 };
+        gpus[user] += match &wants.holds {
+            Some(it) => {
+                nodes.len() as u64
+                    * u64::from(if it.cores == 0 { 2 } else { it.resources.get("gpu").unwrap_or(0) })
+            }
+            None => ranks * u64::from(spec.options.resources.get("gpu").unwrap_or(0)),
+        };
+        let is_within = |first, last| nodes.iter().all(|(node, _)| (first..=last).contains(node));
+        let is_reserved = (ns("30m")..ns("50m")).contains(&site.now);
+        let is_placed_well = (if wants.ticket.queue == "x" { is_within(1, 3) } else { is_within(2, 4) })
+            && match &*wants.policy().constraint.to_string() {
+                "a" => is_within(1, 2),
+                "[a|b]" => is_within(1, 2) || is_within(3, 4) || spec.options.array.is_some(),
+                _ => true,
+            }
+            && match wants.policy().reservation.is_empty() {
+                true => {
+                    !is_reserved
+                        || nodes.iter().all(|(node, _)| *node != 2)
+                        || job.time_limit_ns().is_none() && wants.holds.is_none()
+                }
+                false => nodes.is_empty() || is_reserved && is_within(2, 2) && user == 0,
+            };
+        assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND);
+    }
+    assert_eq!(
+        site.core.license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
+        licenses,
+        "seed {seed}"
+    );
+    assert_eq!(site.core.site().queue_gpus.iter().sum::<u64>(), gpus.iter().sum::<u64>(), "seed {seed}");
+    let is_within = licenses[0] <= 3
+        && licenses[1] <= 2
+        && few.iter().all(|it| *it <= 2)
+        && gpus.iter().all(|it| *it <= 4);
+    assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
+}
+
+fn job_of(seen: &Seen) -> u64 {
+    let (Seen::Launched(job, _) | Seen::Ended(job, _) | Seen::Asked(job) | Seen::Preempted(job, _)) = seen;
+    *job
+}
+
+/// Random jobs of all kinds in three queues. Each preemption must be for a job of a higher queue, which starts within the
+/// grace. Gives the number of preemptions.
+fn preempt_at_random(seed: u64) -> Result<u64, String> {
+    const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
+        { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";
+    let kinds = [
+        "dcrun n=9",
+        "dcrun n=5 array gib=3",
+        "dcrun n=3 c=3",
+        "dcrun n=3 array c=2 gpus=1",
+        "dcrun n=7 mpi",
+        "dcrun n=3 mpi gpus=1 gib=6",
+        "dcrun n=3 exclusive",
+        "dcrun n=4 t=3h",
+        "dcbatch",
+        "dcbatch N=2 c=3 t=3h",
+        "dcbatch c=0",
+        "dcbatch N=2 gpus=1",
+    ];
+    let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+    let mut pick = |count: usize| random.below(count as u64) as usize;
+    let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
+    site.step(rules(RULES));
+    site.add_nodes(4, 4, &gpus(2));
+    for job in 1..=60 {
+        let queue = ["a", "a", "b", "c"][pick(4)];
+        let (kind, saving) = (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
+        let line = format!("{kind} {saving} p={queue} user={} takes={}s", pick(3), 1 + pick(900));
+        let words: Vec<_> = line.split_whitespace().collect();
+        assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+        queues.push(queue);
+        lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND));
+        site.run_until(site.now + pick(400) as u64 * SECOND);
+    }
+    site.run_until(ns("3d"));
+    if site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count() != 60 {
+        return Err("not all jobs end well".to_owned());
+    }
+    for (index, (at, seen)) in site.seen.iter().enumerate() {
+        let Seen::Preempted(job, by) = *seen else { continue };
+        let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
+        let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+        if !starts || queues[job as usize - 1] >= queues[by as usize - 1] {
+            let story = site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("3m"));
+            let jobs: BTreeSet<_> = story.clone().map(|it| job_of(&it.1) as usize).collect();
+            let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
+            let story = jobs.chain(story.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND)));
+            let story = story.collect::<Vec<_>>().join("\n");
+            return Err(format!("job {job} must not stop for job {by} at {} s\n{story}", at / SECOND));
+        }
+        preemptions += 1;
+    }
+    Ok(preemptions)
+}
+
+/// `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on.
+#[test]
+fn no_victim_stops_in_vain_and_all_end_well() {
+    let (first, count) = (dc_kit::random::count("DC_SEED", 0), dc_kit::random::count("DC_SEEDS", 6));
+    let (mut preemptions, mut failures) = (0, Vec::new());
+    // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
+    // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue
+    // has yet to run for a second.
+    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 988]) {
+        match preempt_at_random(seed) {
+            Ok(count) => preemptions += count,
+            Err(story) => failures.push(format!("DC_SEED={seed}: {story}")),
+        }
+    }
+    println!("trust: {count} sites with three queues: {preemptions} preemptions");
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert!(preemptions > 20 * count, "{preemptions}");
+}
+
+/// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.
+#[test]
+fn the_losses_of_a_worked_example() {
+    let jobs = [[0, 20_000, 30_000, 1], [600, 20_000, 30_000, 1], [6000, 100, 100, 1]];
+    let trace = swf::parse(&trace(2, &jobs)).unwrap();
+    let assumed =
+        Assumed { urgent_percent: 34, saving_percent: 100, checkpoint_every: 3600, checkpoint_time: 60 };
+    let found = [Victims::FromStart, Victims::FromLastCheckpoint, Victims::AskedToSave].map(|victims| {
+        let it = losses(&trace, victims, assumed, &Policy::default()).unwrap();
+        format!("{} {:.0} min {:.0} s", it.preemptions, it.core_hours * 60.0, it.urgent_wait)
+    });
+    assert_eq!(found, ["1 90 min 0 s", "1 31 min 0 s", "1 2 min 60 s"]);
+}
+
+/// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.
+#[test]
+fn mixed_jobs_keep_their_limits_and_all_end() {
+    let mut site = Site::default();
+    site.step(rules(
+        "priority.overdue = '10m'\nlimits.cores = 8\n[[queues]]\nname = 'a'\n\
+         [[queues]]\nname = 'b'\nnodes = 'n[2-4]'\nhours = ['00:30-23:00']\n\
+         [[maintenance]]\nname = 'm'\nnodes = 'n1'\nfrom = '2027-03-01 01:00'\nuntil = '2027-03-01 01:30'",
+    ));
+    site.add_nodes(4, 4, &gpus(2));
+    let kinds = [
+        "dcrun n=12",
+        "dcrun n=3 c=3",
+        "dcrun n=7 mpi",
+        "dcrun n=9 exclusive",
+        "dcrun n=2 t=9h",
+        "dcbatch N=2 c=0",
+        "dcbatch N=3 c=2 t=9m",
+        "dcrun n=3 gpus=2",
+        "dcrun n=5 mpi gpus=1 gib=6",
+        "dcrun n=2 gib=15 t=9h",
+        "dcbatch N=2 c=2 gpus=1 gib=8",
+    ];
+    for n in 0..120 {
+        let (kind, queue) = (kinds[n % kinds.len()], ["a", "b"][n % 2]);
+        let line =
+            format!("{kind} p={queue} user={} kernel={} takes={}s", n % 3, n % 5, 1 + n * n * 37 % 200);
+        let words: Vec<_> = line.split(' ').collect();
+        assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"));
+        site.run_until(site.now + 45 * SECOND);
+        let mut cores = [0; 3];
+        for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
+            cores[job.uid() as usize] +=
+                job.cores_and_nodes().0.max(site.core.held(job.id).map(|it| it.1).sum());
+        }
+        assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
+        assert_eq!(
+            site.core.queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
+            cores.iter().sum::<u32>()
+        );
+    }
+    site.run_until(ns("12h"));
+    assert_eq!(site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(), 120);
+    assert!(site.core.queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
+}

@@ -1,0 +1,5 @@
+//! Connections between real sockets.
+
+mod attacks;
+mod harness;
+mod session;

@@ -1,0 +1,8 @@
+//! The C library, from C, Fortran and Python.
+
+mod build;
+mod c;
+mod fortran;
+mod next;
+mod ocean;
+mod python;

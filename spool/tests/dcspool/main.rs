@@ -1,0 +1,4 @@
+//! The command dcspool.
+
+mod inspect;
+mod shell_kernel;

@@ -1,0 +1,20 @@
+//! dcrun on a cluster: nodes, faults, load, host files and the relay.
+
+mod back_ends;
+mod basics;
+mod continued_jobs;
+mod exec_sessions;
+mod failing_host;
+mod faults;
+mod follow;
+mod hostfile;
+mod job_ends;
+mod joining;
+mod load;
+mod node_setup;
+mod nodes;
+mod one_user;
+mod relay;
+mod scheduler_kills;
+mod syscalls;
+mod test_hosts;

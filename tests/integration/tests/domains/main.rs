@@ -1,0 +1,15 @@
+//! Domains, splits, plans and merged results.
+
+mod cost;
+mod edited_domain;
+mod fields;
+mod inputs;
+mod learned;
+mod merge;
+mod merge_sweeps;
+mod merge_targets;
+mod outputs;
+mod plan_formats;
+mod plan_json;
+mod result_stdout;
+mod science;

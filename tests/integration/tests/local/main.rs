@@ -1,0 +1,31 @@
+//! dcrun on one machine: launch, input and output, signals, failures and restarts.
+
+mod background_processes;
+mod bad_input;
+mod c_library;
+mod cleanup;
+mod dcspool;
+mod escapers;
+mod every_syscall;
+mod exit_status;
+mod inherited_environment;
+mod items;
+mod launch;
+mod ledger;
+mod machines;
+mod map_reduce;
+mod neighbours;
+mod out_of_memory;
+mod output_files;
+mod pipes;
+mod placement;
+mod random_kills;
+mod restarts;
+mod resume;
+mod retry_policy;
+mod signals;
+mod spool_full;
+mod starter_death;
+mod stdin;
+mod streams;
+mod terminal;

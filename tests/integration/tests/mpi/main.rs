@@ -1,0 +1,8 @@
+//! MPI programs, with MPICH and Open MPI.
+
+mod dynamic_processes;
+mod external_launcher;
+mod mpirun_options;
+mod one_machine;
+mod several_hosts;
+mod shallow;

@@ -1,0 +1,473 @@
+//! MPI kernels with both MPIs: always one gang, never singletons; bound to CPUs, restarted together from one
+//! complete set of checkpoints, stopped and resumed as a whole; and misbehaving launchers.
+
+mod applications;
+mod grace;
+mod own_files;
+
+use dc_integration::run::Ask;
+use dc_integration::{Scratch, mpi_fixture, process, wait};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// An MPI, its kernel, and the name of its launcher.
+struct Mpi {
+    name: &'static str,
+    kernel: PathBuf,
+    launcher: &'static str,
+}
+
+/// The installed MPIs; prints a message for each missing one.
+fn each() -> Vec<Mpi> {
+    let known = [("openmpi", "mpicc.openmpi", "mpirun.openmpi"), ("mpich", "mpicc.mpich", "mpiexec.hydra")];
+    let found = known.into_iter().filter_map(|(name, mpicc, launcher)| {
+        Some(Mpi { name, kernel: mpi_fixture("mpi_ring", mpicc)?, launcher })
+    });
+    found.collect()
+}
+
+/// Two ranks, on any cores.
+fn gang(place: &Scratch, mpi: &Mpi, options: &str) -> Ask {
+    place.dcrun(&format!("-n 2 --oversubscribe {options}")).env("DC_GRACE", "2").arg(&mpi.kernel)
+}
+
+/// Rank, size, attempt and step of each start.
+fn starts(place: &Scratch) -> Vec<(u32, u32, u32, u32)> {
+    let number = |text: &String| text.parse().unwrap();
+    let mut all: Vec<_> = place
+        .noted("start")
+        .iter()
+        .map(|line| (number(&line[3]), number(&line[1]), number(&line[2]), number(&line[4])))
+        .collect();
+    all.sort_unstable();
+    all
+}
+
+fn total(out: &str) -> String {
+    out.lines()
+        .find(|line| line.contains("total"))
+        .unwrap_or_else(|| panic!("no total in {out:?}"))
+        .to_owned()
+}
+
+#[test]
+fn ranks_see_each_other_and_are_pinned_apart() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let done = place.dcrun("-n 2 -l --oversubscribe").arg(&mpi.kernel).run().ends_with(0);
+        let out = done.out();
+        assert_eq!(starts(&place), [(1, 0, 2, 0), (1, 1, 2, 0)], "{}: {out}", mpi.name);
+        assert!(out.contains("0: total ") && out.contains(" of 2"), "{}: {out}", mpi.name);
+        let cpus = |rank: &str| {
+            out.lines().find_map(|line| line.strip_prefix(rank)?.strip_prefix(": cpus ")).map(str::to_owned)
+        };
+        let (zero, one) = (cpus("0").unwrap(), cpus("1").unwrap());
+        if std::thread::available_parallelism().unwrap().get() > 1 {
+            assert_ne!(zero, one, "{}: {out}", mpi.name);
+        } else {
+            dc_kit::skip!("ranks on different CPUs: there is one CPU");
+        }
+        place.nothing_is_left();
+        place.nothing_runs();
+    }
+}
+
+#[test]
+fn a_killed_rank_takes_all_back_to_one_set() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
+        let place = Scratch::new();
+        // Rank 1 dies after step 9, which rank 0 may not have finished: all restart from the same step.
+        let done = gang(&place, &mpi, "").env("DIES", "1:1:10:9").run().ends_with(0);
+        assert_eq!(total(&done.out()), whole, "{}", mpi.name);
+        let starts = starts(&place);
+        assert_eq!(starts.len(), 4, "{}: {starts:?}", mpi.name);
+        assert_eq!(starts[2].3, starts[3].3, "{}: one step for all: {starts:?}", mpi.name);
+        assert!(starts[2].3 >= 6, "{}: {starts:?}", mpi.name);
+        done.says_in_a_line(&["rank 1", "signal 9", "resumes from step"]);
+        place.nothing_is_left();
+    }
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).map(|entries| entries.flatten().collect::<Vec<_>>()).unwrap_or_default();
+    let each = entries.into_iter().map(|entry| entry.path());
+    each.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn a_set_with_a_missing_part_is_none() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
+        let place = Scratch::new();
+        let dir = place.path("job");
+        let options = format!("--restarts 0 --spool {}", dir.display());
+        let _ = gang(&place, &mpi, &options).env("DIES", "1:0:10:9").run().ends_with(137);
+        let mut newest: Vec<_> = files(&dir.join("ckpt"));
+        newest.sort();
+        assert!(newest.len() >= 3, "{newest:?}");
+        // Removes the newest checkpoint of the last subtask.
+        fs::remove_file(newest.last().unwrap()).unwrap();
+        let done = place.dcrun(&format!("--resume {}", dir.display())).run().ends_with(0);
+        assert_eq!(total(&done.out()), whole, "{}", mpi.name);
+        let starts = starts(&place);
+        assert_eq!((starts[2].3, starts[3].3), (6, 6), "{}: {starts:?}", mpi.name);
+    }
+}
+
+#[test]
+fn the_status_is_that_of_the_rank_that_failed_first() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let three = gang(&place, &mpi, "").env("EXITS", "1:1:0:3").run().ends_with(3);
+        three.says_in_a_line(&["rank 1", "exit status 3", "not started again"]);
+        let place = Scratch::new();
+        let _ = gang(&place, &mpi, "--restarts 0").env("DIES", "1:0:0:9").run().ends_with(137);
+        place.nothing_runs();
+    }
+}
+
+#[test]
+fn without_its_launcher_it_is_refused_and_with_none_it_is_alone() {
+    for mpi in each() {
+        let place = Scratch::new();
+        // The launcher of an MPI kernel is beside its library: one that is no MPI program has PATH alone.
+        let ask = place.dcrun(&format!("-n 2 --oversubscribe --mpi=exec:{} /bin/true", mpi.name));
+        let refused = ask.env("PATH", "/nowhere").run().ends_with(127);
+        refused.says_in_a_line(&["is an MPI program", mpi.launcher, "install", "--mpi=none"]);
+        place.nothing_is_left();
+        let alone = gang(&place, &mpi, "--mpi=none").run().ends_with(0);
+        assert_eq!(alone.out().lines().filter(|line| line.ends_with(" of 1")).count(), 2, "{}", mpi.name);
+        alone.says_in_a_line(&["is an MPI program", "know nothing of each other"]);
+        let crowd = place.dcrun("-n 4096").arg(&mpi.kernel).run().ends_with(125);
+        crowd.says_in_a_line(&["4,096 ranks", "4,096 cores at once", "--oversubscribe"]);
+    }
+}
+
+#[test]
+fn a_launcher_that_fails_is_told_and_leaves_nothing() {
+    let path = std::env::var("PATH").unwrap();
+    for mpi in each() {
+        for (script, says) in [
+            ("sleep 1000", "0 of 2 ranks in 1 s"),
+            ("echo no luck; exit 0", "status 0 when 0 of 2 ranks"),
+            ("kill -9 $$", "killed by signal 9 when 0 of 2"),
+        ] {
+            let place = Scratch::new();
+            let fake = place.script(mpi.launcher, &format!("{script}\n"));
+            let first = format!("{}:{path}", fake.parent().unwrap().display());
+            let options = format!("-n 2 --oversubscribe --restarts 0 --mpi=exec:{}", mpi.name);
+            let asked = place.dcrun(&options).env("PATH", first).env("DC_MPI_TIMEOUT", "1");
+            let failed = asked.script(r#"echo start >>"$NOTES""#).run().ends_with(125);
+            failed.says_in_a_line(&[says]);
+            assert!(place.log().is_empty(), "{}: {script}", mpi.name);
+            place.nothing_runs();
+        }
+    }
+}
+
+#[test]
+fn a_kernel_that_is_no_mpi_program_can_be_launched_as_one() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let done = place
+            .dcrun(&format!("-n 2 --oversubscribe --mpi=exec:{}", mpi.name))
+            .script(r#"echo "$DC_RANK of $DC_NTASKS""#)
+            .run()
+            .ends_with(0);
+        let mut lines: Vec<_> = done.out().lines().map(str::to_owned).collect();
+        lines.sort();
+        assert_eq!(lines, ["0 of 2", "1 of 2"], "{}", mpi.name);
+    }
+}
+
+#[test]
+fn a_gang_of_more_subtasks_than_ranks_has_lists() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let list = place.write("list", "a 5\nb 9 1 x\nc 3\n");
+        let options = format!("-n 2 --oversubscribe --mpi=exec:{} --subtasks {}", mpi.name, list.display());
+        let done = place
+            .dcrun(&options)
+            .script(r#"cut -f1,2 "${DC_SUBTASK_FILE:-/dev/null}"; echo "rank $DC_RANK $DC_SUBTASK""#);
+        let done = done.run().ends_with(0);
+        let mut lines: Vec<_> = done.out().lines().map(str::to_owned).collect();
+        lines.sort();
+        assert_eq!(lines, ["0\t5", "2\t3", "rank 0 0", "rank 1 1"], "{}", mpi.name);
+    }
+}
+
+/// An MPI program in a script is not recognised: a message names the option that makes it one job.
+#[test]
+fn an_mpi_program_behind_a_wrapper_is_told() {
+    for mpi in each() {
+        let place = Scratch::new();
+        let option = "--mpi=native ";
+        place.script("wrap", &format!("set -e; A=1 exec {}", mpi.kernel.display()));
+        fs::create_dir(place.path("bin")).unwrap();
+        std::os::unix::fs::symlink(&mpi.kernel, place.path("bin/model")).unwrap();
+        place.script("bin/beside", r#"exec "$(dirname "$0")/model""#);
+        let kernel = mpi.kernel.to_str().unwrap();
+        let wrapped = place.dcrun("-n 2 --oversubscribe env A=1 nice -n 1").arg(kernel).run().ends_with(0);
+        assert!(wrapped.out().contains(" of 2"), "{}", wrapped.err());
+        for words in [vec!["./wrap"], vec!["./bin/beside"], vec!["sh", "-c", kernel]] {
+            let run = |options: &str| {
+                let ask = place.dcrun(&format!("-n 2 --oversubscribe {options}"));
+                words.iter().fold(ask, |ask, word| ask.arg(word)).run().ends_with(0)
+            };
+            run("").says_in_a_line(&["dcrun: ", "rank 0 of 1", option, "--mpi=none"]);
+            assert!(!run("--mpi=none").err().contains("rank 0 of 1"), "{words:?}");
+            assert!(run(option).out().contains(" of 2"), "{words:?}");
+        }
+    }
+}
+
+#[test]
+fn without_a_pmix_server_mpich_runs_behind_a_wrapper_and_open_mpi_fails() {
+    for mpi in each() {
+        let place = Scratch::new();
+        fs::write(place.path("libpmix.so.2"), "").unwrap();
+        let ask = place
+            .dcrun("-n 2 --oversubscribe --mpi=native sh -c")
+            .arg(r#"env -u LD_LIBRARY_PATH "$0""#)
+            .arg(&mpi.kernel);
+        let done = ask.env("LD_LIBRARY_PATH", place.path("")).run();
+        if mpi.name == "mpich" {
+            assert!(done.ends_with(0).out().contains(" of 2"));
+        } else {
+            done.ends_with(1).says_in_a_line(&["libpmix.so.2", "--mpi=exec"]);
+        }
+    }
+}
+
+#[test]
+fn only_a_gang_has_a_budget_for_checkpoints_unless_the_user_sets_one() {
+    let place = Scratch::new();
+    let ask = |mpi: &str| place.dcrun(&format!("-n 1 --mpi={mpi} sh -c")).arg("echo $DC_CHECKPOINT_PERCENT");
+    let asks = [ask("none"), ask("native"), ask("native").env("DC_CHECKPOINT_PERCENT", "3")];
+    assert_eq!(asks.map(|ask| ask.run().ends_with(0).out()), ["\n", "1\n", "3\n"]);
+}
+
+#[test]
+fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
+    if each().iter().any(|mpi| mpi.name == "openmpi") {
+        let place = Scratch::new();
+        let told = |ranks: usize| {
+            let ask = place.dcrun(&format!("-n {ranks} --oversubscribe --mpi=native sh -c"));
+            ask.arg("echo $OMPI_MCA_mpi_yield_when_idle").run().ends_with(0).out()
+        };
+        let cpus = fs::read_to_string("/proc/stat").unwrap().matches("\ncpu").count();
+        assert_eq!([told(1), told(cpus + 1)], ["\n".to_owned(), "1\n".repeat(cpus + 1)]);
+    }
+}
+
+/// The program that tells its number, and a copy of it with another name.
+fn two_programs(place: &Scratch, mpicc: &str) -> Option<[PathBuf; 2]> {
+    let kernel = mpi_fixture("mpi_parts", mpicc)?;
+    let copy = |name: &str| {
+        let path = place.path(name);
+        fs::copy(&kernel, &path).unwrap();
+        path
+    };
+    Some([copy("ocean"), copy("atm")])
+}
+
+fn sorted(out: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = out.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+/// As for mpirun, `:` begins another program, with its own ranks, cores and arguments.
+#[test]
+fn several_programs_are_one_job() {
+    for mpicc in ["mpicc.openmpi", "mpicc.mpich"] {
+        let place = Scratch::new();
+        let Some([ocean, atm]) = two_programs(&place, mpicc) else { continue };
+        let ask = |options: &str| {
+            let first = place.dcrun(&format!("--oversubscribe -n 2 {options}")).arg(&ocean);
+            first.words("a b : -n 1 -c 2").arg(&atm).words("x :").arg(&ocean)
+        };
+        let wanted = [
+            "rank 0 of 4 program 0 ocean threads 1: a b",
+            "rank 1 of 4 program 0 ocean threads 1: a b",
+            "rank 2 of 4 program 1 atm threads 2: x",
+            "rank 3 of 4 program 2 ocean threads 1:",
+        ];
+        for how in ["--mpi=native", "--mpi=exec"] {
+            assert_eq!(sorted(&ask(how).run().ends_with(0).out()), wanted, "{mpicc} {how}");
+        }
+        let dir = place.path("job");
+        let failed = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().ends_with(3);
+        failed.says_in_a_line(&["rank 2", "exit status 3"]);
+        let resume = place.dcrun(&format!("--resume {}", dir.display()));
+        assert_eq!(sorted(&resume.run().ends_with(0).out()), wanted, "{mpicc}");
+        let _ = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().ends_with(3);
+        fs::copy("/bin/true", &atm).unwrap();
+        let changed = place.dcrun(&format!("--resume {}", dir.display())).run().ends_with(125);
+        changed.says_in_a_line(&["atm has changed", "--force"]);
+        place.nothing_runs();
+    }
+}
+
+#[test]
+fn each_program_has_its_own_domain() {
+    let place = Scratch::new();
+    place.write("sea.pbm", "P1 4 1 1 1 1 1\n");
+    place.write("air.pbm", "P1 1 2 1 1\n");
+    place.script(
+        "k",
+        r#"echo "$DC_RANK ${DC_DOMAIN##*/} $(printenv DC_GRID), $DC_BLOCK"
+        [ "$DC_MERGE" != grid ] || printf $DC_RANK$DC_RANK | dcspool result --dtype u1 --layout block"#,
+    );
+    let programs = "-n 2 --domain sea.pbm ./k : -n 2 --domain air.pbm ./k : ./k";
+    let ask = |options: &str| place.dcrun(&format!("--oversubscribe {options} {programs}"));
+    let wanted = [
+        "0 sea.pbm 4 1, 0 0 2 1",
+        "1 sea.pbm 4 1, 2 0 4 1",
+        "2 air.pbm 1 2, 0 0 1 1",
+        "3 air.pbm 1 2, 0 1 1 2",
+        "4  , ",
+    ];
+    for how in ["native", "exec"].into_iter().take(1 + each().len()) {
+        let done = ask(&format!("--mpi={how} --fill 0 --merge grid:{how}.raw")).run().ends_with(0);
+        assert_eq!(done.sorted(), wanted, "{how}");
+        assert_eq!(fs::read(place.path(format!("{how}.raw"))).unwrap(), b"0011");
+    }
+    ask("--mpi=native --split 4").run().ends_with(125).says_in_a_line(&["--split and several programs"]);
+    ask("--mpi=native --spool job").words(": false").run().ends_with(1);
+    place.write("air.pbm", "P1 1 2 1 0\n");
+    place.dcrun("--resume job").run().ends_with(125).says_in_a_line(&["air.pbm has changed"]);
+    ask("--mpi=native").run().ends_with(125).says_in_a_line(&["2 ranks", "only 1 subtask"]);
+}
+
+/// The last columns of a plan's table for two NUMA domains of four cores: rank, CPUs and block.
+fn planned(place: &Scratch, options: &str) -> Vec<String> {
+    let ask = place.dcrun(&format!("--plan --mpi=native {options}"));
+    let out = ask.env("HWLOC_SYNTHETIC", "numa:2 core:4 pu:1").run().ends_with(0).out();
+    let rows = out.lines().skip_while(|line| !line.starts_with(" subtask")).skip(1);
+    let rows = rows.take_while(|row| !row.is_empty()).map(|row| row.split_whitespace().collect::<Vec<_>>());
+    rows.map(|row| row[2..row.len() - 1].join(" ")).collect()
+}
+
+#[test]
+fn a_plan_shows_cores_by_cost_and_neighbours_together() {
+    let place = Scratch::new();
+    place.write("weights", "40\n20\n10\n10\n");
+    assert_eq!(planned(&place, "-c auto --weights weights"), ["0 0-3 -", "1 4,5 -", "2 6 -", "3 7 -"]);
+    assert_eq!(planned(&place, "-c 4 true : -n 2 -c auto true"), ["0 0-3 -", "1 4,5 -", "2 6,7 -"]);
+    place.write("weights", "9\n9\n1\n1\n");
+    assert_eq!(planned(&place, "-N 2 --weights weights"), ["0 1:0 -", "1 0:0 -", "2 0:1 -", "3 1:1 -"]);
+    place
+        .dcrun("--plan --mpi=native -N 2 -n 99999")
+        .run()
+        .ends_with(125)
+        .says_in_a_line(&["-N 2", "do not fit"]);
+    place.write("sea.pbm", format!("P1 8 4 {}", "1 ".repeat(32)));
+    // Each domain has a square half of the grid.
+    for row in planned(&place, "-n 8 --split 16 --domain sea.pbm") {
+        let numbers: Vec<u32> = row.split(' ').map(|word| word.parse().unwrap()).collect();
+        assert!(numbers[0] == numbers[1] && numbers[1] / 4 == numbers[2] / 4, "{row}");
+    }
+}
+
+#[test]
+fn what_is_wrong_with_a_later_program_is_told_in_a_line() {
+    let place = Scratch::new();
+    let found = ["mpicc.mpich", "mpicc.openmpi"].into_iter().find_map(|mpicc| two_programs(&place, mpicc));
+    let Some([ocean, atm]) = found else { return };
+    let atm = atm.to_str().unwrap();
+    for (words, status, says) in [
+        (":", 125, "none follows"),
+        (": -n 2", 125, "none follows"),
+        (": : ATM", 125, "none follows"),
+        (": -n two ATM", 125, "-n two"),
+        (": -t 5 ATM", 125, "-t holds for the whole job"),
+        (": --merge concat:x ATM", 125, "--merge holds for the whole job"),
+        (": -genv A 1 ATM", 125, "-genv is an option of mpirun"),
+        (": --frob ATM", 125, "'--frob'"),
+        (": ./nothing", 127, "./nothing: no such file"),
+        (": -c 4096 ATM", 125, "4,097 cores at once"),
+    ] {
+        let ask = place.dcrun("-n 1").arg(&ocean).words(&words.replace("ATM", atm));
+        ask.run().ends_with(status).says_in_a_line(&["dcrun: ", says]);
+        place.nothing_is_left();
+    }
+    // Behind `--`, and for any other kernel, it is an argument.
+    for (options, words) in [("--", ""), ("", ": -n 1 -- ATM"), ("", "a")] {
+        let first = if words == "a" { Path::new("/bin/echo") } else { &ocean };
+        let ask = place.dcrun(&format!("-n 1 --oversubscribe {options}")).arg(first);
+        let done = ask.words(&words.replace("ATM", atm)).words(": b").run().ends_with(0);
+        assert!(done.out().lines().any(|line| line.ends_with(" : b")), "{words}: {}", done.out());
+    }
+}
+
+/// dcrun, its starter, the launcher, a shim or a kernel is killed at a random moment; then the job is resumed
+/// until it ends: the result is the same, and no process is left. `DC_SEED=n` reproduces a run.
+#[test]
+fn whoever_is_killed_the_result_is_the_same() {
+    let seed = std::env::var("DC_SEED").ok().and_then(|text| text.parse().ok());
+    let seed: u64 = seed.unwrap_or_else(|| u64::from(std::process::id()));
+    println!("DC_SEED={seed}");
+    let mut state = seed;
+    let mut random = move |below: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) % below
+    };
+    for mpi in each() {
+        let place = Scratch::new();
+        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
+        for round in 0..6 {
+            let place = Scratch::new();
+            let dir = place.path("job");
+            let first = format!("--keep --spool {}", dir.display());
+            let running = gang(&place, &mpi, &first).env("SLOW_MS", "40").start();
+            // From before the launcher's start up to the last steps.
+            let moment = std::time::Duration::from_millis(random(600));
+            let _ = wait::within(moment, || (!process::lives(running.pid())).then_some(()));
+            let mut family = place.alive();
+            family.retain(|process| process.pid != std::process::id() as i32);
+            let victim = family.get(random(family.len().max(1) as u64) as usize).cloned();
+            println!("{} round {round}: {victim:?} of {}", mpi.name, family.len());
+            if let Some(victim) = victim {
+                process::signal(victim.pid, nix::sys::signal::Signal::SIGKILL);
+            }
+            let ended = running.finish();
+            let mut out = ended.out();
+            let mut status = ended.code();
+            for _ in 0..3 {
+                if status == 0 {
+                    break;
+                }
+                if !dir.join("job").exists() {
+                    break; // Killed before the job was there.
+                }
+                let again = place.dcrun(&format!("--resume {}", dir.display())).env("DC_GRACE", "2").run();
+                status = again.code();
+                out.push_str(&again.out());
+            }
+            if dir.join("job").exists() {
+                assert_eq!(status, 0, "{}: DC_SEED={seed}, round {round}\n{out}", mpi.name);
+                assert_eq!(total(&out), whole, "{}: DC_SEED={seed}, round {round}", mpi.name);
+            }
+            place.nothing_runs();
+        }
+    }
+}
+
+#[test]
+fn concatenated_blocks_of_an_mpi_job_come_row_by_row() {
+    let place = Scratch::new();
+    place.write("sea.pbm", format!("P1\n8 8\n{}", "11111111\n".repeat(8)));
+    let corners = |merge: &str| -> Vec<(u64, u64)> {
+        let plan =
+            place.dcrun(&format!("--plan --json --mpi=native -n 16 --domain sea.pbm --merge {merge} true"));
+        let plan = plan.env("HWLOC_SYNTHETIC", "core:16 pu:1").run().ends_with(0).out();
+        let events = plan.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        events.filter_map(|event| event["block"][1].as_u64().zip(event["block"][0].as_u64())).collect()
+    };
+    assert!(corners("concat:all").is_sorted());
+    assert!(!corners("grid:all.npy").is_sorted());
+}

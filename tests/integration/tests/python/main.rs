@@ -1,0 +1,4 @@
+//! Python kernels and the Python executor.
+
+mod executor;
+mod kernel;

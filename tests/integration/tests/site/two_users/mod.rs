@@ -1,0 +1,363 @@
+//! A cluster of several users as root installs it: the daemons run as user `dc` without privileges, each job
+//! runs as the user who submitted it, and no user can access another's.
+
+mod enforce;
+mod failures;
+mod scripts;
+mod set_up;
+mod site;
+mod visits;
+
+use dc_data::client::{NodeAt, Stream};
+use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
+use dc_integration::cluster::{field, rows};
+use dc_integration::hosts::{Ended, Inside};
+use dc_integration::until;
+use dc_link::{Endpoint, Fingerprint, KeyPair};
+use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
+use dc_spool::files::Dir;
+use dc_spool::result::Results;
+use site::Site;
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+/// Prints the user, groups and privileges it runs with.
+const WHO: &str = r"echo uid $(id -u) gid $(id -g) groups $(id -G)
+sed -n 's/^\(Cap[A-Z][a-z]*\|NoNewPrivs\):[[:space:]]*/\1 /p' /proc/self/status";
+
+const NO_CAPABILITIES: &str = "0000000000000000";
+
+/// Logs its process id, and runs until the file `go` exists in the home directory.
+const LONG: &str =
+    "echo $$ >~/pid; echo begins $DC_RANK; while ! test -e ~/go; do sleep 0.02; done; echo ends $DC_RANK";
+
+fn sorted(text: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = text.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+impl Site {
+    fn dcrun(&self, user: &str, line: &str, script: &str) -> Inside {
+        self.as_user(user, "dcrun").words(line).words("-- sh -c").arg(script).arg("sh").start()
+    }
+
+    fn runs(&self, user: &str, line: &str, script: &str) -> Ended {
+        self.dcrun(user, line, script).finish()
+    }
+
+    /// The process id of a user's rank, in the host.
+    fn rank(&self, user: &str) -> String {
+        let path = self.host().outside(format!("/home/{user}/pid"));
+        let whole = || fs::read_to_string(&path).ok()?.strip_suffix('\n').map(str::to_owned);
+        until("a rank", whole)
+    }
+
+    fn lives(&self, pid: &str) -> bool {
+        self.host().outside("/proc").join(pid).exists()
+    }
+
+    /// Lets a user's waiting jobs continue.
+    fn go(&self, user: &str) {
+        fs::write(self.host().outside(format!("/home/{user}/go")), "").unwrap();
+    }
+}
+
+#[test]
+fn recurring_jobs_and_notifications_run_as_their_user() {
+    let Some(site) = Site::start("recurring jobs of two users") else { return };
+    let file = |name: &str| site.host().outside(format!("/home/ann/{name}"));
+    let run = |user, program, words| site.as_user(user, program).words(words).start().finish();
+    fs::write(file("table"), "#DC --notify 'id -u >>notified'\n@every 1s id -u >>ran\n").unwrap();
+    run("ann", "dccron", "/home/ann/table").ends_with(0);
+    for name in ["ran", "notified"] {
+        let uid = until(name, || Some(fs::read_to_string(file(name)).ok()?.split_once('\n')?.0.to_owned()));
+        assert_eq!(uid, "4201");
+    }
+    for words in ["-u ann -l", "-u ann -r"] {
+        assert_eq!(run("bob", "dccron", words).ends_with(125).out, "");
+    }
+    run("ann", "dccron", "-r").ends_with(0);
+    assert_eq!(run("bob", "dcacct", "-n").ends_with(0).out, "");
+    assert_eq!(run("bob", "dcacct", "--by user -no user").ends_with(0).out, "ann\n");
+}
+
+#[test]
+fn each_job_runs_as_its_user_and_comes_home() {
+    let Some(site) = Site::start("jobs of two users") else { return };
+    let both = [("ann", 4201, "4201 4300 4301"), ("bob", 4202, "4202 4300")];
+    let running = both.map(|(user, ..)| site.dcrun(user, "-n 2", WHO));
+    for ((user, id, groups), running) in both.into_iter().zip(running) {
+        let ended = running.finish().ends_with(0);
+        let who = format!("uid {id} gid {id} groups {groups}");
+        assert_eq!(ended.out.lines().filter(|line| *line == who).count(), 2, "{user}: {}", ended.out);
+        let rights: Vec<_> = ended.out.lines().filter(|line| !line.starts_with("uid")).collect();
+        assert_eq!(rights.len(), 2 * 6, "{rights:?}");
+        for line in rights {
+            // Only the bounding set is not empty: with no_new_privs it grants nothing.
+            let wanted = match line.split_once(' ').unwrap().0 {
+                "NoNewPrivs" => "NoNewPrivs 1".to_owned(),
+                "CapBnd" => continue,
+                name => format!("{name} {NO_CAPABILITIES}"),
+            };
+            assert_eq!(line, wanted);
+        }
+        // dcrun merges the results, into a file owned by the user.
+        let ended =
+            site.runs(user, "-n 3 --result stdout --merge concat:merged", "echo $DC_SUBTASK $(id -u)");
+        let _ = ended.ends_with(0);
+        let merged = fs::read_to_string(site.host().outside(format!("/home/{user}/merged"))).unwrap();
+        assert_eq!(merged, (0..3).map(|subtask| format!("{subtask} {id}\n")).collect::<String>());
+    }
+    site.ends_clean();
+}
+
+#[test]
+fn the_same_output_and_status_as_on_one_machine() {
+    let Some(site) = Site::start("a user's commands with and without the cluster") else { return };
+    for (line, script) in [
+        ("-n 2", "echo out $DC_RANK; echo err $DC_RANK >&2"),
+        ("-n 2 --keep-going", "exit $DC_RANK"),
+        ("-n 1", "kill -9 $$"),
+        ("-n 1 --restarts 1", "test $DC_ATTEMPT = 2 || kill -9 $$; echo again"),
+        ("-n 1", "pwd; umask"),
+        ("-n 1", "exec /nonexistent/kernel"),
+    ] {
+        let [there, here] = ["", "--local "].map(|local| site.runs("ann", &format!("{local}{line}"), script));
+        assert_eq!(there.code, here.code, "{line} {script}: {}", there.err);
+        assert_eq!(sorted(&there.out), sorted(&here.out), "{line} {script}");
+        // Only a local job has a directory that can be resumed.
+        let told = |text: &str| -> Vec<String> {
+            let lines = sorted(text).into_iter().filter(|line| !line.contains("dcrun --resume"));
+            lines.map(str::to_owned).collect()
+        };
+        assert_eq!(told(&there.err), told(&here.err), "{line} {script}");
+    }
+    site.ends_clean();
+}
+
+#[test]
+fn neither_reaches_what_is_the_others() {
+    let Some(site) = Site::start("what a user may do to another's job") else { return };
+    let attached = site.dcrun("ann", "-n 1", LONG);
+    let _ = attached.prints("begins 0");
+    let id = site.as_user("ann", "dcqueue").words("-h -o id").run().ends_with(0).out.trim().to_owned();
+    let job = until("ann's job", || site.jobs("node").pop());
+    let rank = site.rank("ann");
+
+    // dcsched refuses bob.
+    for (program, words, why) in [
+        ("dccancel", id.clone(), "4202 may not stop this job"),
+        ("dccancel", format!("-s USR1 {id}"), "4202 may not signal this job"),
+        ("dcrun", format!("--attach {id}"), "4202 may not attach to this job"),
+        ("dcctl", "drain n1 --reason no".to_owned(), "4202 may not drain, resume or forget nodes"),
+    ] {
+        let ended = site.as_user("bob", program).words(&words).run();
+        assert!(ended.code != 0 && ended.err.contains(why), "{program} {words}: {ended:?}");
+        assert!(!ended.out.contains("begins"), "{ended:?}");
+    }
+    // So does the operating system.
+    for script in [
+        format!("kill -9 {rank}"),
+        format!("ls {}", job.display()),
+        format!("cat {}/result/*", job.display()),
+        format!("ls {}", Site::jobs_dir("node").display()),
+        "ls /var/lib/dc/node/starters".to_owned(),
+        "ls /var/lib/dc/scheduler".to_owned(),
+        "/usr/local/libexec/dc/dc-exec check".to_owned(),
+    ] {
+        let ended = site.as_user("bob", "sh").arg("-c").arg(&script).run();
+        assert!(ended.code != 0, "{script}: {ended:?}");
+        let why = ["Permission denied", "Operation not permitted", "not permitted"];
+        assert!(why.iter().any(|why| ended.err.contains(why)), "{script}: {ended:?}");
+    }
+    // So does the node, if bob bypasses the scheduler.
+    let words = "--exact --nocapture two_users::asks_the_node_for_anothers_job";
+    let uuid = job.file_name().unwrap();
+    let asked = site.as_user("bob", "env").arg(format!("JOB={}", uuid.display())).arg("this-test");
+    let asked = asked.words(words).run().ends_with(0);
+    assert!(asked.out.contains("twice refused"), "{asked:?}");
+    assert!(site.lives(&rank), "ann's rank");
+    site.go("ann");
+    // The attached command was not displaced.
+    assert_eq!(attached.finish().ends_with(0).out, "begins 0\nends 0\n");
+    site.ends_clean();
+}
+
+/// Run as bob by the test above; does nothing otherwise.
+#[test]
+fn asks_the_node_for_anothers_job() {
+    let Some(job) = std::env::var("JOB").ok().and_then(|job| JobUuid::parse(&job)) else { return };
+    let node = match std::env::var("NODE_KEY") {
+        Ok(key) => {
+            let pair = KeyPair::read(".local/state/dc/client/key".as_ref()).unwrap();
+            let (endpoint, key) = (Endpoint::new(&pair).unwrap(), Fingerprint::parse(&key).unwrap());
+            NodeAt::Tls { to: site::NODE.parse().unwrap(), endpoint, key }
+        }
+        Err(_) => NodeAt::Local("/var/lib/dc/node/peer.sock".into(), vec![4100]),
+    };
+    let mut stream = Stream::dial(&node, job, None).unwrap();
+    let streams = until("an answer", || stream.wait(Duration::from_secs(1)).err()).to_string();
+    assert!(streams.contains("another user's"), "{streams}");
+
+    let spool = tempfile::tempdir_in(".").unwrap();
+    fs::create_dir(spool.path().join("result")).unwrap();
+    let into = Results::open(&Dir::open(spool.path()).unwrap(), job).unwrap();
+    let meta = ResultMeta { len: 1, crc: 1 };
+    let wanted = [Wanted { node: 1, subtask: SubtaskId(0), attempt: Attempt(1), meta }];
+    let patience = Patience(Duration::from_secs(5));
+    let mut outcomes = Vec::new();
+    fetch_results(job, &wanted, &BTreeMap::from([(1, node)]), &into, patience, |_, outcome| {
+        outcomes.push(outcome);
+    })
+    .unwrap();
+    assert!(matches!(&outcomes[..], [Outcome::Lost(why)] if why.contains("another user")), "{outcomes:?}");
+    println!("twice refused");
+}
+
+/// Each user's key has the other user's name: only the recorded owner counts.
+#[test]
+fn a_key_stands_for_its_owner_at_every_door() {
+    let Some(site) = Site::start_with_keys("keys that are called after others") else { return };
+    let by_key = |user: &str, program: &str, words: &str| {
+        let order = site.as_user(user, "env").arg(format!("DC_SCHED={}", site::BY_KEY)).arg(program);
+        order.words(words)
+    };
+    for user in ["ann", "bob"] {
+        fs::write(site.host().outside(format!("/home/{user}/data")), format!("of {user}\n")).unwrap();
+        // Streams and broadcast files, then results.
+        let script = "id -un; stat -c %U $DC_BCAST_DIR/data; cat $DC_BCAST_DIR/data";
+        let ended = by_key(user, "dcrun", "-n 1 --bcast data -- sh -c").arg(script).run().ends_with(0);
+        assert_eq!(ended.out, format!("{user}\n{user}\nof {user}\n"), "{}", ended.err);
+        let _ = by_key(user, "dcrun", "-n 2 --result stdout --merge concat:merged id -un").run().ends_with(0);
+        let merged = fs::read_to_string(site.host().outside(format!("/home/{user}/merged"))).unwrap();
+        assert_eq!(merged, format!("{user}\n{user}\n"));
+    }
+    // Broadcast files are stored separately for each owner.
+    let blobs = site.host().sh("ls /var/lib/dc/node/blobs").run().ends_with(0).out;
+    let mut owners: Vec<_> = blobs.lines().filter_map(|name| name.split('-').next()).collect();
+    owners.sort_unstable();
+    assert_eq!(owners, ["4201", "4202"], "{blobs}");
+
+    let attached = by_key("ann", "dcrun", "-n 1 -- sh -c").arg(LONG).start();
+    let _ = attached.prints("begins 0");
+    let job = until("ann's job", || site.jobs("node").pop());
+    let uuid = job.file_name().unwrap().to_str().unwrap().to_owned();
+    let id = by_key("ann", "dcqueue", "-h -o id").run().ends_with(0).out.trim().to_owned();
+    // At the scheduler's port, and directly at the node's.
+    for (program, words, why) in [
+        ("dcrun", format!("--attach {uuid}"), "4202 may not attach to this job"),
+        ("dccancel", id, "4202 may not stop this job"),
+    ] {
+        let ended = by_key("bob", program, &words).run();
+        assert!(ended.code != 0 && ended.err.contains(why), "{program}: {ended:?}");
+    }
+    let peers = site.as_user("dc", "dcsched").words("peers --json").run().ends_with(0).out;
+    let key =
+        rows(&peers, "").iter().find(|row| field(row, "role") == "node").map(|row| field(row, "fingerprint"));
+    let words = format!("JOB={uuid} NODE_KEY={} this-test --exact --nocapture", key.unwrap());
+    let asked = site.as_user("bob", "env").words(&words).arg("two_users::asks_the_node_for_anothers_job");
+    let asked = asked.run().ends_with(0);
+    assert!(asked.out.contains("twice refused"), "{asked:?}");
+    site.go("ann");
+    assert_eq!(attached.finish().ends_with(0).out, "begins 0\nends 0\n");
+    site.ends_clean();
+}
+
+#[test]
+fn root_and_system_users_run_no_jobs() {
+    let Some(site) = Site::start("jobs of root and of system users") else { return };
+    for (user, why) in
+        [("root", "user 0 runs no jobs"), ("low", "user 500 runs no jobs: below uid_min, 1000")]
+    {
+        let ended = site.runs(user, "-n 1", "id");
+        assert!(ended.code == 125 && ended.err.contains(why) && ended.out.is_empty(), "{user}: {ended:?}");
+    }
+    site.ends_clean();
+}
+
+#[test]
+fn dcd_is_killed_and_no_status_is_lost() {
+    let Some(mut site) = Site::start("a dcd that is killed under jobs of others") else { return };
+    let running = [("ann", "exit 0"), ("bob", "exit 7")].map(|(user, end)| {
+        let running = site.dcrun(user, "-n 1 --restarts 0", &format!("{LONG}; {end}"));
+        let _ = running.prints("begins 0");
+        running
+    });
+    site.kill_dcd("node");
+    // Bob's rank ends while no dcd runs, ann's after the restart.
+    let rank = site.rank("bob");
+    site.go("bob");
+    until("the end of bob's rank", || (!site.lives(&rank)).then_some(()));
+    site.start_dcd("node");
+    site.is_up(1);
+    site.go("ann");
+    let [ann, bob] = running;
+    let (ann, bob) = (ann.finish().ends_with(0), bob.finish().ends_with(7));
+    assert_eq!((ann.out.as_str(), bob.out.as_str()), ("begins 0\nends 0\n", "begins 0\nends 0\n"));
+    site.ends_clean();
+}
+
+/// A user's broadcast files belong to that user on each node.
+#[test]
+fn files_are_handed_out_to_a_users_jobs() {
+    let Some(site) = Site::start_two("files that are handed out to a user's jobs") else { return };
+    let home = site.host().outside("/home/ann");
+    fs::write(home.join("data"), "of ann\n").unwrap();
+    fs::write(home.join("kernel"), "#!/bin/sh\nstat -c %U:%a $DC_BCAST_DIR/data\ncat $DC_BCAST_DIR/data\n")
+        .unwrap();
+    let _ =
+        site.host().sh("chmod 755 /home/ann/kernel; chmod 600 /home/ann/data; chown ann: /home/ann/*").run();
+    for node in ["n1", "n2"] {
+        let line = format!("-n 1 -w {node} --bcast data --bcast kernel ./kernel");
+        let ended = site.as_user("ann", "dcrun").words(&line).run().ends_with(0);
+        assert_eq!(ended.out, "ann:500\nof ann\n", "{}", ended.err);
+    }
+    site.ends_clean();
+}
+
+/// A node is lost with its disk: the other node continues from its copy of the checkpoints.
+#[test]
+fn a_result_s_copy_is_given_to_its_user() {
+    let Some(mut site) = Site::start_two("copies of other users' results") else { return };
+    let options = "-q --detach -n 1 -w n1 -e /dev/null --result=stdout --merge concat:all";
+    let id = site.dcrun("ann", options, "echo attempt $DC_ATTEMPT").finish().ends_with(0).out;
+    let is_copied = || site.host().sh("ls /var/lib/dc/n2/copies/*/result/*.result").run().code == 0;
+    until("a copy on the other node", || is_copied().then_some(()));
+    let owner = site.host().sh("cat /var/lib/dc/n2/copies/*/owner").run().out;
+    assert_eq!(owner, site.as_user("ann", "id").arg("-u").run().out);
+    site.kill_dcd("n1");
+    let merge = format!("dcrun --attach {} && cat all", id.trim());
+    assert_eq!(site.as_user("ann", "sh").arg("-c").arg(merge).run().ends_with(0).out, "attempt 1\n");
+    site.start_dcd("n1");
+    site.is_up(2);
+    site.ends_clean();
+}
+
+#[test]
+fn a_lost_nodes_checkpoints_are_gone_on_with_elsewhere() {
+    let Some(mut site) = Site::start_two("copies of other users' checkpoints") else { return };
+    let script = "if step=$(dcspool restore); then echo goes on from $step; exit; fi; echo seven | dcspool save --step 7; \
+                  echo $$ >~/pid; echo saved; exec sleep 1000";
+    let running = site.dcrun("ann", "-n 1 -w n1,n2", script);
+    let _ = running.prints("saved");
+    let (lost, other) = if site.jobs("n1").is_empty() { ("n2", "n1") } else { ("n1", "n2") };
+    let copies = site.host().outside(format!("/var/lib/dc/{other}/copies"));
+    until("a copy on the other node", || {
+        let job = fs::read_dir(&copies).ok()?.next()?.ok()?;
+        let subtask = fs::read_dir(job.path().join("ckpt")).ok()?.next()?.ok()?;
+        let mut names = fs::read_dir(subtask.path()).ok()?.flatten().map(|entry| entry.file_name());
+        names.any(|name| !name.to_string_lossy().starts_with('.')).then_some(())
+    });
+    let rank = site.rank("ann");
+    site.kill_dcd(lost);
+    let _ = site.host().sh(&format!("kill -9 {rank}")).run();
+    let _ = site.host().kill_called("dc-starter");
+    let _ = site.host().sh(&format!("rm -r /var/lib/dc/{lost}/jobs/*")).run().ends_with(0);
+    let ended = running.finish().ends_with(0);
+    assert_eq!(ended.out, "saved\ngoes on from seven\n", "{}\n{}", ended.err, site.said());
+    site.start_dcd(lost);
+    site.is_up(2);
+    site.ends_clean();
+}

@@ -1,0 +1,4 @@
+//! dcweb's pages and REST interface.
+
+mod browser;
+mod rest;
