@@ -87,8 +87,8 @@ install:
 	! command -v strip >/dev/null || strip --strip-debug -R .llvmbc -R .llvmcmd $(LIBDIR)/libdcspool.a
 	install -m 755 $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
-	install -D -m 644 spool/capi/python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
-	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc spool/capi/python/dc/*.py spool/capi/python/dc/py.typed
+	install -D -m 644 python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
+	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc python/dc/*.py python/dc/py.typed
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc contrib/prometheus/dc-rules.yml
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
 	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done

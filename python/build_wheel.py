@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Dict, Optional
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[2]
+ROOT = HERE.parent
 # The daemons are for Slurm allocations and host files.
 COMMANDS = ("dcrun", "dc-starter", "dcsched", "dcd")
 
@@ -91,4 +91,4 @@ def build_wheel(
 
 def build_sdist(sdist_directory: str, config_settings: Optional[Dict[str, Any]] = None) -> str:
     """Not offered: the library is built from the whole source tree."""
-    raise NotImplementedError("build a wheel instead: pip wheel spool/capi/python")
+    raise NotImplementedError("build a wheel instead: pip wheel ./python")

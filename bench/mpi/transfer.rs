@@ -1,7 +1,7 @@
 //! usage: transfer BYTES. dcgather's transfer with its checksums, from memory and without files, as gatherv.c measures
 //! MPI_Gatherv. Prints the seconds.
 
-#[path = "../../gather/mpi/src/transfer.rs"]
+#[path = "../../crates/gather-mpi/src/transfer.rs"]
 mod transfer;
 
 use mpi::traits::*;

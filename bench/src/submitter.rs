@@ -1,7 +1,7 @@
 //! A client that submits jobs to a dcsched, optionally many at once, and waits until each is acknowledged.
 
 use crate::error::BenchError;
-use dc_link::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
+use dc_net::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
 use dc_model::JobUuid;
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::{FromClient, ToClient, Wants};

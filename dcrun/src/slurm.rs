@@ -2,7 +2,7 @@
 //! variables too, and is none.
 
 use crate::words;
-use dc_command::slurm::{command, is_in_dc_job};
+use dc_cli::slurm::{command, is_in_dc_job};
 use std::env;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -2,7 +2,7 @@
 
 use crate::daemon::{Signals, Wish};
 use dc_config::{Config, Place, Surroundings, Users};
-use dc_link::{KeyPair, LocalPolicy, PeersFile};
+use dc_net::{KeyPair, LocalPolicy, PeersFile};
 use dc_vouch::{Asking, Service};
 use std::os::fd::AsFd;
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 use crate::server::Address;
 use axum::http::Uri;
 use axum::http::uri::Authority;
-use dc_command::Failed;
+use dc_cli::Failed;
 use dc_model::shell::quoted;
 use std::fs::File;
 use std::io::{self, Read, Write};

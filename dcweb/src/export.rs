@@ -4,7 +4,7 @@ use crate::app::App;
 use crate::assets;
 use crate::job::timeline::{WIDTH_MAX, Window};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use dc_command::Failed;
+use dc_cli::Failed;
 use dc_model::shell::quoted;
 use dc_spool::files::Dir;
 use serde_json::{Value, json};

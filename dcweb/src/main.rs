@@ -25,7 +25,7 @@ use app::{App, Mode};
 use clap::Parser;
 use cluster::Cluster;
 use dc_client::{Named, Target};
-use dc_command::Failed;
+use dc_cli::Failed;
 use dc_model::exit;
 use local::Locals;
 use server::{Address, Listener};
@@ -73,8 +73,8 @@ struct Cli {
 fn main() -> ExitCode {
     // dcrun starts this program with signals blocked.
     let _ = nix::sys::signal::SigSet::all().thread_unblock();
-    match dc_command::parse(NAME, std::env::args_os()) {
-        Ok(cli) => dc_command::end(NAME, &mut std::io::stdout(), run(cli).map(|()| exit::OK)),
+    match dc_cli::parse(NAME, std::env::args_os()) {
+        Ok(cli) => dc_cli::end(NAME, &mut std::io::stdout(), run(cli).map(|()| exit::OK)),
         Err(status) => status,
     }
 }
@@ -93,7 +93,7 @@ fn run(cli: Cli) -> Result<(), Failed> {
         if cli.for_dcrun {
             return writeln!(std::io::stderr(), "watch at {link}\n{}\n", tunnel.unwrap_or_default());
         }
-        tunnel.iter().for_each(|line| dc_command::say(NAME, line));
+        tunnel.iter().for_each(|line| dc_cli::say(NAME, line));
         writeln!(std::io::stdout(), "{link}")
     };
     Ok(server::serve(listener, routes::router(app, access), cli.for_dcrun, announce)?)
@@ -114,7 +114,7 @@ fn check_address(cli: &Cli) -> Result<(), Failed> {
                 "the way from the proxy to {address} is not encrypted, and other applications under the proxy's host name \
                  can read this page's token"
             );
-            dc_command::say(NAME, &warning);
+            dc_cli::say(NAME, &warning);
             Ok(())
         }
         _ => Ok(()),

@@ -1,7 +1,7 @@
 //! Sockets and connections, with their limits.
 
 use axum::Router;
-use dc_command::Failed;
+use dc_cli::Failed;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;

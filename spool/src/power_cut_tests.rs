@@ -138,13 +138,13 @@ fn what_was_acknowledged_outlives_the_power() {
     let (mut states, mut cuts, mut whole) = (0u64, 0, 0);
     for last in 0.. {
         assert!(last < 1000, "the calls end");
-        let root = dc_kit::dir_in_memory();
+        let root = dc_test_support::dir_in_memory();
         let disk = Arc::new(PowerCut::before(last, root.path()).unwrap());
         let mut acked = Acknowledged::default();
         let ended = live(&disk, &root.path().join("job"), &job, &records, &mut acked);
         cuts += 1;
         for nth in 0..each {
-            let image = dc_kit::dir_in_memory();
+            let image = dc_test_support::dir_in_memory();
             // First none of the undecided changes, then all of them, then a choice by the seed.
             disk.lay_out(image.path(), || match nth {
                 0 => false,

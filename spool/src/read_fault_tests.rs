@@ -41,7 +41,7 @@ fn memory(step: u64) -> Vec<u8> {
 impl Sample {
     fn new() -> Self {
         // In memory if possible: a job is created anew for each fault.
-        let root = dc_kit::dir_in_memory();
+        let root = dc_test_support::dir_in_memory();
         let path = root.path().join("job");
         let job = sample();
         let records: Vec<_> = (1..).zip(samples::records()).collect();

@@ -42,7 +42,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         .args([setting.repeats(5), if setting.quick { 10_000 } else { 50_000 }].map(|n| n.to_string()))
         .current_dir(&setting.dir)
         .env("PATH", path)
-        .env("PYTHONPATH", root.join("spool/capi/python"))
+        .env("PYTHONPATH", root.join("python"))
         .env_remove("PYTHONDONTWRITEBYTECODE")
         .output()
         .map_err(BenchError::io("start", Path::new("python3")))?;

@@ -33,7 +33,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         let mut command = Command::new(&dcrun);
         command.args(["-q", "-n", SUBTASKS, "--bind", "thread", python, "-c", kernel]);
         command.env("XDG_STATE_HOME", &setting.dir).env("DC_LIB", dcrun.with_file_name("libdcspool.so"));
-        command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../spool/capi/python"));
+        command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../python"));
         command.env("PYTHONPYCACHEPREFIX", &setting.dir);
         runner::took(&mut command, DEADLINE).map(|took| took.as_secs_f64())
     };

@@ -1,7 +1,7 @@
 //! Gives a file to a job's nodes before the job is submitted. The job's record names it by its content.
 
 use crate::nodes::Reach;
-use dc_data::push::{BroadcastError, Content, broadcast, content};
+use dc_node_client::push::{BroadcastError, Content, broadcast, content};
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::{NodeRow, NodeState, NodeWants};
 use dc_spool::files::{FileError, Op};

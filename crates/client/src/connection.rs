@@ -4,7 +4,7 @@ use crate::leader::{self, Lookout};
 use crate::{ClusterError, Interrupt, Target};
 use dc_config::Place;
 use dc_leader::{Found, SILENCE, now_ns};
-use dc_link::{Conn, Event};
+use dc_net::{Conn, Event};
 use dc_model::cluster::client::ALLOCATIONS_SINCE;
 use dc_model::cluster::{FromClient, ToClient};
 use nix::poll::PollFlags;
@@ -219,7 +219,7 @@ impl Connection {
         let _ = self.conn.on_writable(now_ns); // It goes either way.
     }
 
-    fn lost(&self, source: dc_link::LinkError) -> ClusterError {
+    fn lost(&self, source: dc_net::LinkError) -> ClusterError {
         ClusterError::Link { place: self.place.clone(), source }
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::{ClusterError, Connection, Target};
 use dc_config::Place;
-use dc_link::{
+use dc_net::{
     Claim, ClusterId, EnrolError, Fingerprint, KeyPair, LocalError, Name, PeersFile, key_or_make,
     know_scheduler,
 };

@@ -2,8 +2,8 @@
 //! keep copies.
 
 use crate::nodes::Reach;
-use dc_data::client::NodeAt;
-use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
+use dc_node_client::client::NodeAt;
+use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;

@@ -2,9 +2,9 @@
 
 use crate::{ClusterError, Target};
 use dc_config::{HostPort, Place};
-use dc_data::client::{NodeAt, Stream};
-use dc_data::relay::Relay;
-use dc_link::{Endpoint, Fingerprint, KeyPair, LinkError};
+use dc_node_client::client::{NodeAt, Stream};
+use dc_node_client::relay::Relay;
+use dc_net::{Endpoint, Fingerprint, KeyPair, LinkError};
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::OutputAt;

@@ -11,7 +11,7 @@ fn needs<'a>(lock: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'
 
 #[test]
 fn neither_the_node_daemon_nor_hwloc_is_linked() {
-    let lock = include_str!("../../Cargo.lock");
+    let lock = include_str!("../../../Cargo.lock");
     let (mut all, mut open) = (BTreeSet::new(), vec!["dc-client"]);
     while let Some(name) = open.pop() {
         open.extend(needs(lock, name).filter(|needed| all.insert(*needed)));

@@ -1,7 +1,7 @@
 //! Values with a fixed set of words or forms.
 
 use crate::place::HostPort;
-use dc_link::Name;
+use dc_net::Name;
 use dc_model::lease::OnLeaseEnd;
 
 /// A value with a fixed set of words.

@@ -9,7 +9,7 @@ use crate::order::Order;
 use crate::place::{HostPort, Place};
 use crate::reader::Reader;
 use crate::{ConfigError, Mistake, Surroundings};
-use dc_link::Name;
+use dc_net::Name;
 use dc_model::hostlist;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -359,7 +359,7 @@ fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
         };
         for text in names {
             let Ok(name) = Name::parse(&text) else {
-                section.mistake(name_at, format!("nodes.name: {} is {}", quoted(&text), dc_link::BadName));
+                section.mistake(name_at, format!("nodes.name: {} is {}", quoted(&text), dc_net::BadName));
                 break;
             };
             if part.partner == Some(Partner::Named(name.clone())) {

@@ -65,7 +65,7 @@ fn is_passed_over(path: &Path) -> bool {
     let Some(error) = checks.filter_map(Result::err).next() else { return false };
     let program = std::env::args_os().next().map(PathBuf::from);
     let name = program.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
-    dc_command::say(&name, &format!("{error}; going on without it"));
+    dc_cli::say(&name, &format!("{error}; going on without it"));
     true
 }
 

@@ -10,7 +10,7 @@ use crate::pattern::filled;
 use crate::place::{HostPort, Place};
 use crate::reader::Section;
 use crate::{Config, ConfigError, Key};
-use dc_link::Name;
+use dc_net::Name;
 use dc_model::wire::Enforced;
 use dc_model::{Counts, CpuSet};
 use std::path::PathBuf;

@@ -2,7 +2,7 @@
 //! DC_REWRITE=1).
 
 use crate::*;
-use dc_link::Name;
+use dc_net::Name;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn the_scheduler_may_have_several_addresses() {
         Config::parse(Path::new("/p/dc.toml"), text.as_bytes(), &Surroundings::default())
     };
     let config = parse(r#"["a:1", "b:2"]"#).unwrap();
-    let node = config.node(&dc_link::Name::parse("n").unwrap(), "host").unwrap();
+    let node = config.node(&dc_net::Name::parse("n").unwrap(), "host").unwrap();
     assert_eq!(
         [&node.schedulers, &config.client.schedulers].map(|it| crate::joined(it)),
         ["a:1,b:2", "/s,a:1,b:2"]

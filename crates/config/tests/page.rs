@@ -33,7 +33,7 @@ fn items(page: &str) -> BTreeMap<(String, String), (bool, String)> {
 
 #[test]
 fn every_key_is_in_the_page_as_it_is() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../man/dc.toml.5");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../man/dc.toml.5");
     let page = std::fs::read_to_string(page).unwrap();
     let mut items = items(&page);
     let mut wrong = Vec::new();
@@ -61,7 +61,7 @@ fn lacks(key: &dyn AnyKey, item: Option<(bool, String)>) -> Option<String> {
 
 #[test]
 fn the_example_of_the_page_is_right() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../man/dc.toml.5");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../man/dc.toml.5");
     let page = std::fs::read_to_string(page).unwrap();
     let examples: Vec<&str> = page
         .split(".Bd -literal")

@@ -2,7 +2,7 @@
 
 use crate::{Failure, Search, Tls};
 use dc_config::{HostPort, Place};
-use dc_link::{Conn, LinkError, Session, Socket, connect_tcp, dial_local};
+use dc_net::{Conn, LinkError, Session, Socket, connect_tcp, dial_local};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow};
 use std::io;

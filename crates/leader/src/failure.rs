@@ -1,6 +1,6 @@
 //! Why one address leads to no scheduler.
 
-use dc_link::{Away, LinkError, LocalError};
+use dc_net::{Away, LinkError, LocalError};
 use std::io;
 use thiserror::Error;
 

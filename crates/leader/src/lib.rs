@@ -12,7 +12,7 @@ pub use failure::Failure;
 
 use attempt::Attempt;
 use dc_config::{Place, are_several};
-use dc_link::{
+use dc_net::{
     Admission, Away, Conn, Endpoint, LinkError, LocalError, LocalPolicy, Peers, Role, Session, Settings,
     UnixSeconds,
 };

@@ -1,8 +1,8 @@
 //! Measures what TLS costs: frames and bytes per second over loopback, with and without TLS, using the same
-//! sessions. `cargo run --release -p dc-link --example throughput`
+//! sessions. `cargo run --release -p dc-net --example throughput`
 #![allow(clippy::unwrap_used)]
 
-use dc_link::*;
+use dc_net::*;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Instant;

@@ -73,7 +73,7 @@ fn a_file_that_others_may_have_touched_is_not_believed() {
         let error = KeyPair::read(&path).unwrap_err();
         assert!(error.to_string().contains("is owned by user 12345, and only files of root"), "{error}");
     } else {
-        dc_kit::skip!("needs root: a key of another user");
+        dc_test_support::skip!("needs root: a key of another user");
     }
 }
 

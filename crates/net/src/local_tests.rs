@@ -122,7 +122,7 @@ fn the_policy_is_a_table() {
 #[test]
 fn another_user_is_turned_away() {
     if !geteuid().is_root() {
-        dc_kit::skip!("needs root: a client of another user");
+        dc_test_support::skip!("needs root: a client of another user");
         return;
     }
     let tmp = tempfile::tempdir().unwrap();
@@ -142,7 +142,7 @@ fn another_user_is_turned_away() {
     };
     for (uid, allowed) in [(54_321, true), (12_345, false)] {
         let Ok(mut child) = connect_as(uid) else {
-            dc_kit::skip!("needs python3: a client of another user");
+            dc_test_support::skip!("needs python3: a client of another user");
             return;
         };
         let mut ready = [nix::poll::PollFd::new(listener.as_fd(), nix::poll::PollFlags::POLLIN)];

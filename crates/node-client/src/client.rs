@@ -6,7 +6,7 @@
 use crate::dial::{DialError, dial_for};
 use crate::relay::{Relay, Unreachable};
 use crate::{ALIVE_NS, clock};
-use dc_link::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
+use dc_net::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
 use dc_model::JobUuid;
 use dc_model::cluster::peer::{FromPeer, StreamEnd, TO_PEER, ToPeer};
 use dc_model::codec::DecodeError;

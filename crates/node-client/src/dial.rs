@@ -3,7 +3,7 @@
 use crate::client::NodeAt;
 use crate::relay::Unreachable;
 use crate::{DIALLED, clock, settings};
-use dc_link::{
+use dc_net::{
     Admission, BadRule, Conn, LinkError, LocalError, LocalPolicy, Role, Session, Socket, UnixSeconds,
     connect_tcp, dial_local,
 };

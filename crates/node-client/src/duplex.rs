@@ -4,7 +4,7 @@
 
 use crate::line::{ALIVE, LineError, Message};
 use crate::{ALIVE_NS, clock};
-use dc_link::{Conn, Event};
+use dc_net::{Conn, Event};
 use dc_model::cluster::{FromData, ToData};
 use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags};

@@ -18,7 +18,7 @@ pub mod push;
 pub mod relay;
 pub mod tree;
 
-use dc_link::{BadRule, Parties, Party, Rule, Rules, Settings};
+use dc_net::{BadRule, Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::Kind;
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! received ahead.
 
 use crate::{ALIVE_NS, clock};
-use dc_link::{Conn, Event, LinkError, SendError};
+use dc_net::{Conn, Event, LinkError, SendError};
 use dc_model::cluster::data::{FromData, ToData};
 use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

@@ -5,7 +5,7 @@ use crate::client::NodeAt;
 use crate::dial::dial;
 use crate::line::Line;
 use crate::tree::{Progress, Upload, give_over};
-use dc_link::Sha256;
+use dc_net::Sha256;
 use dc_model::cluster::data::NodeAddress;
 use dc_spool::files::{Dir, FileError, Linux, ReadFile};
 use nix::unistd::geteuid;

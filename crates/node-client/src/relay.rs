@@ -3,7 +3,7 @@
 //! as usual.
 
 use crate::clock;
-use dc_link::{
+use dc_net::{
     Admission, BadRule, Conn, Endpoint, Event, LinkError, Parties, Party, Role, Rule, Rules, SendError,
     Session, Settings, Socket, UnixSeconds, connect_tcp,
 };

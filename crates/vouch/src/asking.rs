@@ -2,7 +2,7 @@
 
 use dc_config::{Place, are_several};
 use dc_leader::{Found, Missed, Search, as_member, now_ns};
-use dc_link::{Conn, Endpoint, Event, KeyPair, Parties, Party, PeersFile, Rule, Rules, Settings};
+use dc_net::{Conn, Endpoint, Event, KeyPair, Parties, Party, PeersFile, Rule, Rules, Settings};
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::{FromClient, ToClient};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -74,8 +74,8 @@ enum Unanswered {
     Failed(String),
 }
 
-impl From<dc_link::LinkError> for Unanswered {
-    fn from(error: dc_link::LinkError) -> Self {
+impl From<dc_net::LinkError> for Unanswered {
+    fn from(error: dc_net::LinkError) -> Self {
         if error.is_transient() { Self::Lost(text(error)) } else { Self::Failed(text(error)) }
     }
 }

@@ -8,7 +8,7 @@ mod asking;
 pub use asking::Asking;
 
 use dc_leader::now_ns as now;
-use dc_link::{
+use dc_net::{
     Conn, Credentials, Event, LinkError, LocalError, LocalListener, LocalPolicy, Parties, Party, Rule, Rules,
     Session, Settings, Socket,
 };

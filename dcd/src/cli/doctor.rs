@@ -25,7 +25,7 @@ pub struct Args {
 /// Runs the checks and prints the findings. Call it while there is only one thread.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let node = args.node.of(&args.node.load()?)?;
-    dc_link::become_owner(&node.state)?;
+    dc_net::become_owner(&node.state)?;
     let source = source(&node.topology);
     let path = std::env::var_os("PATH");
     let facts = doctor::probe(&node, &source, path.as_deref());

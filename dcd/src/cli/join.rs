@@ -4,7 +4,7 @@ use super::member::{Member, MemberArgs};
 use super::{Failed, say};
 use dc_config::{HostPort, Place, are_several};
 use dc_leader::{Failure, Found, Missed, Search, now_ns};
-use dc_link::{
+use dc_net::{
     ClusterWord, Conn, Endpoint, Event, Fingerprint, JoinRefused, Joined, LinkError, Refused, Rules, Session,
     Settings, Token, UnixSeconds, key_or_make, know_scheduler, may_know,
 };

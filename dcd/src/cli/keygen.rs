@@ -2,7 +2,7 @@
 
 use super::member::MemberArgs;
 use super::{Failed, say};
-use dc_link::{KeyPair, key_or_make};
+use dc_net::{KeyPair, key_or_make};
 use dc_model::exit;
 use dc_spool::files::shown;
 use std::io::Write;

@@ -4,7 +4,7 @@
 use super::Failed;
 use super::node::{NodeArgs, host};
 use dc_config::{Config, Place};
-use dc_link::{Name, Role};
+use dc_net::{Name, Role};
 use dc_spool::files::shown;
 use std::path::PathBuf;
 
@@ -50,7 +50,7 @@ impl MemberArgs {
                 Member { role: Role::Node, name: node.name, key: node.key, peers: node.peers, schedulers }
             }
         };
-        dc_link::become_owner(&member.key)?;
+        dc_net::become_owner(&member.key)?;
         Ok(member)
     }
 
@@ -72,7 +72,7 @@ impl MemberArgs {
 
 impl Member {
     /// The command that makes the scheduler trust this key, to be run on the scheduler's host.
-    pub fn trusted_by(&self, key: dc_link::Fingerprint) -> String {
+    pub fn trusted_by(&self, key: dc_net::Fingerprint) -> String {
         let owner = if self.role == Role::Client { format!(" --owner {}", self.name) } else { String::new() };
         format!("dcsched trust{owner} {} {} {key}", self.role, self.name)
     }

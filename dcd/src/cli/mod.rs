@@ -13,7 +13,7 @@ mod run;
 mod topology;
 
 use clap::{Parser, Subcommand};
-use dc_command::Failed;
+use dc_cli::Failed;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::path::PathBuf;
@@ -70,7 +70,7 @@ enum Command {
 /// # Errors
 /// The exit status; all messages were already printed.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_command::parse(NAME, args)
+    dc_cli::parse(NAME, args)
 }
 
 /// Runs the command and returns the exit status. Call it while there is only one thread.
@@ -89,10 +89,10 @@ pub fn run(cli: Cli) -> ExitCode {
             None => run::run(&cli.node),
         },
     };
-    dc_command::end(NAME, &mut out, ended)
+    dc_cli::end(NAME, &mut out, ended)
 }
 
 /// Prints a line to standard error.
 fn say(line: &str) {
-    dc_command::say(NAME, line);
+    dc_cli::say(NAME, line);
 }

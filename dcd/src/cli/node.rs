@@ -2,7 +2,7 @@
 
 use super::Failed;
 use dc_config::{Config, Node, Surroundings};
-use dc_link::Name;
+use dc_net::Name;
 use dc_spool::files::shown;
 use std::path::{Path, PathBuf};
 

@@ -16,7 +16,7 @@ pub struct Args {
 pub(super) fn run(args: &NodeArgs) -> Result<u8, Failed> {
     let config = args.load()?;
     let node = args.of(&config)?;
-    dc_link::become_owner(&node.state)?;
+    dc_net::become_owner(&node.state)?;
     Abilities::detect().choose(node.kill).map_err(Failed::own)?;
     let source = topology::source(&node.topology);
     let found = topology::found(&source, node.cpus.as_ref())?;

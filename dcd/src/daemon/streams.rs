@@ -6,7 +6,7 @@ use super::{Answer, Daemon, System};
 use crate::data::mailbox::Mailbox;
 use crate::data::{EventSender, Listen, Port, PortError, PortEvent, Serving, ToStream};
 use dc_config::HostPort;
-use dc_link::LocalPolicy;
+use dc_net::LocalPolicy;
 use dc_model::JobUuid;
 use dc_model::wire::FromStarter;
 use dc_spool::layout::FILE_MODE;

@@ -3,7 +3,7 @@
 use super::agent::{Channel, Cleanup, Host, Refusal};
 use super::{Answer, System, blocking, facts, job_files};
 use crate::starter::client::{self, ConnectError, Control, Event, JobDir, Life, Lost};
-use dc_link::PeersChange;
+use dc_net::PeersChange;
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};

@@ -7,7 +7,7 @@ use super::settings::Settings;
 use crate::data::Trust;
 use dc_config::{Place, are_several};
 use dc_leader::{Found, SILENCE, as_member};
-use dc_link::{
+use dc_net::{
     Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, Peers, PeersError,
     PeersFile, Rule, Rules, UnixSeconds,
 };
@@ -41,7 +41,7 @@ pub enum UplinkError {
     Tls { path: String, why: String },
     /// A bug: the message table is inconsistent.
     #[error("internal error: inconsistent message table: {0}")]
-    Rules(#[from] dc_link::BadRule),
+    Rules(#[from] dc_net::BadRule),
 }
 
 /// This node's TLS identity, and the keys it trusts.
@@ -104,7 +104,7 @@ pub struct Uplink {
 /// A search for the scheduler, to be run outside the loop.
 pub struct Search {
     places: Vec<Place>,
-    settings: dc_link::Settings,
+    settings: dc_net::Settings,
     keys: Option<(Endpoint, Arc<Peers>)>,
     except: Option<Place>,
     epoch_min: u32,
@@ -266,8 +266,8 @@ impl Uplink {
         }
     }
 
-    fn settings(&self) -> dc_link::Settings {
-        let mut settings = dc_link::Settings::new(dc_model::VERSIONS, Arc::clone(&self.rules));
+    fn settings(&self) -> dc_net::Settings {
+        let mut settings = dc_net::Settings::new(dc_model::VERSIONS, Arc::clone(&self.rules));
         settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
         settings.idle_ns = self.idle_ns;
         settings
@@ -301,7 +301,7 @@ impl Uplink {
 
     fn try_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UpEvent>) -> Result<(), String> {
         let Some(Connected { conn, asked_ns, .. }) = &mut self.connected else { return Ok(()) };
-        let said = |error: dc_link::LinkError| error.to_string();
+        let said = |error: dc_net::LinkError| error.to_string();
         if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
             conn.on_writable(now_ns).map_err(said)?;
         }

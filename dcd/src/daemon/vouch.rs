@@ -1,7 +1,7 @@
 //! The node vouches for the users of its jobs: a command in a batch script gets a key that lasts as long as the job.
 
 use super::Settings;
-use dc_link::LocalPolicy;
+use dc_net::LocalPolicy;
 use dc_vouch::{Asking, Service, VOUCH_VARIABLE};
 use std::path::Path;
 use std::time::Duration;

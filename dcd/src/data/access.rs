@@ -2,7 +2,7 @@
 //! files. The kernel identifies local processes; a remote command belongs to its key's owner (`owner=` in the
 //! peers file), whatever the key's name. If all jobs belong to one user, so does every key.
 
-use dc_link::{Identity, Peer, Role};
+use dc_net::{Identity, Peer, Role};
 use nix::unistd::{User, geteuid};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -72,7 +72,7 @@ pub(super) fn counted_for(peer: &Peer) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_link::{Credentials, Fingerprint, Name};
+    use dc_net::{Credentials, Fingerprint, Name};
 
     fn key(role: Role, name: &str, owner: Option<&str>) -> Identity {
         let name_of = |text: &str| Name::parse(text).unwrap();

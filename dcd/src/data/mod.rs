@@ -1,5 +1,5 @@
 //! The peer port: data between this node and commands or other nodes, without dcsched. Its client side is
-//! [`dc_data`]. Each connection has its own thread, so a slow one blocks neither the daemon's loop nor other
+//! [`dc_node_client`]. Each connection has its own thread, so a slow one blocks neither the daemon's loop nor other
 //! connections.
 //!
 //! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.

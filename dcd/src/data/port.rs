@@ -3,8 +3,8 @@
 
 use super::serve::{Serving, serve};
 use super::trust::Trust;
-use dc_data::{DIALLERS, clock, settings};
-use dc_link::{
+use dc_node_client::{DIALLERS, clock, settings};
+use dc_net::{
     AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, Identity, LinkError,
     LocalError, LocalListener, LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,
 };

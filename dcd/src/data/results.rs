@@ -3,7 +3,7 @@
 //! differs from the journal's entry counts as missing.
 
 use crate::starter::client::JobDir;
-use dc_data::line::{Line, LineError};
+use dc_node_client::line::{Line, LineError};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{PIECE_BYTES_MAX, ToData, WantedResult};
 use dc_spool::layout;

@@ -1,7 +1,7 @@
 //! The keys accepted by this node: those announced by dcsched, or those of the node's own peers file until
 //! dcsched has announced any since dcd started. Connections whose key is no longer accepted are closed.
 
-use dc_link::{Conn, Identity, Peer, Peers, PeersChange, PeersFile, UnixSeconds};
+use dc_net::{Conn, Identity, Peer, Peers, PeersChange, PeersFile, UnixSeconds};
 use nix::sys::socket::{Shutdown, shutdown};
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

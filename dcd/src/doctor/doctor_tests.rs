@@ -209,7 +209,7 @@ fn this_host_is_looked_at_without_a_trace() {
     let surroundings =
         dc_config::Surroundings { state_home: Some(tmp.path().to_owned()), ..Default::default() };
     let config = dc_config::Config::default_for(&surroundings);
-    let node = config.node(&dc_link::Name::parse("n1").unwrap(), "localhost").unwrap();
+    let node = config.node(&dc_net::Name::parse("n1").unwrap(), "localhost").unwrap();
     let facts = probe(&node, &dc_host::topology::Source::of_environment(), None);
     assert_eq!((facts.spool.rules.clone(), facts.key.clone()), (Ok(()), Ok(None)));
     assert!(facts.launchers.is_empty() && facts.processes > 0 && facts.spool.space.is_some());

@@ -5,7 +5,7 @@ use dc_config::Node;
 use dc_host::abilities;
 use dc_host::process::calls::pidfd_open;
 use dc_host::topology::{Source, discover};
-use dc_link::{KeyError, KeyPair};
+use dc_net::{KeyError, KeyPair};
 use dc_model::CpuSet;
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit};

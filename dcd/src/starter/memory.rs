@@ -203,7 +203,7 @@ mod tests {
     fn a_death_by_others_is_not_for_want_of_memory() {
         let mut memory = Memory::watch();
         if memory.node.is_none() {
-            dc_kit::skip!("this kernel does not count who is killed for want of memory");
+            dc_test_support::skip!("this kernel does not count who is killed for want of memory");
             return;
         }
         let since = Instant::now();

@@ -55,7 +55,7 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     command.args(words);
     ExitCode::from(start(command).and_then(|(child, terminal)| show(child, &terminal)).unwrap_or_else(
         |error| {
-            dc_command::say("dcrun", &format!("cannot run {} on a terminal: {error}", shown(&program)));
+            dc_cli::say("dcrun", &format!("cannot run {} on a terminal: {error}", shown(&program)));
             match error.kind() {
                 io::ErrorKind::NotFound => exit::NOT_FOUND,
                 io::ErrorKind::PermissionDenied => exit::CANNOT_EXECUTE,

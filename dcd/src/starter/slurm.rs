@@ -35,7 +35,7 @@ const OF_GPUS: [&str; 5] = [
 ];
 
 static IS_INSIDE: LazyLock<bool> =
-    LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some() && !dc_command::slurm::is_in_dc_job());
+    LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some() && !dc_cli::slurm::is_in_dc_job());
 
 thread_local! {
     /// When each signal has last come to the starter itself.

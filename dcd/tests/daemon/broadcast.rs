@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_data::client::NodeAt;
-use dc_data::push::{BroadcastError, Content, broadcast, content};
+use dc_node_client::client::NodeAt;
+use dc_node_client::push::{BroadcastError, Content, broadcast, content};
 use dc_model::Outcome;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::files::{JobFile, hex};

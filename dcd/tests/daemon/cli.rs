@@ -1,7 +1,7 @@
 //! dcd's commands for operators: show the topology, check the host, check the configuration.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_kit::text;
+use dc_test_support::text;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

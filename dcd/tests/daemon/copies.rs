@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_kit::process::lives;
+use dc_test_support::process::lives;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::node::ToNode;
 use dc_model::wire::ToStarter;

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_data::client::{NodeAt, Stream, StreamEvent};
-use dc_kit::process::lives;
+use dc_node_client::client::{NodeAt, Stream, StreamEvent};
+use dc_test_support::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::ToNode;
 use std::process::Command;

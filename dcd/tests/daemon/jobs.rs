@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_kit::process::lives;
+use dc_test_support::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
@@ -169,7 +169,7 @@ impl Drop for Mounted {
 #[test]
 fn a_full_disk_is_told_and_leaves_nothing() {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("only root can mount a small file system for it");
+        dc_test_support::skip!("only root can mount a small file system for it");
         return;
     }
     let mut sched = Sched::local();
@@ -179,7 +179,7 @@ fn a_full_disk_is_told_and_leaves_nothing() {
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), &jobs, Some("tmpfs"), flags, Some("size=8m,mode=0700"));
     if let Err(errno) = mounted {
-        dc_kit::skip!("nothing can be mounted here: {errno}");
+        dc_test_support::skip!("nothing can be mounted here: {errno}");
         return;
     }
     let _mounted = Mounted(jobs.clone());

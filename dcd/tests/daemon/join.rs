@@ -1,9 +1,9 @@
 //! dcd's commands for keys and membership: keygen, and join against a fake scheduler.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_kit::text;
-use dc_kit::wait::DEADLINE;
-use dc_link::{
+use dc_test_support::text;
+use dc_test_support::wait::DEADLINE;
+use dc_net::{
     Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, Name, PeersFile, Role, Rules,
     Settings, TokensFile, UnixSeconds, found,
 };
@@ -88,7 +88,7 @@ fn serve(
     tokens: &TokensFile,
     is_mute: bool,
     begun: Instant,
-) -> Result<(), dc_link::LinkError> {
+) -> Result<(), dc_net::LinkError> {
     let mut request = None;
     loop {
         while let Some(event) = conn.next_event()? {

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_kit::process::lives;
-use dc_kit::sample::new_job;
+use dc_test_support::process::lives;
+use dc_test_support::sample::new_job;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::FromStarter;

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_data::client::NodeAt;
-use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
-use dc_kit::sample::new_job;
-use dc_link::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_node_client::client::NodeAt;
+use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
+use dc_test_support::sample::new_job;
+use dc_net::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::data::{FROM_DATA, FromData, PIECE_BYTES_MAX, ToData, WantedResult};
 use dc_model::cluster::peer::FROM_PEER;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
@@ -184,7 +184,7 @@ impl Fake {
                         break taken;
                     }
                 };
-                let settings = dc_kit::link::settings(&[Party::Local], &[FROM_DATA, FROM_PEER]);
+                let settings = dc_test_support::link::settings(&[Party::Local], &[FROM_DATA, FROM_PEER]);
                 let mut conn = Conn::new(Socket::Unix(stream), Session::local(who, settings, 1));
                 serve(&mut conn, |wanted| answer(number, wanted));
             }

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_data::client::{NodeAt, Stream, StreamError, StreamEvent};
-use dc_kit::process::lives;
-use dc_kit::sample::new_job;
-use dc_link::{Endpoint, KeyPair, LinkError, PeersFile, Role};
+use dc_node_client::client::{NodeAt, Stream, StreamError, StreamEvent};
+use dc_test_support::process::lives;
+use dc_test_support::sample::new_job;
+use dc_net::{Endpoint, KeyPair, LinkError, PeersFile, Role};
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::job::Source;
@@ -219,7 +219,7 @@ fn who_does_not_take_holds_up_its_own_job_alone() {
             slow.taken(at).unwrap();
         }
     }
-    let rss_kib = || dc_kit::process::resident_kib(node.pid().as_raw()).unwrap();
+    let rss_kib = || dc_test_support::process::resident_kib(node.pid().as_raw()).unwrap();
     // Heartbeats continue for longer than a lease, and so do another job's streams.
     let before = talk.heartbeats;
     talk.idle(Duration::from_millis(2500));

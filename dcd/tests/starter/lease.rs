@@ -5,8 +5,8 @@ use crate::harness::served::{LONG, Served};
 use crate::harness::{DEADLINE, proc, shell};
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
-use dc_kit::process;
-use dc_kit::wait::{holds_within, within};
+use dc_test_support::process;
+use dc_test_support::wait::{holds_within, within};
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_model::wire::{FromStarter, KnownPhase, Launch, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
@@ -174,7 +174,7 @@ fn a_loop_that_hangs_does_not_keep_ranks_alive() {
     let pids = stubborn(&mut job);
     let loop_thread = Pid::from_raw(job.pid);
     if let Err(errno) = ptrace::seize(loop_thread, ptrace::Options::empty()) {
-        dc_kit::skip!("no process can be traced here: {errno}");
+        dc_test_support::skip!("no process can be traced here: {errno}");
         return;
     }
     job.lease(LEASE);

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, proc};
-use dc_kit::process;
+use dc_test_support::process;
 use dc_model::wire::{FromStarter, Sink, StreamPlan};
 use dc_model::{LaunchStage, Outcome};
 use nix::sys::stat::Mode;

@@ -6,7 +6,7 @@
 use crate::harness::{Job, proc, shell};
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
-use dc_kit::process;
+use dc_test_support::process;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use nix::unistd::Pid;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, shell};
-use dc_kit::process;
+use dc_test_support::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId};

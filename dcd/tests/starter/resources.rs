@@ -118,7 +118,7 @@ fn memory_is_preferred_from_a_node() {
             _ => None,
         });
         assert!(notice.contains("NUMA memory policy"), "{notice}");
-        dc_kit::skip!("this system forbids memory policies");
+        dc_test_support::skip!("this system forbids memory policies");
     }
     assert_eq!(job.ended(0), Outcome::Exited(0));
 }
@@ -128,7 +128,7 @@ fn a_rank_that_binds_itself_anew_is_told_of_once() {
     let allowed = affinity(Pid::from_raw(0)).unwrap();
     let mut cpus = allowed.iter();
     let (Some(first), Some(second)) = (cpus.next(), cpus.next()) else {
-        dc_kit::skip!("only one CPU is allowed here: nothing to bind anew to");
+        dc_test_support::skip!("only one CPU is allowed here: nothing to bind anew to");
         return;
     };
     let mut job = Job::shell();

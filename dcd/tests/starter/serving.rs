@@ -3,7 +3,7 @@
 
 use crate::harness::served::{CONTROL, EXE, Ends, LONG, Served, job_dir, output_event, output_frame};
 use crate::harness::{DEADLINE, proc, shell};
-use dc_kit::process;
+use dc_test_support::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, KnownPhase, Opening, OutputAt, StreamPlan, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};

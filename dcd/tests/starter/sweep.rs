@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, proc};
-use dc_kit::process;
+use dc_test_support::process;
 use std::path::Path;
 use std::process::{Command, Stdio};
 

@@ -3,9 +3,9 @@
 use super::pump::Order;
 use dc_client::mailbox::Mailbox;
 use dc_client::nodes::Reach;
-use dc_data::duplex::Duplex;
-use dc_data::line::Line;
-use dc_link::Conn;
+use dc_node_client::duplex::Duplex;
+use dc_node_client::line::Line;
+use dc_net::Conn;
 use dc_model::cluster::{FromData, NodeRow};
 use dc_model::{JobUuid, VERSION_6};
 use std::collections::BTreeMap;
@@ -159,7 +159,7 @@ fn dial(site: &Site, job: JobUuid, request: &FromData) -> Result<Conn, String> {
             .map_err(|e| text(&e))?
             .ok_or("its starter does not listen")?,
         Some((row, reach)) => {
-            dc_data::dial::dial(&reach.at(row).map_err(|e| text(&e))?).map_err(|e| text(&e))?
+            dc_node_client::dial::dial(&reach.at(row).map_err(|e| text(&e))?).map_err(|e| text(&e))?
         }
     };
     let mut line = Line::dialled(&mut conn, CONNECT_NS).map_err(|e| text(&e))?;

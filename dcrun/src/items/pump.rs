@@ -1,4 +1,4 @@
-//! The thread around the hub (`items/src/hub.rs`): one loop over the input and the connections to the nodes.
+//! The thread around the hub (`crates/items/src/hub.rs`): one loop over the input and the connections to the nodes.
 
 use super::links::{Down, Links, Site};
 use super::log::Log;
@@ -11,7 +11,7 @@ use crate::show::amount::counted;
 use dc_client::mailbox::{LOOK_AGAIN, Mailbox};
 use dc_items::Format;
 use dc_items::hub::{self, Actions, Event, Hub, Settings};
-use dc_link::Conn;
+use dc_net::Conn;
 use dc_model::cluster::FromData;
 use dc_model::{JobUuid, exit, job};
 use nix::poll::{PollFd, PollFlags, ppoll};

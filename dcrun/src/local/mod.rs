@@ -18,7 +18,7 @@ use crate::setup::{Claimed, Home, Ready};
 use crate::signals::Wish;
 use dc_client::mailbox::Mailbox;
 use dc_client::replica::Replica;
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::job::GangLauncher;
 use dc_model::shell::quoted;
 use dc_model::wire::{FromStarter, Hello};

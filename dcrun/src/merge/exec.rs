@@ -6,7 +6,7 @@
 
 use super::Failed;
 use crate::console::Pass;
-use dc_gather::{Part, StreamError};
+use dc_merge::{Part, StreamError};
 use dc_host::launch::{Launcher, Plan};
 use dc_host::process::calls::{End, PidFd, Whose, peek, reap, signal_group};
 use dc_model::{CpuSet, exit};
@@ -123,7 +123,7 @@ pub fn run(
     around: &Surroundings,
     leash: &Leash,
 ) -> Result<(), Failed> {
-    let listing = dc_gather::list(parts, results).map_err(Failed::merge)?;
+    let listing = dc_merge::list(parts, results).map_err(Failed::merge)?;
     let list = memory_file(&listing.text).map_err(|e| Failed::own("keep the list of results", &e))?;
     let told = [
         ("DC_MERGE_LIST", format!("/proc/{}/fd/{}", std::process::id(), list.as_raw_fd()).into_bytes()),
@@ -163,7 +163,7 @@ pub fn run(
         Ok(launched.pid)
     })?;
     drop(input);
-    let fed = dc_gather::stream(parts, results, &mut feed);
+    let fed = dc_merge::stream(parts, results, &mut feed);
     if matches!(&fed, Err(StreamError::Merge(_))) {
         // Killed before it could take the closed pipe for the regular end of its input.
         let _ = signal_group(pid, libc::SIGKILL as u8);

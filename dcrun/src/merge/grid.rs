@@ -1,7 +1,7 @@
 //! Merges onto the domain's grid, in the format that the target's kind says.
 
 use super::{Failed, Merge, Merged, NPY, has_ending};
-use dc_gather::{Fill, Format, GridReport, NetCdf, Part};
+use dc_merge::{Fill, Format, GridReport, NetCdf, Part};
 use dc_model::exit;
 use dc_model::job::{MergeKind, MergeTarget};
 use dc_spool::domain_file::DomainFile;
@@ -27,7 +27,7 @@ impl Merge {
             (MergeKind::GridPgm, _) => Format::Pgm,
             _ => Format::Npy,
         };
-        let grid = if self.is_whole { dc_gather::grid } else { dc_gather::grid_of_some };
+        let grid = if self.is_whole { dc_merge::grid } else { dc_merge::grid_of_some };
         let report =
             grid(&target.path, format, &found.domain, self.of_grid().iter().cloned(), results, fill.as_ref());
         let report = report.map_err(Failed::merge)?;

@@ -5,7 +5,7 @@ mod grid;
 mod sheet;
 mod stream;
 
-use dc_gather::{MergeError, Part, Reduction, ReductionReport, Sheet, StreamError};
+use dc_merge::{MergeError, Part, Reduction, ReductionReport, Sheet, StreamError};
 use dc_model::job::{JobRecord, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
 use dc_spool::domain_file::DomainFile;
@@ -116,7 +116,7 @@ impl Merge {
     fn refused(&self) -> Vec<SubtaskId> {
         let Ok(results) = Results::open(&self.dir, self.job) else { return Vec::new() };
         let has_grid = self.targets.iter().any(|target| target.kind.is_grid());
-        dc_gather::unfit(
+        dc_merge::unfit(
             if has_grid { self.of_grid() } else { &self.parts },
             &results,
             self.domain.as_ref().filter(|_| has_grid).map(|found| &found.domain),
@@ -152,7 +152,7 @@ impl Merge {
                 match self.open_stream(path)? {
                     Some(mut stream) => self.stream(path, &mut stream, results)?,
                     None => drop(
-                        dc_gather::concat(path, self.parts.iter().cloned(), results)
+                        dc_merge::concat(path, self.parts.iter().cloned(), results)
                             .map_err(Failed::merge)?,
                     ),
                 }
@@ -180,11 +180,11 @@ impl Merge {
         let sheet = self.sheet.as_ref().ok_or_else(none)?;
         match self.open_stream(path)? {
             Some(mut stream) => {
-                dc_gather::stream_table(&mut stream, sheet, separator, self.is_whole, results)
+                dc_merge::stream_table(&mut stream, sheet, separator, self.is_whole, results)
                     .map_err(|error| failed_stream(path, error))?
             }
             None => {
-                dc_gather::table(path, sheet, separator, self.is_whole, results).map_err(Failed::merge)?
+                dc_merge::table(path, sheet, separator, self.is_whole, results).map_err(Failed::merge)?
             }
         }
         Ok(Merged::File(path.to_owned(), None))
@@ -192,7 +192,7 @@ impl Merge {
 
     fn reduce(&self, path: &Path, how: Reduction, results: &Results) -> Result<Merged, Failed> {
         let is_raw = has_ending(path, "raw");
-        let report = dc_gather::reduce(path, how, is_raw, &self.parts, results).map_err(Failed::merge)?;
+        let report = dc_merge::reduce(path, how, is_raw, &self.parts, results).map_err(Failed::merge)?;
         let ReductionReport { dtype, shape } = report;
         let shape: Vec<String> = shape.iter().map(u64::to_string).collect();
         let order = if dtype.bytes() > 1 { ", little-endian" } else { "" };
@@ -205,8 +205,8 @@ impl Merge {
 
     /// Writes all results once they are verified: what was written cannot be taken back.
     fn stream(&self, path: &Path, to: &mut dyn Write, results: &Results) -> Result<(), Failed> {
-        dc_gather::list(&self.parts, results).map_err(Failed::merge)?;
-        dc_gather::stream(&self.parts, results, to).map(drop).map_err(|error| failed_stream(path, error))
+        dc_merge::list(&self.parts, results).map_err(Failed::merge)?;
+        dc_merge::stream(&self.parts, results, to).map(drop).map_err(|error| failed_stream(path, error))
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a merged table has beside the results: each subtask's parameters, or its number and name, and how it
 //! ended.
 
-use dc_gather::{Part, Row, Sheet};
+use dc_merge::{Part, Row, Sheet};
 use dc_model::args;
 use dc_model::job::{JobRecord, MergeKind, Subtasks};
 use dc_model::{Args, Subtask, SubtaskId};

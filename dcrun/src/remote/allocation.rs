@@ -2,7 +2,7 @@
 //! allocation share.
 
 use crate::{signals, slurm, words};
-use dc_link::private::door::{self, Ready};
+use dc_net::private::door::{self, Ready};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 

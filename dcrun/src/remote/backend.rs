@@ -12,7 +12,7 @@ use dc_client::follow::Follower;
 use dc_client::mailbox::Mailbox;
 use dc_client::nodes::Reach;
 use dc_client::output::{self, Streams};
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::cluster::client::{FromClient, WhichJob};
 use dc_model::job::Warning;
 use dc_model::shell::quoted;

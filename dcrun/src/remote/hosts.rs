@@ -127,7 +127,7 @@ fn read(path: &Path) -> Result<Hostfile, String> {
 }
 
 fn launch(file: &Hostfile, agent: &str, min: usize, needs: &[PathBuf]) -> Result<String, String> {
-    let program = dc_link::private::program("dcsched");
+    let program = dc_net::private::program("dcsched");
     let mut command = Command::new(&program);
     command.args(["private", "hosts"]);
     for path in needs {

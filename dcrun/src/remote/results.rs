@@ -7,7 +7,7 @@ use crate::merge::{Failed, MergeEnd};
 use crate::run::Results;
 use crate::setup::Gatherer;
 use dc_client::fetch::{Fetch, FetchError, Located};
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::job::JobRecord;
 use dc_spool::spool::{Spool, SpoolError};
 use std::collections::BTreeSet;

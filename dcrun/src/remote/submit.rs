@@ -14,7 +14,7 @@ use dc_client::nodes::Nodes;
 use dc_client::{
     Accepted, ClusterError, Connection, Interrupt, PATIENCE_BEFORE, Submission, Target, broadcast,
 };
-use dc_command::Failed;
+use dc_cli::Failed;
 use dc_model::cluster::{NodeRow, NodeState, NodeWants, Waits, Wants};
 use dc_model::exit;
 use dc_spool::files::shown;

@@ -75,7 +75,7 @@ fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     };
     let (file, names) =
         (Path::new(OsStr::from_bytes(&bytes[..at + 3])), String::from_utf8_lossy(&bytes[at + 4..]));
-    match dc_gather::NetCdf::names(&names) {
+    match dc_merge::NetCdf::names(&names) {
         Some(_) => Ok((file, Some(names.into_owned()))),
         None if names.split('[').next().is_some_and(|name| name.contains(['.', '/'])) => Ok((path, None)),
         None => Err(names.into_owned()),

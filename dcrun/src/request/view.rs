@@ -105,7 +105,7 @@ pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
         _ => Verbosity::Normal,
     };
     if let Some(fill) = &cli.fill {
-        let is_number = fill.parse::<dc_gather::Fill>().is_ok();
+        let is_number = fill.parse::<dc_merge::Fill>().is_ok();
         is_number.then_some(()).ok_or_else(|| RequestError::Fill { given: fill.clone() })?;
     }
     let time_limit = cli.time.as_deref().map(|given| limit_of("-t", given)).transpose()?;

@@ -4,7 +4,7 @@ use crate::front::{Driver, Front};
 use crate::merge::MergeEnd;
 use crate::signals::Wish;
 use dc_client::nodes::Reach;
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::SubtaskId;
 use dc_spool::files::Dir;
 use dc_spool::spool::Spool;

@@ -3,7 +3,7 @@
 use super::{Backend, Results, Run, Verdict};
 use crate::front::{FollowerRole, Front, Notice};
 use crate::merge::{Failed, Merge, MergeEnd, parts, sheet};
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::{SubtaskId, exit};
 use dcsched_core::job::JobPhase;
 

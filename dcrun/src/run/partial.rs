@@ -7,7 +7,7 @@ use crate::front::Front;
 use crate::merge::{MergeEnd, parts};
 use crate::show::failure::outcome;
 use crate::signals::Wish;
-use dc_gather::Part;
+use dc_merge::Part;
 use dc_model::args::Entry;
 use dc_model::shell::quoted;
 use dc_model::{StopReason, SubtaskId, exit};

@@ -33,7 +33,7 @@ pub(super) fn list(sched: &SchedArgs, said: &mut Said<'_>, json: bool) -> Result
 
 pub(super) fn hand_over(sched: &SchedArgs, said: &mut Said<'_>, to: Option<String>) -> Result<u8, Failed> {
     let to = to.unwrap_or_default();
-    if !to.is_empty() && dc_link::Name::parse(&to).is_err() {
+    if !to.is_empty() && dc_net::Name::parse(&to).is_err() {
         return Err(Failed::own(format!("{} is not a member's name", dc_spool::files::shown(&to))));
     }
     let next = match sched.dial()?.hand_over(to) {

@@ -31,7 +31,7 @@ mod watch;
 
 use clap::Parser;
 use dc_client::{Connection, Named, Target};
-use dc_command::{Failed, say};
+use dc_cli::{Failed, say};
 use dc_config::Surroundings;
 use dc_model::shown::plain;
 use std::io::{self, BufWriter, Write};
@@ -104,13 +104,13 @@ struct ListArgs {
 
 /// Runs a command: reads its arguments, works, and ends as all of them do.
 fn run<C: Parser>(name: &'static str, work: impl FnOnce(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
-    let cli = match dc_command::parse(name, std::env::args_os()) {
+    let cli = match dc_cli::parse(name, std::env::args_os()) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     let mut out = BufWriter::new(io::stdout());
     let ended = work(cli, &mut Said { name, out: &mut out });
-    dc_command::end(name, &mut out, ended)
+    dc_cli::end(name, &mut out, ended)
 }
 
 /// Runs the command that this process is named after, if it is one of these.

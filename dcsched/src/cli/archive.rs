@@ -55,7 +55,7 @@ impl From<io::Error> for Unreadable {
 pub fn is_member(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         [BOOKS | KEY | PEERS | TOKENS | CONFIG] | ["client", KEY] => true,
-        ["nodes", node, KEY] => !node.starts_with('.') && dc_link::Name::parse(node).is_ok(),
+        ["nodes", node, KEY] => !node.starts_with('.') && dc_net::Name::parse(node).is_ok(),
         _ => dcsched_store::is_copied(name),
     }
 }

@@ -110,7 +110,7 @@ fn collect(place: &Place, stage: &Path) -> Result<Vec<String>, Failed> {
     dcsched_store::copy(&place.state, &dir)?;
     // After the journal, so that the books have every job that the journal calls booked.
     if exists(&place.books)? {
-        dcsched_books::backup::copy(&place.books, &stage.join(BOOKS)).map_err(|error| {
+        dcsched_accounting::backup::copy(&place.books, &stage.join(BOOKS)).map_err(|error| {
             let (from, to) = (shown(&place.books), shown(stage));
             Failed::own(format!(
                 "cannot copy {from} to {to}: {error}; check that file, and the space in TMPDIR"
@@ -160,7 +160,7 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<(), FileError> {
 
 /// Durably writes a new private file and its missing directories. Errors of writing wrap a [`FileError`].
 pub fn create(path: &Path, content: &mut dyn Read) -> io::Result<()> {
-    path.parent().map_or(Ok(()), dc_link::make_dirs)?;
+    path.parent().map_or(Ok(()), dc_net::make_dirs)?;
     let (dir, name) = Dir::parent_on(Arc::new(Linux), path)?;
     let mut file = dir.new_file(0o600)?;
     io::copy(content, &mut file)?;

@@ -47,7 +47,7 @@ pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
         .failover
         .as_ref()
         .ok_or_else(|| Failed::own("dc.toml has no [failover]: see dc-failover(7)"))?;
-    dc_link::become_owner(&config.scheduler.state)?;
+    dc_net::become_owner(&config.scheduler.state)?;
     let mut member = Member::of(&Options { config: args.config }, &config, table).map_err(Failed::own)?;
     match args.command {
         Command::Status => status(&mut member, out),

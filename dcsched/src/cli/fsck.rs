@@ -30,7 +30,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
         return Ok(DAMAGED);
     }
     if args.repair {
-        dc_link::become_owner(&args.dir)?;
+        dc_net::become_owner(&args.dir)?;
         let done = dcsched_store::repair(&args.dir)?;
         for line in &done {
             writeln!(out, "{line}")?;

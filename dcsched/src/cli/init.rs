@@ -2,7 +2,7 @@
 
 use super::place::{Place, load};
 use super::{Failed, say};
-use dc_link::{ClusterId, Name, OneUser};
+use dc_net::{ClusterId, Name, OneUser};
 use dc_model::{exit, hostlist};
 use dc_spool::files::{Dir, shown};
 use dcsched_store::{ClusterUuid, StoreError};
@@ -33,12 +33,12 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
         Some(dir) => Place::below(dir),
         None => Place::of(&load(None)?),
     };
-    dc_link::become_owner(&place.state)?;
+    dc_net::become_owner(&place.state)?;
     if let Some(above) = place.state.parent() {
-        dc_link::make_dirs(above)?;
+        dc_net::make_dirs(above)?;
     }
     let cluster = store(&place)?;
-    let (fingerprint, _) = dc_link::found(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
+    let (fingerprint, _) = dc_net::found(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
     writeln!(out, "{}: cluster {cluster}", shown(&place.state))?;
     writeln!(out, "the scheduler's key: {fingerprint}")?;
     match nodes {

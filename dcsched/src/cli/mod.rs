@@ -22,7 +22,7 @@ mod verify;
 mod vouch;
 
 use clap::{Parser, Subcommand};
-use dc_command::Failed;
+use dc_cli::Failed;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::path::PathBuf;
@@ -89,7 +89,7 @@ enum Command {
 /// # Errors
 /// The status to end with; everything is said.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_command::parse(NAME, args)
+    dc_cli::parse(NAME, args)
 }
 
 /// Runs the subcommand; gives the program's exit status.
@@ -117,10 +117,10 @@ pub fn run(cli: Cli) -> ExitCode {
         Some(Command::Token(args)) => token::run(&args, &mut out),
         Some(Command::Mail(args)) => mail::run(&args),
     };
-    dc_command::end(NAME, &mut out, ended)
+    dc_cli::end(NAME, &mut out, ended)
 }
 
 /// A line for people, to standard error.
 fn say(line: &str) {
-    dc_command::say(NAME, line);
+    dc_cli::say(NAME, line);
 }

@@ -87,7 +87,7 @@ impl PlaceArgs {
     /// The files that the arguments name. Root continues as the user who owns the state.
     pub fn place(&self) -> Result<Place, Failed> {
         let place = self.find()?;
-        dc_link::become_owner(&place.state)?;
+        dc_net::become_owner(&place.state)?;
         Ok(place)
     }
 

@@ -1,7 +1,7 @@
 //! `dcsched private`: the scheduler of a Slurm allocation or of a host file, which starts its own nodes.
 
 use super::Failed;
-use dc_link::private::door;
+use dc_net::private::door;
 use dc_model::exit;
 use dcsched::daemon::private::{self, Host, HostPlan};
 use std::io::Write;
@@ -37,7 +37,7 @@ enum What {
 }
 
 pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    if !matches!(args.what, Some(What::Hosts { .. })) && !dc_command::slurm::is_in_real_job() {
+    if !matches!(args.what, Some(What::Hosts { .. })) && !dc_cli::slurm::is_in_real_job() {
         return Err(Failed::own("not inside a Slurm allocation"));
     }
     super::run::log();

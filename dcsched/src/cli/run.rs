@@ -20,7 +20,7 @@ pub struct Args {
 pub fn run(args: Args) -> Result<u8, Failed> {
     // The daemon reports a configuration's mistakes.
     if let Ok(config) = super::place::load(args.config.as_deref()) {
-        dc_link::become_owner(&config.scheduler.state)?;
+        dc_net::become_owner(&config.scheduler.state)?;
     }
     let options = Options { config: args.config };
     log();

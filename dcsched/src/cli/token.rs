@@ -3,7 +3,7 @@
 use super::failover::with_leader;
 use super::place::PlaceArgs;
 use super::{Failed, say, trust};
-use dc_link::{KeyPair, PeersFile, TokensFile, UnixSeconds};
+use dc_net::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use dc_model::{exit, timespec};
 use std::io::Write;
 
@@ -29,7 +29,7 @@ pub struct Args {
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let place = args.place.place()?;
     let (role, owner) = (trust::role(&args.role)?, args.owner.as_deref().map(trust::name).transpose()?);
-    if role == dc_link::Role::Submit {
+    if role == dc_net::Role::Submit {
         let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
         return Err(Failed::own(why));
     }
@@ -46,7 +46,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     out.write_all(token.reveal().as_bytes())?;
     writeln!(out)?;
     out.flush()?;
-    let client = if role == dc_link::Role::Client { " --client" } else { "" };
+    let client = if role == dc_net::Role::Client { " --client" } else { "" };
     say(&format!("valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"));
     say(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
     if place.says.is_some_and(|says| !says.listens) {

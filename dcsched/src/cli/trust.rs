@@ -4,7 +4,7 @@ use super::failover::with_leader;
 use super::place::{Place, PlaceArgs};
 use super::{Failed, say};
 use dc_config::Users;
-use dc_link::{ClusterWord, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, UnixSeconds};
+use dc_net::{ClusterWord, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, UnixSeconds};
 use dc_model::exit;
 use nix::unistd::User;
 use std::io::Write;

@@ -31,7 +31,7 @@ impl Created {
     fn make_dirs(&mut self, path: &Path) -> Result<(), FileError> {
         let missing: Vec<_> = path.ancestors().take_while(|dir| !dir.exists()).map(Path::to_owned).collect();
         self.dirs.extend(missing.into_iter().rev());
-        dc_link::make_dirs(path)
+        dc_net::make_dirs(path)
     }
 }
 

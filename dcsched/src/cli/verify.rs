@@ -3,7 +3,7 @@
 use super::Failed;
 use super::backup::exists;
 use super::place::Place;
-use dc_link::{ClusterId, KeyPair};
+use dc_net::{ClusterId, KeyPair};
 use dc_spool::files::shown;
 use dcsched::daemon::{Noted, Replay};
 use dcsched_core::cluster::{Cluster, Config};
@@ -22,11 +22,11 @@ pub fn verify(place: &Place) -> Result<Verified, Failed> {
     let store = Stopped::open(&place.state)?;
     let Replay { core, noted, .. } =
         Replay::of(Config::default(), &place.state, store.state(), store.records())?;
-    dc_link::may_know(&place.peers, ClusterId(store.cluster().0))?;
+    dc_net::may_know(&place.peers, ClusterId(store.cluster().0))?;
     if exists(&place.key)? {
         KeyPair::read(&place.key)?;
     }
-    let booked = if exists(&place.books)? { dcsched_books::backup::check(&place.books) } else { Ok(0) };
+    let booked = if exists(&place.books)? { dcsched_accounting::backup::check(&place.books) } else { Ok(0) };
     let booked = booked.map_err(|error| {
         Failed::own(format!(
             "{}: {error}; repair the accounting database with sqlite3, or move it away",

@@ -15,7 +15,7 @@ pub struct Args {
 /// Runs until a signal ends it.
 pub fn run(args: Args) -> Result<u8, Failed> {
     if let Ok(config) = super::place::load(args.config.as_deref()) {
-        dc_link::become_owner(&config.submit.key)?;
+        dc_net::become_owner(&config.submit.key)?;
     }
     super::run::log();
     let failed = |failed: vouch::Failed| Failed::own(failed.to_string());

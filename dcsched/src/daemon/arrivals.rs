@@ -4,7 +4,7 @@ use super::authority::Party;
 use super::links::{LinkId, Side};
 use super::listeners::ListenerKind;
 use super::{Daemon, Failed, clock};
-use dc_link::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
+use dc_net::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
 use dc_spool::files::shown;
 use dcsched_core::cluster::Event;
 use nix::sys::socket::{setsockopt, sockopt};
@@ -48,7 +48,7 @@ impl Daemon {
         let party = match identity {
             Identity::Local(credentials) => Some(Party::Local(credentials.uid)),
             Identity::Joiner(_) => None,
-            Identity::Peer(peer) if peer.role == dc_link::Role::Node => {
+            Identity::Peer(peer) if peer.role == dc_net::Role::Node => {
                 if peer.owner.is_some() && !self.settings.one_user {
                     return Err(format!(
                         "node {} is restricted to one user (owner= in the peers file), and this scheduler \
@@ -58,7 +58,7 @@ impl Daemon {
                 }
                 Some(Party::Node)
             }
-            Identity::Peer(peer) if peer.role == dc_link::Role::Submit => {
+            Identity::Peer(peer) if peer.role == dc_net::Role::Submit => {
                 if self.settings.one_user {
                     return Err(format!("{} vouches for users, and this cluster is one user's", peer.name));
                 }
@@ -83,7 +83,7 @@ impl Daemon {
     }
 
     /// The user for whom a command's key stands.
-    fn uid_of(&self, peer: &dc_link::Peer) -> Result<u32, String> {
+    fn uid_of(&self, peer: &dc_net::Peer) -> Result<u32, String> {
         if self.settings.one_user {
             return Ok(self.own_uid);
         }

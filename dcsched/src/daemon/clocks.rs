@@ -4,7 +4,7 @@
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::NodeState;
 use dc_model::{Tick, TimeSpec};
-use dcsched_books::note::{Clock, Note};
+use dcsched_accounting::note::{Clock, Note};
 use dcsched_core::cluster::{Event, NodeId};
 use dcsched_core::date;
 use std::collections::BTreeMap;

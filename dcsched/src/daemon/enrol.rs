@@ -3,7 +3,7 @@
 use super::authority::{self, Party, Verb};
 use super::links::LinkId;
 use super::{Daemon, Failed};
-use dc_link::{Claim, Name, UnixSeconds};
+use dc_net::{Claim, Name, UnixSeconds};
 use dc_model::cluster::{Enrol, ToClient};
 use dc_spool::files::shown;
 use nix::unistd::{Uid, User};
@@ -110,7 +110,7 @@ fn user_of(party: Party, named: &str) -> Result<User, String> {
 #[cfg(test)]
 mod tests {
     use super::super::listeners::rules;
-    use dc_link::Party;
+    use dc_net::Party;
     use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
     use dc_model::cluster::node::FROM_NODE;
 

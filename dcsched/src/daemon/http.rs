@@ -3,7 +3,7 @@
 
 use super::inbox::{Inbox, Post};
 use dc_config::Place;
-use dc_link::{LocalListener, LocalPolicy};
+use dc_net::{LocalListener, LocalPolicy};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::fs::File;

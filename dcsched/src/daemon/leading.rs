@@ -7,7 +7,7 @@ use super::links::LinkId;
 use super::{Daemon, Failed, clock};
 use crate::failover::keys::{KEYS, KeyFiles};
 use crate::failover::leader::Leader;
-use dc_link::{JoinRefused, Joined};
+use dc_net::{JoinRefused, Joined};
 use dc_model::Tick;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::members::{Member, Order};

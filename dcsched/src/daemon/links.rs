@@ -3,7 +3,7 @@
 use super::authority::Party;
 use super::journal::Holds;
 use super::poller::{Interest, Poller};
-use dc_link::{Conn, SendError};
+use dc_net::{Conn, SendError};
 use dc_model::cluster::node::Incarnation;
 use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

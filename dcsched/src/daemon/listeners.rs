@@ -3,7 +3,7 @@
 
 use super::poller::{Interest, Poller};
 use super::settings::{self, Settings};
-use dc_link::{
+use dc_net::{
     Acceptor, Admission, Caps, ClusterId, Endpoint, Gate, JoinError, JoinRequest, Joined, KeyPair,
     LocalListener, Name, Parties, Party, Peers, PeersError, PeersFile, Role, Rule, Rules, TokensFile,
     UnixSeconds,
@@ -76,17 +76,17 @@ pub struct Listeners {
     /// TLS, where it is wanted.
     pub tls: Option<TlsListener>,
     /// The settings of every session.
-    pub session: dc_link::Settings,
+    pub session: dc_net::Settings,
     /// Until when accepting is paused, at the socket and at the ports.
     paused: [Option<u64>; 2],
 }
 
 impl Listeners {
     pub fn open(settings: &Settings, cluster: ClusterId) -> Result<Self, String> {
-        let session = dc_link::Settings {
+        let session = dc_net::Settings {
             idle_ns: IDLE_NS,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
-            ..dc_link::Settings::new(dc_model::VERSIONS, Arc::new(rules()?))
+            ..dc_net::Settings::new(dc_model::VERSIONS, Arc::new(rules()?))
         };
         let tls = if settings.listen.is_empty() { None } else { Some(TlsListener::open(settings, cluster)?) };
         if let Some(dir) = settings.socket.parent()
@@ -152,7 +152,7 @@ impl TlsListener {
             // A new cluster: makes the file, with the scheduler's own line.
             Err(PeersError::Missing(path)) => {
                 let name = Name::parse("scheduler").map_err(|error| error.to_string())?;
-                let found = dc_link::found(cluster, &name, &settings.key, &path);
+                let found = dc_net::found(cluster, &name, &settings.key, &path);
                 found.map_err(|error| error.to_string())?.1
             }
             other => other.map_err(|error| error.to_string())?,
@@ -180,7 +180,7 @@ impl TlsListener {
     }
 
     #[must_use]
-    pub fn fingerprint(&self) -> dc_link::Fingerprint {
+    pub fn fingerprint(&self) -> dc_net::Fingerprint {
         self.endpoint.fingerprint()
     }
 
@@ -215,9 +215,9 @@ impl TlsListener {
     pub fn accept(
         &mut self,
         port: usize,
-        session: &dc_link::Settings,
+        session: &dc_net::Settings,
         now_ns: u64,
-    ) -> Result<Option<(dc_link::Conn, std::net::SocketAddr)>, dc_link::AcceptError> {
+    ) -> Result<Option<(dc_net::Conn, std::net::SocketAddr)>, dc_net::AcceptError> {
         let Some(acceptor) = self.acceptors.get_mut(port) else { return Ok(None) };
         // An unknown key is let in to show a token, which is checked when it asks to join.
         let admission = Admission::of(self.peers.peers(), &ROLES).or_joiners(true);

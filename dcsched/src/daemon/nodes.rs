@@ -3,7 +3,7 @@
 use super::authority::{self, Party, Verb};
 use super::links::{LinkId, NodeLink, Side};
 use super::{Daemon, Failed, clock};
-use dc_link::Name;
+use dc_net::Name;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::node::{FromNode, KillMode, Register};
 use dc_model::wire::{Enforced, FrameBuffer, FromStarter};
@@ -202,7 +202,7 @@ impl Daemon {
                 return Ok(Err("a node may register only once on a connection".to_owned()));
             }
             let fingerprint = match it.conn.session().identity() {
-                Some(dc_link::Identity::Peer(peer)) => peer.fingerprint.to_string(),
+                Some(dc_net::Identity::Peer(peer)) => peer.fingerprint.to_string(),
                 _ => String::new(),
             };
             (it.party, it.key_name.clone(), fingerprint, it.from.clone())

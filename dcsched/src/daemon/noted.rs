@@ -8,8 +8,8 @@ use dc_model::Pieces;
 use dc_model::cluster::ClusterRecord;
 use dc_model::codec::{DecodeError, Layout, Reader};
 use dc_model::stored::Stored;
-use dcsched_books::ledger::Ledger;
-use dcsched_books::note::{self, Note};
+use dcsched_accounting::ledger::Ledger;
+use dcsched_accounting::note::{self, Note};
 
 /// Ends a snapshot that has this state; the last byte is its version.
 const MAGIC: &[u8] = b"dcnotes\x01";

@@ -3,7 +3,7 @@
 
 use super::nodes::NodeFacts;
 use super::{Daemon, Failed, clock};
-use dc_link::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
+use dc_net::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
 use dc_model::Attempt;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;

@@ -3,7 +3,7 @@
 use super::mail::MailTransport;
 use crate::rules::Rules;
 use dc_config::{Config, Users};
-use dc_link::{Caps, LocalPolicy, PeersFile};
+use dc_net::{Caps, LocalPolicy, PeersFile};
 use dcsched_core::cluster;
 use dcsched_core::failover::Timing;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -161,15 +161,15 @@ impl Settings {
 
 /// The cluster's ID in keys and tokens: that of the state directory.
 #[must_use]
-pub fn cluster_id(uuid: dcsched_store::ClusterUuid) -> dc_link::ClusterId {
-    dc_link::ClusterId(uuid.0)
+pub fn cluster_id(uuid: dcsched_store::ClusterUuid) -> dc_net::ClusterId {
+    dc_net::ClusterId(uuid.0)
 }
 
 /// Checks that a peers file belongs to this cluster.
 pub fn check_cluster(
     file: &PeersFile,
     settings: &Settings,
-    cluster: dc_link::ClusterId,
+    cluster: dc_net::ClusterId,
 ) -> Result<(), String> {
     let found = file.peers().cluster();
     if found == cluster {

@@ -6,7 +6,7 @@ use dc_model::cluster::books::{Entry, NOT_ENDED};
 use dc_model::job::Array;
 use dc_model::{EndState, Outcome};
 use dc_model::{Record, SubtaskId, exit};
-use dcsched_books::note::Note;
+use dcsched_accounting::note::Note;
 use dcsched_core::cluster::{JobId, NodeId};
 use dcsched_core::job::{JobPhase, Phase};
 

@@ -6,7 +6,7 @@ use super::listeners::{LOCAL, PORTS};
 use super::poller::{Interest, Ready};
 use super::signals::Wish;
 use super::{Daemon, Failed, clock};
-use dc_link::{Event as LinkEvent, Identity, JoinRequest};
+use dc_net::{Event as LinkEvent, Identity, JoinRequest};
 use dc_model::cluster::{FromClient, FromNode};
 use dcsched_core::cluster::Event;
 use tracing::{debug, info};

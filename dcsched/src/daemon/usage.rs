@@ -6,7 +6,7 @@ use dc_model::cluster::books::{Entry, TEXT_BYTES_MAX};
 use dc_model::resources::GPU;
 use dc_model::wire::Usage;
 use dc_model::{Counts, Outcome, Record, SubtaskId, exit};
-use dcsched_books::note::{Clock, Note, Used};
+use dcsched_accounting::note::{Clock, Note, Used};
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::Durable;
 

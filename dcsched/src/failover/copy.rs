@@ -5,7 +5,7 @@ use super::log::Entry;
 use crate::daemon::{Failed, Replay, Settings, books, is_snapshot_due, store_options};
 use dc_model::Record;
 use dc_model::cluster::ClusterRecord;
-use dcsched_books::note::{self, Note};
+use dcsched_accounting::note::{self, Note};
 use dcsched_core::failover::{Own, Position};
 use dcsched_store::{Membership, RecordRef, Replica, StoreError};
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ impl StateCopy {
         })?;
         if replica.membership().is_some() {
             // A leader would make a new key, which no node trusts.
-            dc_link::KeyPair::read(&settings.key).map_err(|error| Failed::Begin(error.to_string()))?;
+            dc_net::KeyPair::read(&settings.key).map_err(|error| Failed::Begin(error.to_string()))?;
         }
         recovered.notes.iter().for_each(|note| warn!("{note}"));
         let replay = Replay::of(settings.core, &settings.state, &recovered.state, &recovered.records)?;

@@ -4,7 +4,7 @@
 use crate::daemon::Settings;
 use crate::daemon::listeners::Listeners;
 use dc_leader::now_ns;
-use dc_link::{AcceptError, Away, ClusterId, Conn, LocalError, Session, Socket};
+use dc_net::{AcceptError, Away, ClusterId, Conn, LocalError, Session, Socket};
 use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;

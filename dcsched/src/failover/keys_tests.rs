@@ -1,7 +1,7 @@
 //! A standby's files equal the leader's after any changes, also if it applies some of them twice.
 
 use super::*;
-use dc_kit::random::Random;
+use dc_test_support::random::Random;
 
 fn through_journal(change: &Change) -> Change {
     let mut pieces = Pieces::default();

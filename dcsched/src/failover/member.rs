@@ -69,7 +69,7 @@ impl Member {
 fn host_name() -> Result<String, String> {
     let host = nix::unistd::gethostname().unwrap_or_default();
     let name = host.to_string_lossy().split('.').next().unwrap_or_default().to_owned();
-    dc_link::Name::parse(&name)
+    dc_net::Name::parse(&name)
         .map_err(|bad| format!("this host's name is {bad}: set name in [failover] of dc.toml"))?;
     Ok(name)
 }

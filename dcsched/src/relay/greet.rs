@@ -4,7 +4,7 @@
 use super::nodes::Nodes;
 use super::pair::Pair;
 use super::pump::Pump;
-use dc_link::{
+use dc_net::{
     BadRule, Conn, Event, Identity, LinkError, Parties, Party, Rule, Rules, Settings, Socket, connect_tcp,
 };
 use dc_model::cluster::relay::{FROM_RELAYED, FromRelayed, ToRelayed};

@@ -13,7 +13,7 @@ mod pump;
 
 use crate::daemon::{Signals, Wish};
 use dc_config::{Config, HostPort, Relay};
-use dc_link::{Acceptor, Admission, Caps, Endpoint, Gate, KeyPair, PeersFile, Role, UnixSeconds};
+use dc_net::{Acceptor, Admission, Caps, Endpoint, Gate, KeyPair, PeersFile, Role, UnixSeconds};
 use greet::Greeting;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

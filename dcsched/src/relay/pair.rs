@@ -2,7 +2,7 @@
 //! passed on after the last byte. No epoll here: the caller's loop says what is ready.
 
 use super::super::daemon::Interest;
-use dc_link::Place;
+use dc_net::Place;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 

@@ -92,7 +92,7 @@ fn traces() -> bool {
     let asked = Command::new("strace").args(["-qq", "-e", "trace=none", "-o", "/dev/null", "true"]).status();
     let there = asked.is_ok_and(|status| status.success());
     if !there {
-        dc_kit::skip!("strace(1) is not there, or may not trace");
+        dc_test_support::skip!("strace(1) is not there, or may not trace");
     }
     there
 }
@@ -231,7 +231,7 @@ fn on_a_full_disk_submissions_are_refused_and_ends_are_recorded() {
     let mut daemon = Daemon::configured("");
     let state = daemon.dir.join("state");
     let Some(disk) = Disk::mount(&state, "80m") else {
-        dc_kit::skip!("a small disk cannot be mounted here (root can)");
+        dc_test_support::skip!("a small disk cannot be mounted here (root can)");
         return;
     };
     daemon.start();

@@ -1,8 +1,8 @@
 //! dcsched's commands for keys, tokens and peers, run as a user would.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_kit::text;
-use dc_link::{ClusterId, KeyPair, PeersFile, Role, Token, TokenState, TokensFile};
+use dc_test_support::text;
+use dc_net::{ClusterId, KeyPair, PeersFile, Role, Token, TokenState, TokensFile};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -77,7 +77,7 @@ fn a_cluster_of_one_user_is_made_in_one_go() {
     assert!(in_force.contains("/st/client/key\" # line"), "{in_force}");
     let surroundings = dc_config::Surroundings::default();
     let config = dc_config::read(&home.join("dc.toml"), &surroundings).unwrap();
-    let node = config.node(&dc_link::Name::parse("n2").unwrap(), "h").unwrap();
+    let node = config.node(&dc_net::Name::parse("n2").unwrap(), "h").unwrap();
     assert!(peers.get(KeyPair::read(&node.key).unwrap().fingerprint()).is_some());
     // The other commands use it too.
     assert_eq!(out(home, &["peers", "--json"]).lines().count(), 5);
@@ -178,7 +178,7 @@ fn what_can_never_work_is_not_made() {
     let trusted = run(home, &["trust", "submit", "login1", KEY]);
     let said = text(&trusted.stderr);
     let (_, word) = said.trim_end().split_once("dcd join --submit ").unwrap();
-    assert!(dc_link::ClusterWord::parse(word).is_some(), "{said}");
+    assert!(dc_net::ClusterWord::parse(word).is_some(), "{said}");
     config("own");
     out(home, &["untrust", KEY]);
     assert!(error(home, &["trust", "submit", "login1", KEY]).contains("this cluster is one user's"));

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
-use dc_link::{
+use dc_net::{
     Admission, Conn, Endpoint, Event, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, Session, Socket,
     Token, TokensFile, UnixSeconds, connect_tcp,
 };
@@ -357,7 +357,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
 }
 
 fn rss_bytes(daemon: &Daemon) -> u64 {
-    dc_kit::process::resident_kib(daemon.pid().as_raw()).unwrap() * 1024
+    dc_test_support::process::resident_kib(daemon.pid().as_raw()).unwrap() * 1024
 }
 
 #[test]
@@ -441,7 +441,7 @@ fn as_another_user() {
     let Some(socket) = std::env::var_os("DC_TEST_SOCKET") else { return };
     let mut client = Client::over({
         let (stream, credentials) =
-            dc_link::dial_local(socket.as_ref(), &dc_link::LocalPolicy::Everyone).unwrap();
+            dc_net::dial_local(socket.as_ref(), &dc_net::LocalPolicy::Everyone).unwrap();
         Talk::up(Conn::new(Socket::Unix(stream), Session::local(credentials, Talk::settings(VERSIONS), 0)))
             .unwrap()
     });
@@ -482,7 +482,7 @@ fn as_another_user() {
 fn another_user_may_do_what_is_its_own_and_nothing_else() {
     use std::os::unix::fs::PermissionsExt;
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("only root can be another user");
+        dc_test_support::skip!("only root can be another user");
         return;
     }
     let daemon = Daemon::configured("users = \"everyone\"\n");
@@ -532,7 +532,7 @@ fn a_thousand_lost_nodes_take_two_runs_of_the_alarm_command() {
     names.iter().for_each(|name| drop(daemon.node(name, 1)));
     let mut client = daemon.client();
     let mut until_listed = |is_reported: bool| {
-        dc_kit::wait::until("the alarms", || {
+        dc_test_support::wait::until("the alarms", || {
             let (request, inquiry) = (client.number(), dc_model::cluster::Inquiry::Alarms);
             client.send(&FromClient::Inquire { request, inquiry }).unwrap();
             let Ok(ToClient::Alarms { alarms, .. }) = client.answer() else { panic!("no list") };

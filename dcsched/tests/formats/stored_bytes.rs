@@ -17,7 +17,7 @@ use dc_model::{
     RestartOn, SubtaskId,
 };
 use dcsched::daemon::{Noted, records};
-use dcsched_books::note::{Clock, Note, Used};
+use dcsched_accounting::note::{Clock, Note, Used};
 use dcsched_core::cluster::{Cluster, Config};
 use std::sync::Arc;
 

@@ -275,7 +275,7 @@ fn site_rules_hold_for_random_jobs() {
         "dcbatch N=2 gpus=1",
     ];
     for seed in 0..8 {
-        let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+        let (mut site, mut random) = (Site::default(), dc_test_support::random::Random::of(seed));
         let mut pick = |count: usize| random.below(count as u64) as usize;
         site.step(rules(RULES));
         site.add_nodes(4, 4, &gpus(2));
@@ -388,7 +388,7 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         "dcbatch c=0",
         "dcbatch N=2 gpus=1",
     ];
-    let (mut site, mut random) = (Site::default(), dc_kit::random::Random::of(seed));
+    let (mut site, mut random) = (Site::default(), dc_test_support::random::Random::of(seed));
     let mut pick = |count: usize| random.below(count as u64) as usize;
     let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
     site.step(rules(RULES));
@@ -427,7 +427,7 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
 /// `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on.
 #[test]
 fn no_victim_stops_in_vain_and_all_end_well() {
-    let (first, count) = (dc_kit::random::count("DC_SEED", 0), dc_kit::random::count("DC_SEEDS", 6));
+    let (first, count) = (dc_test_support::random::count("DC_SEED", 0), dc_test_support::random::count("DC_SEEDS", 6));
     let (mut preemptions, mut failures) = (0, Vec::new());
     // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
     // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue

@@ -1,7 +1,7 @@
 //! Checks a grid whose kernel wrote each cell's own index.
 
 use crate::error::PictureError;
-use dc_gather::{Fill, check_index};
+use dc_merge::{Fill, check_index};
 use dc_model::domain::Domain;
 use std::fs::{self, File};
 use std::io::BufReader;

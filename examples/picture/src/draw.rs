@@ -4,7 +4,7 @@ use crate::colours;
 use crate::error::PictureError;
 use crate::legend;
 use crate::survey::{Survey, try_open};
-use dc_gather::value;
+use dc_merge::value;
 use dc_spool::files::NewFile;
 use std::io::{BufWriter, Write};
 use std::path::Path;

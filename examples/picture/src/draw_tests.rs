@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::colours::{LAND, MAP_COLOURS};
-use dc_gather::Dtype;
-use dc_gather::npy::{Header, encode};
+use dc_merge::Dtype;
+use dc_merge::npy::{Header, encode};
 use std::fs::{self, File};
 use std::io::BufReader;
 

@@ -1,7 +1,7 @@
 //! What can go wrong, in one line each.
 
-use dc_gather::npy::NpyError;
-use dc_gather::{CheckError, FillError};
+use dc_merge::npy::NpyError;
+use dc_merge::{CheckError, FillError};
 use dc_model::domain::DomainError;
 use dc_spool::files::{FileError, shown};
 use std::path::{Path, PathBuf};

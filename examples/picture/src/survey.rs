@@ -1,8 +1,8 @@
 //! One pass over a grid: its shape, and the least, mean and greatest of its values.
 
 use crate::error::PictureError;
-use dc_gather::npy::NpyReader;
-use dc_gather::value;
+use dc_merge::npy::NpyReader;
+use dc_merge::value;
 use std::fmt;
 use std::fs::File;
 use std::io::BufReader;

@@ -13,7 +13,7 @@ mod states;
 mod verify;
 
 use clap::{Parser, Subcommand};
-use dc_command::Failed;
+use dc_cli::Failed;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::process::ExitCode;
@@ -61,7 +61,7 @@ type Ended = Result<u8, Failed>;
 /// # Errors
 /// The exit status; the message is printed already.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_command::parse(NAME, args)
+    dc_cli::parse(NAME, args)
 }
 
 /// Runs the subcommand; gives the program's exit status.
@@ -77,10 +77,10 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Verify(args) => verify::run(&args, &mut out),
         Command::Dump(args) => dump::run(&args, &mut out),
     };
-    dc_command::end(NAME, &mut out, ended)
+    dc_cli::end(NAME, &mut out, ended)
 }
 
 /// Prints a message to standard error.
 fn say(line: &str) {
-    dc_command::say(NAME, line);
+    dc_cli::say(NAME, line);
 }

@@ -3,7 +3,7 @@
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
 //! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
-//! it is of (both written by libdcmpitime, `spool/mpitime/`), 6 is 1 once the kernel has asked whether a checkpoint is
+//! it is of (both written by libdcmpitime, `crates/mpitime/`), 6 is 1 once the kernel has asked whether a checkpoint is
 //! due, 7 the tag of the attempt that is asked for a checkpoint now.
 
 mod afar;

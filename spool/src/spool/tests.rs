@@ -7,7 +7,7 @@ use dc_model::Record;
 use std::os::unix::fs::PermissionsExt;
 
 fn job() -> JobRecord {
-    dc_kit::sample::record(JobUuid([3; 16]), 1)
+    dc_test_support::sample::record(JobUuid([3; 16]), 1)
 }
 
 fn names(dir: &Path) -> Vec<String> {

@@ -37,7 +37,7 @@ fn record() -> JobRecord {
             Subtask::plain(0, 1),
         ])
         .unwrap(),
-        ..dc_kit::sample::record(JOB, 4)
+        ..dc_test_support::sample::record(JOB, 4)
     }
 }
 

@@ -1,7 +1,7 @@
 //! dcspool as a shell kernel uses it: by hand, and as a rank of a job.
 #![allow(clippy::unwrap_used)]
 
-use dc_kit::text;
+use dc_test_support::text;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, Region};
 use dc_spool::files::Dir;

@@ -1,7 +1,7 @@
 //! A scripted scheduler: a thread on a Unix socket that speaks the cluster's protocol, and decides nothing.
 
-use dc_kit::link::settings;
-use dc_link::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_test_support::link::settings;
+use dc_net::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::client::{FROM_CLIENT, FromClient, RecordBytes, ToClient, WhichJob};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::job::JobRecord;

@@ -36,7 +36,7 @@ pub fn include() -> PathBuf {
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
     let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
     if !is_there {
-        dc_kit::skip!("{mpicc} is not installed");
+        dc_test_support::skip!("{mpicc} is not installed");
     }
     // A path is PREFIX/bin/mpicc.
     let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);
@@ -86,7 +86,7 @@ fn compile_by(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]
         .arg(&source)
         .args(libraries)
         .args(["-lm", "-ldl"])
-        .args(dc_kit::fast_linker());
+        .args(dc_test_support::fast_linker());
     let output = gcc.output().unwrap_or_else(|e| panic!("gcc (Debian package gcc) is needed: {e}"));
     assert!(output.status.success(), "{gcc:?}:\n{}", String::from_utf8_lossy(&output.stderr));
     fs::rename(&unfinished, &program).unwrap();

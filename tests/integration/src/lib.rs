@@ -25,7 +25,7 @@ pub mod wrong_clock;
 
 pub use cluster::{Cluster, Heads, Job, Plan};
 pub use commands::{built, root};
-pub use dc_kit::{commands, process, random, wait};
+pub use dc_test_support::{commands, process, random, wait};
 pub use events::{Events, only};
 pub use fixtures::{fixture, linked_fixture, mpi_fixture};
 pub use installed::Installed;

@@ -39,7 +39,7 @@ impl Slurm {
         if let Some(missing) =
             ["slurmctld", "slurmd", "munged", "sbatch"].into_iter().find(|program| !is_there(program))
         {
-            dc_kit::skip!("{what}: {missing} is not installed (slurm-wlm, munge)");
+            dc_test_support::skip!("{what}: {missing} is not installed (slurm-wlm, munge)");
             return None;
         }
         let net = Net::of_hosts(what, nodes + 1)?;

@@ -26,7 +26,7 @@ pub fn is_there(place: &Scratch) -> bool {
         .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join("strace").exists()));
     let traces = found && place.ask("strace").words("-qq -e trace=none -o /dev/null true").run().code() == 0;
     if !traces {
-        dc_kit::skip!("strace(1) is not there, or may not trace");
+        dc_test_support::skip!("strace(1) is not there, or may not trace");
     }
     traces
 }

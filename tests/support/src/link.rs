@@ -1,6 +1,6 @@
 //! Connections of fake schedulers, nodes and commands.
 
-use dc_link::{Parties, Party, Rule, Rules, Settings};
+use dc_net::{Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::Kind;
 use std::sync::Arc;
 

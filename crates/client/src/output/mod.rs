@@ -10,7 +10,7 @@ pub use node::Missing;
 use crate::mailbox::Mailbox;
 use crate::nodes::{Reach, Unreached};
 use crate::replica::{Lane, Replica};
-use dc_data::client::Stream;
+use dc_node_client::client::Stream;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};

@@ -2,7 +2,7 @@
 
 use super::Plan;
 use super::owed::Owed;
-use dc_data::client::Stream;
+use dc_node_client::client::Stream;
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::wire::OutputAt;
 use std::time::{Duration, Instant};

@@ -6,8 +6,8 @@ use crate::nodes::Unreached;
 use crate::output::Missing;
 use crate::output::Streams;
 use crate::replica::Lane;
-use dc_data::client::Stream;
-use dc_link::{
+use dc_node_client::client::Stream;
+use dc_net::{
     Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
 };
 use dc_model::cluster::NodeState;
@@ -104,7 +104,7 @@ impl Reach for Made {
         }
         let path = self.dir.path().join(number.to_string());
         let listener = LocalListener::bind(&path, LocalPolicy::Own).unwrap();
-        let stream = Stream::dial(&dc_data::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
+        let stream = Stream::dial(&dc_node_client::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
         let from = Parties::of(&[Party::Local]);
         let rule = |(kind, _, bytes): &(u8, &str, usize)| Rule { kind: *kind, from, body_bytes_max: *bytes };
@@ -115,7 +115,7 @@ impl Reach for Made {
         Ok(stream)
     }
 
-    fn at(&self, _: &NodeRow) -> Result<dc_data::client::NodeAt, Unreached> {
+    fn at(&self, _: &NodeRow) -> Result<dc_node_client::client::NodeAt, Unreached> {
         Err(Unreached("nobody asks".to_owned()))
     }
 }

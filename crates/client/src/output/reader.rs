@@ -12,7 +12,7 @@ use super::skipped::SkippedEvent;
 use super::{Command, Plan, Told};
 use crate::mailbox::{LOOK_AGAIN, Mailbox};
 use crate::nodes::Reach;
-use dc_data::client::{StreamError, StreamEvent};
+use dc_node_client::client::{StreamError, StreamEvent};
 use dc_model::SubtaskId;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::{FromStarter, Output};

@@ -10,7 +10,7 @@ use crate::choices::{Choice, Partner, Topology};
 use crate::error::quoted;
 use crate::near::nearest;
 use crate::pattern;
-use dc_link::Name;
+use dc_net::Name;
 use dc_model::{Counts, CpuSet, resources};
 use std::fmt::Debug;
 use std::marker::PhantomData;

@@ -189,7 +189,7 @@ mod tests {
     fn all_in_it_are_killed_and_it_is_found_by_its_job() {
         let job = JobUuid(std::array::from_fn(|i| i as u8 ^ std::process::id() as u8));
         let Some(group) = Group::make(job) else {
-            dc_kit::skip!("no control group can be made here");
+            dc_test_support::skip!("no control group can be made here");
             return;
         };
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
@@ -197,7 +197,7 @@ mod tests {
             child.kill().unwrap();
             child.wait().unwrap();
             group.remove();
-            dc_kit::skip!("no process can be put into a control group here: {error}");
+            dc_test_support::skip!("no process can be put into a control group here: {error}");
             return;
         }
         assert_eq!(Group::of_job(job).first(), Some(&group));

@@ -190,7 +190,7 @@ pub enum FromData {
     /// The last piece of the command's output or errors is written.
     Written,
     /// Starts the dealer of a job with `--items`. From here on pieces and `Written` carry a stream of bytes in each
-    /// direction (`link/data/src/duplex.rs`); the node sends first.
+    /// direction (`crates/node-client/src/duplex.rs`); the node sends first.
     Items {
         job: JobUuid,
         is_framed: bool,

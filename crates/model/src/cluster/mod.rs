@@ -1,10 +1,10 @@
 //! Messages between the processes of a cluster: dcd and dcsched ([`node`]), commands and dcsched
 //! ([`client`]). Data between nodes and commands bypasses dcsched and goes to dcd directly ([`peer`]).
 //!
-//! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE`],
+//! A message is a kind (u8) and a body, little-endian, in a dc-net frame. The tables [`node::FROM_NODE`],
 //! [`node::TO_NODE`], [`client::FROM_CLIENT`], [`client::TO_CLIENT`], [`peer::FROM_PEER`] and
 //! [`peer::TO_PEER`] list the kinds each side may send, with their longest bodies. Both sides send
-//! [`crate::VERSIONS`] in dc-link's greeting. `layouts.rs` has the bytes of all bodies.
+//! [`crate::VERSIONS`] in dc-net's greeting. `layouts.rs` has the bytes of all bodies.
 
 pub mod alarms;
 pub mod books;

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
-use dc_kit::wait::DEADLINE;
-use dc_link::*;
+use dc_test_support::wait::DEADLINE;
+use dc_net::*;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

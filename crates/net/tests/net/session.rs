@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
-use dc_link::*;
+use dc_net::*;
 use dc_model::Versions;
 use proptest::prelude::*;
 use std::os::unix::net::UnixStream;

@@ -16,7 +16,7 @@ fn strace(host: &Host, words: &[&str], request: &Request) -> Came {
 fn is_there() -> bool {
     let there = fs::exists("/usr/bin/strace").unwrap();
     if !there {
-        dc_kit::skip!("strace(1) is not there");
+        dc_test_support::skip!("strace(1) is not there");
     }
     there
 }

@@ -4,7 +4,7 @@ use super::slurm;
 use crate::daemon::turn::Ending;
 use crate::daemon::workers::ResultSender;
 use crate::daemon::{Answer, Daemon, clock};
-use dc_link::private::{ENDING, Origin, Tunnel, beside};
+use dc_net::private::{ENDING, Origin, Tunnel, beside};
 use dc_model::wire::ToStarter;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, Signal};

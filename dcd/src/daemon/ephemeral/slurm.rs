@@ -40,7 +40,7 @@ pub fn is_among_first() -> bool {
 /// once Slurm has noticed the loss.
 pub fn requeue_if_lost(batch_host: &str) {
     let run = |program: &str, args: &[&str]| {
-        dc_command::slurm::command(program).args(args).stdin(Stdio::null()).output()
+        dc_cli::slurm::command(program).args(args).stdin(Stdio::null()).output()
     };
     let job = job();
     let Ok(listed) = run("squeue", &["-h", "-t", "R", "-j", &job, "-o", "%A %N"]) else { return };

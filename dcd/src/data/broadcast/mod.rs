@@ -6,11 +6,11 @@ mod blobs;
 pub(crate) use blobs::Blobs;
 
 use super::nodes::Nodes;
-use dc_data::clock;
-use dc_data::dial::dial;
-use dc_data::line::{Line, LineError};
-use dc_data::tree::{Progress, Upload, branches, cut, give};
-use dc_link::Sha256;
+use dc_node_client::clock;
+use dc_node_client::dial::dial;
+use dc_node_client::line::{Line, LineError};
+use dc_node_client::tree::{Progress, Upload, branches, cut, give};
+use dc_net::Sha256;
 use dc_model::cluster::data::{FromData, NodeAddress, ToData};
 use dc_model::codec::DecodeError;
 use std::sync::Arc;

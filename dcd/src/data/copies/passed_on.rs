@@ -51,7 +51,7 @@ impl PassedOnCopies {
                     }
                     CopyOutcome::Unanswered(_) => {
                         store.pair(job, copy, &lost);
-                        self.look_later(dc_data::clock::boottime_ns());
+                        self.look_later(dc_node_client::clock::boottime_ns());
                     }
                     CopyOutcome::Missing | CopyOutcome::Refused(_) => {}
                 }

@@ -10,7 +10,7 @@ use super::{CopyEvent, EventSender, Store, ToWatch};
 use crate::data::mailbox::Mailbox;
 use crate::starter::client::JobDirs;
 use crate::starter::transfer::changes::{Changes, Key};
-use dc_data::clock;
+use dc_node_client::clock;
 use dc_model::JobUuid;
 use dc_model::cluster::data::{FromData, NOT_COPIED, NodeAddress};
 use dc_model::shown::plain;

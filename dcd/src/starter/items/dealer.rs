@@ -2,11 +2,11 @@
 
 use super::seat::Seat;
 use super::{STOPPED, own_peer};
-use dc_data::duplex::Duplex;
-use dc_data::line::LineError;
+use dc_node_client::duplex::Duplex;
+use dc_node_client::line::LineError;
 use dc_items::Format;
 use dc_items::dealer::{Actions, Dealer, Event};
-use dc_link::Conn;
+use dc_net::Conn;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

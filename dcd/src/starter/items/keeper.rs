@@ -56,7 +56,7 @@ pub(crate) fn keep(words: impl Iterator<Item = OsString>) -> ExitCode {
     });
     kept.map_or_else(
         |(status, text)| {
-            dc_command::say("dcrun", &text);
+            dc_cli::say("dcrun", &text);
             ExitCode::from(status)
         },
         |()| ExitCode::SUCCESS,

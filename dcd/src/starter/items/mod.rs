@@ -1,6 +1,6 @@
 //! A node's part in `dcrun --items`. Each rank is a *keeper*: it starts the user's worker when told to, and reports
 //! its end, so a worker's death costs no attempt. The *dealer* is the helper process of a visit by dcrun: it owns the
-//! workers' pipes, and carries out what `items/src/dealer.rs` decides.
+//! workers' pipes, and carries out what `crates/items/src/dealer.rs` decides.
 //!
 //! Keepers connect to the dealer's abstract socket. They send numbers u32: first their subtask, then for each worker
 //! its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The dealer sends single

@@ -1,8 +1,8 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
 use super::location::{LISTED, Location, PieceSink, listed};
-use dc_data::clock;
-use dc_data::line::{Line, LineError};
+use dc_node_client::clock;
+use dc_node_client::line::{Line, LineError};
 use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_spool::checkpoint::Incoming;

@@ -3,10 +3,10 @@
 
 use super::answers::pieces;
 use crate::starter::client::JobDir;
-use dc_data::client::NodeAt;
-use dc_data::dial::dial;
-use dc_data::line::{Line, LineError};
-use dc_link::Conn;
+use dc_node_client::client::NodeAt;
+use dc_node_client::dial::dial;
+use dc_node_client::line::{Line, LineError};
+use dc_net::Conn;
 use dc_model::cluster::data::{COPIES_MAX, FromData, ToData};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};

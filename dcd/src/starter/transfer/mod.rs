@@ -11,9 +11,9 @@ pub(crate) mod location;
 
 use crate::starter::client::JobDir;
 use changes::Changes;
-use dc_data::line::{Line, LineError};
-use dc_data::{DIALLED, DIALLERS, clock, settings};
-use dc_link::{Conn, Credentials, Session, Socket};
+use dc_node_client::line::{Line, LineError};
+use dc_node_client::{DIALLED, DIALLERS, clock, settings};
+use dc_net::{Conn, Credentials, Session, Socket};
 use dc_model::cluster::Kind;
 use dc_model::cluster::data::{FROM_DATA, FromData, TO_DATA, ToData};
 use dc_model::cluster::peer::{FROM_PEER, TO_PEER};
@@ -51,7 +51,7 @@ pub(super) fn dialled(socket: UnixStream) -> Result<Conn, LineError> {
     over(socket, DIALLED, [TO_PEER, TO_DATA])
 }
 
-fn over(socket: UnixStream, from: dc_link::Parties, kinds: [&[Kind]; 2]) -> Result<Conn, LineError> {
+fn over(socket: UnixStream, from: dc_net::Parties, kinds: [&[Kind]; 2]) -> Result<Conn, LineError> {
     let who = getsockopt(&socket, PeerCredentials).map_err(away)?;
     let who = Credentials { uid: who.uid(), gid: who.gid(), pid: who.pid() };
     socket.set_nonblocking(true).map_err(away)?;

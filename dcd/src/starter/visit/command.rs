@@ -2,8 +2,8 @@
 //! visitor is gone.
 
 use super::helper::Member;
-use dc_data::line::{Line, LineError};
-use dc_data::pipe::{Sink, Source};
+use dc_node_client::line::{Line, LineError};
+use dc_node_client::pipe::{Sink, Source};
 use dc_host::process::calls::signal_group;
 use dc_host::sweep::{become_subreaper, kill_descendants};
 use dc_model::cluster::{FromData, ToData};

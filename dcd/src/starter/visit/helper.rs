@@ -3,7 +3,7 @@
 use super::{command, stacks};
 use crate::starter::items;
 use crate::starter::transfer::{UP_NS, accepted};
-use dc_data::line::{Line, LineError};
+use dc_node_client::line::{Line, LineError};
 use dc_model::cluster::{FromData, ToData};
 use dc_model::{Rank, SubtaskId, exit};
 use nix::unistd::Pid;

@@ -1,6 +1,6 @@
 //! Visits to a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
 //! and gives it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
-//! and may attach to the ranks where Yama restricts ptrace (`host/src/launch/child.rs`).
+//! and may attach to the ranks where Yama restricts ptrace (`crates/host/src/launch/child.rs`).
 //!
 //! On a node dcd brings the connection. On one machine the starter listens at an abstract socket named after the
 //! job, which leaves no file behind.
@@ -15,7 +15,7 @@ pub(super) use helper::main;
 use super::{ROLE_WORD, Starter, transfer};
 use dc_host::cgroup::ranks::RankGroup;
 use dc_host::launch::Plan;
-use dc_link::Conn;
+use dc_net::Conn;
 use dc_model::wire::Launch;
 use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};

@@ -2,7 +2,7 @@
 
 use super::debugger::{Debugger, Thread};
 use super::helper::Member;
-use dc_data::line::{Line, LineError};
+use dc_node_client::line::{Line, LineError};
 use dc_host::process::children;
 use dc_model::cluster::ToData;
 use dc_model::cluster::data::Backtrace;

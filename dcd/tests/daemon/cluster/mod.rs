@@ -2,10 +2,10 @@
 //! started, by process id. Every wait has a deadline and says what it waited for.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_kit::process::tagged;
-use dc_kit::sample::{self, new_job};
-use dc_kit::wait::{holds_within, within};
-use dc_link::{
+use dc_test_support::process::tagged;
+use dc_test_support::sample::{self, new_job};
+use dc_test_support::wait::{holds_within, within};
+use dc_net::{
     Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, LocalListener, LocalPolicy,
     Name, Party, Peer, PeersFile, Role, Session, Settings, Socket, UnixSeconds,
 };
@@ -52,7 +52,7 @@ pub struct Sched {
 }
 
 fn settings() -> Settings {
-    dc_kit::link::settings(&[Party::Node, Party::Local], &[FROM_NODE])
+    dc_test_support::link::settings(&[Party::Node, Party::Local], &[FROM_NODE])
 }
 
 pub fn name(text: &str) -> Name {
@@ -95,7 +95,7 @@ impl Sched {
     }
 
     /// The fingerprint of the node's key, as commands expect it.
-    pub fn node_key(&self) -> dc_link::Fingerprint {
+    pub fn node_key(&self) -> dc_net::Fingerprint {
         KeyPair::read(&self.dir.path().join("node.key")).unwrap().fingerprint()
     }
 

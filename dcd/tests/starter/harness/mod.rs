@@ -5,8 +5,8 @@
 pub mod proc;
 pub mod served;
 
-pub use dc_kit::sample::shell;
-use dc_kit::sample::{new_job, shell_hello};
+pub use dc_test_support::sample::shell;
+use dc_test_support::sample::{new_job, shell_hello};
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Output, ToStarter};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dcd::starter::spawn::Starter;

@@ -1,8 +1,8 @@
 //! Polls /proc for conditions that no event announces, until they hold or a deadline passes.
 
 use super::DEADLINE;
-use dc_kit::process::tagged;
-use dc_kit::wait::holds_within;
+use dc_test_support::process::tagged;
+use dc_test_support::wait::holds_within;
 use dc_model::JobUuid;
 use std::fs;
 

@@ -45,5 +45,5 @@ pub fn end(name: &str, doing: &str, ended: Result<u8, Failed>) -> ExitCode {
         Failed::Own(_) => error(format!("{doing}: {}", outage::reason(&failed))),
         other => other,
     });
-    dc_command::end(name, &mut std::io::stdout(), ended)
+    dc_cli::end(name, &mut std::io::stdout(), ended)
 }

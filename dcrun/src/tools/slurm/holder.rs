@@ -15,7 +15,7 @@ use dc_client::mailbox::Mailbox;
 use dc_client::{
     ALLOCATION_VARIABLE, ClusterError, Connection, Interrupt, Named, PATIENCE_BEFORE, Submission, Target,
 };
-use dc_command::say;
+use dc_cli::say;
 use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::{FromClient, Inquiry};
 use dc_model::slurm::job_and_task;

@@ -10,7 +10,7 @@ use crate::tools::batch::options::Options;
 use clap::{CommandFactory, FromArgMatches, Parser};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_client::mailbox::look_again;
-use dc_command::say;
+use dc_cli::say;
 use dc_host::process::calls::{PidFd, signal_text};
 use dc_model::exit;
 use dc_spool::files::shown;

@@ -67,7 +67,7 @@ fn by_uuid(sched: &SchedArgs, uuid: JobUuid, title: String) -> Result<Vec<Job>, 
 /// The sockets of the schedulers that dcrun has started. Inside a Slurm job, only that job's.
 fn private_sockets() -> Vec<PathBuf> {
     let tag = std::env::var("SLURM_JOB_ID").map(|id| format!("{id}.")).unwrap_or_default();
-    let sockets = dc_link::private::OwnDir::all(&tag).map(|directory| directory.join("socket"));
+    let sockets = dc_net::private::OwnDir::all(&tag).map(|directory| directory.join("socket"));
     sockets.filter(|socket| socket.exists()).collect()
 }
 

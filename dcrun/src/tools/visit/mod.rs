@@ -10,8 +10,8 @@ pub use overlap::run as overlap;
 pub use stacks::run as stacks;
 
 use dc_client::nodes::{Nodes, Reach};
-use dc_data::line::{Line, LineError};
-use dc_link::Conn;
+use dc_node_client::line::{Line, LineError};
+use dc_net::Conn;
 use dc_model::cluster::NodeRow;
 use dc_model::{JobUuid, SubtaskId, VERSION_6};
 use dcd::starter::visit;
@@ -70,7 +70,7 @@ impl Site {
             }
             Some((row, nodes)) => {
                 let at = nodes.at(row).map_err(|error| error.to_string())?;
-                dc_data::dial::dial(&at).map_err(|error| error.to_string())
+                dc_node_client::dial::dial(&at).map_err(|error| error.to_string())
             }
         }
     }

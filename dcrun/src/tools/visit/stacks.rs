@@ -3,7 +3,7 @@
 use super::super::{Failed, NOT_ALL, Said, SchedArgs};
 use super::tree::{self, Tree};
 use super::{Job, Site, find};
-use dc_data::line::LineError;
+use dc_node_client::line::LineError;
 use dc_model::cluster::data::Backtrace;
 use dc_model::cluster::{FromData, ToData};
 use dc_model::codec::DecodeError;

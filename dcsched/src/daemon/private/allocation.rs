@@ -1,7 +1,7 @@
 //! A Slurm allocation as its variables describe it, and the srun that starts a node on each of its hosts.
 
 use super::agent;
-use dc_link::private::{Origin, digest_of_variable};
+use dc_net::private::{Origin, digest_of_variable};
 use dc_model::cluster::SUSPENDABLE_VARIABLE;
 use dc_model::hostlist;
 use std::collections::BTreeMap;
@@ -112,7 +112,7 @@ pub fn is_preempted() -> bool {
 
 /// The output of one of Slurm's commands; empty if it fails.
 fn ask(program: &str, args: &[&str]) -> String {
-    let output = dc_command::slurm::command(program).args(args).stdin(Stdio::null()).output();
+    let output = dc_cli::slurm::command(program).args(args).stdin(Stdio::null()).output();
     output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default()
 }
 
@@ -180,7 +180,7 @@ impl Component {
 
     /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
     pub fn srun(&self, is_suspendable: bool) -> Command {
-        let (mut srun, count) = (dc_command::slurm::command("srun"), self.nodes.len().to_string());
+        let (mut srun, count) = (dc_cli::slurm::command("srun"), self.nodes.len().to_string());
         // Without both -N and -n, srun ignores --ntasks-per-node.
         srun.args(["-Q", "-J", "dc", "-N", &count, "-n", &count, "--ntasks-per-node=1"]);
         // All of the job's cores and memory, beside the user's own steps.

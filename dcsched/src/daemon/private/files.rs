@@ -1,8 +1,8 @@
 //! The directory of a private scheduler: its configuration, its keys and its log.
 
 use super::super::{Daemon, Options, open, settings};
-use dc_link::private::{Boot, Origin, Seat, own_hosts, write_secret};
-use dc_link::{KeyPair, Name, Peer, Role};
+use dc_net::private::{Boot, Origin, Seat, own_hosts, write_secret};
+use dc_net::{KeyPair, Name, Peer, Role};
 use dc_spool::files::shown;
 use std::error::Error;
 use std::fs::{self, File};

@@ -7,7 +7,7 @@ use super::agent::{self, Agent};
 use super::routes::{self, Route};
 use super::{Crew, Event, Private, State, Wanted, files};
 use dc_config::Surroundings;
-use dc_link::private::{Origin, OwnDir, Ports, Seat, beside, write_secret};
+use dc_net::private::{Origin, OwnDir, Ports, Seat, beside, write_secret};
 use dcsched_core::cluster::Event as CoreEvent;
 use nix::unistd::{User, dup2_stdout, geteuid};
 use std::collections::BTreeMap;

@@ -4,8 +4,8 @@
 use super::agent::Agent;
 use super::allocation::{self, Component};
 use super::{Crew, Event, Events, Private, S, State, Wanted, files};
-use dc_link::private::door::{self, Answer, Ready, Request};
-use dc_link::private::{ENDING, OwnDir, Ports, Seat, beside, write_secret};
+use dc_net::private::door::{self, Answer, Ready, Request};
+use dc_net::private::{ENDING, OwnDir, Ports, Seat, beside, write_secret};
 use dc_model::{StopReason, Tick};
 use dcsched_core::cluster::Event as CoreEvent;
 use dcsched_core::job::JobPhase;

@@ -1,7 +1,7 @@
 //! The batch job of a provider: runs a node on each of its hosts, for a scheduler elsewhere.
 
 use super::{agent, allocation};
-use dc_link::private::{Boot, Report};
+use dc_net::private::{Boot, Report};
 use nix::sys::signal::SigSet;
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
@@ -34,7 +34,7 @@ pub fn lend(prefix: &str) -> Result<(), String> {
     for line in errors.into_iter().flat_map(agent::lines) {
         match Report::parse(&line) {
             Some(report) => failure = failure.or(Some(format!("{}: {}", report.host, report.text))),
-            None => dc_command::say("dcsched", &line),
+            None => dc_cli::say("dcsched", &line),
         }
     }
     failure.map_or(Ok(()), Err)

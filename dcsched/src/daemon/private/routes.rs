@@ -1,7 +1,7 @@
 //! The ways to the peer ports of hosts that an agent has reached: directly where that works, else through the agent.
 
 use dc_config::HostPort;
-use dc_link::private::{Ports, Tunnel, own_hosts, reach};
+use dc_net::private::{Ports, Tunnel, own_hosts, reach};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 

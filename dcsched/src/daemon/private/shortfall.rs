@@ -2,7 +2,7 @@
 
 use super::allocation::Component;
 use super::{Private, State};
-use dc_link::private::door::Ready;
+use dc_net::private::door::Ready;
 use dc_model::resources::GPU;
 
 impl Private {

@@ -3,8 +3,8 @@
 use super::slurm;
 use crate::daemon::Daemon;
 use dc_config::Place;
-use dc_link::private::{Boot, Origin, Seat, program};
-use dc_link::{Fingerprint, KeyPair, Name, Peer, Role};
+use dc_net::private::{Boot, Origin, Seat, program};
+use dc_net::{Fingerprint, KeyPair, Name, Peer, Role};
 use tracing::warn;
 
 impl Daemon {

@@ -6,7 +6,7 @@ mod slurm;
 
 use super::settings::ns;
 use super::{Daemon, Failed, clock};
-use dc_link::Fingerprint;
+use dc_net::Fingerprint;
 use dc_model::Tick;
 use dc_model::cluster::NodeState;
 use dcsched_core::cluster::{Cluster, Event, NodeId};

@@ -12,7 +12,7 @@ pub type List = BTreeMap<String, BTreeMap<u64, Listed>>;
 
 /// The command's output; an error is one line.
 fn run(program: &str, args: &[String], input: &str) -> Result<String, String> {
-    let mut command = dc_command::slurm::command(program);
+    let mut command = dc_cli::slurm::command(program);
     // They would hide jobs, which then count as ended.
     let filters = std::env::vars_os().map(|(name, _)| name);
     for name in

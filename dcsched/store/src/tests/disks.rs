@@ -218,7 +218,7 @@ fn a_real_full_file_system() {
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), tmp.path(), Some("tmpfs"), flags, Some("size=256k"));
     if let Err(errno) = mounted {
-        dc_kit::skip!("no file system can be mounted here ({errno})");
+        dc_test_support::skip!("no file system can be mounted here ({errno})");
         return;
     }
     let outcome = std::panic::catch_unwind(|| {

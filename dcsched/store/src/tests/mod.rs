@@ -11,7 +11,7 @@ mod replicas;
 
 use crate::read::{self, Found};
 use crate::*;
-use dc_kit::dir_in_memory;
+use dc_test_support::dir_in_memory;
 use dc_spool::files::Dir;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};

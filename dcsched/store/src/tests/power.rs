@@ -3,7 +3,7 @@
 
 use super::model_disk::{Event, ModelDisk, after_power_cut};
 use super::*;
-use dc_kit::random::Random;
+use dc_test_support::random::Random;
 use std::sync::Arc;
 
 /// Three runs with rotations and snapshots: the directory's first files, and all events.

@@ -2,7 +2,7 @@
 
 use super::model_disk::{Event, ModelDisk, after_power_cut};
 use super::*;
-use dc_kit::random::Random;
+use dc_test_support::random::Random;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 

@@ -1,9 +1,9 @@
 //! A dcsched in a directory of its own, and clients that talk to it as nodes and commands do.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-pub use dc_kit::wait::DEADLINE;
-use dc_kit::wait::within;
-use dc_link::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
+pub use dc_test_support::wait::DEADLINE;
+use dc_test_support::wait::within;
+use dc_net::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::node::{FromNode, Held, Incarnation, KillMode, LimitModes, Register, TO_NODE, ToNode};
 use dc_model::cluster::{FromClient, ToClient, Wants};
@@ -183,7 +183,7 @@ impl Talk {
     }
 
     pub fn settings(versions: dc_model::Versions) -> Settings {
-        let usual = dc_kit::link::settings(&[Party::Local, Party::Scheduler], &[TO_CLIENT, TO_NODE]);
+        let usual = dc_test_support::link::settings(&[Party::Local, Party::Scheduler], &[TO_CLIENT, TO_NODE]);
         Settings { versions, idle_ns: 600_000_000_000, ..usual }
     }
 
@@ -342,7 +342,7 @@ pub fn uuid(n: u64) -> JobUuid {
 
 /// A job with this many subtasks.
 pub fn record(n: u64, subtasks: u32) -> JobRecord {
-    let mut record = JobRecord { name: format!("job-{n}"), ..dc_kit::sample::record(uuid(n), subtasks) };
+    let mut record = JobRecord { name: format!("job-{n}"), ..dc_test_support::sample::record(uuid(n), subtasks) };
     record.options.grace_ms = 1000;
     record
 }

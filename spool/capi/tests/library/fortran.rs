@@ -7,7 +7,7 @@ use std::process::Command;
 #[test]
 fn the_module_from_a_program() {
     if Command::new("gfortran").arg("--version").output().is_err() {
-        dc_kit::skip!("the Fortran module, for want of gfortran");
+        dc_test_support::skip!("the Fortran module, for want of gfortran");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -17,7 +17,7 @@ fn with_kernel(compiler: &str, sources: &[&str]) -> Scratch {
         .args(["-Wall", "-Werror", "-o", "k", "-I"])
         .arg(source().join("include"));
     command.args(sources.iter().map(|name| source().join(name))).arg(library().join("libdcspool.a"));
-    good(command.args(["-lm", "-lpthread", "-ldl"]).args(dc_kit::fast_linker()));
+    good(command.args(["-lm", "-lpthread", "-ldl"]).args(dc_test_support::fast_linker()));
     place.write("list.csv", TABLE);
     place
 }
@@ -129,7 +129,7 @@ fn a_subtask_that_cannot_be_taken_over_gets_a_process() {
 #[test]
 fn from_fortran() {
     if Command::new("gfortran").arg("--version").output().is_err() {
-        dc_kit::skip!("dc_next in Fortran, for want of gfortran");
+        dc_test_support::skip!("dc_next in Fortran, for want of gfortran");
         return;
     }
     let place = with_kernel("gfortran", &["include/dcspool.f90", "tests/next.f90"]);

@@ -37,7 +37,7 @@ impl Ocean {
         cc.args(["-O2", "-std=c99", "-Wall", "-Wextra", "-Werror", "-pedantic", "-ffp-contract=off", "-o"]);
         cc.arg(&kernel).arg("-I").arg(source().join("include"));
         cc.args(["ocean.c", "climate.c", "options.c"].map(|name| sources.join(name)));
-        cc.args(dc_kit::fast_linker());
+        cc.args(dc_test_support::fast_linker());
         good(cc.arg(library().join("libdcspool.a")).args(["-lm", "-lpthread", "-ldl"]));
         let mask = dir.path().join("mask.pbm");
         let rows =

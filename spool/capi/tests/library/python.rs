@@ -21,7 +21,7 @@ fn its_own_tests() {
     let done = good(python().args(["-W", "error"]).arg(source().join("tests/test_dcspool.py")).arg("-v"));
     let said = String::from_utf8_lossy(&done.stderr);
     for line in said.lines().filter(|line| line.contains("... skipped")) {
-        dc_kit::skip!("{line}");
+        dc_test_support::skip!("{line}");
     }
     assert!(said.contains("OK"), "{said}");
 }

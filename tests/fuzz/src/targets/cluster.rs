@@ -9,8 +9,8 @@ use dcsched_core::job::{JobSpec, Need};
 
 /// One message of each kind, from dc-model's own tests: a kind and a body per line.
 const GOLDEN: &str = concat!(
-    include_str!("../../../../model/src/cluster/golden.hex"),
-    include_str!("../../../../model/src/cluster/data_golden.hex")
+    include_str!("../../../../crates/model/src/cluster/golden.hex"),
+    include_str!("../../../../crates/model/src/cluster/data_golden.hex")
 );
 
 fn round<M: PartialEq + std::fmt::Debug, E: std::fmt::Debug + PartialEq>(

@@ -1,7 +1,7 @@
 //! dc.toml: any text is either a valid configuration, or has errors at positions within it.
 
 use dc_config::{Config, ConfigError, Surroundings, diff};
-use dc_link::Name;
+use dc_net::Name;
 use std::path::Path;
 
 fn parse(data: &[u8]) -> Result<Config, ConfigError> {

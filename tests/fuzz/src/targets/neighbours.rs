@@ -4,7 +4,7 @@ use dc_model::{CpuSet, JobUuid};
 
 // The module is private to dcd, which depends on hwloc: only this file is compiled here.
 #[allow(dead_code)]
-#[path = "../../../../host/src/claims/content.rs"]
+#[path = "../../../../crates/host/src/claims/content.rs"]
 mod says;
 
 pub fn claim(data: &[u8]) {

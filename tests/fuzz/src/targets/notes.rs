@@ -5,7 +5,7 @@ use dc_model::cluster::{ClusterRecord, Wants, cron};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::daemon::Noted;
-use dcsched_books::note::{Clock, Note, Used};
+use dcsched_accounting::note::{Clock, Note, Used};
 
 const JOB: u64 = 7;
 /// Types that stand for decisions of that job, which notes take effect with.

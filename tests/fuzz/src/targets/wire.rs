@@ -4,7 +4,7 @@
 use dc_model::wire::{FRAME_BYTES_MAX, FrameBuffer, FromStarter, Output, ToStarter};
 
 /// One message of each kind, from the wire format's own tests.
-const GOLDEN: &str = include_str!("../../../../model/src/wire_golden.hex");
+const GOLDEN: &str = include_str!("../../../../crates/model/src/wire_golden.hex");
 
 macro_rules! message {
     ($name:ident, $kind:ty) => {

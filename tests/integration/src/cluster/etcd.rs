@@ -24,7 +24,7 @@ impl Etcd {
         let missing =
             ["etcd", "etcdctl", "openssl"].into_iter().find(|it| !Path::new("/usr/bin").join(it).exists());
         if let Some(missing) = missing {
-            dc_kit::skip!("{what}: {missing} is not installed (etcd-server, etcd-client, openssl)");
+            dc_test_support::skip!("{what}: {missing} is not installed (etcd-server, etcd-client, openssl)");
         }
         missing.is_none()
     }

@@ -38,7 +38,7 @@ impl Net {
     #[must_use]
     pub fn make(what: &str) -> Option<Self> {
         if let Some(why) = what_is_missing() {
-            dc_kit::skip!("{what}: {why}");
+            dc_test_support::skip!("{what}: {why}");
             return None;
         }
         groups::sweep();

@@ -121,7 +121,7 @@ scenarios! {
         => "status 7; 1; 0";
 
     a_process_takes_subtask_after_subtask on ALL, concat!(
-        "export PYTHONPATH=", env!("CARGO_MANIFEST_DIR"), r#"/../../spool/capi/python DC_LIB=$(dirname $(command -v dcrun))
+        "export PYTHONPATH=", env!("CARGO_MANIFEST_DIR"), r#"/../../python DC_LIB=$(dirname $(command -v dcrun))
         k='import dcspool as d, os\nn = 0\nwhile d.next():\n  n += 1; print(os.environ["DC_CELLS"], n)'
         run -n 1 --subtasks list --result stdout --merge concat:all python3 -Bc "$(printf "$k")"; cat all"#)
         => "status 0; 30 1; 20 2; 10 3";

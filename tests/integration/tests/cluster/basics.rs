@@ -33,9 +33,9 @@ fn hosts_that_joined_work_together_until_they_are_trusted_no_more() {
     let Some(cluster) = Cluster::start("hosts that joined by tokens", plan) else { return };
     for (index, dir) in [(0, "node"), (1, "node"), (1, "state/dc/client")] {
         let dir = cluster.net.path().join("hosts").join(cluster.host(index).name()).join(dir);
-        let peers = dc_link::PeersFile::open(&dir.join("peers")).unwrap().peers();
+        let peers = dc_net::PeersFile::open(&dir.join("peers")).unwrap().peers();
         let roles: Vec<_> = peers.iter().map(|peer| peer.role).collect();
-        assert_eq!(roles, [dc_link::Role::Scheduler]);
+        assert_eq!(roles, [dc_net::Role::Scheduler]);
     }
     // Each host can fetch output from each node, and files are broadcast to all nodes.
     fs::write(cluster.net.shared().join("data"), "handed out\n").unwrap();
@@ -99,7 +99,7 @@ fn four_hosts_run_one_job() {
 fn two_hosts_bound_to_cpus_of_their_own() {
     let allowed = shown::allowed();
     let [first, second, ..] = allowed[..] else {
-        dc_kit::skip!("two hosts bound to CPUs of their own: there is one CPU");
+        dc_test_support::skip!("two hosts bound to CPUs of their own: there is one CPU");
         return;
     };
     let plan = Plan::new(2, 1).on_cpus(&[first, second]);

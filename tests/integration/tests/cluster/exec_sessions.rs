@@ -11,7 +11,7 @@ use std::path::PathBuf;
 fn debugger(name: &str) -> Option<PathBuf> {
     let path = Some(PathBuf::from("/usr/bin").join(name)).filter(|path| path.exists());
     if path.is_none() {
-        dc_kit::skip!("{name} is not installed");
+        dc_test_support::skip!("{name} is not installed");
     }
     path
 }

@@ -107,7 +107,7 @@ for host in client.run(socket.gethostname).values():
 fn a_dask_cluster_runs_on_the_hosts_of_a_job() {
     let has_dask = Command::new("/usr/bin/python3").args(["-c", "import distributed, cryptography"]).output();
     if !has_dask.is_ok_and(|output| output.status.success()) {
-        dc_kit::skip!("Dask is not installed (python3-distributed, python3-cryptography)");
+        dc_test_support::skip!("Dask is not installed (python3-distributed, python3-cryptography)");
         return;
     }
     let Some(lab) = Lab::start("a Dask cluster") else { return };
@@ -142,7 +142,7 @@ sys.exit(7)
 #[ignore = "needs Ray from PyPI: make trust"]
 fn a_ray_cluster_runs_on_the_hosts_of_a_job() {
     let Ok(tools) = std::env::var("DC_WORKFLOW_TOOLS") else {
-        dc_kit::skip!("Ray is not installed (tools/workflow-tools)");
+        dc_test_support::skip!("Ray is not installed (tools/workflow-tools)");
         return;
     };
     let Some(lab) = Lab::start("a Ray cluster") else { return };
@@ -292,7 +292,7 @@ fn behind_firewalls(net: &Net) -> Vec<Inside> {
 #[test]
 fn hosts_work_that_only_ssh_reaches() {
     if !PathBuf::from("/usr/sbin/sshd").exists() {
-        dc_kit::skip!("sshd is not installed (openssh-server)");
+        dc_test_support::skip!("sshd is not installed (openssh-server)");
         return;
     }
     let Some(net) = Net::of_hosts("hosts behind firewalls", 3) else { return };

@@ -120,7 +120,7 @@ fn a_dcd_with_a_strange_key_is_refused() {
     let Some(mut cluster) = three("a dcd with a strange key") else { return };
     cluster.kill_dcd(2);
     let key = Plan::node_state(&cluster.net).join("key");
-    let strange = dc_link::KeyPair::generate().unwrap();
+    let strange = dc_net::KeyPair::generate().unwrap();
     let file = cluster.net.path().join("strange");
     strange.write_new(&file).unwrap();
     cluster.host(2).sh(&format!("cat {} > {}", file.display(), key.display())).run().ends_with(0);

@@ -1,12 +1,12 @@
 //! The relay: exact bytes in both directions, bounded memory, connections only to the cluster's nodes, and a
 //! cluster with a host that cannot reach a node.
 
-use dc_data::relay::Relay;
+use dc_node_client::relay::Relay;
 use dc_integration::fake_scheduler::{FakeScheduler, node};
 use dc_integration::random::Random;
 use dc_integration::wait::until;
 use dc_integration::{Cluster, DEADLINE, Plan, Scratch, built, process};
-use dc_link::{Endpoint, KeyPair};
+use dc_net::{Endpoint, KeyPair};
 use dc_model::cluster::NodeRow;
 use nix::sys::signal::Signal;
 use std::fs;
@@ -180,7 +180,7 @@ fn bytes_are_exact_both_ways() {
 #[test]
 fn bytes_are_exact_both_ways_on_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
-        dc_kit::skip!("a relay on IPv6: this host has none");
+        dc_test_support::skip!("a relay on IPv6: this host has none");
         return;
     }
     exact_both_ways("::1");

@@ -131,7 +131,7 @@ fn what_is_cut_one_way_arrives_the_other() {
         heard
     };
     if !PathBuf::from("/usr/bin/python3").exists() {
-        dc_kit::skip!("needs python3");
+        dc_test_support::skip!("needs python3");
         return;
     }
     assert!(heard(&net, "whole"));
@@ -276,7 +276,7 @@ fn what_init_is_asked_and_how_it_ends() {
 fn two_hosts_on_cpus_of_their_own() {
     let allowed = dc_integration::shown::allowed();
     let [first, second, ..] = allowed[..] else {
-        dc_kit::skip!("two hosts on CPUs of their own: there is one CPU");
+        dc_test_support::skip!("two hosts on CPUs of their own: there is one CPU");
         return;
     };
     let one = |cpu: u32| Options { cpus: vec![cpu], ..Options::default() };
@@ -337,7 +337,7 @@ fn stays_until_it_is_killed() {
 #[test]
 fn nothing_is_left_of_a_test_that_was_killed_or_panicked() {
     if let Some(why) = dc_integration::hosts::what_is_missing() {
-        dc_kit::skip!("what a killed test leaves: {why}");
+        dc_test_support::skip!("what a killed test leaves: {why}");
         return;
     }
     let before = left();

@@ -6,7 +6,7 @@ use dc_integration::installed::{Installed, blocks};
 fn the_pages_kernel() {
     let at = Installed::new();
     if at.sh("command -v gfortran").run().code() != 0 {
-        dc_kit::skip!("the kernel in Fortran, for want of gfortran");
+        dc_test_support::skip!("the kernel in Fortran, for want of gfortran");
         return;
     }
     let [kernel, commands] = &blocks("dc-kernel.7", Some("FORTRAN"))[..] else {

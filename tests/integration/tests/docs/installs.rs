@@ -74,7 +74,7 @@ fn the_package_in_a_clean_root() {
     let place = Scratch::new();
     let can_mount = place.ask("unshare").words("-m mount -t tmpfs dc").arg(place.path("")).run().code() == 0;
     if !can_mount {
-        dc_kit::skip!("a clean root takes root and mounts");
+        dc_test_support::skip!("a clean root takes root and mounts");
         return;
     }
     let made = place.ask(root().join("tools/deb")).arg(place.path("")).env("RELEASE", directory());
@@ -140,10 +140,10 @@ fn pip_installs(place: &Scratch, source: &str, library: Option<&Path>) {
 fn the_python_module_by_pip() {
     let place = Scratch::new();
     if place.ask("python3").words("-m pip --version").run().code() != 0 {
-        dc_kit::skip!("there is no pip");
+        dc_test_support::skip!("there is no pip");
         return;
     }
-    let module = root().join("spool/capi/python");
+    let module = root().join("python");
     pip_installs(&place, module.to_str().unwrap(), Some(&built("libdcspool.so")));
 }
 

@@ -223,15 +223,15 @@ fn numbers_in_items(lines: &[&str]) -> Words {
 
 #[test]
 fn exit_statuses() {
-    let code = read("model/src/exit.rs");
+    let code = read("crates/model/src/exit.rs");
     let constants: Words = code
         .lines()
         .filter_map(|line| line.strip_prefix("pub const ")?.split_once("= ")?.1.strip_suffix(';'))
         .map(str::to_owned)
         .collect();
-    assert!(constants.contains("125"), "no constants were found in model/src/exit.rs");
+    assert!(constants.contains("125"), "no constants were found in crates/model/src/exit.rs");
     let page = numbers_in_items(&section(&read("man/dcrun.1"), "Sh", "EXIT STATUS"));
-    assert_same("statuses", ("model/src/exit.rs", &constants), ("EXIT STATUS of dcrun(1)", &page));
+    assert_same("statuses", ("crates/model/src/exit.rs", &constants), ("EXIT STATUS of dcrun(1)", &page));
 }
 
 /// The variables in `.It Ev NAME` items that begin with `DC_`.
@@ -273,7 +273,7 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 }
 
 /// Lists the variables that dcrun removes from an outer job's environment, including other versions'.
-const STRIPPED: &str = "client/src/environment.rs";
+const STRIPPED: &str = "crates/client/src/environment.rs";
 
 #[test]
 fn variables_in_the_code() {
@@ -281,16 +281,16 @@ fn variables_in_the_code() {
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
     let mut known = Words::new();
     for dir in [
-        "model/src",
-        "model/lists/src",
-        "client/src",
-        "host/src",
-        "link/vouch/src",
+        "crates/model/src",
+        "crates/lists/src",
+        "crates/client/src",
+        "crates/host/src",
+        "crates/vouch/src",
         "dcd/src",
         "dcrun/src",
         "spool/src",
         "spool/capi/src",
-        "gather/src",
+        "crates/merge/src",
     ] {
         let sources = sources(&root().join(dir));
         for (_, code) in sources.iter().filter(|(path, _)| !path.ends_with(STRIPPED)) {

@@ -170,7 +170,7 @@ fn mpirun_takes_the_rankfile() {
     let place = Scratch::new();
     let version = std::process::Command::new("mpirun.openmpi").arg("--version").output();
     if version.is_err() || allowed().len() < 2 {
-        dc_kit::skip!("there is no mpirun.openmpi (Debian package openmpi-bin), or one CPU only");
+        dc_test_support::skip!("there is no mpirun.openmpi (Debian package openmpi-bin), or one CPU only");
         return;
     }
     let ranks = allowed().len();

@@ -204,7 +204,7 @@ fn unbound_ranks_have_all() {
 #[test]
 fn a_rank_that_binds_itself_anew_is_told() {
     if allowed().len() < 2 {
-        dc_kit::skip!("one CPU only, a rank cannot bind itself to another");
+        dc_test_support::skip!("one CPU only, a rank cannot bind itself to another");
         return;
     }
     let place = Scratch::new();

@@ -157,7 +157,7 @@ fn no_room() {
     let place = Scratch::new();
     fs::create_dir(place.path("disk")).unwrap();
     if place.ask("unshare").words("-rm true").run().code() != 0 {
-        dc_kit::skip!("no user namespaces here");
+        dc_test_support::skip!("no user namespaces here");
         return;
     }
     let script = r#"mount -t tmpfs -o size=2m none disk || exit 99

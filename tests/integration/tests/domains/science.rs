@@ -12,10 +12,10 @@ use std::time::Duration;
 fn with_wheels(ask: Ask) -> Option<Ask> {
     let wheels = root().join("target/wheels");
     if !wheels.join("stamp").exists() {
-        dc_kit::skip!("needs xarray, netCDF4 and rasterio: run tools/wheels");
+        dc_test_support::skip!("needs xarray, netCDF4 and rasterio: run tools/wheels");
         return None;
     }
-    let path = std::env::join_paths([wheels, root().join("spool/capi/python")]).unwrap();
+    let path = std::env::join_paths([wheels, root().join("python")]).unwrap();
     let ask = ask.env("PYTHONPATH", path).env("DC_LIB", built("libdcspool.so"));
     // Without compiled modules each kernel would take seconds to start.
     let ask = ask.env("PYTHONDONTWRITEBYTECODE", "");
@@ -132,7 +132,7 @@ fn threads_take_turns_in_libnetcdf_and_libtiff() {
         gcc -shared -fPIC -o front.so "$0" -Wl,--no-as-needed $real -ldl"#;
     let place = Scratch::new();
     if place.ask("which").words("ncgen ppm2tiff").run().code() != 0 {
-        return dc_kit::skip!("needs netcdf-bin and libtiff-tools");
+        return dc_test_support::skip!("needs netcdf-bin and libtiff-tools");
     }
     let source = root().join("tests/integration/fixtures/one_thread.c");
     place.ask("sh").arg("-ec").arg(PREPARE).arg(source).run().ends_with(0);

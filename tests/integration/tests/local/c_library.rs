@@ -45,7 +45,7 @@ fn the_header_alone() {
     if compiler.code() == 0 {
         gcc(&place, "g++", "-std=c++11 -c a.cc -o a.o").run().ends_with(0);
     } else {
-        dc_kit::skip!("the header in C++, for want of g++");
+        dc_test_support::skip!("the header in C++, for want of g++");
     }
 }
 

@@ -163,7 +163,7 @@ fn in_a_control_group_none_is_left() {
     let probe =
         place.dcrun("-n 1 --").env("DC_CGROUP", "1").words("cat /proc/self/cgroup").run().ends_with(0);
     if !probe.out().lines().any(|line| line.contains("/dc-")) {
-        dc_kit::skip!("no control group can be made here: {probe}");
+        dc_test_support::skip!("no control group can be made here: {probe}");
         return;
     }
     let before = groups();
@@ -201,7 +201,7 @@ fn a_job_that_lasts_is_put_into_a_control_group() {
     if all.is_none() {
         let probe = place.dcrun("-n 1 --").env("DC_CGROUP", "1").words("cat /proc/self/cgroup").run();
         assert!(!probe.out().contains("/dc-"), "a group can be made here, and was not: {done}");
-        dc_kit::skip!("no control group can be made here");
+        dc_test_support::skip!("no control group can be made here");
     }
     place.nothing_runs();
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 fn has(command: &str) -> bool {
     let found = std::env::var("PATH").unwrap().split(':').any(|dir| Path::new(dir).join(command).is_file());
     if !found {
-        dc_kit::skip!("there is no {command}");
+        dc_test_support::skip!("there is no {command}");
     }
     found
 }
@@ -41,7 +41,7 @@ fn inside(launcher: &str, options: &str) {
 #[test]
 fn another_users_configuration_is_passed_over() {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("only root can give files to another user");
+        dc_test_support::skip!("only root can give files to another user");
         return;
     }
     let place = Scratch::new();
@@ -118,7 +118,7 @@ impl Cpuset {
         });
         let dir = root.map(|root| root.join(name)).filter(|dir| std::fs::create_dir(dir).is_ok());
         if dir.is_none() {
-            dc_kit::skip!("no cpuset can be made; that takes root and a cpuset hierarchy");
+            dc_test_support::skip!("no cpuset can be made; that takes root and a cpuset hierarchy");
         }
         let cpuset = Self { dir: dir? };
         if cpuset.dir.join("cpuset.mems").exists() {
@@ -149,7 +149,7 @@ impl Drop for Cpuset {
 fn a_cpuset_is_kept_to_and_a_change_is_told() {
     let all = allowed();
     if all.len() < 2 {
-        dc_kit::skip!("needs a second CPU");
+        dc_test_support::skip!("needs a second CPU");
         return;
     }
     let Some(cpuset) = Cpuset::new() else { return };
@@ -212,7 +212,7 @@ fn a_script_with_line_ends_of_windows() {
 /// Runs a line after changing mounts with `mount`; prints what is skipped if that is not permitted.
 fn mounted(place: &Scratch, mount: &str, line: &str) -> Option<dc_integration::run::Finished> {
     if place.ask("unshare").words("-rm true").run().code() != 0 {
-        dc_kit::skip!("no mounts of one's own here");
+        dc_test_support::skip!("no mounts of one's own here");
         return None;
     }
     Some(place.ask("unshare").words("-rm sh -c").arg(format!("{mount} && exec {line}")).run())

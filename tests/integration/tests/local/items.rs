@@ -2,8 +2,8 @@
 
 use dc_integration::installed::blocks;
 use dc_integration::{Finished, Scratch, Small, Terminal, events, until};
-use dc_kit::process::{self, Process};
-use dc_kit::random::{Random, count};
+use dc_test_support::process::{self, Process};
+use dc_test_support::random::{Random, count};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::io::Read;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 
 fn machine(name: &str) -> PathBuf {
-    root().join(format!("host/tests/machines/{name}.xml"))
+    root().join(format!("crates/host/tests/machines/{name}.xml"))
 }
 
 /// Compares with the expected picture of that name, and checks the maximum width.
@@ -135,7 +135,7 @@ fn this_machine_is_drawn_as_far_as_it_may_be_used() {
     if allowed().len() > 1 {
         assert!(drawn.contains("not used: CPUs "), "{drawn}");
     } else {
-        dc_kit::skip!("unused CPUs: there is one CPU");
+        dc_test_support::skip!("unused CPUs: there is one CPU");
     }
 }
 

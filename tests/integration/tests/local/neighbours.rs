@@ -31,7 +31,7 @@ fn cpus(running: &Running) -> Vec<u32> {
 fn has_two_cores(what: &str) -> bool {
     let enough = allowed().len() >= 2;
     if !enough {
-        dc_kit::skip!("needs a second CPU: {what}");
+        dc_test_support::skip!("needs a second CPU: {what}");
     }
     enough
 }
@@ -91,7 +91,7 @@ fn what_has_to_be_shared_is_told_in_one_line() {
         let beside = with_claims(place.dcrun("-n 1 --bind none true"), &shared).run().ends_with(0);
         assert_eq!(beside.err(), "", "an unbound one finds room");
     } else {
-        dc_kit::skip!("a dcrun on the free cores: there is one CPU");
+        dc_test_support::skip!("a dcrun on the free cores: there is one CPU");
     }
     assert_eq!(count(&shared), 1, "the first one's alone");
     place.write("go", "");
@@ -274,7 +274,7 @@ fn ctrl_c_once_is_reported_once_and_by_the_outer_one() {
 /// A dcrun started through `before`, in another environment, and another dcrun of this user see each other.
 fn is_seen_from(before: &str, what: &str) {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("needs root: {what}");
+        dc_test_support::skip!("needs root: {what}");
         return;
     }
     let place = Scratch::new();
@@ -286,7 +286,7 @@ fn is_seen_from(before: &str, what: &str) {
     let tried = place.ask("sh").words("-c").arg(format!("exec {before} \"$@\"")).arg("sh");
     let tried = tried.arg(dc_integration::built("dcrun")).arg("--version").run();
     if tried.code() != 0 {
-        dc_kit::skip!("{what}: {}", tried.err());
+        dc_test_support::skip!("{what}: {}", tried.err());
         return;
     }
     let kernel = waits(&place);

@@ -8,7 +8,7 @@ fn group(name: &str) -> Option<MemoryGroup> {
     match MemoryGroup::new(name, LIMIT_BYTES) {
         Ok(group) => Some(group),
         Err(why) => {
-            dc_kit::skip!("{why}");
+            dc_test_support::skip!("{why}");
             None
         }
     }

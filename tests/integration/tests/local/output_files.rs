@@ -272,7 +272,7 @@ fn with_disk(place: &Scratch, script: &str) -> Option<Ask> {
     fs::create_dir_all(place.path("disk")).unwrap();
     let probe = place.ask("unshare").words("-rm true").run();
     if probe.code() != 0 {
-        dc_kit::skip!("no user namespaces here: {}", probe.err().trim());
+        dc_test_support::skip!("no user namespaces here: {}", probe.err().trim());
         return None;
     }
     let mount = format!("mount -t tmpfs -o size=64k none disk || exit 99\n{script}");

@@ -11,7 +11,7 @@ fn two_cpus() -> Option<(u32, u32)> {
     match allowed().as_slice() {
         [first, second, ..] => Some((*first, *second)),
         _ => {
-            dc_kit::skip!("one CPU only, there is nothing to choose from");
+            dc_test_support::skip!("one CPU only, there is nothing to choose from");
             None
         }
     }
@@ -190,7 +190,7 @@ fn memory_is_waited_for() {
     let ask = place.dcrun(&format!("-n 6 --mem {half}K")).script(kernel);
     let done = ask.run();
     if done.code() == 125 && done.err().contains("needs") {
-        dc_kit::skip!("a group's limit leaves less than half of the memory");
+        dc_test_support::skip!("a group's limit leaves less than half of the memory");
         return;
     }
     done.ends_with(0);

@@ -137,7 +137,7 @@ fn the_line_to_paste() {
 #[test]
 fn another_users_job() {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("only root can give files to another user");
+        dc_test_support::skip!("only root can give files to another user");
         return;
     }
     let place = Scratch::new();

@@ -113,7 +113,7 @@ fn a_resume_from_another_shell_has_those_of_the_start() {
 #[test]
 fn a_limit_that_cannot_be_had_is_told() {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("needs root, to become another user");
+        dc_test_support::skip!("needs root, to become another user");
         return;
     }
     let place = Scratch::new();
@@ -130,7 +130,7 @@ fn a_limit_that_cannot_be_had_is_told() {
     std::fs::set_permissions(place.state(), std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
     let probe = run("true", "--version").run();
     if probe.code() != 0 {
-        dc_kit::skip!("another user cannot run the built dcrun: {probe}");
+        dc_test_support::skip!("another user cannot run the built dcrun: {probe}");
         return;
     }
     run("ulimit -n 500", "-n 1 --spool job ./kernel").run().ends_with(3);

@@ -17,7 +17,7 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
         {
             let compiler = format!("{compiler}.{mpi}");
             if place.ask("sh").arg("-c").arg(format!("command -v {compiler}")).run().code() != 0 {
-                dc_kit::skip!("{program} with {mpi}, whose {compiler} is not installed");
+                dc_test_support::skip!("{program} with {mpi}, whose {compiler} is not installed");
                 continue;
             }
             let out = place.path(mpi);
@@ -30,7 +30,7 @@ fn models(place: &Scratch, mpis: &[&str]) -> Vec<PathBuf> {
         if in_rust.is_file() {
             models.push(in_rust);
         } else {
-            dc_kit::skip!("the model in Rust: tools/gather --debug builds it");
+            dc_test_support::skip!("the model in Rust: tools/gather --debug builds it");
         }
     }
     models
@@ -99,7 +99,7 @@ fn the_readme_from_the_installation_to_results_by_mpi() {
     let place = Scratch::new();
     let commands = dc_integration::commands::directory();
     if !commands.join("dcgather-mpich").exists() {
-        dc_kit::skip!("the README's MPI job: tools/gather --debug builds dcgather");
+        dc_test_support::skip!("the README's MPI job: tools/gather --debug builds dcgather");
         return;
     }
     let readme = fs::read_to_string(root().join("README.md")).unwrap();

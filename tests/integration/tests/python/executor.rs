@@ -12,7 +12,7 @@ const LONG: Duration = Duration::from_secs(600);
 fn python(place: &Scratch) -> Option<&'static str> {
     let python = python_with("cloudpickle");
     if place.ask(python).words("-c").arg("import cloudpickle").run().code() != 0 {
-        dc_kit::skip!("needs cloudpickle: run tools/deps --for check");
+        dc_test_support::skip!("needs cloudpickle: run tools/deps --for check");
         return None;
     }
     Some(python)
@@ -75,7 +75,7 @@ fn the_wheel_alone_serves_scipy_and_emcee() {
     place.ask("python3").words("-m venv venv").start().finish_within(LONG).ends_with(0);
     let python = place.path("venv/bin/python");
     let pip = place.ask(&python).words("-m pip install --quiet --no-compile scipy emcee");
-    let pip = pip.arg(root().join("spool/capi/python")).env("DCSPOOL_LIBRARY", built("libdcspool.so"));
+    let pip = pip.arg(root().join("python")).env("DCSPOOL_LIBRARY", built("libdcspool.so"));
     // pip's configuration is in the caller's home.
     pip.env("HOME", std::env::var_os("HOME").unwrap_or_default()).start().finish_within(LONG).ends_with(0);
     let tests = place.ask(&python).arg(root().join("tests/integration/tests/python/executor/libraries.py"));

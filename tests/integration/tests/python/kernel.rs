@@ -35,7 +35,7 @@ fn c_kernel(place: &Scratch) -> PathBuf {
 
 /// Sets the variables by which Python finds the module, and the module the library.
 fn python(ask: Ask) -> Ask {
-    ask.env("PYTHONPATH", root().join("spool/capi/python"))
+    ask.env("PYTHONPATH", root().join("python"))
         .env("DC_LIB", built("libdcspool.so"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
 }

@@ -139,13 +139,13 @@ fn long_lists_and_reports_come_whole() {
     let small = Small::without_nodes();
     let count = 2 * PAGE_JOBS as u64;
     let entry = |id| Entry { id, ended_ms: (count - id) / 7, kernel: format!("{id:04}"), ..Entry::default() };
-    dcsched_books::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry)).unwrap();
+    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry)).unwrap();
     let wanted: String = (1..=count).map(|id| format!("{id:04}\n")).collect();
     for [option, value] in [["-E", "now"], ["--by", "kernel"]] {
         assert_eq!(out(&small, "dcacct", &["-anPo", "kernel", option, value]), wanted);
     }
     let task = |position| Entry { id: count + 1, position, ..entry(position) };
-    dcsched_books::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task)).unwrap();
+    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task)).unwrap();
     assert_eq!(out(&small, "dcacct", &["-nPo", "kernel", "-j", &(count + 1).to_string()]), wanted);
 }
 
@@ -168,7 +168,7 @@ fn jobs_outlast_a_full_disk_and_kills() {
     if disk.is_some() {
         fs::write(&filler, vec![1; 1 << 20]).unwrap_err();
     } else {
-        dc_kit::skip!("no disk can be mounted here: a missing directory stands for the full one");
+        dc_test_support::skip!("no disk can be mounted here: a missing directory stands for the full one");
         fs::remove_dir(&dir).unwrap();
     }
     small.configure("books = \"./disk/books\"\nmetrics = \"./metrics\"\nended_jobs_max = 1");

@@ -117,7 +117,7 @@ fn jobs_run_here_and_on_nodes() {
     }
     for pid in fs::read_to_string(small.path("pids")).unwrap().lines() {
         dc_integration::until("an escaper's end", || {
-            (!dc_kit::process::lives(pid.parse().unwrap())).then_some(())
+            (!dc_test_support::process::lives(pid.parse().unwrap())).then_some(())
         });
     }
     assert!(small.said("dcd", &["doctor"]).1.contains("has no pidfd_open"));

@@ -14,7 +14,7 @@ const NEEDED: [&str; 3] =
 #[test]
 fn pages_in_chromium() {
     if !NEEDED.iter().all(|path| Path::new(path).exists()) {
-        dc_kit::skip!("needs chromium, chromium-driver and python3-selenium");
+        dc_test_support::skip!("needs chromium, chromium-driver and python3-selenium");
         return;
     }
     let place = Scratch::new();

@@ -1,7 +1,7 @@
 //! Two sessions connected through memory, and a small cluster for them.
 #![allow(dead_code, clippy::unwrap_used)]
 
-use dc_link::*;
+use dc_net::*;
 use dc_model::Versions;
 use std::io::{Cursor, Read, Write};
 use std::path::PathBuf;

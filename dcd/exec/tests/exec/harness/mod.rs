@@ -81,7 +81,7 @@ impl Drop for Host {
 /// `None` without root, which is then reported.
 pub fn host() -> Option<Host> {
     if !nix::unistd::geteuid().is_root() {
-        dc_kit::skip!("only root can make a host with accounts of its own and a setuid program");
+        dc_test_support::skip!("only root can make a host with accounts of its own and a setuid program");
         return None;
     }
     let work = tempfile::tempdir().unwrap();
@@ -283,7 +283,7 @@ pub fn cgroup2() -> Option<String> {
         .map(|line| line.split(' ').collect::<Vec<_>>())
         .find(|words| words[2] == "cgroup2" && words[3].starts_with("rw"));
     if mount.is_none() {
-        dc_kit::skip!("no control groups of version 2 that can be written");
+        dc_test_support::skip!("no control groups of version 2 that can be written");
     }
     mount.map(|words| words[1].to_owned())
 }

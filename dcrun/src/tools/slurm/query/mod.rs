@@ -61,7 +61,7 @@ pub fn sshare() -> ExitCode {
 }
 
 fn run<C: Parser>(name: &'static str, work: fn(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
-    let cli = match dc_command::parse(name, std::env::args_os()) {
+    let cli = match dc_cli::parse(name, std::env::args_os()) {
         Ok(cli) => cli,
         Err(status) if status == ExitCode::SUCCESS => return status,
         Err(_) => return ExitCode::from(ERROR),
@@ -71,7 +71,7 @@ fn run<C: Parser>(name: &'static str, work: fn(C, &mut Said<'_>) -> Result<u8, F
         Failed::Own(error) => Failed::Status(ERROR, format!("error: {error}")),
         failed => failed,
     });
-    dc_command::end(name, &mut out, ended)
+    dc_cli::end(name, &mut out, ended)
 }
 
 /// Prints one of Slurm's error messages that lack the command's name.

@@ -27,7 +27,7 @@ pub fn main() -> ExitCode {
         Failed::Own(_) => error(format!("Batch job submission failed: {}", outage::reason(&failed))),
         other => other,
     });
-    dc_command::end(NAME, &mut out, ended)
+    dc_cli::end(NAME, &mut out, ended)
 }
 
 pub(super) fn error(text: impl AsRef<str>) -> Failed {
@@ -109,7 +109,7 @@ fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
     match submitted.id.filter(|_| cli.wait) {
         Some(id) => {
             let retrying = "error: Currently unable to load job state information, retrying";
-            let tell = || dc_command::say(NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
+            let tell = || dc_cli::say(NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
             Ok(batch::until_ended(submitted.target, id, tell)
                 .map_err(|why| error(why.to_string()))?
                 .own_status)

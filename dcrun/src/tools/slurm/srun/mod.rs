@@ -36,7 +36,7 @@ pub fn main() -> ExitCode {
 
 fn run() -> Result<u8, Failed> {
     // In a job of a real Slurm, srun means a step of that job.
-    if let Some(real) = dc_command::slurm::is_in_real_job().then(|| dc_command::slurm::find(NAME)).flatten() {
+    if let Some(real) = dc_cli::slurm::is_in_real_job().then(|| dc_cli::slurm::find(NAME)).flatten() {
         let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
         return Err(error(format!("{}: {why}", real.display())));
     }
@@ -64,7 +64,7 @@ fn run() -> Result<u8, Failed> {
     let (signals, mut at) = (Signals::take_over()?, Surroundings::now()?);
     let own = at
         .var(OWN_JOB)
-        .filter(|_| dc_command::slurm::is_in_dc_job())
+        .filter(|_| dc_cli::slurm::is_in_dc_job())
         .and_then(|id| id.to_str()?.parse().ok());
     let Some(id) = named_job(&cli, &at)?.or(own) else {
         if at.var(ALLOCATION_VARIABLE).is_some() && at.var(OWN_JOB).is_none() {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 /// The directory with `libdcspool.a` and `libdcspool.so`.
-pub use dc_kit::commands::directory as library;
+pub use dc_test_support::commands::directory as library;
 
 pub fn source() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

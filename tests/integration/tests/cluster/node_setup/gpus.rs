@@ -55,7 +55,7 @@ fn ranks_of_one_machine_take_turns_at_its_gpus() {
         let done = ask("-n 2 --oversubscribe --gpus 1", opens).env("DC_ENFORCE", "cores").run();
         assert_eq!(sorted(&done.out()), ["0 of 0", "1 of 1"]);
     } else {
-        dc_kit::skip!("no control group can restrict devices here");
+        dc_test_support::skip!("no control group can restrict devices here");
     }
 }
 

@@ -27,7 +27,7 @@ fn node_in(small: &Small, name: &str, state: &str) -> Value {
 fn can_enforce() -> bool {
     let can = dc_host::cgroup::homes::of_node(Enforced::ALL, false) == Enforced::ALL;
     if !can {
-        dc_kit::skip!("no control groups with limits can be made here");
+        dc_test_support::skip!("no control groups with limits can be made here");
     }
     can
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 fn has(path: &str, what: &str) -> bool {
     let exists = Path::new(path).exists();
     if !exists {
-        dc_kit::skip!("{what}: {path} is not installed");
+        dc_test_support::skip!("{what}: {path} is not installed");
     }
     exists
 }

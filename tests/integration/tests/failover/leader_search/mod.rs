@@ -6,8 +6,8 @@ mod with_etcd;
 use dc_integration::cluster::{Cluster, Job, Plan};
 use dc_integration::small::Small;
 use dc_integration::{built, until};
-use dc_kit::process;
-use dc_link::{Away, Conn, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_test_support::process;
+use dc_net::{Away, Conn, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::client::FROM_CLIENT;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal;
@@ -129,7 +129,7 @@ fn take_over(small: &mut Small) {
 
 fn ended(child: Child) -> (i32, String, String) {
     let output = child.wait_with_output().unwrap();
-    (output.status.code().unwrap(), dc_kit::text(&output.stdout), dc_kit::text(&output.stderr))
+    (output.status.code().unwrap(), dc_test_support::text(&output.stdout), dc_test_support::text(&output.stderr))
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
             for (listener, name, why) in &members {
                 let Some((stream, who)) = listener.accept().unwrap() else { continue };
                 let mut session =
-                    Session::local(who, dc_kit::link::settings(&[Party::Local], &[FROM_CLIENT]), 0);
+                    Session::local(who, dc_test_support::link::settings(&[Party::Local], &[FROM_CLIENT]), 0);
                 session.turn_away(*why, &format!("this is {name}"));
                 Conn::new(Socket::Unix(stream), session).on_writable(0).unwrap();
             }

@@ -65,7 +65,7 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
     fs::write(shared.join("script"), SCRIPT).unwrap();
     let batch = heads.ask(0, "dcbatch").words("-W -w n5 -o steps script").start();
     batch.prints("Submitted");
-    let python = heads.ask(1, python_with("cloudpickle")).env("PYTHONPATH", root().join("spool/capi/python"));
+    let python = heads.ask(1, python_with("cloudpickle")).env("PYTHONPATH", root().join("python"));
     let python = python.arg("-c").arg(EXECUTOR).start();
     python.prints("ready");
     let kernel = "until [ -e round$DC_SUBTASK.seen ]; do sleep 0.05; done";

@@ -32,14 +32,14 @@ impl Booted {
             "/usr/bin/dpkg",
         ];
         if let Some(missing) = needed.iter().find(|program| !Path::new(program).exists()) {
-            dc_kit::skip!("{what}: needs {missing}");
+            dc_test_support::skip!("{what}: needs {missing}");
             return None;
         }
         let net = Net::of_hosts(what, names.len())?;
         // Otherwise systemd would manage the machine's own control group.
         let groups = fs::read_to_string(format!("/proc/{}/cgroup", net.host(0).init())).unwrap();
         if !groups.lines().any(|line| line.starts_with("0::") && line.contains("/dc-host-")) {
-            dc_kit::skip!("{what}: needs control groups of version 2");
+            dc_test_support::skip!("{what}: needs control groups of version 2");
             return None;
         }
         let shared = net.shared();

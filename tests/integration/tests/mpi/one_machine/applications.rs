@@ -7,7 +7,7 @@ use std::time::Duration;
 fn run(script: &str, program: &str) {
     let place = Scratch::new();
     if place.ask("sh").arg("-c").arg(format!("command -v {program}")).run().code() != 0 {
-        return dc_kit::skip!("needs {program}: apt-get install lammps gromacs");
+        return dc_test_support::skip!("needs {program}: apt-get install lammps gromacs");
     }
     let bash = place.ask("bash").arg(root().join("tests/integration/tests/mpi/applications").join(script));
     print!("{}", bash.start().finish_within(Duration::from_secs(900)).ends_with(0).out());

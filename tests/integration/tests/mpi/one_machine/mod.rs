@@ -65,7 +65,7 @@ fn ranks_see_each_other_and_are_pinned_apart() {
         if std::thread::available_parallelism().unwrap().get() > 1 {
             assert_ne!(zero, one, "{}: {out}", mpi.name);
         } else {
-            dc_kit::skip!("ranks on different CPUs: there is one CPU");
+            dc_test_support::skip!("ranks on different CPUs: there is one CPU");
         }
         place.nothing_is_left();
         place.nothing_runs();

@@ -32,7 +32,7 @@ pub fn cluster(what: &str, lease_ms: u64) -> Option<Cluster> {
 #[test]
 fn any_change_of_a_file_ends_the_job() {
     let Some(place) = place_with("mpicc.mpich") else { return };
-    let in_memory = dc_kit::dir_in_memory();
+    let in_memory = dc_test_support::dir_in_memory();
     let in_memory = format!("echo 1 >{}/state", in_memory.path().display());
     place.write("old", "0\n");
     for (command, writes) in [

@@ -26,7 +26,7 @@ fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
 fn start_hosts(what: &str, hosts: usize, cores: usize) -> Option<(Cluster, [PathBuf; 2])> {
     let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("dcgather-{mpi}")));
     if programs.iter().any(|program| !program.exists()) {
-        dc_kit::skip!("{what}: tools/gather --debug builds dcgather");
+        dc_test_support::skip!("{what}: tools/gather --debug builds dcgather");
         return None;
     }
     // From a shared directory the receiver would read all results itself.

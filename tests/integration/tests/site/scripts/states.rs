@@ -55,7 +55,7 @@ fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
 #[test]
 fn a_memory_kill_inside_a_script_does_not_release_afterok() {
     if !dc_host::cgroup::homes::of_node(Enforced::ALL, false).scripts {
-        dc_kit::skip!("no control groups with limits can be made here");
+        dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
     let small = cluster("");

@@ -38,7 +38,7 @@ fn ranks_of_another_user_are_held_to_their_cores_and_memory() {
     let is_v2 = match &homes[..] {
         [both] if both.is_v2 && both.controllers.len() == 2 && !both.dir.join("cgroup.type").exists() => true,
         [cpuset, memory] if !cpuset.is_v2 && !memory.is_v2 => false,
-        _ => return dc_kit::skip!("no control groups with limits can be made here"),
+        _ => return dc_test_support::skip!("no control groups with limits can be made here"),
     };
     let Some(mut site) = Site::start("control groups under dc-exec") else { return };
     let info = |site: &Site, column| {
@@ -64,7 +64,7 @@ fn ranks_of_another_user_are_held_to_their_cores_and_memory() {
         let step = format!("dcrun -n 2 --restarts 0 bash -c '{HOLD_40M}'");
         let _ = run("dcbatch", "-W -n 2 --mem 70M --wrap", &step).ends_with(253);
     } else {
-        dc_kit::skip!("a step of two ranks: there is one core");
+        dc_test_support::skip!("a step of two ranks: there is one core");
     }
     let left = || site.host().sh(&format!("find {dirs} -mindepth 1 -type d")).run().out;
     until("the groups' removal", || left().is_empty().then_some(()));

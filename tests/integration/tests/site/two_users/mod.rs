@@ -8,12 +8,12 @@ mod set_up;
 mod site;
 mod visits;
 
-use dc_data::client::{NodeAt, Stream};
-use dc_data::fetch::{Outcome, Patience, Wanted, fetch_results};
+use dc_node_client::client::{NodeAt, Stream};
+use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_integration::cluster::{field, rows};
 use dc_integration::hosts::{Ended, Inside};
 use dc_integration::until;
-use dc_link::{Endpoint, Fingerprint, KeyPair};
+use dc_net::{Endpoint, Fingerprint, KeyPair};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;
 use dc_spool::result::Results;

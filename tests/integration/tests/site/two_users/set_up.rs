@@ -38,7 +38,7 @@ const OPENS: &str =
 #[test]
 fn one_command_on_each_host_makes_a_site_that_enforces() {
     if homes::prepare(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
-        return dc_kit::skip!("dc-setup without systemd takes control groups of version 1");
+        return dc_test_support::skip!("dc-setup without systemd takes control groups of version 1");
     }
     let Some(mut site) = Site::installed("dc-setup", 2) else { return };
     for index in 0..2 {
@@ -66,7 +66,7 @@ fn one_command_on_each_host_makes_a_site_that_enforces() {
     site.is_up(1);
     assert_eq!(site.as_user("ann", "dcinfo").words("-h -o enforced").run().out, "batch\n");
     if !has_gpus {
-        return dc_kit::skip!("GPUs under dc-exec: no control groups of version 2");
+        return dc_test_support::skip!("GPUs under dc-exec: no control groups of version 2");
     }
     let dcrun =
         |user, options, script: &str| site.as_user(user, "dcrun").words(options).words("sh -c").arg(script);
@@ -89,7 +89,7 @@ fn one_command_on_each_host_makes_a_site_that_enforces() {
 #[test]
 fn jobs_run_as_their_users_on_linux_4_18() {
     if !nix::unistd::geteuid().is_root() {
-        return dc_kit::skip!("dc-exec under a filter of system calls takes root");
+        return dc_test_support::skip!("dc-exec under a filter of system calls takes root");
     }
     let this = Ask::new(fixture("old_linux")).arg("4.18").arg(std::env::current_exe().unwrap());
     let done = this.words("--exact two_users::each_job_runs_as_its_user_and_comes_home").run().ends_with(0);

@@ -5,7 +5,7 @@ use super::{LONG, Site};
 #[test]
 fn only_its_user_visits_a_job() {
     if !std::path::Path::new("/usr/bin/eu-stack").exists() {
-        return dc_kit::skip!("eu-stack is not installed");
+        return dc_test_support::skip!("eu-stack is not installed");
     }
     let Some(site) = Site::start("visits of two users") else { return };
     let run = |user, program, words: &str| site.as_user(user, program).words(words).run();

@@ -68,7 +68,7 @@ fn slow_scripts_give_slurms_results() {
 #[ignore = "needs Lmod, which excludes Environment Modules in Debian: make trust"]
 fn scripts_load_modules_with_lmod() {
     let Ok(init) = std::env::var("LMOD_INIT") else {
-        dc_kit::skip!("Lmod is not installed (tools/workflow-tools)");
+        dc_test_support::skip!("Lmod is not installed (tools/workflow-tools)");
         return;
     };
     let Some(site) = Site::dc("Lmod") else { return };

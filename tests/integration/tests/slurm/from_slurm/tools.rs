@@ -23,7 +23,7 @@ fn goes_through_all_outcomes(tool: &str, setup: &str) {
 /// With the Python environment of tools/workflow-tools.
 fn from_pypi(tool: &str) {
     let Ok(environment) = std::env::var("DC_WORKFLOW_TOOLS") else {
-        dc_kit::skip!("{tool} is not installed (tools/workflow-tools)");
+        dc_test_support::skip!("{tool} is not installed (tools/workflow-tools)");
         return;
     };
     goes_through_all_outcomes(tool, &format!("PATH={environment:?}/bin:$PATH python=python3"));
@@ -33,7 +33,7 @@ fn from_pypi(tool: &str) {
 fn submitit() {
     let wheels = root().join("target/wheels");
     if !wheels.join("submitit").exists() {
-        dc_kit::skip!("submitit is not installed (tools/wheels)");
+        dc_test_support::skip!("submitit is not installed (tools/wheels)");
         return;
     }
     goes_through_all_outcomes("submitit", &format!("PYTHONPATH+=:{wheels:?} python={}", fixtures::python()));

@@ -189,7 +189,7 @@ fn lost_nodes_and_lack_of_memory_have_their_states() {
     site.becomes("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
 
     if !dc_host::cgroup::homes::of_node(dc_model::wire::Enforced::ALL, false).scripts {
-        dc_kit::skip!("no control groups with limits can be made here");
+        dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
     site.0.configure("lease = \"60s\"");

@@ -95,7 +95,7 @@ fn unsafe_starts_are_refused() {
 #[test]
 fn a_site_is_read_only_and_below_its_path() {
     if !nix::unistd::geteuid().is_root() {
-        return dc_kit::skip!("a site's dcweb needs a second user, and so root");
+        return dc_test_support::skip!("a site's dcweb needs a second user, and so root");
     }
     let mut small = Small::without_nodes();
     small.kill_dcsched();

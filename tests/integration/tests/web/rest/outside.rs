@@ -39,7 +39,7 @@ fn answers_fit_the_openapi_description() {
 #[ignore = "needs nginx"]
 fn nginx_serves_it_under_a_prefix_that_it_passes_on_or_removes() {
     if Command::new("nginx").arg("-v").output().is_err() {
-        return dc_kit::skip!("nginx is not installed: apt-get install nginx-light");
+        return dc_test_support::skip!("nginx is not installed: apt-get install nginx-light");
     }
     let small = Small::without_nodes();
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
