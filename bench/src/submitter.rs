@@ -1,12 +1,11 @@
 //! A client that submits jobs to a dcsched, optionally many at once, and waits until each is acknowledged.
 
 use crate::error::BenchError;
-use dc_net::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
 use dc_model::JobUuid;
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::{FromClient, ToClient, Wants};
-use dc_model::job::RunInputs;
-use dc_model::job::{JobOptions, JobRecord, Subtasks};
+use dc_model::job::{JobOptions, JobRecord, RunInputs, Subtasks};
+use dc_net::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -23,7 +22,7 @@ pub fn record(number: u64) -> JobRecord {
     JobRecord {
         uuid: JobUuid(uuid),
         name: "bench".to_owned(),
-        kernel: dc_spool::hash::identify_bytes(Path::new("/bin/true"), b"kernel"),
+        kernel: dc_sys::hash::identify_bytes(Path::new("/bin/true"), b"kernel"),
         programs: Vec::new(),
         argv: vec![b"true".to_vec()],
         cwd: PathBuf::from("/"),

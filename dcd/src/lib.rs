@@ -1,8 +1,7 @@
 //! The node's part of dc. It only carries out orders: scheduling decisions are made elsewhere.
 //!
-//! Imports point one way: [`daemon`] → [`data`] → [`starter`]. [`doctor`] stands alone.
+//! Imports point one way: [`daemon`] → [`data`] → the crate [`dc_starter`]. [`doctor`] stands alone.
 
 pub mod daemon;
 pub mod data;
 pub mod doctor;
-pub mod starter;

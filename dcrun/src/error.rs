@@ -1,9 +1,9 @@
 //! Errors that end dcrun before a job runs, with their exit statuses.
 
-use crate::export::ExportError;
-use crate::launchers::LauncherError;
-use crate::request::RequestError;
-use crate::setup::SetupError;
+use crate::run::export::ExportError;
+use crate::run::launchers::LauncherError;
+use crate::run::prepare::SetupError;
+use crate::run::request::RequestError;
 use dc_client::ClusterError;
 use dc_model::exit;
 use std::ffi::OsStr;

@@ -1,254 +1,26 @@
-//! dcrun: runs a kernel over many subtasks. This file holds only the order of the steps.
+//! One executable with several names: dcrun, the queue commands, Slurm's commands and the starter.
+//! This file only dispatches.
 
 mod abort;
-mod cli;
-mod console;
+mod commands;
 mod error;
-mod events;
-mod export;
-mod front;
-mod history;
-mod input;
-mod items;
-mod journal;
-mod launchers;
-mod local;
-mod look;
-mod map;
-mod merge;
-mod mpiexec;
-mod notify;
-mod own_stream;
-mod parent;
-mod pty;
-mod remote;
-mod request;
 mod run;
-mod setup;
-mod show;
 mod signals;
 mod slurm;
-mod tools;
 mod trace;
-mod web;
 mod words;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use cli::Cli;
-use console::{EventFile, Events};
-use dc_client::signal;
-use dc_model::exit;
-use error::Error;
-use request::{Request, RequestError, Sched, Task, Verbosity, View};
-use run::Session;
-use setup::{Changes, Machine, Resumption, SetupError, Surroundings};
-use signals::Signals;
 use std::process::ExitCode;
-use std::time::Instant;
 
 fn main() -> ExitCode {
-    if let Some(status) = tools::run_by_name() {
+    let mut args = std::env::args_os();
+    let path = std::path::PathBuf::from(args.next().unwrap_or_default());
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    if let Some(status) = commands::run_by_name(name).or_else(|| slurm::run_by_name(name)) {
         return status;
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == dcd::starter::ROLE_WORD) {
-        return dcd::starter::main();
+    if args.next().is_some_and(|word| word == dc_starter::ROLE_WORD) {
+        return dc_starter::main();
     }
-    abort::tell();
-    let began = Instant::now();
-    let ended = try_main(began);
-    pty::restore();
-    let status = match ended {
-        Ok(status) => status,
-        Err(Error::Usage(error)) => tell_usage(&error),
-        Err(error) => {
-            words::say(&error.to_string());
-            error::outward(error.status())
-        }
-    };
-    remote::leave_allocation();
-    // `exit` runs no destructors: waiting threads and open files end with the process.
-    std::process::exit(i32::from(status));
-}
-
-fn try_main(began: Instant) -> Result<u8, Error> {
-    // Environment and signals must be set up before the first thread starts, and that should be soon.
-    let mut at = Surroundings::now();
-    let source = dc_host::topology::prepare_environment();
-    let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
-    let mut machine = Machine::ask(source, setup::cache_directory(|name| std::env::var_os(name)))?;
-
-    let args: Vec<_> = std::env::args_os().collect();
-    let cli = match &mut at {
-        Ok(at) if mpiexec::is_called(&args) => mpiexec::read(args, at)?,
-        _ => Cli::read(launchers::translate(args)?)?,
-    };
-    if cli.overlap.is_some() {
-        return Ok(tools::visit::overlap(cli, &signals));
-    }
-    let cli = pty::expand(cli)?;
-    trace::maybe_start();
-    let at = remote::without_pbs_threads(at?);
-    let Request { view, sched, mut task } =
-        Request::check(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR))?;
-    let is_plan = matches!(task, Task::Plan { .. });
-    if let Task::Plan { job, .. } | Task::Run { job, .. } = &mut task {
-        setup::find_parts(job, &at, is_plan)?;
-    }
-    let give_back = |signals: Signals| {
-        signals.give_back().map_err(|e| Error::from(SetupError::system("restore signal handling")(e.into())))
-    };
-    match &task {
-        Task::Plan { job, format } => {
-            give_back(signals)?;
-            return look::plan(job, *format, &sched, &view, &at, &mut machine);
-        }
-        Task::Report { spool } => {
-            return give_back(signals).and_then(|()| look::report(spool.as_deref(), &view, &at));
-        }
-        Task::List => return give_back(signals).and_then(|()| look::list(&view, &at)),
-        Task::MpiList { kernel } => return look::mpis(kernel.as_deref(), &at),
-        _ => {}
-    }
-    if view.json == Some(None) {
-        words::become_events();
-    }
-    if view.dies_with_parent || view.json.is_some() || view.verbosity == Verbosity::Verbose {
-        parent::watch(view.dies_with_parent);
-    }
-    let continues = view.continues;
-    let session = Session { view, events: Events::None, at: &at, signals, began };
-    start(task, &sched, session, &mut machine).or_else(|error| runs_already(error, continues))
-}
-
-/// Chooses the back end, and runs the task there.
-fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine) -> Result<u8, Error> {
-    let at = session.at;
-    let lasting =
-        |option| Ok::<_, Error>(remote::find(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?);
-    match task {
-        Task::Run { mut job, spool } => {
-            if let Some(target) = remote::find_for_job(&job, sched, &session.view, at)? {
-                return remote::submit(with_events(session)?, target, &job, spool.as_deref());
-            }
-            request::on_one_machine(&mut job, &history::host())?;
-            let session = here(session, machine)?;
-            let ready = setup::new(&job, spool.as_deref(), &session.view, at, machine)?;
-            local::run(session, ready)
-        }
-        Task::Resume { spool: None, force, merges, nodes, typed } => {
-            let past = history::latest(at, "resume", history::to_resume)?;
-            let task = match past.id {
-                Some(id) if matches!(sched, Sched::On(_)) => {
-                    return Err(RequestError::ResumeOnHosts { id }.into());
-                }
-                Some(id) => Task::ResumeJob { id, force, merges, detach: false },
-                None => Task::Resume { spool: Some(past.spool), force, merges, nodes, typed },
-            };
-            start(task, sched, session, machine)
-        }
-        Task::Resume { spool: Some(spool), force, merges, nodes, typed } => {
-            typed.iter().try_for_each(|typed| setup::check_same_job(&spool, typed, at, machine))?;
-            let changes = Changes { force, merges: &merges, files: &nodes.bcast };
-            let is_anywhere = session.view.continues || items::are_in(&at.cwd.join(&spool));
-            let find = if is_anywhere { remote::find } else { remote::find_for_directory };
-            if let Some(target) = find(sched, at)? {
-                return remote::resume_directory(
-                    with_events(session)?,
-                    target,
-                    &spool,
-                    changes,
-                    &nodes.wants,
-                );
-            }
-            let mut session = here(session, machine)?;
-            match setup::resume(&spool, changes, &mut session.view, at, machine)? {
-                Resumption::Ready(ready) => local::run(session, ready),
-                Resumption::Succeeded { name } => Ok(tell_succeeded(&name, &session.view)),
-            }
-        }
-        Task::ResumeJob { id, force, merges, detach } => {
-            let (target, changes) =
-                (lasting("--resume JOB")?, Changes { force, merges: &merges, files: &[] });
-            remote::resume_job(with_events(session)?, target, id, changes, detach)
-        }
-        Task::Attach(which) => {
-            let target = lasting("--attach")?;
-            remote::attach(with_events(session)?, target, which)
-        }
-        Task::Plan { .. } | Task::Report { .. } | Task::List | Task::MpiList { .. } => Ok(exit::OK),
-    }
-}
-
-/// Prepares this process to run ranks.
-fn here<'a>(session: Session<'a>, machine: &Machine) -> Result<Session<'a>, SetupError> {
-    machine.must_be_here()?;
-    let session = with_events(session)?;
-    dc_host::sweep::become_subreaper().map_err(SetupError::system("become the parent of orphans"))?;
-    Ok(session)
-}
-
-/// Prints clap's message, and gives dc's exit status for it.
-fn tell_usage(error: &clap::Error) -> u8 {
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // Help does not fail because nobody reads it.
-            let _ = error.print();
-            exit::OK
-        }
-        _ => {
-            let text = error.render().to_string();
-            // Its first paragraph says what is wrong; the usage would be longer than that.
-            let what: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
-            let what =
-                what.join(" ").replace("the following required arguments were not provided:", "also needed:");
-            let given = match error.get(ContextKind::InvalidArg) {
-                Some(ContextValue::String(given)) => given.as_str(),
-                _ => "",
-            };
-            let tip = match error.get(ContextKind::SuggestedArg) {
-                // srun and mpirun give these options different meanings.
-                _ if ["-N", "--nodes", "--ppn", "--ntasks-per-node"].contains(&given) => {
-                    "; there is one node: -n is all ranks".to_owned()
-                }
-                Some(ContextValue::String(like)) => format!("; did you mean {like}?"),
-                _ => String::new(),
-            };
-            words::say(&format!("{}{tip}", what.trim_start_matches("error: ")));
-            words::say("dcrun --help lists the options");
-            error::outward(exit::DC_ERROR)
-        }
-    }
-}
-
-/// Opens the stream of JSON events.
-fn with_events(session: Session<'_>) -> Result<Session<'_>, SetupError> {
-    let events = match &session.view.json {
-        None => Events::None,
-        Some(None) => Events::Stderr,
-        Some(Some(file)) => {
-            let path = session.at.cwd.join(file);
-            Events::File(
-                EventFile::create(path.clone()).map_err(|source| SetupError::Events { path, source })?,
-            )
-        }
-    };
-    Ok(Session { events, ..session })
-}
-
-/// With `--continue` the status says that the job is still running.
-fn runs_already(error: Error, continues: bool) -> Result<u8, Error> {
-    match &error {
-        Error::Setup(running) if continues && running.is_job_running() => {
-            words::say(&running.to_string());
-            Ok(exit::RUNS_ALREADY)
-        }
-        _ => Err(error),
-    }
-}
-
-fn tell_succeeded(name: &str, view: &View) -> u8 {
-    if view.verbosity > Verbosity::Quiet {
-        words::say(&format!("{name} has succeeded already: there is nothing to resume"));
-    }
-    exit::OK
+    run::main(commands::visit::overlap)
 }

@@ -1,6 +1,7 @@
 //! dcrun's messages as bytes: each line with its prefix, control characters escaped.
 
-use crate::events::{self, Event};
+use crate::run::ui::events;
+use crate::run::ui::events::Event;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::Write;
 use std::os::fd::AsFd;

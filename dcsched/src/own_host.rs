@@ -1,7 +1,7 @@
 //! What a scheduler knows of its own host: how full its disks are, and when a backup last succeeded there.
 
 use dc_model::cluster::members::HostFacts;
-use dc_spool::files::{Dir, FileError, Op, Sampler, used_percent};
+use dc_sys::files::{Dir, FileError, Op, Sampler, used_percent};
 use nix::sys::stat::{Mode, fchmod};
 use std::path::Path;
 use std::time::Duration;

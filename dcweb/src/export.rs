@@ -6,7 +6,7 @@ use crate::job::timeline::{WIDTH_MAX, Window};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dc_cli::Failed;
 use dc_model::shell::quoted;
-use dc_spool::files::Dir;
+use dc_sys::files::Dir;
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -1,10 +1,10 @@
 //! The file of a job record: all that a resume needs, written when the job begins.
 
-use crate::files::{Dir, FileError, NewFile, shown};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use crate::layout;
 use dc_model::job::{JobRecord, Lists};
 use dc_model::{Attempt, SubtaskId};
+use dc_sys::files::{Dir, FileError, NewFile, shown};
 use std::path::PathBuf;
 use thiserror::Error;
 

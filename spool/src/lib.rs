@@ -3,13 +3,8 @@
 
 pub mod checkpoint;
 pub mod cost;
-pub mod domain_file;
 #[cfg(test)]
 mod drawn_tests;
-#[cfg(any(test, feature = "fakes"))]
-pub mod fakes;
-pub mod files;
-pub mod hash;
 pub mod header;
 pub mod job;
 pub mod journal;

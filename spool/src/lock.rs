@@ -1,7 +1,7 @@
 //! The lock of a job: one dcrun owns it at a time. The system releases it when that process ends in any way.
 
-use crate::files::{Dir, FileError, Kind, Locked, Op, Reason, shown};
 use crate::layout;
+use dc_sys::files::{Dir, FileError, Kind, Locked, Op, Reason, shown};
 use nix::errno::Errno;
 use std::fs::File;
 use std::io::Read;

@@ -3,13 +3,13 @@
 //! them.
 
 use crate::checkpoint::{Checkpoints, Region};
-use crate::fakes::PowerCut;
 use crate::job::tests::small as sample;
 use crate::journal::samples;
 use crate::result::{Dtype, Layout, Results};
 use crate::spool::{Spool, SpoolError};
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, SubtaskId};
+use dc_sys::fakes::PowerCut;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -3,8 +3,6 @@
 //! could not be read.
 
 use crate::checkpoint::{Checkpoints, Region, RegionMut};
-use crate::fakes::{FailingDisk, Fault};
-use crate::files::Dir;
 use crate::job::tests::small as sample;
 use crate::journal::samples;
 use crate::layout;
@@ -12,6 +10,8 @@ use crate::result::{Dtype, Layout, Results};
 use crate::spool::Spool;
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, SubtaskId};
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::Dir;
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::io::Read;

@@ -1,8 +1,8 @@
 //! A record file (checkpoint or result) opened for reading: its length is checked against its header, and its
 //! payload against the CRC, with only a piece of it in memory at a time.
 
-use crate::files::{Dir, FileError, Linux, ReadFile, shown};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
+use dc_sys::files::{Dir, FileError, Linux, ReadFile, shown};
 use nix::errno::Errno;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

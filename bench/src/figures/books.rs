@@ -84,7 +84,8 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let entries = || (1..=jobs).map(|id| entry(id, jobs));
     let cluster = Cluster::start(setting, 0, 1, 60)?;
     let [books, text] = ["books.sqlite", "books.txt"].map(|name| cluster.socket().with_file_name(name));
-    dcsched_accounting::database::write(&books, entries()).map_err(|error| failed("SQLite", error.to_string()))?;
+    dcsched_accounting::database::write(&books, entries())
+        .map_err(|error| failed("SQLite", error.to_string()))?;
     let line =
         |it: Entry| format!("{} {} {} {} {}\n", it.id, it.uid, it.ended_ms, it.core_ms / 1000, it.cells);
     std::fs::write(&text, entries().map(line).collect::<String>()).map_err(BenchError::io("write", &text))?;

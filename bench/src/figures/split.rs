@@ -4,7 +4,7 @@ use crate::error::BenchError;
 use crate::statistics::Sample;
 use crate::target::Target;
 use crate::{Setting, table};
-use dc_model::domain::Domain;
+use dc_domain::Domain;
 use dcsched_core::partition::{Piece, split};
 use serde_json::{Value, json};
 use std::time::Instant;

@@ -4,11 +4,10 @@
 
 use super::split::read_mask;
 use crate::error::BenchError;
-use crate::runner;
 use crate::target::Target;
-use crate::{Setting, table};
+use crate::{Setting, runner, table};
+use dc_domain::Domain;
 use dc_model::Block;
-use dc_model::domain::Domain;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::fs::{self, File};

@@ -1,8 +1,7 @@
 //! Reads a mask, sums it up and splits it, each timed; in its own process, to measure its memory.
 
 use crate::usage;
-use dc_model::domain::{Meaning, Selection};
-use dc_spool::domain_file;
+use dc_domain::{Meaning, Selection, file};
 use dcsched_core::partition::Splitter;
 use serde_json::json;
 use std::path::Path;
@@ -11,7 +10,7 @@ use std::time::Instant;
 
 pub fn run(mask: &Path, parts: u32) -> ExitCode {
     let begin = Instant::now();
-    let domain = match domain_file::read(mask, Meaning::AsFound, Selection::default()) {
+    let domain = match file::read(mask, Meaning::AsFound, Selection::default()) {
         Ok(found) => found.domain,
         Err(error) => {
             eprintln!("dc-bench cut: {}: {error}", mask.display());

@@ -1,6 +1,9 @@
 //! Functions shared by all commands: parsing of arguments, error messages, exit statuses.
 
+pub mod columns;
 pub mod slurm;
+pub mod table;
+pub mod times;
 
 use clap::Parser;
 use dc_model::exit;

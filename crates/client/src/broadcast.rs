@@ -1,10 +1,10 @@
 //! Gives a file to a job's nodes before the job is submitted. The job's record names it by its content.
 
 use crate::nodes::Reach;
-use dc_node_client::push::{BroadcastError, Content, broadcast, content};
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::{NodeRow, NodeState, NodeWants};
-use dc_spool::files::{FileError, Op};
+use dc_node_client::push::{BroadcastError, Content, broadcast, content};
+use dc_sys::files::{FileError, Op};
 use std::path::Path;
 
 /// The hash by which a job's record names the file.

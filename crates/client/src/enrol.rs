@@ -4,11 +4,11 @@
 
 use crate::{ClusterError, Connection, Target};
 use dc_config::Place;
+use dc_model::cluster::{Enrol, FromClient, NodeRow, ToClient};
 use dc_net::{
     Claim, ClusterId, EnrolError, Fingerprint, KeyPair, LocalError, Name, PeersFile, key_or_make,
     know_scheduler,
 };
-use dc_model::cluster::{Enrol, FromClient, NodeRow, ToClient};
 use nix::unistd::{User, geteuid};
 
 /// Records the user's key before nodes are asked for anything, if one of them is on another host or has a TLS

@@ -206,7 +206,7 @@ pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environmen
         let stays = (!is_any(name, STRIPPED) || is_any(name, KEPT))
             && !of_launchers.iter().any(|names| is_any(name, names));
         if !stays {
-            stripped.push(dc_spool::files::shown(&name).to_string());
+            stripped.push(dc_sys::files::shown(&name).to_string());
         }
         stays
     });

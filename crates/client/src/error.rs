@@ -1,9 +1,9 @@
 //! Why a scheduler cannot be asked, or refuses a request: one line each, with what to do about it.
 
 use dc_config::{BadPlace, ConfigError};
-use dc_net::{GuardError, KeyError, LinkError, LocalError, PeersError, SendError};
 use dc_model::codec::DecodeError;
 use dc_model::{exit, size};
+use dc_net::{GuardError, KeyError, LinkError, LocalError, PeersError, SendError};
 use std::io;
 use thiserror::Error;
 

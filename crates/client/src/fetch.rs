@@ -2,12 +2,12 @@
 //! keep copies.
 
 use crate::nodes::Reach;
-use dc_node_client::client::NodeAt;
-use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::files::Dir;
+use dc_node_client::client::NodeAt;
+use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_spool::result::Results;
+use dc_sys::files::Dir;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

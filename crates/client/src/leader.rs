@@ -3,9 +3,9 @@
 use crate::{ClusterError, Target};
 use dc_config::Place;
 use dc_leader::{Failure, Found, Missed, SILENCE, Search, Tls};
-use dc_net::{Endpoint, LinkError, Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::SUBMIT_BYTES_MAX;
 use dc_model::cluster::client::TO_CLIENT;
+use dc_net::{Endpoint, LinkError, Parties, Party, Rule, Rules, Settings};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,12 +2,12 @@
 
 use crate::{ClusterError, Target};
 use dc_config::{HostPort, Place};
-use dc_node_client::client::{NodeAt, Stream};
-use dc_node_client::relay::Relay;
-use dc_net::{Endpoint, Fingerprint, KeyPair, LinkError};
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::OutputAt;
+use dc_net::{Endpoint, Fingerprint, KeyPair, LinkError};
+use dc_node_client::client::{NodeAt, Stream};
+use dc_node_client::relay::Relay;
 use nix::unistd::User;
 use std::net::ToSocketAddrs;
 use std::path::Path;

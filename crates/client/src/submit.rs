@@ -45,10 +45,7 @@ impl Submission {
     /// Makes it the same job as this user's other submissions with this name.
     #[must_use]
     pub fn once(self, name: &str) -> Self {
-        Self {
-            key: dc_spool::hash::identify_bytes("".as_ref(), name.as_bytes()).hash.0.to_le_bytes(),
-            ..self
-        }
+        Self { key: dc_sys::hash::identify_bytes("".as_ref(), name.as_bytes()).hash.0.to_le_bytes(), ..self }
     }
 
     /// Sends it until it is answered, on this connection or a new one.

@@ -2,7 +2,7 @@
 
 use crate::ClusterError;
 use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings, are_several};
-use dc_spool::files::TMP_PREFIX;
+use dc_sys::files::TMP_PREFIX;
 use dc_vouch::VOUCH_VARIABLE;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

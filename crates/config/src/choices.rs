@@ -1,8 +1,8 @@
 //! Values with a fixed set of words or forms.
 
 use crate::place::HostPort;
-use dc_net::Name;
 use dc_model::lease::OnLeaseEnd;
+use dc_net::Name;
 
 /// A value with a fixed set of words.
 pub trait Choice: Copy + PartialEq + std::fmt::Debug + 'static {

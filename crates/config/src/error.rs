@@ -1,6 +1,6 @@
 //! Errors in a file: one line each, with position and remedy.
 
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::fmt;
 use std::path::PathBuf;
 use thiserror::Error;

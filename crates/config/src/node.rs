@@ -10,9 +10,9 @@ use crate::pattern::filled;
 use crate::place::{HostPort, Place};
 use crate::reader::Section;
 use crate::{Config, ConfigError, Key};
-use dc_net::Name;
 use dc_model::wire::Enforced;
 use dc_model::{Counts, CpuSet};
+use dc_net::Name;
 use std::path::PathBuf;
 use std::time::Duration;
 

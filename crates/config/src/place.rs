@@ -130,7 +130,7 @@ impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(place) => place.fmt(f),
-            Self::Unix(path) => dc_spool::files::shown(path).fmt(f),
+            Self::Unix(path) => dc_sys::files::shown(path).fmt(f),
         }
     }
 }

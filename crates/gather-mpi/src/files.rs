@@ -2,7 +2,7 @@
 //! is a head, then its payload, so that a round holds many small results or a piece of a large one.
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::files::Dir;
+use dc_sys::files::{Dir};
 use dc_spool::result::{Dtype, Layout, Reader, Results, Writer};
 use std::error::Error;
 use std::path::Path;

@@ -3,7 +3,7 @@
 use crate::fill::{Fill, FillError, fill_bytes};
 use crate::npy::{NpyError, NpyReader};
 use crate::{Dtype, value};
-use dc_model::domain::Domain;
+use dc_domain::Domain;
 use std::io::Read;
 use thiserror::Error;
 

@@ -1,8 +1,8 @@
 //! Merges results by concatenating their payloads, in the order of the parts.
 
 use crate::{MergeError, Part};
-use dc_spool::files::NewFile;
 use dc_spool::result::Results;
+use dc_sys::files::NewFile;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::test_spool::{TestSpool, fail_every_read};
 use crate::{Dtype, Layout};
-use dc_spool::fakes::{FailingDisk, Fault};
+use dc_sys::fakes::{FailingDisk, Fault};
 use nix::errno::Errno;
 use std::fs;
 use std::sync::Arc;

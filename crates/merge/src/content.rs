@@ -1,8 +1,8 @@
 //! What a result holds for each cell of its block, and whether that fits the block and the other results.
 
 use crate::{Layout, MergeError, Part};
+use dc_domain::Domain;
 use dc_model::Block;
-use dc_model::domain::Domain;
 use dc_spool::result::{Description, Reader, Variable};
 use std::io;
 

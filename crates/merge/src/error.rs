@@ -1,7 +1,7 @@
 //! Why results were not merged. Every line that is about one result names its subtask first.
 
 use crate::{Dtype, FillError, Layout};
-use dc_spool::files::FileError;
+use dc_sys::files::FileError;
 use std::io;
 use thiserror::Error;
 
@@ -89,7 +89,7 @@ pub enum MergeError {
     TooLarge { nx: u32, ny: u32, dtype: Dtype, values: u32 },
     /// The coordinates for a NetCDF file cannot be read.
     #[error("the coordinates in the domain's file cannot be read: {0}")]
-    Coordinates(dc_model::domain::DomainError),
+    Coordinates(dc_domain::DomainError),
     #[error(
         "the result of {subtask} has the variables {own}, that of {first} has {its}; a grid needs the same in all"
     )]

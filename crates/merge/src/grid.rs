@@ -7,10 +7,10 @@ use crate::form::{Form, Format, Scale};
 use crate::out::Out;
 use crate::walk::{Run, Walk};
 use crate::{Dtype, MergeError, Part, value};
+use dc_domain::Domain;
 use dc_model::Block;
-use dc_model::domain::Domain;
-use dc_spool::files::NewFile;
 use dc_spool::result::Results;
+use dc_sys::files::NewFile;
 use std::path::Path;
 
 #[derive(Clone, PartialEq, Debug)]

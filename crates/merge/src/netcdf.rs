@@ -6,10 +6,10 @@ use crate::fill::{Fill, fill_bytes};
 use crate::out::Out;
 use crate::walk::Run;
 use crate::{Dtype, MergeError, value};
-use dc_model::domain::{Dataset, Domain, Frame, Source};
-use dc_model::netcdf::{self, Attribute, Type};
-use dc_spool::files::NewFile;
+use dc_domain::netcdf::{Attribute, Type};
+use dc_domain::{Dataset, Domain, Frame, Source, netcdf};
 use dc_spool::result::Variable;
+use dc_sys::files::NewFile;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ pub enum NpyError {
     Io(#[from] std::io::Error),
     /// Its header is not that of an array.
     #[error(transparent)]
-    Header(#[from] dc_model::npy::HeaderError),
+    Header(#[from] dc_domain::npy::HeaderError),
     /// A type of value that dc's results do not have.
     #[error("holds values of type '{}', which are not read (u1 to u8, i1 to i8, f4 and f8, little-endian, are)", .0.escape_default())]
     Type(String),

@@ -1,8 +1,8 @@
 //! The file of a merged grid: written once from beginning to end with fill values, then cell by cell.
 
 use crate::MergeError;
-use dc_model::domain::Domain;
-use dc_spool::files::NewFile;
+use dc_domain::Domain;
+use dc_sys::files::NewFile;
 
 const PIECE_BYTES: usize = 1 << 20;
 

@@ -2,8 +2,8 @@
 
 use crate::MergeError;
 use dc_model::{Attempt, Block, ResultMeta, Subtask, SubtaskId};
-use dc_spool::files::shown;
 use dc_spool::result::{Reader, Results};
+use dc_sys::files::shown;
 use std::io;
 
 /// A subtask whose result is merged. Subtasks of zero cost are never run, and are no parts.

@@ -6,8 +6,8 @@ mod fold;
 
 use crate::{Dtype, MergeError, Part, npy};
 use array::{Array, Rest};
-use dc_spool::files::NewFile;
 use dc_spool::result::{Reader, Results};
+use dc_sys::files::NewFile;
 use fold::Fold;
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Read};

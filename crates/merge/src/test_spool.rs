@@ -2,10 +2,10 @@
 
 use crate::{Dtype, Layout, MergeError, Part};
 use dc_model::{Attempt, Block, JobUuid, SubtaskId};
-use dc_spool::fakes::{FailingDisk, Fault};
-use dc_spool::files::{Dir, Disk, NewFile};
 use dc_spool::layout;
 use dc_spool::result::Results;
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::{Dir, Disk, NewFile};
 use nix::errno::Errno;
 use std::ffi::OsString;
 use std::os::fd::BorrowedFd;
@@ -62,7 +62,7 @@ impl TestSpool {
     }
 
     /// The same results, read from another disk.
-    pub(crate) fn results_on(&self, disk: Arc<dyn Disk>) -> Result<Results, dc_spool::files::FileError> {
+    pub(crate) fn results_on(&self, disk: Arc<dyn Disk>) -> Result<Results, dc_sys::files::FileError> {
         Results::open(&Dir::open_on(disk, &self.root.path().join("spool"))?, JobUuid([7; 16]))
     }
 

@@ -3,8 +3,8 @@
 use crate::Part;
 use crate::content::Content;
 use crate::grid::try_block;
+use dc_domain::Domain;
 use dc_model::SubtaskId;
-use dc_model::domain::Domain;
 use dc_spool::result::Results;
 
 /// The subtasks whose results are missing, damaged, or not the committed ones; for a grid, also those whose

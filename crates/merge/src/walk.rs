@@ -1,8 +1,8 @@
 //! Walks through a result row by row, mapping its values to the grid's cells; only one row is held in memory.
 
 use crate::{Layout, MergeError, Part};
+use dc_domain::Domain;
 use dc_model::Block;
-use dc_model::domain::Domain;
 use dc_spool::result::{Description, Reader};
 use std::io::{BufReader, Read};
 use std::ops::Range;

@@ -6,7 +6,7 @@ use crate::guarded::GuardError;
 use crate::keys::{KeyError, KeyPair};
 use crate::names::{ClusterId, Name, Role};
 use crate::peers::{Peer, PeersError, PeersFile};
-use dc_spool::files::{Dir, FileError, Op, shown};
+use dc_sys::files::{Dir, FileError, Op, shown};
 use nix::sys::stat::stat;
 use nix::unistd::{Gid, Uid, User, geteuid, initgroups, setgid, setgroups, setuid};
 use std::ffi::CString;

@@ -1,7 +1,7 @@
 //! Files that control access: before one is trusted, owner, mode and type of the file and its directory are
 //! checked. They are written by dc-spool's file functions, and edited under a lock, so that no edit is lost.
 
-use dc_spool::files::{Dir, FileError, Op, shown};
+use dc_sys::files::{Dir, FileError, Op, shown};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use nix::sys::stat::{Mode, fstat};
@@ -64,9 +64,9 @@ pub(crate) struct Guarded {
 impl Guarded {
     /// Opens a path's directory, and checks that only its owner may change its entries.
     pub(crate) fn at(path: &Path) -> Result<Self, GuardError> {
-        let (dir, name) = Dir::parent_on(Arc::new(dc_spool::files::Linux), path)?;
+        let (dir, name) = Dir::parent_on(Arc::new(dc_sys::files::Linux), path)?;
         let bad =
-            || FileError { op: Op::Open, path: path.to_owned(), reason: dc_spool::files::Reason::BadName };
+            || FileError { op: Op::Open, path: path.to_owned(), reason: dc_sys::files::Reason::BadName };
         let name = name.into_string().map_err(|_| bad())?;
         let stat = fstat(&dir).map_err(|errno| FileError::os(Op::Open, dir.path(), errno))?;
         check_owner(dir.path(), stat.st_uid)?;
@@ -108,7 +108,7 @@ impl Guarded {
         }
         let bytes = file.len_bytes();
         if bytes > bytes_max {
-            let reason = dc_spool::files::Reason::TooLarge { bytes, bytes_max };
+            let reason = dc_sys::files::Reason::TooLarge { bytes, bytes_max };
             return Err(FileError { op: Op::Read, path, reason }.into());
         }
         Ok(Some(file.read_front(bytes)?))

@@ -8,7 +8,7 @@ use crate::base32;
 use crate::fingerprint::Fingerprint;
 use crate::guarded::{GuardError, Guarded, Secrecy};
 use crate::names::{NoRandom, random};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,15 +1,14 @@
 //! Connections within one host: a Unix socket, whose peer the kernel identifies (SO_PEERCRED).
 
 use crate::guarded::{GuardError, check_owner, lock};
-use dc_spool::files::{Dir, FileError, Op, shown};
+use dc_sys::files::{Dir, FileError, Op, shown};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, connect, getsockopt, listen, socket,
 };
-use nix::sys::stat::FchmodatFlags;
-use nix::sys::stat::{Mode, SFlag, fchmodat, fstat, lstat};
+use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, fstat, lstat};
 use nix::unistd::geteuid;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -249,7 +248,7 @@ fn kind(mode: u32) -> SFlag {
 
 /// Opens a socket's directory, checks it and all directories above it, and returns the path without links.
 fn checked(path: &Path) -> Result<(Dir, PathBuf), LocalError> {
-    let bad = || FileError { op: Op::Open, path: path.to_owned(), reason: dc_spool::files::Reason::BadName };
+    let bad = || FileError { op: Op::Open, path: path.to_owned(), reason: dc_sys::files::Reason::BadName };
     let name = path.file_name().ok_or_else(|| GuardError::File(bad()))?;
     if std::str::from_utf8(name.as_bytes()).is_err() {
         return Err(GuardError::File(bad()).into());

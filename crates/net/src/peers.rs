@@ -11,7 +11,7 @@ use crate::guarded::{GuardError, Guarded, Secrecy, Stamp};
 use crate::instant::UnixSeconds;
 use crate::names::{ClusterId, Name, Role};
 use crate::text::{TextError, Word, Wrong, each_line, options, quoted};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -336,9 +336,9 @@ impl PeersFile {
         let out = change(&mut text, &mut peers, &self.file.path())?;
         if text.len() as u64 > PEERS_BYTES_MAX {
             let reason =
-                dc_spool::files::Reason::TooLarge { bytes: text.len() as u64, bytes_max: PEERS_BYTES_MAX };
-            let (op, path) = (dc_spool::files::Op::Write, self.file.path());
-            return Err(GuardError::File(dc_spool::files::FileError { op, path, reason }).into());
+                dc_sys::files::Reason::TooLarge { bytes: text.len() as u64, bytes_max: PEERS_BYTES_MAX };
+            let (op, path) = (dc_sys::files::Op::Write, self.file.path());
+            return Err(GuardError::File(dc_sys::files::FileError { op, path, reason }).into());
         }
         // The new text must parse to exactly the intended peers.
         if Peers::parse(&self.file.path(), text.as_bytes())? != peers {

@@ -1,6 +1,6 @@
 //! Text files that people may edit: words separated by blanks, `#` comments, errors with line and column.
 
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::path::PathBuf;
 use thiserror::Error;
 

@@ -6,11 +6,11 @@
 use crate::dial::{DialError, dial_for};
 use crate::relay::{Relay, Unreachable};
 use crate::{ALIVE_NS, clock};
-use dc_net::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
 use dc_model::JobUuid;
 use dc_model::cluster::peer::{FromPeer, StreamEnd, TO_PEER, ToPeer};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FromStarter, Output, OutputAt, ToStarter};
+use dc_net::{BadRule, Conn, Endpoint, Event, Fingerprint, LinkError, LocalError, SendError};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{SockaddrStorage, getpeername};
 use std::net::SocketAddr;

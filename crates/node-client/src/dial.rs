@@ -3,13 +3,13 @@
 use crate::client::NodeAt;
 use crate::relay::Unreachable;
 use crate::{DIALLED, clock, settings};
+use dc_model::cluster::Kind;
+use dc_model::cluster::data::TO_DATA;
+use dc_model::cluster::peer::TO_PEER;
 use dc_net::{
     Admission, BadRule, Conn, LinkError, LocalError, LocalPolicy, Role, Session, Socket, UnixSeconds,
     connect_tcp, dial_local,
 };
-use dc_model::cluster::Kind;
-use dc_model::cluster::data::TO_DATA;
-use dc_model::cluster::peer::TO_PEER;
 use std::net::SocketAddr;
 use thiserror::Error;
 

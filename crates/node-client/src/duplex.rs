@@ -4,9 +4,9 @@
 
 use crate::line::{ALIVE, LineError, Message};
 use crate::{ALIVE_NS, clock};
-use dc_net::{Conn, Event};
 use dc_model::cluster::{FromData, ToData};
 use dc_model::codec::DecodeError;
+use dc_net::{Conn, Event};
 use nix::poll::{PollFd, PollFlags};
 use std::os::fd::AsFd;
 

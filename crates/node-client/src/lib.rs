@@ -18,8 +18,8 @@ pub mod push;
 pub mod relay;
 pub mod tree;
 
-use dc_net::{BadRule, Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::Kind;
+use dc_net::{BadRule, Parties, Party, Rule, Rules, Settings};
 use std::sync::Arc;
 
 /// Limit of the send queue of a connection, in bytes: bounds its memory.

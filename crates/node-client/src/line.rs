@@ -3,9 +3,9 @@
 //! received ahead.
 
 use crate::{ALIVE_NS, clock};
-use dc_net::{Conn, Event, LinkError, SendError};
 use dc_model::cluster::data::{FromData, ToData};
 use dc_model::codec::DecodeError;
+use dc_net::{Conn, Event, LinkError, SendError};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};

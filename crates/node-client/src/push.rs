@@ -5,9 +5,9 @@ use crate::client::NodeAt;
 use crate::dial::dial;
 use crate::line::Line;
 use crate::tree::{Progress, Upload, give_over};
-use dc_net::Sha256;
 use dc_model::cluster::data::NodeAddress;
-use dc_spool::files::{Dir, FileError, Linux, ReadFile};
+use dc_net::Sha256;
+use dc_sys::files::{Dir, FileError, Linux, ReadFile};
 use nix::unistd::geteuid;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub enum BroadcastError {
 
 fn open(path: &Path) -> Result<ReadFile, FileError> {
     let real =
-        std::fs::canonicalize(path).map_err(|error| FileError::io(dc_spool::files::Op::Open, path, error))?;
+        std::fs::canonicalize(path).map_err(|error| FileError::io(dc_sys::files::Op::Open, path, error))?;
     let (dir, name) = Dir::parent_on(Arc::new(Linux), &real)?;
     dir.open_file(name)
 }

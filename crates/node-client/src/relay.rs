@@ -3,12 +3,12 @@
 //! as usual.
 
 use crate::clock;
+use dc_model::cluster::relay::{FromRelayed, TO_RELAYED, ToRelayed};
+use dc_model::codec::DecodeError;
 use dc_net::{
     Admission, BadRule, Conn, Endpoint, Event, LinkError, Parties, Party, Role, Rule, Rules, SendError,
     Session, Settings, Socket, UnixSeconds, connect_tcp,
 };
-use dc_model::cluster::relay::{FromRelayed, TO_RELAYED, ToRelayed};
-use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};

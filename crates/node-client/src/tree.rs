@@ -7,7 +7,7 @@ use crate::dial::dial;
 use crate::line::{Line, LineError};
 use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
 use dc_model::codec::DecodeError;
-use dc_spool::files::ReadFile;
+use dc_sys::files::ReadFile;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 

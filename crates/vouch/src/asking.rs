@@ -2,9 +2,9 @@
 
 use dc_config::{Place, are_several};
 use dc_leader::{Found, Missed, Search, as_member, now_ns};
-use dc_net::{Conn, Endpoint, Event, KeyPair, Parties, Party, PeersFile, Rule, Rules, Settings};
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::{FromClient, ToClient};
+use dc_net::{Conn, Endpoint, Event, KeyPair, Parties, Party, PeersFile, Rule, Rules, Settings};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::AsFd;
 use std::path::PathBuf;

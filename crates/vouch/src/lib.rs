@@ -8,13 +8,13 @@ mod asking;
 pub use asking::Asking;
 
 use dc_leader::now_ns as now;
+use dc_model::cluster::client::ENROL;
+use dc_model::cluster::{FromClient, ToClient};
+use dc_model::exit;
 use dc_net::{
     Conn, Credentials, Event, LinkError, LocalError, LocalListener, LocalPolicy, Parties, Party, Rule, Rules,
     Session, Settings, Socket,
 };
-use dc_model::cluster::client::ENROL;
-use dc_model::cluster::{FromClient, ToClient};
-use dc_model::exit;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{Uid, User};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! The starter's program; see [`dcd::starter::main`].
+//! The starter's program; see [`dc_starter::main`].
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    dcd::starter::main()
+    dc_starter::main()
 }

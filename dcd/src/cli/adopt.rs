@@ -2,7 +2,7 @@
 //! their parents finds them below that command.
 
 use super::Failed;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 

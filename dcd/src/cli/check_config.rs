@@ -3,7 +3,7 @@
 use super::Failed;
 use super::node::NodeArgs;
 use dc_model::exit;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::io::Write;
 use std::path::PathBuf;
 

@@ -4,12 +4,12 @@ use super::member::{Member, MemberArgs};
 use super::{Failed, say};
 use dc_config::{HostPort, Place, are_several};
 use dc_leader::{Failure, Found, Missed, Search, now_ns};
+use dc_model::exit;
 use dc_net::{
     ClusterWord, Conn, Endpoint, Event, Fingerprint, JoinRefused, Joined, LinkError, Refused, Rules, Session,
     Settings, Token, UnixSeconds, key_or_make, know_scheduler, may_know,
 };
-use dc_model::exit;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::convert::Infallible;
 use std::io::{BufRead, Write};

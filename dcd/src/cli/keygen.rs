@@ -2,9 +2,9 @@
 
 use super::member::MemberArgs;
 use super::{Failed, say};
-use dc_net::{KeyPair, key_or_make};
 use dc_model::exit;
-use dc_spool::files::shown;
+use dc_net::{KeyPair, key_or_make};
+use dc_sys::files::shown;
 use std::io::Write;
 use std::path::PathBuf;
 

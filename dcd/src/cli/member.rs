@@ -5,7 +5,7 @@ use super::Failed;
 use super::node::{NodeArgs, host};
 use dc_config::{Config, Place};
 use dc_net::{Name, Role};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]

@@ -3,7 +3,7 @@
 use super::Failed;
 use dc_config::{Config, Node, Surroundings};
 use dc_net::Name;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::path::{Path, PathBuf};
 
 /// Raw arguments of every command.

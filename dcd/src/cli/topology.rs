@@ -22,7 +22,7 @@ pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Wr
             None => {
                 return Err(Failed::own(format!(
                     "--topology {}: wanted \"auto\", or \"synthetic:\" and hwloc's description of a machine",
-                    dc_spool::files::shown(text)
+                    dc_sys::files::shown(text)
                 )));
             }
         },

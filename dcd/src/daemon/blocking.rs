@@ -3,14 +3,14 @@
 
 use super::agent::{Cleanup, Refusal};
 use super::job_files::Files;
-use crate::starter::client::privileged::PrivilegedError;
-use crate::starter::client::{self, JobDir, Life, StartError};
 use dc_exec::Stage;
 use dc_model::JobUuid;
 use dc_model::job::JobRecord;
-use dc_spool::Spool;
-use dc_spool::files::{Dir, FileError};
-use dc_spool::{job, layout};
+use dc_spool::{Spool, job, layout};
+use dc_starter::client;
+use dc_starter::client::privileged::PrivilegedError;
+use dc_starter::client::{JobDir, Life, StartError};
+use dc_sys::files::{Dir, FileError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use super::facts::NoBootId;
 use super::state_dir::StateError;
 use super::uplink::UplinkError;
-use crate::starter::spawn::SpawnError;
 use dc_host::topology::TopologyError;
+use dc_starter::spawn::SpawnError;
 use std::io;
 use thiserror::Error;
 

@@ -138,9 +138,9 @@ fn parse_available(text: &str) -> Option<u64> {
 }
 
 /// How full a directory's disk is, in percent.
-pub fn watch_disk(dir: std::path::PathBuf) -> dc_spool::files::Sampler<u8> {
+pub fn watch_disk(dir: std::path::PathBuf) -> dc_sys::files::Sampler<u8> {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
-    dc_spool::files::Sampler::start(INTERVAL, move || dc_spool::files::used_percent(&dir))
+    dc_sys::files::Sampler::start(INTERVAL, move || dc_sys::files::used_percent(&dir))
 }
 
 #[cfg(test)]

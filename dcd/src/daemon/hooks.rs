@@ -4,8 +4,8 @@
 use super::hook::Hook;
 use super::{Answer, Daemon, System};
 use dc_model::JobUuid;
-use dc_spool::files::{Dir, FileError};
 use dc_spool::layout::{DIR_MODE, FILE_MODE};
+use dc_sys::files::{Dir, FileError};
 use nix::unistd::User;
 use std::collections::BTreeSet;
 use std::fs;

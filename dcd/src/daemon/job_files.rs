@@ -5,12 +5,12 @@
 use super::System;
 use crate::data::broadcast::{Blobs, have};
 use crate::data::nodes::Nodes;
-use crate::starter::client::JobDir;
-use crate::starter::transfer::job_files::{JOB_FILES, job_files};
-use crate::starter::transfer::put_files;
 use dc_model::cluster::files::{DOMAIN_NAME, JobFile};
 use dc_model::wire::Hello;
-use dc_spool::files::Dir;
+use dc_starter::client::JobDir;
+use dc_starter::transfer::job_files::{JOB_FILES, job_files};
+use dc_starter::transfer::put_files;
+use dc_sys::files::Dir;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};

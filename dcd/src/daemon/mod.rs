@@ -31,13 +31,14 @@ pub use turn::Ending;
 
 use crate::data::PortEvent;
 use crate::data::copies::Copies;
-use crate::starter::client::privileged::Privileged;
-use crate::starter::client::{self, ConnectError, JobDirs, Life};
 use agent::{Agent, Inherited};
-use dc_node_client::clock;
 use dc_host::topology::Found;
-use dc_net::Name;
 use dc_model::JobUuid;
+use dc_net::Name;
+use dc_node_client::clock;
+use dc_starter::client;
+use dc_starter::client::privileged::Privileged;
+use dc_starter::client::{ConnectError, JobDirs, Life};
 use facts::Facts;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -121,7 +122,7 @@ struct System {
     address: String,
     /// The variable that leads jobs to the service of `vouch.rs`.
     vouch: Option<String>,
-    spool_percent: dc_spool::files::Sampler<u8>,
+    spool_percent: dc_sys::files::Sampler<u8>,
     /// Set on an ephemeral node.
     guest: Option<ephemeral::Guest>,
 }
@@ -142,7 +143,7 @@ impl Daemon {
             .map_err(|_| DaemonError::Name { name: settings.name.escape_debug().to_string() })?;
         let starter = match &settings.starter {
             Some(path) => path.clone(),
-            None => crate::starter::spawn::find_starter()?,
+            None => dc_starter::spawn::find_starter()?,
         };
         let exec = exec_of(&settings)?;
         let state = StateDir::take(&settings.state_dir, &settings.jobs_dir)?;

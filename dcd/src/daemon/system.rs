@@ -2,12 +2,13 @@
 
 use super::agent::{Channel, Cleanup, Host, Refusal};
 use super::{Answer, System, blocking, facts, job_files};
-use crate::starter::client::{self, ConnectError, Control, Event, JobDir, Life, Lost};
-use dc_net::PeersChange;
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
+use dc_net::PeersChange;
+use dc_starter::client;
+use dc_starter::client::{ConnectError, Control, Event, JobDir, Life, Lost};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;

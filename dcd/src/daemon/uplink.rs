@@ -7,11 +7,11 @@ use super::settings::Settings;
 use crate::data::Trust;
 use dc_config::{Place, are_several};
 use dc_leader::{Found, SILENCE, as_member};
+use dc_model::cluster::node::{FromNode, TO_NODE, ToNode};
 use dc_net::{
     Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, Peers, PeersError,
     PeersFile, Rule, Rules, UnixSeconds,
 };
-use dc_model::cluster::node::{FromNode, TO_NODE, ToNode};
 use nix::poll::PollFlags;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! The other nodes of the cluster, as announced by dcsched, and how to dial them.
 
 use super::trust::Trust;
-use dc_node_client::client::NodeAt;
-use dc_net::{Endpoint, Fingerprint, Role, UnixSeconds};
 use dc_model::cluster::data::NodeAddress;
+use dc_net::{Endpoint, Fingerprint, Role, UnixSeconds};
+use dc_node_client::client::NodeAt;
 use std::net::ToSocketAddrs;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -3,14 +3,14 @@
 
 use super::serve::{Serving, serve};
 use super::trust::Trust;
-use dc_node_client::{DIALLERS, clock, settings};
+use dc_model::cluster::Kind;
+use dc_model::cluster::data::FROM_DATA;
+use dc_model::cluster::peer::FROM_PEER;
 use dc_net::{
     AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, Identity, LinkError,
     LocalError, LocalListener, LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,
 };
-use dc_model::cluster::Kind;
-use dc_model::cluster::data::FROM_DATA;
-use dc_model::cluster::peer::FROM_PEER;
+use dc_node_client::{DIALLERS, clock, settings};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
 use std::net::{SocketAddr, TcpListener};

@@ -1,21 +1,18 @@
 //! A connection for data transfers: handles one request after another until it is closed.
 
 use super::access::{is_node, may_have, may_have_files_of, owner_of_file};
-use super::broadcast;
 use super::copies::{ResultOwner, Store, StoredCopy};
-use super::results;
 use super::serve::{Over, Serving};
-use super::visit;
-use crate::starter::client::JobDir;
-use crate::starter::transfer::answers;
-use crate::starter::transfer::location::Location;
-use dc_node_client::line::{Line, LineError};
-use dc_net::{Conn, Identity};
-use dc_model::JobUuid;
+use super::{broadcast, results, visit};
 use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
 use dc_model::codec::DecodeError;
-use dc_model::{Attempt, Restart, SubtaskId};
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_net::{Conn, Identity};
+use dc_node_client::line::{Line, LineError};
 use dc_spool::layout;
+use dc_starter::client::JobDir;
+use dc_starter::transfer::answers;
+use dc_starter::transfer::location::Location;
 use tracing::warn;
 
 /// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.

@@ -2,12 +2,12 @@
 //! the job's directory and without following links; names are built from numbers. A result whose header
 //! differs from the journal's entry counts as missing.
 
-use crate::starter::client::JobDir;
-use dc_node_client::line::{Line, LineError};
 use dc_model::JobUuid;
 use dc_model::cluster::data::{PIECE_BYTES_MAX, ToData, WantedResult};
+use dc_node_client::line::{Line, LineError};
 use dc_spool::layout;
 use dc_spool::result::Reader;
+use dc_starter::client::JobDir;
 use std::io;
 use std::path::Path;
 

@@ -1,14 +1,14 @@
-//! Connects a command to a job's starter for a visit ([`crate::starter::visit`]), once its user is checked.
+//! Connects a command to a job's starter for a visit ([`dc_starter::visit`]), once its user is checked.
 
 use super::access::may_visit;
 use super::serve::Serving;
-use crate::starter::client::JobDir;
-use crate::starter::transfer::{UP_NS, open};
-use dc_node_client::line::{Line, LineError};
-use dc_net::Identity;
 use dc_model::JobUuid;
 use dc_model::cluster::{FromData, ToData};
 use dc_model::wire::Opening;
+use dc_net::Identity;
+use dc_node_client::line::{Line, LineError};
+use dc_starter::client::JobDir;
+use dc_starter::transfer::{UP_NS, open};
 
 pub(super) fn serve(
     client: &mut Line<'_>,
@@ -32,7 +32,7 @@ pub(super) fn serve(
             Ok(mut starter) => {
                 starter.say(request)?;
                 forward(client, &mut starter)?;
-                crate::starter::visit::ENDED.to_owned()
+                dc_starter::visit::ENDED.to_owned()
             }
         },
     };

@@ -2,7 +2,7 @@
 
 use super::{Facts, Finding};
 use dc_host::draw::amount::memory;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 
 /// Free space below which the check warns, in bytes: results and checkpoints need room.
 const SPOOL_FREE_BYTES: u64 = 1 << 30;

@@ -2,7 +2,7 @@
 
 use super::{Facts, Finding, Port};
 use dc_host::draw::amount::counted;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 
 pub(super) fn port(facts: &Facts) -> Finding {
     const CHECK: &str = "port";

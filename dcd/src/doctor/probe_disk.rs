@@ -1,7 +1,7 @@
 //! Finds out a directory's file system, and whether files can be written there safely.
 
 use super::{Disk, Space};
-use dc_spool::files::Dir;
+use dc_sys::files::Dir;
 use nix::sys::statfs::statfs;
 use nix::sys::statvfs::statvfs;
 use std::path::Path;
@@ -76,5 +76,5 @@ fn rules(dir: &Path) -> Result<(), String> {
         let removed = dir.remove(&name);
         committed.and(removed.map(|_| ()))
     };
-    steps().map_err(|error: dc_spool::files::FileError| error.to_string())
+    steps().map_err(|error: dc_sys::files::FileError| error.to_string())
 }

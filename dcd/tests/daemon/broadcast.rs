@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_node_client::client::NodeAt;
-use dc_node_client::push::{BroadcastError, Content, broadcast, content};
 use dc_model::Outcome;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::files::{JobFile, hex};
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::ToStarter;
+use dc_node_client::client::NodeAt;
+use dc_node_client::push::{BroadcastError, Content, broadcast, content};
 use std::path::{Path, PathBuf};
 
 struct Many {

@@ -3,16 +3,16 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_test_support::process::lives;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::node::ToNode;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, Outcome, Restart, SubtaskId};
 use dc_spool::checkpoint::{Region, RegionMut};
-use dc_spool::files::Dir;
 use dc_spool::kernel::Kernel;
 use dc_spool::layout;
 use dc_spool::result::{Dtype, Layout, Results};
+use dc_sys::files::Dir;
+use dc_test_support::process::lives;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_node_client::client::{NodeAt, Stream, StreamEvent};
-use dc_test_support::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::ToNode;
+use dc_node_client::client::{NodeAt, Stream, StreamEvent};
+use dc_test_support::process::lives;
 use std::process::Command;
 
 /// Takes the 20 s for which output waits for a command that was attached.

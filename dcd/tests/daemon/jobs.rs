@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_test_support::process::lives;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
+use dc_test_support::process::lives;
 
 #[test]
 fn a_job_from_its_opening_to_its_closing() {

@@ -1,12 +1,12 @@
 //! dcd's commands for keys and membership: keygen, and join against a fake scheduler.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_test_support::text;
-use dc_test_support::wait::DEADLINE;
 use dc_net::{
     Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, Name, PeersFile, Role, Rules,
     Settings, TokensFile, UnixSeconds, found,
 };
+use dc_test_support::text;
+use dc_test_support::wait::DEADLINE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;

@@ -5,8 +5,7 @@ use std::fs;
 use std::path::Path;
 
 /// Each part of the library, and the others that it may import.
-const PARTS: [(&str, &[&str]); 4] =
-    [("daemon", &["data", "starter"]), ("data", &["starter"]), ("doctor", &[]), ("starter", &[])];
+const PARTS: [(&str, &[&str]); 3] = [("daemon", &["data"]), ("data", &[]), ("doctor", &[])];
 
 /// What follows each path to the crate's root in a module that is `depth` levels below it: a part, or "" for a
 /// list or a glob, which could hide one.

@@ -2,11 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_test_support::process::lives;
-use dc_test_support::sample::new_job;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::FromStarter;
+use dc_test_support::process::lives;
+use dc_test_support::sample::new_job;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};

@@ -2,15 +2,15 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_node_client::client::NodeAt;
-use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
-use dc_test_support::sample::new_job;
-use dc_net::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::data::{FROM_DATA, FromData, PIECE_BYTES_MAX, ToData, WantedResult};
 use dc_model::cluster::peer::FROM_PEER;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::files::Dir;
+use dc_net::{Conn, Endpoint, Event, KeyPair, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_node_client::client::NodeAt;
+use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
 use dc_spool::result::{Dtype, Layout, Results};
+use dc_sys::files::Dir;
+use dc_test_support::sample::new_job;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;

@@ -2,14 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
-use dc_node_client::client::{NodeAt, Stream, StreamError, StreamEvent};
-use dc_test_support::process::lives;
-use dc_test_support::sample::new_job;
-use dc_net::{Endpoint, KeyPair, LinkError, PeersFile, Role};
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, OutputAt, ToStarter};
+use dc_net::{Endpoint, KeyPair, LinkError, PeersFile, Role};
+use dc_node_client::client::{NodeAt, Stream, StreamError, StreamEvent};
+use dc_test_support::process::lives;
+use dc_test_support::sample::new_job;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@ use crate::harness::{Job, proc, shell};
 use dc_model::wire::{FromStarter, Launch};
 use dc_model::{Attempt, Outcome, Restart, ResultMeta, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, Region};
-use dc_spool::files::Dir;
 use dc_spool::progress::Slots;
 use dc_spool::result::{Dtype, Layout, Results};
+use dc_sys::files::Dir;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -143,7 +143,7 @@ fn all_but_the_last_two_valid_ones_go_as_they_are_written() {
     job.stop(ONE.0, 1, 9);
     assert_eq!(job.ended_fully(ONE.0), (Outcome::Signalled(9), true));
     // Half-written files of a dead attempt are removed before the next one begins.
-    let rest = job.dir.path().join("ckpt/00000001").join(format!("{}rest", dc_spool::files::TMP_PREFIX));
+    let rest = job.dir.path().join("ckpt/00000001").join(format!("{}rest", dc_sys::files::TMP_PREFIX));
     std::fs::write(&rest, "half").unwrap();
     assert_eq!(asked(&mut job, asking(2, None)).0, Some(at(1, 7)));
     assert!(!rest.exists());

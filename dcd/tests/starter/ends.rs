@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, proc, shell};
-use dc_test_support::process;
 use dc_model::Outcome;
 use dc_model::wire::ToStarter;
+use dc_test_support::process;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 

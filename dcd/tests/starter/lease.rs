@@ -5,12 +5,13 @@ use crate::harness::served::{LONG, Served};
 use crate::harness::{DEADLINE, proc, shell};
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
-use dc_test_support::process;
-use dc_test_support::wait::{holds_within, within};
 use dc_model::lease::{LeaseTerms, OnLeaseEnd};
 use dc_model::wire::{FromStarter, KnownPhase, Launch, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
-use dcd::starter::client::{self, Life, Lost};
+use dc_starter::client;
+use dc_starter::client::{Life, Lost};
+use dc_test_support::process;
+use dc_test_support::wait::{holds_within, within};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 

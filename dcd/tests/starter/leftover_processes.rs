@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, proc};
-use dc_test_support::process;
 use dc_model::wire::{FromStarter, Sink, StreamPlan};
 use dc_model::{LaunchStage, Outcome};
+use dc_test_support::process;
 use nix::sys::stat::Mode;
 use std::time::Instant;
 

@@ -6,9 +6,9 @@
 use crate::harness::{Job, proc, shell};
 use dc_host::process::calls::signal_process;
 use dc_host::process::children;
-use dc_test_support::process;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
+use dc_test_support::process;
 use nix::unistd::Pid;
 
 /// A job in which subtask 0 runs until something is written to the pipe `wait`.

@@ -3,11 +3,12 @@
 
 use crate::harness::served::{EXE, Ends, LONG, Served, hello, job_dir, output_event};
 use crate::harness::{DEADLINE, proc, shell};
-use dc_test_support::process;
-use dc_test_support::random::Random;
 use dc_model::wire::{FromStarter, KnownPhase, Output, OutputAt, Sink, ToStarter};
 use dc_model::{JobUuid, Outcome};
-use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dc_starter::client;
+use dc_starter::client::{Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dc_test_support::process;
+use dc_test_support::random::Random;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, shell};
-use dc_test_support::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId};
+use dc_test_support::process;
 
 fn job(plan: StreamPlan) -> Job {
     Job::with(|hello| hello.streams = plan)

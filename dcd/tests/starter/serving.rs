@@ -3,11 +3,12 @@
 
 use crate::harness::served::{CONTROL, EXE, Ends, LONG, Served, job_dir, output_event, output_frame};
 use crate::harness::{DEADLINE, proc, shell};
-use dc_test_support::process;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, KnownPhase, Opening, OutputAt, StreamPlan, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
-use dcd::starter::client::{self, ConnectError, Control, Event, Life, Lost, OutputEvent, OutputReader};
+use dc_starter::client;
+use dc_starter::client::{ConnectError, Control, Event, Life, Lost, OutputEvent, OutputReader};
+use dc_test_support::process;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;

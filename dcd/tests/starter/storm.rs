@@ -7,10 +7,10 @@
 
 use crate::harness::{Came, DEADLINE, Job, proc, shell};
 use dc_host::process::{calls::signal_process, children};
-use dc_test_support::random::Random;
 use dc_model::job::Source;
 use dc_model::wire::{FromStarter, InputThen, Launch, Output, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, SubtaskId};
+use dc_test_support::random::Random;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;

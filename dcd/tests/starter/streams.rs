@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{Job, proc, shell};
-use dc_test_support::process;
 use dc_model::Outcome;
 use dc_model::wire::{LINE_BYTES_MAX, Output};
+use dc_test_support::process;
 use std::collections::HashMap;
 use std::io::Write;
 use std::time::{Duration, Instant};

@@ -96,9 +96,9 @@ fn only_what_a_dead_starter_left_is_looked_for() {
     left.arg("600").env("DC_JOB_UUID", job.to_string()).env("DC_SPOOL", dir.path());
     let mut left = left.spawn().unwrap();
     // Without a lock file the starter ended regularly: no processes are searched for.
-    assert_eq!(dcd::starter::client::clean_up(job, dir.path()).unwrap(), 0);
+    assert_eq!(dc_starter::client::clean_up(job, dir.path()).unwrap(), 0);
     assert!(left.try_wait().unwrap().is_none());
-    std::fs::write(dir.path().join(dcd::starter::client::LOCK), "").unwrap();
-    assert_eq!(dcd::starter::client::clean_up(job, dir.path()).unwrap(), 1);
+    std::fs::write(dir.path().join(dc_starter::client::LOCK), "").unwrap();
+    assert_eq!(dc_starter::client::clean_up(job, dir.path()).unwrap(), 1);
     left.wait().unwrap();
 }

@@ -1,213 +1,242 @@
-//! The run of a job: one loop over a back end, which is this machine (`local/`) or a scheduler (`remote/`). The back
-//! end gets the job's records to the front, which shows them; signals, deadlines, the merge and the end are handled here.
+//! The command dcrun itself: from its command line to the end of the job.
 
-mod backend;
-mod learn;
-mod leave;
-mod merging;
-mod partial;
-mod requeue;
+pub mod backend;
+pub mod cli;
+pub mod event_loop;
+pub mod export;
+pub mod history;
+pub mod input;
+pub mod items;
+pub mod launchers;
+pub mod look;
+pub mod map;
+pub mod merge;
+pub mod mpiexec;
+pub mod notify;
+pub mod own_stream;
+pub mod parent;
+pub mod prepare;
+pub mod pty;
+pub mod request;
+pub mod slurm;
+pub mod ui;
+pub mod web;
 
-pub use backend::{Backend, Drain, Due, Finish, Left, Results, Verdict};
-
-use crate::console::{self, Events};
-use crate::error::Error;
-use crate::front::{self, Front, Notice};
-use crate::history::Log;
-use crate::items::{self, Items};
-use crate::merge::MergeEnd;
-use crate::notify::Notify;
-use crate::request::{Verbosity, View};
-use crate::setup::learned::Learning;
-use crate::setup::{Prepared, SetupError, Surroundings, is_stdin_missed};
+use crate::error::{self, Error};
 use crate::signals::Signals;
-use crate::{show, slurm, words};
-use dc_client::mailbox::LOOK_AGAIN;
-use dc_client::replica::Replica;
+use crate::{abort, trace, words};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use cli::Cli;
 use dc_model::exit;
-use dc_model::wire::Hello;
-use dc_spool::domain_file::DomainFile;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use std::os::fd::AsFd;
-use std::path::PathBuf;
+use event_loop::Session;
+use prepare::{Changes, Machine, Resumption, SetupError, Surroundings};
+use request::{Request, RequestError, Sched, Task, Verbosity, View};
+use std::process::ExitCode;
 use std::time::Instant;
+use ui::console::{EventFile, Events};
 
-/// What this dcrun has, whatever job it runs.
-pub struct Session<'a> {
-    pub view: View,
-    pub events: Events,
-    pub at: &'a Surroundings,
-    pub signals: Signals,
-    pub began: Instant,
-}
+/// Runs `dcrun --overlap`, which works on a running job as the queue commands do, and returns its exit status.
+pub type Overlap = fn(Cli, &Signals) -> u8;
 
-/// A job at the beginning of a run.
-pub struct Start {
-    pub prepared: Prepared,
-    pub replica: Replica,
-    /// Subtasks that can run at once.
-    pub slots: u32,
-    /// The first message to its starters: a merge command is started with its contents.
-    pub hello: Hello,
-    /// Its own directory, with a journal.
-    pub directory: Option<PathBuf>,
-    /// In a cluster: its number, and the scheduler's address.
-    pub at_scheduler: Option<(u64, String)>,
-    /// Whether its checkpoints and results outlast this run.
-    pub is_resumable: bool,
-}
-
-struct Run<B> {
-    backend: B,
-    signals: Signals,
-    hello: Hello,
-    domain: Option<DomainFile>,
-    learning: Option<Learning>,
-    log: Option<Log>,
-    is_resumable: bool,
-}
-
-/// Prints what the user should know before anything runs.
-pub fn announce(prepared: &Prepared, view: &View, is_resumable: bool) {
-    let Prepared { record, outlook, .. } = prepared;
-    if view.verbosity == Verbosity::Quiet {
-        return;
-    }
-    prepared.warnings.iter().for_each(|text| words::say(text));
-    if record.options.streams.result_stdout && record.options.merges.is_empty() && !view.keep {
-        words::say(
-            "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
-        );
-    }
-    if let Some(plan) = outlook.plan.as_ref().filter(|_| prepared.has_costs) {
-        show::balance::lines(plan, record.subtasks.len()).iter().for_each(|text| words::say(text));
-    }
-    let late = outlook
-        .predicted_ns
-        .and_then(|ns| show::late::line(ns, view.time_limit, slurm::left_by_environment(), is_resumable));
-    late.iter().for_each(|text| words::say(text));
-}
-
-/// Runs a job to its end on the back end that `make` gives; returns dcrun's exit status.
-///
-/// # Errors
-/// When there are no threads or descriptors to be had.
-pub fn run<B: Backend>(
-    session: Session<'_>,
-    start: Start,
-    make: impl FnOnce(Front) -> std::io::Result<B>,
-) -> Result<u8, Error> {
-    let Session { view, events, at, signals, began } = session;
-    let Start { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable } = start;
-    announce(&prepared, &view, is_resumable);
-    let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
-    let begins_anew = is_requeued && !view.continues && prepared.account.next_run() <= 1;
-    if begins_anew && prepared.record.has_work_to_keep() && view.verbosity > Verbosity::Quiet {
-        words::say(
-            "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
-             checkpoints and results",
-        );
-    }
-    let Prepared { record, inputs, domain, outlook, account, has_costs, stdin_kept_bytes, .. } = prepared;
-    let id = at_scheduler.as_ref().map(|(id, _)| *id);
-    let spool = directory.clone().unwrap_or_default();
-    let begin_log = || Log::begin(&record, &spool, id.filter(|_| directory.is_none()), at);
-    let log = view.step.is_none().then(begin_log).flatten();
-    let _page = view.web.then(|| crate::web::show(directory.as_deref(), at_scheduler.as_ref()));
-    let notify = Notify::of(&view, &record, id);
-    let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
-    let (stdin, predicted_ns) = ((inputs.stdin, stdin_kept_bytes), outlook.predicted_ns);
-    let parts =
-        front::Parts { record, job, view, events, began, slots, account, has_costs, stdin, predicted_ns };
-    let with_items = |mut front: Front| {
-        front.items = Items::start(&front, directory.as_deref())?;
-        make(front)
+pub fn main(overlap: Overlap) -> ExitCode {
+    abort::tell();
+    let began = Instant::now();
+    let ended = try_main(began, overlap);
+    pty::restore();
+    let status = match ended {
+        Ok(status) => status,
+        Err(Error::Usage(error)) => tell_usage(&error),
+        Err(error) => {
+            words::say(&error.to_string());
+            error::outward(error.status())
+        }
     };
-    let mut backend =
-        Front::start(parts).and_then(with_items).map_err(SetupError::system("begin the run"))?;
-
-    let again = backend.resume_command();
-    let front = backend.front();
-    outlook.plan.iter().for_each(|plan| front.tell_plan(plan));
-    front.tell_job(&spool.to_string_lossy(), at_scheduler.as_ref().map(|(id, place)| (*id, &**place)));
-    if is_stdin_missed {
-        front.say(format!(
-            "the job's standard input was a pipe, which is gone: ranks find it empty; give it again with {again} < FILE"
-        ));
-    }
-
-    let mut run = Run { backend, signals, hello, domain, learning: outlook.learning, log, is_resumable };
-    let finish = run.work();
-    let notify = notify.filter(|_| matches!(finish, Finish::Job(_)));
-    let front = run.backend.front();
-    let (requeues, of_job) = (front.is_requeue_due, front.job.end_state());
-    let status = run.leave(finish);
-    if requeues && status != exit::OK && requeue::is_worthwhile(&spool, at) {
-        slurm::requeue();
-    } else if let Some(notify) = notify {
-        notify.send(status, of_job);
-    }
-    Ok(status)
+    backend::cluster::leave_allocation();
+    // `exit` runs no destructors: waiting threads and open files end with the process.
+    std::process::exit(i32::from(status));
 }
 
-impl<B: Backend> Run<B> {
-    fn work(&mut self) -> Finish {
-        loop {
-            match self.backend.turn() {
-                Some(Due::Finish(finish)) => return finish,
-                Some(Due::Merge) => self.start_merge(None),
-                None => {}
+fn try_main(began: Instant, overlap: Overlap) -> Result<u8, Error> {
+    // Environment and signals must be set up before the first thread starts, and that should be soon.
+    let mut at = Surroundings::now();
+    let source = dc_host::topology::prepare_environment();
+    let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
+    let mut machine = Machine::ask(source, prepare::cache_directory(|name| std::env::var_os(name)))?;
+
+    let args: Vec<_> = std::env::args_os().collect();
+    let cli = match &mut at {
+        Ok(at) if mpiexec::is_called(&args) => mpiexec::read(args, at)?,
+        _ => Cli::read(launchers::translate(args)?)?,
+    };
+    if cli.overlap.is_some() {
+        return Ok(overlap(cli, &signals));
+    }
+    let cli = pty::expand(cli)?;
+    trace::maybe_start();
+    let at = backend::cluster::without_pbs_threads(at?);
+    let Request { view, sched, mut task } =
+        Request::check(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR))?;
+    let is_plan = matches!(task, Task::Plan { .. });
+    if let Task::Plan { job, .. } | Task::Run { job, .. } = &mut task {
+        prepare::find_parts(job, &at, is_plan)?;
+    }
+    let give_back = |signals: Signals| {
+        signals.give_back().map_err(|e| Error::from(SetupError::system("restore signal handling")(e.into())))
+    };
+    match &task {
+        Task::Plan { job, format } => {
+            give_back(signals)?;
+            return look::plan(job, *format, &sched, &view, &at, &mut machine);
+        }
+        Task::Report { spool } => {
+            return give_back(signals).and_then(|()| look::report(spool.as_deref(), &view, &at));
+        }
+        Task::List => return give_back(signals).and_then(|()| look::list(&view, &at)),
+        Task::MpiList { kernel } => return look::mpis(kernel.as_deref(), &at),
+        _ => {}
+    }
+    if view.json == Some(None) {
+        words::become_events();
+    }
+    if view.dies_with_parent || view.json.is_some() || view.verbosity == Verbosity::Verbose {
+        parent::watch(view.dies_with_parent);
+    }
+    let continues = view.continues;
+    let session = Session { view, events: Events::None, at: &at, signals, began };
+    start(task, &sched, session, &mut machine).or_else(|error| runs_already(error, continues))
+}
+
+/// Chooses the back end, and runs the task there.
+fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine) -> Result<u8, Error> {
+    let at = session.at;
+    let lasting = |option| {
+        Ok::<_, Error>(backend::cluster::find(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?)
+    };
+    match task {
+        Task::Run { mut job, spool } => {
+            if let Some(target) = backend::cluster::find_for_job(&job, sched, &session.view, at)? {
+                return backend::cluster::submit(with_events(session)?, target, &job, spool.as_deref());
             }
-            items::follow(&mut self.backend);
-            self.wait();
-            self.on_notices().into_iter().for_each(|end| self.on_merged(end));
-            while let Some(signal) = self.signals.next() {
-                let wish = self.backend.front().on_signal(signal);
-                self.backend.on_wish(wish, signal);
+            request::on_one_machine(&mut job, &history::host())?;
+            let session = here(session, machine)?;
+            let ready = prepare::new(&job, spool.as_deref(), &session.view, at, machine)?;
+            backend::local::run(session, ready)
+        }
+        Task::Resume { spool: None, force, merges, nodes, typed } => {
+            let past = history::latest(at, "resume", history::to_resume)?;
+            let task = match past.id {
+                Some(id) if matches!(sched, Sched::On(_)) => {
+                    return Err(RequestError::ResumeOnHosts { id }.into());
+                }
+                Some(id) => Task::ResumeJob { id, force, merges, detach: false },
+                None => Task::Resume { spool: Some(past.spool), force, merges, nodes, typed },
+            };
+            start(task, sched, session, machine)
+        }
+        Task::Resume { spool: Some(spool), force, merges, nodes, typed } => {
+            typed.iter().try_for_each(|typed| prepare::check_same_job(&spool, typed, at, machine))?;
+            let changes = Changes { force, merges: &merges, files: &nodes.bcast };
+            let is_anywhere = session.view.continues || items::are_in(&at.cwd.join(&spool));
+            let find =
+                if is_anywhere { backend::cluster::find } else { backend::cluster::find_for_directory };
+            if let Some(target) = find(sched, at)? {
+                return backend::cluster::resume_directory(
+                    with_events(session)?,
+                    target,
+                    &spool,
+                    changes,
+                    &nodes.wants,
+                );
             }
-            front::mind_limit(&mut self.backend);
-            front::mind_step(&mut self.backend);
-            if let Some(due) = self.backend.front().on_time() {
-                self.backend.look();
-                self.backend.front().tell_progress(due);
+            let mut session = here(session, machine)?;
+            match prepare::resume(&spool, changes, &mut session.view, at, machine)? {
+                Resumption::Ready(ready) => backend::local::run(session, ready),
+                Resumption::Succeeded { name } => Ok(tell_succeeded(&name, &session.view)),
             }
         }
-    }
-
-    /// Waits for input of any kind, or for the next deadline.
-    fn wait(&mut self) {
-        let front = self.backend.front();
-        let (now_ns, front_due_ns, mailbox) = (front.now_ns(), front.due_ns(), front.mailbox.clone());
-        let mut fds =
-            [mailbox.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN)).to_vec();
-        let due_ns = self.backend.interest(&mut fds).into_iter().chain(front_due_ns).min();
-        let left_ms = due_ns.map_or(u64::MAX, |due| due.saturating_sub(now_ns).div_ceil(1_000_000));
-        let wait_ms = left_ms.min(LOOK_AGAIN.as_millis() as u64);
-        // Errors such as EINTR are ignored: all inputs are checked next.
-        let _ = poll(&mut fds, PollTimeout::from(u16::try_from(wait_ms).unwrap_or(u16::MAX)));
-    }
-
-    /// Handles what other threads have sent; gives the end of a merge, if that is among it.
-    fn on_notices(&mut self) -> Option<MergeEnd> {
-        let (mut notices, mut merged) = (Vec::new(), None);
-        self.backend.front().mailbox.drain(&mut notices);
-        for notice in notices {
-            let front = self.backend.front();
-            match notice {
-                Notice::Console(console::Told::OutputEnded) => front.on_output_ended(),
-                Notice::Console(console::Told::StdoutFailed(error)) => {
-                    let reason = front.on_stdout_failed(&error);
-                    reason.into_iter().for_each(|reason| self.backend.stop(reason));
-                }
-                Notice::Input(read) => {
-                    let trouble = front.input.as_mut().and_then(|input| input.on_read(read));
-                    trouble.into_iter().for_each(|text| front.say(text));
-                }
-                Notice::Items(told) => items::on_told(&mut self.backend, told),
-                Notice::Gathered(gathered) => front.tell_gathered(&gathered),
-                Notice::Merged(end) => merged = Some(end),
-            }
+        Task::ResumeJob { id, force, merges, detach } => {
+            let (target, changes) =
+                (lasting("--resume JOB")?, Changes { force, merges: &merges, files: &[] });
+            backend::cluster::resume_job(with_events(session)?, target, id, changes, detach)
         }
-        merged
+        Task::Attach(which) => {
+            let target = lasting("--attach")?;
+            backend::cluster::attach(with_events(session)?, target, which)
+        }
+        Task::Plan { .. } | Task::Report { .. } | Task::List | Task::MpiList { .. } => Ok(exit::OK),
     }
+}
+
+/// Prepares this process to run ranks.
+fn here<'a>(session: Session<'a>, machine: &Machine) -> Result<Session<'a>, SetupError> {
+    machine.must_be_here()?;
+    let session = with_events(session)?;
+    dc_host::sweep::become_subreaper().map_err(SetupError::system("become the parent of orphans"))?;
+    Ok(session)
+}
+
+/// Prints clap's message, and gives dc's exit status for it.
+fn tell_usage(error: &clap::Error) -> u8 {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
+            // Help does not fail because nobody reads it.
+            let _ = error.print();
+            exit::OK
+        }
+        _ => {
+            let text = error.render().to_string();
+            // Its first paragraph says what is wrong; the usage would be longer than that.
+            let what: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
+            let what =
+                what.join(" ").replace("the following required arguments were not provided:", "also needed:");
+            let given = match error.get(ContextKind::InvalidArg) {
+                Some(ContextValue::String(given)) => given.as_str(),
+                _ => "",
+            };
+            let tip = match error.get(ContextKind::SuggestedArg) {
+                // srun and mpirun give these options different meanings.
+                _ if ["-N", "--nodes", "--ppn", "--ntasks-per-node"].contains(&given) => {
+                    "; there is one node: -n is all ranks".to_owned()
+                }
+                Some(ContextValue::String(like)) => format!("; did you mean {like}?"),
+                _ => String::new(),
+            };
+            words::say(&format!("{}{tip}", what.trim_start_matches("error: ")));
+            words::say("dcrun --help lists the options");
+            error::outward(exit::DC_ERROR)
+        }
+    }
+}
+
+/// Opens the stream of JSON events.
+fn with_events(session: Session<'_>) -> Result<Session<'_>, SetupError> {
+    let events = match &session.view.json {
+        None => Events::None,
+        Some(None) => Events::Stderr,
+        Some(Some(file)) => {
+            let path = session.at.cwd.join(file);
+            Events::File(
+                EventFile::create(path.clone()).map_err(|source| SetupError::Events { path, source })?,
+            )
+        }
+    };
+    Ok(Session { events, ..session })
+}
+
+/// With `--continue` the status says that the job is still running.
+fn runs_already(error: Error, continues: bool) -> Result<u8, Error> {
+    match &error {
+        Error::Setup(running) if continues && running.is_job_running() => {
+            words::say(&running.to_string());
+            Ok(exit::RUNS_ALREADY)
+        }
+        _ => Err(error),
+    }
+}
+
+fn tell_succeeded(name: &str, view: &View) -> u8 {
+    if view.verbosity > Verbosity::Quiet {
+        words::say(&format!("{name} has succeeded already: there is nothing to resume"));
+    }
+    exit::OK
 }

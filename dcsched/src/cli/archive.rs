@@ -1,7 +1,7 @@
 //! The backup archive (docs/backup-format.md): a tar file that begins with a manifest and ends with a checksum
 //! of all bytes before it.
 
-use dc_spool::files::{FileError, Op, shown};
+use dc_sys::files::{FileError, Op, shown};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::fs::File;

@@ -6,7 +6,7 @@ use super::place::{Place, PlaceArgs};
 use super::verify::{Verified, verify};
 use super::{Failed, say};
 use dc_model::exit;
-use dc_spool::files::{Dir, FileError, Linux, NewFile, Op, shown};
+use dc_sys::files::{Dir, FileError, Linux, NewFile, Op, shown};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::stat::{Mode, fchmod, umask};
 use std::fs::File;

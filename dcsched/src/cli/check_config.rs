@@ -2,7 +2,7 @@
 
 use super::{Failed, place};
 use dc_model::exit;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::io::Write;
 use std::path::Path;
 

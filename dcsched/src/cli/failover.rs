@@ -5,7 +5,7 @@ use super::{Failed, say};
 use dc_model::cluster::members::Order;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_model::exit;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched::daemon::{self, Options, Settings};
 use dcsched::failover::{self, Member, persist};
 use dcsched_core::failover::{Term, members};

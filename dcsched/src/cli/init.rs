@@ -2,9 +2,9 @@
 
 use super::place::{Place, load};
 use super::{Failed, say};
-use dc_net::{ClusterId, Name, OneUser};
 use dc_model::{exit, hostlist};
-use dc_spool::files::{Dir, shown};
+use dc_net::{ClusterId, Name, OneUser};
+use dc_sys::files::{Dir, shown};
 use dcsched_store::{ClusterUuid, StoreError};
 use std::io::Write;
 use std::path::{Path, PathBuf};

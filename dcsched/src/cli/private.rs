@@ -1,8 +1,8 @@
 //! `dcsched private`: the scheduler of a Slurm allocation or of a host file, which starts its own nodes.
 
 use super::Failed;
-use dc_net::private::door;
 use dc_model::exit;
+use dc_net::private::door;
 use dcsched::daemon::private::{self, Host, HostPlan};
 use std::io::Write;
 use std::path::PathBuf;

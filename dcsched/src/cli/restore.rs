@@ -8,7 +8,7 @@ use super::verify::{Verified, verify};
 use super::{Failed, say};
 use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
-use dc_spool::files::{Dir, FileError, Linux, Op, shown};
+use dc_sys::files::{Dir, FileError, Linux, Op, shown};
 use dcsched::daemon::records;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};

@@ -3,7 +3,7 @@
 use super::Failed;
 use dc_config::Destination;
 use dc_model::shell::quoted;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::fs::File;
 use std::io;
 use std::process::Command;

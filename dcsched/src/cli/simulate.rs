@@ -2,7 +2,7 @@
 
 use super::{Failed, place};
 use dc_model::exit;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched::rules::Rules;
 use dcsched::sim::site::preempt::{Assumed, Victims, losses};
 use dcsched::sim::site::replay::{Figures, Scheduler, starts};

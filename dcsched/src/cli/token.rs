@@ -3,8 +3,8 @@
 use super::failover::with_leader;
 use super::place::PlaceArgs;
 use super::{Failed, say, trust};
-use dc_net::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use dc_model::{exit, timespec};
+use dc_net::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use std::io::Write;
 
 #[derive(clap::Args, Debug)]
@@ -58,6 +58,6 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
 fn seconds(option: &str, text: &str) -> Result<u64, Failed> {
     let read = timespec::parse(text).ok().flatten().map(|time| time.ms / 1000).filter(|seconds| *seconds > 0);
     read.ok_or_else(|| {
-        Failed::own(format!("{option} {}: wanted a time such as 30m, 1h or 2d", dc_spool::files::shown(text)))
+        Failed::own(format!("{option} {}: wanted a time such as 30m, 1h or 2d", dc_sys::files::shown(text)))
     })
 }

@@ -4,8 +4,8 @@ use super::failover::with_leader;
 use super::place::{Place, PlaceArgs};
 use super::{Failed, say};
 use dc_config::Users;
-use dc_net::{ClusterWord, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, UnixSeconds};
 use dc_model::exit;
+use dc_net::{ClusterWord, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, UnixSeconds};
 use nix::unistd::User;
 use std::io::Write;
 
@@ -177,7 +177,7 @@ pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, Failed> {
 }
 
 fn wrong(text: &str, why: impl std::fmt::Display) -> Failed {
-    Failed::own(format!("{} is {why}", dc_spool::files::shown(text)))
+    Failed::own(format!("{} is {why}", dc_sys::files::shown(text)))
 }
 
 pub fn role(text: &str) -> Result<Role, Failed> {

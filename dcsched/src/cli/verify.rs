@@ -4,7 +4,7 @@ use super::Failed;
 use super::backup::exists;
 use super::place::Place;
 use dc_net::{ClusterId, KeyPair};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched::daemon::{Noted, Replay};
 use dcsched_core::cluster::{Cluster, Config};
 use dcsched_store::Stopped;

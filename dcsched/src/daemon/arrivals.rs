@@ -5,7 +5,7 @@ use super::links::{LinkId, Side};
 use super::listeners::ListenerKind;
 use super::{Daemon, Failed, clock};
 use dc_net::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched_core::cluster::Event;
 use nix::sys::socket::{setsockopt, sockopt};
 use std::time::Duration;

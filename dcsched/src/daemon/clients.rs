@@ -7,7 +7,7 @@ use dc_model::cluster::client::WhichJob;
 use dc_model::cluster::members::Order;
 use dc_model::cluster::{FromClient, Inquiry, ToClient};
 use dc_model::{JobUuid, exit};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched_core::cluster::{Event, JobId};
 use tracing::info;
 

@@ -3,9 +3,9 @@
 use super::authority::{self, Party, Verb};
 use super::links::LinkId;
 use super::{Daemon, Failed};
-use dc_net::{Claim, Name, UnixSeconds};
 use dc_model::cluster::{Enrol, ToClient};
-use dc_spool::files::shown;
+use dc_net::{Claim, Name, UnixSeconds};
+use dc_sys::files::shown;
 use nix::unistd::{Uid, User};
 use tracing::{info, warn};
 
@@ -110,9 +110,9 @@ fn user_of(party: Party, named: &str) -> Result<User, String> {
 #[cfg(test)]
 mod tests {
     use super::super::listeners::rules;
-    use dc_net::Party;
     use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
     use dc_model::cluster::node::FROM_NODE;
+    use dc_net::Party;
 
     /// Checked by the kind alone, before a message is decoded.
     #[test]

@@ -3,8 +3,8 @@
 use super::authority::Party;
 use super::journal::Holds;
 use super::poller::{Interest, Poller};
-use dc_net::{Conn, SendError};
 use dc_model::cluster::node::Incarnation;
+use dc_net::{Conn, SendError};
 use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tracing::debug;

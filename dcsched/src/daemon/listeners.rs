@@ -3,13 +3,13 @@
 
 use super::poller::{Interest, Poller};
 use super::settings::{self, Settings};
+use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
+use dc_model::cluster::{Kind, node::FROM_NODE};
 use dc_net::{
     Acceptor, Admission, Caps, ClusterId, Endpoint, Gate, JoinError, JoinRequest, Joined, KeyPair,
     LocalListener, Name, Parties, Party, Peers, PeersError, PeersFile, Role, Rule, Rules, TokensFile,
     UnixSeconds,
 };
-use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
-use dc_model::cluster::{Kind, node::FROM_NODE};
 use nix::errno::Errno;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd};

@@ -3,12 +3,12 @@
 use super::authority::{self, Party, Verb};
 use super::links::{LinkId, NodeLink, Side};
 use super::{Daemon, Failed, clock};
-use dc_net::Name;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::node::{FromNode, KillMode, Register};
 use dc_model::wire::{Enforced, FrameBuffer, FromStarter};
 use dc_model::{JobUuid, StopReason};
-use dc_spool::files::shown;
+use dc_net::Name;
+use dc_sys::files::shown;
 use dcsched_core::cluster::{Event, JobId, NodeId, Registration, Twin};
 use std::collections::BTreeSet;
 use tracing::{info, warn};

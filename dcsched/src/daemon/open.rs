@@ -47,7 +47,7 @@ pub(crate) fn store_options() -> StoreOptions {
 
 /// Opens the state directory; for a cluster of one user it is made if missing.
 fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
-    let open = || Store::open_on(Arc::new(dc_spool::files::Linux), &settings.state, store_options());
+    let open = || Store::open_on(Arc::new(dc_sys::files::Linux), &settings.state, store_options());
     let opened = match open() {
         Err(StoreError::NotMade { dir }) if settings.one_user => {
             if let Some(above) = dir.parent() {

@@ -5,7 +5,7 @@ use super::clients::one_line;
 use super::links::LinkId;
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::{NodeState, ToClient};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched_core::cluster::{Event, NodeId};
 use tracing::info;
 

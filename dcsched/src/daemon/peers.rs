@@ -3,10 +3,10 @@
 
 use super::nodes::NodeFacts;
 use super::{Daemon, Failed, clock};
-use dc_net::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
 use dc_model::Attempt;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
+use dc_net::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
 use dcsched_core::cluster::NodeId;
 use tracing::{info, warn};
 

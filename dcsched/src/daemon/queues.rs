@@ -58,7 +58,7 @@ pub fn kernel_of(uid: u32, wants: &Wants, record: &JobRecord) -> u64 {
         w.bytes(record.cwd.as_os_str().as_encoded_bytes());
         record.subtasks.iter().for_each(|subtask| subtask.args.iter().for_each(|arg| w.bytes(arg)));
     }
-    dc_spool::hash::short(&w.bytes)
+    dc_sys::hash::short(&w.bytes)
 }
 
 impl Daemon {

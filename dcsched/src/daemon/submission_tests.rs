@@ -5,7 +5,10 @@ use dc_model::job::RunInputs;
 use dc_model::job::Subtasks;
 
 fn record() -> JobRecord {
-    JobRecord { subtasks: Subtasks::plain(3, 1, 1).unwrap(), ..dc_test_support::sample::record(JobUuid([7; 16]), 2) }
+    JobRecord {
+        subtasks: Subtasks::plain(3, 1, 1).unwrap(),
+        ..dc_test_support::sample::record(JobUuid([7; 16]), 2)
+    }
 }
 
 fn wants() -> Box<Wants> {

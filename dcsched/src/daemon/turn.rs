@@ -6,8 +6,8 @@ use super::listeners::{LOCAL, PORTS};
 use super::poller::{Interest, Ready};
 use super::signals::Wish;
 use super::{Daemon, Failed, clock};
-use dc_net::{Event as LinkEvent, Identity, JoinRequest};
 use dc_model::cluster::{FromClient, FromNode};
+use dc_net::{Event as LinkEvent, Identity, JoinRequest};
 use dcsched_core::cluster::Event;
 use tracing::{debug, info};
 

@@ -1,5 +1,5 @@
 //! The variables of Slurm that depend on where a script or a step runs. They travel with each launch; the command that
-//! submits sets all others (`dcrun/src/tools/batch/variables.rs`).
+//! submits sets all others (`dcrun/src/commands/batch/variables.rs`).
 
 use super::Daemon;
 use dc_model::args::variable_entry;

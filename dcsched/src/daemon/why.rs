@@ -2,7 +2,7 @@
 
 use super::Daemon;
 use dc_model::{LaunchStage, Outcome, SubtaskId, exit};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::Phase;
 use std::io::Error;

@@ -22,11 +22,11 @@ pub struct StateCopy {
 
 impl StateCopy {
     pub fn open(settings: &Settings) -> Result<Self, Failed> {
-        let opened = Replica::open_on(Arc::new(dc_spool::files::Linux), &settings.state, store_options());
+        let opened = Replica::open_on(Arc::new(dc_sys::files::Linux), &settings.state, store_options());
         let (replica, recovered) = opened.map_err(|error| match error {
             StoreError::NotMade { dir } => Failed::Begin(format!(
                 "{} has no state: a new member gets it by dcsched restore --standby, a new cluster by dcsched init",
-                dc_spool::files::shown(&dir)
+                dc_sys::files::shown(&dir)
             )),
             error => Failed::Begin(error.to_string()),
         })?;

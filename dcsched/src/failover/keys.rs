@@ -2,9 +2,9 @@
 //! file, which undoes what an earlier leader changed but never committed; after that it sends changed lines.
 
 use crate::daemon::Settings;
-use dc_net::{GuardError, SharedFile};
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
 use dc_model::layouts;
+use dc_net::{GuardError, SharedFile};
 use dcsched_store::PAYLOAD_BYTES_MAX;
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use crate::daemon::{self, Options, clock};
 use dc_config::{Config, Failover};
 use dc_model::Tick;
 use dc_model::cluster::members::HostFacts;
-use dc_spool::files::Sampler;
+use dc_sys::files::Sampler;
 use dcsched_core::failover::{Point, Report, Timing};
 use dcsched_etcd::{Credentials, Etcd};
 use xxhash_rust::xxh3::xxh3_64;

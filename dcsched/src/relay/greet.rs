@@ -4,10 +4,10 @@
 use super::nodes::Nodes;
 use super::pair::Pair;
 use super::pump::Pump;
+use dc_model::cluster::relay::{FROM_RELAYED, FromRelayed, ToRelayed};
 use dc_net::{
     BadRule, Conn, Event, Identity, LinkError, Parties, Party, Rule, Rules, Settings, Socket, connect_tcp,
 };
-use dc_model::cluster::relay::{FROM_RELAYED, FromRelayed, ToRelayed};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};

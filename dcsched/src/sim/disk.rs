@@ -3,8 +3,8 @@
 
 use super::random::Random;
 use dc_model::{JobUuid, Record};
-use dc_spool::files::Dir;
 use dc_spool::journal::{Before, Writer, read_all};
+use dc_sys::files::Dir;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};

@@ -4,10 +4,10 @@
 use crate::read::{self, Found, Records};
 use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, TYPE_EPOCH, epoch_payload};
 use crate::{ClusterUuid, StoreError, fsck, identity, layout, member, owner, running, snapshot};
-use dc_spool::files::{Dir, FileError, Op};
 use dc_spool::header::HEADER_BYTES;
 use dc_spool::journal::frame::{self, Place};
 use dc_spool::lock::Lock;
+use dc_sys::files::{Dir, FileError, Op};
 use std::path::Path;
 use std::time::SystemTime;
 

@@ -2,7 +2,7 @@
 //! and every segment with a record after it.
 
 use crate::{ClusterUuid, StoreError, layout, read, snapshot};
-use dc_spool::files::Dir;
+use dc_sys::files::Dir;
 
 /// Removes obsolete files; gives their number. What a crash leaves behind is removed by the next call.
 pub(crate) fn clean(dir: &Dir, cluster: ClusterUuid) -> Result<usize, StoreError> {

@@ -1,12 +1,11 @@
 //! Prints a journal, one record a line, as far as it can be read. The caller describes the records' contents.
 
-use crate::identity;
 use crate::read::{self, RecordRef, Tail};
 use crate::segment::TYPE_EPOCH;
-use crate::{StoreError, layout};
+use crate::{StoreError, identity, layout};
 use dc_model::codec::Reader;
-use dc_spool::files::{Dir, shown};
 use dc_spool::journal::frame;
+use dc_sys::files::{Dir, shown};
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::io::{self, Write};

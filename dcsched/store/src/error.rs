@@ -1,8 +1,8 @@
 //! Why the store cannot be opened, written or read: one line each, what, where, and what to do.
 
 use crate::ClusterUuid;
-use dc_spool::files::{FileError, shown};
 use dc_spool::header::HeaderError;
+use dc_sys::files::{FileError, shown};
 use std::path::PathBuf;
 use thiserror::Error;
 

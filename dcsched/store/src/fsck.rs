@@ -4,8 +4,8 @@
 use crate::read::{self, Tail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::{ClusterUuid, FORMAT_VERSION, StoreError, identity, layout, owner, running, snapshot};
-use dc_spool::files::{Dir, FileError, Op, TMP_PREFIX};
 use dc_spool::journal::frame;
+use dc_sys::files::{Dir, FileError, Op, TMP_PREFIX};
 use std::fmt;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;

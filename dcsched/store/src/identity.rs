@@ -3,8 +3,8 @@
 use crate::layout::{CLUSTER, DIR_MODE};
 use crate::{StoreError, snapshot};
 use dc_model::{Attempt, JobUuid, Pieces, SubtaskId};
-use dc_spool::files::{Dir, Disk, FileError, Linux, Op};
 use dc_spool::header::{FileKind, HEADER_BYTES, Header, HeaderError};
+use dc_sys::files::{Dir, Disk, FileError, Linux, Op};
 use nix::errno::Errno;
 use nix::sys::stat::fstat;
 use std::fmt;

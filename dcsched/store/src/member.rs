@@ -2,7 +2,7 @@
 //! it lacks, so it must not run alone.
 
 use crate::layout::{FILE_MODE, MEMBER};
-use dc_spool::files::{Dir, FileError};
+use dc_sys::files::{Dir, FileError};
 use std::path::Path;
 
 const BYTES_MAX: u64 = 64;

@@ -1,9 +1,9 @@
 //! One process at a time: a lock that the kernel releases when its owner ends, and a note of who that is.
 
 use crate::StoreError;
-use dc_spool::files::{Dir, shown};
 use dc_spool::layout::LOCK;
 use dc_spool::lock::{Lock, LockError};
+use dc_sys::files::{Dir, shown};
 
 /// Takes the lock, or fails with its owner; never waits.
 pub(crate) fn take(dir: &Dir) -> Result<Lock, StoreError> {

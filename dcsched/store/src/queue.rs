@@ -5,8 +5,8 @@
 use crate::segment::SEGMENT_HEADER_BYTES;
 use crate::store::Options;
 use crate::{AppendError, PAYLOAD_BYTES_MAX, StoreError};
-use dc_spool::files::FileError;
 use dc_spool::journal::FRAME_BYTES;
+use dc_sys::files::FileError;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 

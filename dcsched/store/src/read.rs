@@ -9,10 +9,10 @@
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::snapshot::{self, Snapshot, Unreadable};
 use crate::{ClusterUuid, StoreError, layout};
-use dc_spool::files::{Dir, FileError, ReadFile};
 use dc_spool::header::HeaderError;
 use dc_spool::journal::Before;
 use dc_spool::journal::frame::{self, Shared};
+use dc_sys::files::{Dir, FileError, ReadFile};
 use nix::errno::Errno;
 use std::fmt;
 

@@ -8,9 +8,9 @@ use crate::{
     owner, read, running, snapshot_thread,
 };
 use dc_model::Pieces;
-use dc_spool::files::{Dir, Disk, FileError};
 use dc_spool::journal::Before;
 use dc_spool::lock::Lock;
+use dc_sys::files::{Dir, Disk, FileError};
 use std::path::Path;
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! removes the file, so that the directory can be moved to another disk.
 
 use crate::layout::{self, FILE_MODE, RUNNING};
-use dc_spool::files::{Dir, FileError, Op, ReadFile};
+use dc_sys::files::{Dir, FileError, Op, ReadFile};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;

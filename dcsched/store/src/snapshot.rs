@@ -4,8 +4,8 @@
 use crate::{ClusterUuid, layout};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{Attempt, JobUuid, Pieces, SubtaskId};
-use dc_spool::files::{Dir, FileError};
 use dc_spool::header::{FileKind, HEADER_BYTES, Header, HeaderError};
+use dc_sys::files::{Dir, FileError};
 use thiserror::Error;
 use xxhash_rust::xxh3::Xxh3;
 

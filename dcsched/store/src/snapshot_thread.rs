@@ -6,7 +6,7 @@ use crate::snapshot::{self, Stands};
 use crate::store::SnapshotDone;
 use crate::{ClusterUuid, StoreError, clean, layout, read};
 use dc_model::Pieces;
-use dc_spool::files::Dir;
+use dc_sys::files::Dir;
 
 /// Writes the state as of record `seq`, once that record is durable.
 pub(crate) fn run(

@@ -9,8 +9,8 @@ use crate::{
     running, snapshot_thread,
 };
 use dc_model::Pieces;
-use dc_spool::files::{Dir, Disk, FileError, Linux, Op};
 use dc_spool::lock::Lock;
+use dc_sys::files::{Dir, Disk, FileError, Linux, Op};
 use nix::errno::Errno;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::os::fd::{AsFd, BorrowedFd};

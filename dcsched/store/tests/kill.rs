@@ -53,7 +53,7 @@ fn appender() {
 }
 
 fn open(dir: &Path) -> (Store, dcsched_store::Recovered) {
-    Store::open_on(Arc::new(dc_spool::files::Linux), dir, options()).unwrap()
+    Store::open_on(Arc::new(dc_sys::files::Linux), dir, options()).unwrap()
 }
 
 #[test]

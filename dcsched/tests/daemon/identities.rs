@@ -1,8 +1,8 @@
 //! dcsched's commands for keys, tokens and peers, run as a user would.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_test_support::text;
 use dc_net::{ClusterId, KeyPair, PeersFile, Role, Token, TokenState, TokensFile};
+use dc_test_support::text;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

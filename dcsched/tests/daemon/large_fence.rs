@@ -109,7 +109,7 @@ fn exchange(nodes: u32, kind: impl Fn(u32) -> Kind) -> usize {
     let launcher =
         GangLauncher { family: MpiFamily::Pmi, path: Vec::new(), timeout_ms: 60_000, verbose: false };
     let inputs = RunInputs { launcher: Some(launcher), ..RunInputs::default() }.encode();
-    let wants = Wants { inputs, ..daemon_support::wants() };
+    let wants = Wants { inputs, ..crate::harness::wants() };
     let mut began = Instant::now();
     let seen: Vec<Seen> = std::thread::scope(|scope| {
         let start = |number| {

@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
+use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::{FromClient, ToClient};
+use dc_model::{VERSIONS, Versions};
 use dc_net::{
     Admission, Conn, Endpoint, Event, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, Session, Socket,
     Token, TokensFile, UnixSeconds, connect_tcp,
 };
-use dc_model::cluster::client::WhichJob;
-use dc_model::cluster::{FromClient, ToClient};
-use dc_model::{VERSIONS, Versions};
 use std::io::Read;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;

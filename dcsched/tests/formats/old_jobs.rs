@@ -6,8 +6,8 @@
 
 use dc_model::job::{JobRecord, MergeKind};
 use dc_model::{Attempt, Bind, RestartOn, Topology};
-use dc_spool::files::Dir;
 use dc_spool::journal::{Tail, read_all};
+use dc_sys::files::Dir;
 use dcsched_core::job::{Action, Event, Job, JobPhase, JobSpec};
 
 fn old(job: &[u8], journal: &[u8]) -> (JobRecord, Job) {

@@ -427,7 +427,8 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
 /// `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on.
 #[test]
 fn no_victim_stops_in_vain_and_all_end_well() {
-    let (first, count) = (dc_test_support::random::count("DC_SEED", 0), dc_test_support::random::count("DC_SEEDS", 6));
+    let (first, count) =
+        (dc_test_support::random::count("DC_SEED", 0), dc_test_support::random::count("DC_SEEDS", 6));
     let (mut preemptions, mut failures) = (0, Vec::new());
     // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
     // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue

@@ -1,7 +1,7 @@
 //! The picture of a job's domain.
 
+use dc_domain::{Meaning, Selection};
 use dc_model::Block;
-use dc_model::domain::{Meaning, Selection};
 use dc_model::job::{DomainIdentity, DomainKind};
 
 const SIDE_MAX: u32 = 2048;
@@ -12,7 +12,7 @@ pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;
     let meaning = if identity.kind == DomainKind::Mask { Meaning::Mask } else { Meaning::Weights };
     let selection = Selection::parse(&identity.selection).ok()?;
-    let found = dc_spool::domain_file::read(&identity.file.path, meaning, selection).ok()?;
+    let found = dc_domain::file::read(&identity.file.path, meaning, selection).ok()?;
     let domain = found.file.same_content(&identity.file).then_some(found.domain)?;
     let (width, height) = (domain.nx().min(SIDE_MAX), domain.ny().min(SIDE_MAX));
     let edge =

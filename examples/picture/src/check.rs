@@ -1,8 +1,8 @@
 //! Checks a grid whose kernel wrote each cell's own index.
 
 use crate::error::PictureError;
+use dc_domain::Domain;
 use dc_merge::{Fill, check_index};
-use dc_model::domain::Domain;
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::Path;

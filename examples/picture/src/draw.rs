@@ -1,11 +1,10 @@
 //! The picture: the grid cell by cell, the northernmost row on top, and the legend below it.
 
-use crate::colours;
 use crate::error::PictureError;
-use crate::legend;
 use crate::survey::{Survey, try_open};
+use crate::{colours, legend};
 use dc_merge::value;
-use dc_spool::files::NewFile;
+use dc_sys::files::NewFile;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 

@@ -1,9 +1,9 @@
 //! What can go wrong, in one line each.
 
+use dc_domain::DomainError;
 use dc_merge::npy::NpyError;
 use dc_merge::{CheckError, FillError};
-use dc_model::domain::DomainError;
-use dc_spool::files::{FileError, shown};
+use dc_sys::files::{FileError, shown};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 

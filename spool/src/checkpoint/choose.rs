@@ -1,8 +1,8 @@
 //! Chooses what an attempt resumes from: the newest valid checkpoint of earlier attempts, and the one before.
 
 use super::{Checkpoints, list_in};
-use crate::files::FileError;
 use dc_model::{Attempt, Restart, SubtaskId};
+use dc_sys::files::FileError;
 use std::path::PathBuf;
 
 /// A checkpoint that was found valid.

@@ -2,11 +2,11 @@
 //! header, name, job, length and CRC, and appears only when all of it is right.
 
 use super::Checkpoints;
-use crate::files::{FileError, NewFile, ReadFile};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use crate::layout::{self, FILE_MODE};
 use crate::record_file::RecordError;
 use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_sys::files::{FileError, NewFile, ReadFile};
 
 /// A checkpoint being received; dropped before [`Incoming::finish`] it leaves nothing.
 #[derive(Debug)]

@@ -2,8 +2,8 @@
 
 use super::super::Region;
 use super::*;
-use crate::files::Dir;
 use dc_model::Attempt;
+use dc_sys::files::Dir;
 
 const JOB: JobUuid = JobUuid([3; 16]);
 const SUBTASK: SubtaskId = SubtaskId(4);

@@ -16,10 +16,10 @@ pub use read::Checkpoint;
 pub use regions::{Entry, REGIONS_MAX, Region, RegionMut};
 pub use set::{SETS_MAX, SetChoice};
 
-use crate::files::{Dir, FileError, Op};
 use crate::layout;
 use crate::record_file::RecordError;
 use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_sys::files::{Dir, FileError, Op};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use thiserror::Error;

@@ -1,9 +1,9 @@
 //! Removes checkpoints that no attempt will resume from. Only the starter does this.
 
 use super::{Checkpoints, list_in};
-use crate::files::{Dir, FileError};
 use crate::layout;
 use dc_model::{Restart, SubtaskId};
+use dc_sys::files::{Dir, FileError};
 
 const HELD_BYTES_MAX: u64 = 4096;
 

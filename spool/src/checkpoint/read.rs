@@ -2,11 +2,11 @@
 
 use super::regions::{ENTRY_BYTES, Entry, RegionMut, decode_count, decode_table, repeated};
 use super::{CheckpointError, Checkpoints};
-use crate::files::{Dir, shown};
 use crate::header::{FileKind, HeaderError};
 use crate::layout;
 use crate::record_file::{PIECE_BYTES, RecordError, RecordFile};
 use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_sys::files::{Dir, shown};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;

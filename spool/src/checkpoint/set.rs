@@ -2,9 +2,9 @@
 //! exist and are valid; the ranks of a gang never resume from different sets.
 
 use super::{Checkpoints, Found, list_in};
-use crate::files::{Dir, FileError};
 use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
+use dc_sys::files::{Dir, FileError};
 use std::collections::BTreeMap;
 
 /// The most sets that a node keeps while a gang runs.

@@ -1,10 +1,10 @@
 //! Writing, choosing and pruning on a real disk, and on one that fails.
 
 use super::*;
-use crate::fakes::{FailingDisk, Fault};
-use crate::files::TMP_PREFIX;
 use crate::header::HeaderError;
 use dc_model::Attempt;
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::TMP_PREFIX;
 use nix::errno::Errno;
 use std::path::Path;
 use std::sync::Arc;
@@ -251,7 +251,7 @@ fn a_disk_that_fails_leaves_the_one_before() {
             let after = names(dir.path());
             met += 1;
             let error = result.unwrap_err();
-            let renamed = disk.calls().iter().any(|call| call.op == crate::files::Op::Rename);
+            let renamed = disk.calls().iter().any(|call| call.op == dc_sys::files::Op::Rename);
             if renamed {
                 // In sight, but whole: its state is unknown to the writer, not to a reader.
                 assert!(after == before || good.open_verified(SUB, at(1, 2)).is_ok(), "{error}");

@@ -3,13 +3,13 @@
 
 use super::regions::{ENTRY_BYTES, Entry, REGIONS_MAX, Region, encode_count, encode_table, repeated};
 use super::{CheckpointError, Checkpoints};
-use crate::files::{Dir, FileError, NewFile, Op};
 use crate::header::{FileKind, Header};
 use crate::layout::{self, DIR_MODE, FILE_MODE};
 use crate::record_file::PIECE_BYTES;
 #[cfg(test)]
 use dc_model::JobUuid;
 use dc_model::{Restart, SubtaskId};
+use dc_sys::files::{Dir, FileError, NewFile, Op};
 use std::io::Read;
 use std::sync::PoisonError;
 

@@ -2,8 +2,8 @@
 
 use super::Failed;
 use dc_model::{Attempt, Restart, SubtaskId};
-use dc_spool::files::Dir;
 use dc_spool::layout;
+use dc_sys::files::Dir;
 use std::collections::BTreeMap;
 
 /// The files of one subtask, each with its length in bytes, from the oldest to the newest.

@@ -3,12 +3,12 @@
 use super::Failed;
 use dc_model::JobUuid;
 use dc_model::job::JobRecord;
-use dc_spool::files::Dir;
 use dc_spool::header::{FileKind, Header};
 use dc_spool::job::{self, JobError};
 use dc_spool::journal::{self, Found};
 use dc_spool::kernel::by_hand_job;
 use dc_spool::layout;
+use dc_sys::files::Dir;
 use std::path::Path;
 
 pub struct Place {

@@ -9,9 +9,9 @@ pub use codec::{COST_BYTES_MAX, ENTRIES_MAX, decode, encode};
 pub use store::{CostDir, KERNELS_MAX};
 pub use times::{decode_times, encode_times};
 
-use crate::files::{FileError, shown};
 use dc_model::CostSums;
 use dc_model::job::ContentHash;
+use dc_sys::files::{FileError, shown};
 use std::path::PathBuf;
 use thiserror::Error;
 

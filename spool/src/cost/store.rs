@@ -4,11 +4,11 @@
 use super::codec::{self, COST_BYTES_MAX, Refused, VERSION};
 use super::times::{self, TIMES_BYTES_MAX};
 use super::{CostError, CostKey, KernelCost};
-use crate::files::{Dir, FileError, Locked, Op, TMP_PREFIX};
 use crate::layout::{DIR_MODE, FILE_MODE};
 use dc_model::CostSums;
 use dc_model::cost::Measurements;
 use dc_model::job::ContentHash;
+use dc_sys::files::{Dir, FileError, Locked, Op, TMP_PREFIX};
 use nix::errno::Errno;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};

@@ -3,9 +3,9 @@
 
 use super::samples::records;
 use super::{Before, JournalError, Tail, Writer, read_all};
-use crate::files::Dir;
 use crate::layout;
 use dc_model::{JobUuid, Record};
+use dc_sys::files::Dir;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 

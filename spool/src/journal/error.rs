@@ -1,8 +1,8 @@
 //! Why a journal cannot be written or read.
 
-use crate::files::FileError;
 use crate::header::HeaderError;
 use crate::layout;
+use dc_sys::files::FileError;
 use thiserror::Error;
 
 /// Why a journal cannot be written or read. Nothing was changed on disk by reading.

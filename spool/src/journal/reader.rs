@@ -6,14 +6,13 @@
 //! part of the last batch, which was never acknowledged and whose blocks may have reached the disk in any
 //! order.
 
-use super::JournalError;
-use super::codec;
 use super::frame::{self, PAYLOAD_BYTES_MAX, Shared};
 use super::segment::{self, Before, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
-use crate::files::{Dir, FileError};
+use super::{JournalError, codec};
 use crate::header::HeaderError;
 use crate::layout;
 use dc_model::{JobUuid, Record};
+use dc_sys::files::{Dir, FileError};
 use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,9 +5,9 @@
 use super::frame::{self, FRAME_BYTES, PAYLOAD_BYTES_MAX, Shared};
 use super::segment::{self, Before, SEGMENT_HEADER_BYTES};
 use super::{JournalError, codec, read_all};
-use crate::files::Dir;
 use crate::layout;
 use dc_model::{JobUuid, Record};
+use dc_sys::files::Dir;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, fstatfs};
 use std::fs::File;
 use std::os::unix::fs::FileExt;

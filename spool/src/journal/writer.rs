@@ -4,9 +4,9 @@
 use super::JournalError;
 use super::frame::{self, Shared};
 use super::segment::{self, Before, SEGMENT_BYTES_MAX};
-use crate::files::{Dir, FileError, Op};
 use crate::layout;
 use dc_model::{JobUuid, Record};
+use dc_sys::files::{Dir, FileError, Op};
 use nix::errno::Errno;
 use std::fs::File;
 use std::os::fd::AsFd;

@@ -4,8 +4,8 @@ use super::super::reader::{Tail, read_all};
 use super::super::samples::records;
 use super::super::segment::SEGMENT_HEADER_BYTES;
 use super::*;
-use crate::fakes::{FailingDisk, Fault};
 use dc_model::{Attempt, SubtaskId};
+use dc_sys::fakes::{FailingDisk, Fault};
 use std::sync::Arc;
 
 const JOB: JobUuid = JobUuid(*b"0123456789abcdef");
@@ -70,7 +70,7 @@ fn a_full_disk_is_told_while_the_ends_can_still_be_written() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("full");
     std::fs::create_dir(&path).unwrap();
-    let disk = Arc::new(crate::fakes::FullDisk::after_allocations(1));
+    let disk = Arc::new(dc_sys::fakes::FullDisk::after_allocations(1));
     let dir = Dir::open_on(disk, &path).unwrap();
     let mut writer = Writer::create(&dir, JOB, 1, Before::default()).unwrap();
     let mut seq = 0;

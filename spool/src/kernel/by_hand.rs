@@ -4,10 +4,10 @@
 //! `by-hand` is one line: `dc-by-hand 1 UUID CRC`, where CRC is the CRC-32C of what is before it, in hexadecimal.
 
 use crate::checkpoint::Checkpoints;
-use crate::files::{Dir, Disk, FileError, Locked, Op, shown};
 use crate::layout::{CKPT, DIR_MODE, FILE_MODE, JOB, RESULT};
 use crate::result::Results;
 use dc_model::{Attempt, JobUuid, SubtaskId};
+use dc_sys::files::{Dir, Disk, FileError, Locked, Op, shown};
 use nix::errno::Errno;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

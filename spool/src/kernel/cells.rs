@@ -3,8 +3,8 @@
 
 use super::{Kernel, KernelError, size_limit};
 use crate::result::{Description, Dtype, Head, Layout};
+use dc_domain::{Halo, HaloBlock};
 use dc_model::Block;
-use dc_model::domain::{Halo, HaloBlock};
 use std::io::Read;
 
 impl Kernel {
@@ -97,7 +97,7 @@ impl Kernel {
         let mut data = Vec::new();
         input
             .read_to_end(&mut data)
-            .map_err(|error| crate::files::FileError::io(crate::files::Op::Read, named.as_ref(), error))?;
+            .map_err(|error| dc_sys::files::FileError::io(dc_sys::files::Op::Read, named.as_ref(), error))?;
         self.result(dtype, layout, values_per_cell, &data)
     }
 

@@ -2,9 +2,9 @@
 
 use super::error::DomainWhy;
 use super::{Kernel, KernelError};
-use crate::domain_file::{self, DomainFileError};
+use dc_domain::file::DomainFileError;
+use dc_domain::{Domain, Meaning, Selection, file};
 use dc_model::Block;
-use dc_model::domain::{Domain, Meaning, Selection};
 use std::path::Path;
 
 impl Kernel {
@@ -15,7 +15,7 @@ impl Kernel {
         if self.env.job.is_none() {
             let why = |why| KernelError::Domain { path: path.to_owned(), why };
             let (file, selection) =
-                domain_file::split(path).map_err(|error| why(DomainWhy::Read(error.to_string())))?;
+                file::split(path).map_err(|error| why(DomainWhy::Read(error.to_string())))?;
             self.domain = Some(read(&file, Meaning::AsFound, selection).map_err(why)?);
             self.env.domain = Some(file);
         }
@@ -124,7 +124,7 @@ fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<Domain, D
     if !is_file {
         return Err(DomainWhy::Read("it is not a regular file".to_owned()));
     }
-    match domain_file::read_domain(path, meaning, selection) {
+    match file::read_domain(path, meaning, selection) {
         Ok(domain) => Ok(domain),
         Err(DomainFileError::Read(error)) => Err(DomainWhy::Read(error.to_string())),
         Err(DomainFileError::Format(error)) => Err(error.into()),

@@ -1,6 +1,6 @@
 //! Parses the environment of a rank; dc-kernel(7) lists the variables.
 
-use dc_model::domain::{Halo, Meaning, Selection};
+use dc_domain::{Halo, Meaning, Selection};
 use dc_model::{Attempt, Block, JobUuid, Rank, SubtaskId};
 use std::ffi::OsString;
 use std::fmt;

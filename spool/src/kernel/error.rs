@@ -2,11 +2,11 @@
 
 use super::{ByHandError, EnvError};
 use crate::checkpoint::CheckpointError;
-use crate::files::{FileError, shown};
 use crate::record_file::RecordError;
 use crate::result::{Head, HeadError, ResultError};
-use dc_model::domain::DomainError;
+use dc_domain::DomainError;
 use dc_model::{Attempt, Block, Restart};
+use dc_sys::files::{FileError, shown};
 use std::path::PathBuf;
 use thiserror::Error;
 

@@ -2,8 +2,8 @@
 
 use super::{Kernel, KernelError};
 use crate::result::{Dtype, Head, Layout};
+use dc_domain::Meaning;
 use dc_model::Block;
-use dc_model::domain::Meaning;
 
 impl Kernel {
     /// Like [`Kernel::result`], for an array of the given `shape`, the last axis contiguous. In a job that

@@ -36,7 +36,7 @@ fn kernel(dir: &Path, more: &[(&'static str, &str)]) -> Kernel {
     let env = Environment::read(|name| {
         vars.iter().find(|(known, _)| *known == name).map(|(_, value)| OsString::from(*value))
     });
-    Kernel::new(env.unwrap(), Arc::new(crate::files::Linux))
+    Kernel::new(env.unwrap(), Arc::new(dc_sys::files::Linux))
 }
 
 fn count(kernel: &mut Kernel, layout: Layout, values_per_cell: u32, values: usize) -> Result<Head, String> {

@@ -28,7 +28,7 @@ fn kernel(dir: &Path, attempt: &str, list: &str, more: &[(&'static str, &str)]) 
     ];
     vars.extend_from_slice(more);
     let get = |name| vars.iter().find(|(known, _)| *known == name).map(|(_, value)| OsString::from(value));
-    Kernel::new(Environment::read(get).unwrap(), Arc::new(crate::files::Linux))
+    Kernel::new(Environment::read(get).unwrap(), Arc::new(dc_sys::files::Linux))
 }
 
 #[test]

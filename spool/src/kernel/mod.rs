@@ -20,10 +20,10 @@ pub use error::{DomainWhy, KernelError};
 pub use pace::Pace;
 
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
-use crate::files::{Disk, Linux};
 use crate::progress::Slot;
-use dc_model::domain::Domain;
+use dc_domain::Domain;
 use dc_model::{Attempt, Rank, Restart, Step, SubtaskId};
+use dc_sys::files::{Disk, Linux};
 use list::List;
 use std::io::Read;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Kernel {
         checkpoint.restore(regions)?;
         let step = checkpoint.restart().step;
         if self.env.job.is_none() {
-            let dir = crate::files::shown(&self.env.spool);
+            let dir = dc_sys::files::shown(&self.env.spool);
             eprintln!(
                 "dc: resuming from step {step} of an earlier run in {dir}; remove it to start from \
                  scratch"

@@ -3,8 +3,8 @@
 
 use super::{Kernel, KernelError, by_hand};
 use crate::checkpoint::Checkpoint;
-use crate::files::shown;
 use dc_model::Restart;
+use dc_sys::files::shown;
 use std::path::Path;
 
 impl Kernel {

@@ -3,10 +3,10 @@
 use super::by_hand::{self, Claim};
 use super::{Kernel, KernelError};
 use crate::checkpoint::Checkpoints;
-use crate::files::Dir;
 use crate::layout::RESULT;
 use crate::result::Results;
 use dc_model::Attempt;
+use dc_sys::files::Dir;
 use std::sync::Arc;
 
 #[derive(Debug)]

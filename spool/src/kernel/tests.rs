@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::checkpoint::Checkpoints;
-use crate::fakes::{FailingDisk, Fault};
-use crate::files::Dir;
 use crate::layout;
 use crate::progress::Slots;
 use crate::result::{Dtype, Layout};
 use dc_model::{Block, JobUuid};
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::Dir;
 use nix::errno::Errno;
 use std::ffi::OsString;
 use std::os::fd::{AsFd, AsRawFd};

@@ -2,7 +2,7 @@
 //! Such a result has the layout `bytes`, and begins with its description; docs/spool-format.md has the format.
 
 use super::{Dtype, Head, Layout};
-use dc_model::netcdf::Attribute;
+use dc_domain::netcdf::Attribute;
 use dc_model::shown::shown;
 use serde_json::Value;
 use std::io::Read;

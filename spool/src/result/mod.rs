@@ -2,21 +2,20 @@
 //! format. The journal alone decides which of them count.
 
 mod description;
-mod dtype;
 mod head;
 mod read;
 mod write;
 
+pub use dc_domain::dtype::{Dtype, Layout};
 pub use description::{Axis, Description, Variable};
-pub use dtype::{Dtype, Layout};
 pub use head::{Head, HeadError};
 pub use read::{Payload, Reader};
 pub use write::Writer;
 
-use crate::files::{Dir, FileError};
 use crate::layout;
 use crate::record_file::RecordError;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
+use dc_sys::files::{Dir, FileError};
 use thiserror::Error;
 
 /// Why a result was not written.

@@ -1,11 +1,11 @@
 //! Reads a result: checks its name and job, and verifies it as a whole or while it is streamed.
 
 use super::{Head, Results};
-use crate::files::{Dir, FileError, ReadFile};
 use crate::header::{FileKind, HeaderError};
 use crate::layout;
 use crate::record_file::{RecordError, RecordFile};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
+use dc_sys::files::{Dir, FileError, ReadFile};
 use std::fs::File;
 use std::io;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Results on a real disk: read back, damaged at every byte, swapped, on a disk that fails.
 
 use super::*;
-use crate::fakes::{FailingDisk, Fault};
-use crate::files::TMP_PREFIX;
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::TMP_PREFIX;
 use nix::errno::Errno;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,7 @@ fn a_disk_that_fails_leaves_the_one_before() {
         let disk = Arc::new(FailingDisk::new(first, fault, persistent));
         put(&on_disk(disk.clone(), dir.path()), ATTEMPT, &DATA).unwrap_err();
         let left = good.open_verified(SUB, ATTEMPT).unwrap().meta().len;
-        let renamed = disk.calls().iter().any(|call| call.op == crate::files::Op::Rename);
+        let renamed = disk.calls().iter().any(|call| call.op == dc_sys::files::Op::Rename);
         assert!(left == 4 || renamed, "call {first}, {fault:?}");
         let names = std::fs::read_dir(dir.path().join(layout::RESULT)).unwrap();
         let tmp =

@@ -1,11 +1,11 @@
 //! Writes a result, from memory or piece by piece. The file appears only when it is complete and on disk.
 
 use super::{Dtype, Head, Layout, ResultError, Results};
-use crate::files::{FileError, NewFile, Op};
 use crate::header::{FileKind, Header};
 use crate::layout::{self, FILE_MODE};
 use crate::record_file::PIECE_BYTES;
 use dc_model::{Attempt, ResultMeta, SubtaskId};
+use dc_sys::files::{FileError, NewFile, Op};
 use std::io::Read;
 
 /// A result being written; dropped before [`Writer::finish`] it leaves nothing.

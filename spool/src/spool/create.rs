@@ -11,12 +11,12 @@
 //! The empty directories `ckpt` and `result` are not synced themselves: there is nothing in them to lose.
 
 use super::{Spool, SpoolError, absolute, exists, remove};
-use crate::files::{Dir, Disk, FileError, Linux, Op};
 use crate::job::{self};
 use crate::journal::{Before, Writer};
 use crate::layout;
 use crate::lock::{Lock, LockError};
 use dc_model::job::JobRecord;
+use dc_sys::files::{Dir, Disk, FileError, Linux, Op};
 use std::fs::FileType;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};

@@ -7,13 +7,13 @@ mod used;
 pub use remove::Removed;
 pub use used::used_attempts;
 
-use crate::files::{Dir, Disk, FileError, Linux, Op, shown};
 use crate::job::{self, JobError};
 use crate::journal::{self, JournalError, Replay, Writer};
 use crate::layout;
 use crate::lock::{Lock, LockError};
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, SubtaskId};
+use dc_sys::files::{Dir, Disk, FileError, Linux, Op, shown};
 use nix::errno::Errno;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Removes a job's directory: only dc's files, known by name and place; anything else stays and is reported.
 
-use crate::files::{Dir, Entry, FileError, Kind, TMP_PREFIX};
 use crate::layout;
+use dc_sys::files::{Dir, Entry, FileError, Kind, TMP_PREFIX};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 

@@ -1,9 +1,9 @@
 //! A job's directory: created with every call failing in turn, resumed, removed.
 
 use super::*;
-use crate::fakes::{FailingDisk, Fault};
 use crate::journal::Tail;
 use dc_model::Record;
+use dc_sys::fakes::{FailingDisk, Fault};
 use std::os::unix::fs::PermissionsExt;
 
 fn job() -> JobRecord {

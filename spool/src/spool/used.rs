@@ -1,8 +1,8 @@
 //! Which attempts have left files in a job's directory.
 
-use crate::files::{Dir, FileError};
 use crate::layout;
 use dc_model::{Attempt, SubtaskId};
+use dc_sys::files::{Dir, FileError};
 use std::collections::BTreeMap;
 
 /// The last attempt of each subtask that has left a checkpoint or a result.

@@ -26,7 +26,7 @@ fn record() -> JobRecord {
     let named = Subtask { name: Some("no\u{1b}rth".into()), ..Subtask::plain(5, 1) };
     JobRecord {
         name: "ocean".to_owned(),
-        kernel: dc_spool::hash::identify_bytes(Path::new("/bin/k"), b"k"),
+        kernel: dc_sys::hash::identify_bytes(Path::new("/bin/k"), b"k"),
         argv: vec![b"./k".to_vec(), b"a\nb".to_vec()],
         env: Vec::new(),
         options: JobOptions { ranks: 2, keep: true, ..JobOptions::default() },
@@ -203,7 +203,7 @@ fn verify_misses_what_was_committed_and_is_gone_or_another() {
         out.contains("bad: result/00000000-a000001.result is missing, though it was committed\n"),
         "{out}"
     );
-    let dir = dc_spool::files::Dir::open(&job.path).unwrap();
+    let dir = dc_sys::files::Dir::open(&job.path).unwrap();
     let results = Results::open(&dir, JOB).unwrap();
     let mut result = results.writer(SubtaskId(0), Attempt(1), Dtype::F8, Layout::Effective, 1).unwrap();
     result.append(&[2; 40]).unwrap();

@@ -1,12 +1,12 @@
 //! dcspool as a shell kernel uses it: by hand, and as a rank of a job.
 #![allow(clippy::unwrap_used)]
 
-use dc_test_support::text;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_spool::checkpoint::{Checkpoints, Region};
-use dc_spool::files::Dir;
 use dc_spool::progress::Slots;
 use dc_spool::result::{Dtype, Layout, Results};
+use dc_sys::files::Dir;
+use dc_test_support::text;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsFd, AsRawFd};

@@ -1,6 +1,6 @@
 //! Directories for decoders that read files: in memory if possible, one per thread, for speed.
 
-use dc_spool::files::Dir;
+use dc_sys::files::Dir;
 use std::path::Path;
 use tempfile::TempDir;
 

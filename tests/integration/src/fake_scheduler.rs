@@ -1,11 +1,11 @@
 //! A scripted scheduler: a thread on a Unix socket that speaks the cluster's protocol, and decides nothing.
 
-use dc_test_support::link::settings;
-use dc_net::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::client::{FROM_CLIENT, FromClient, RecordBytes, ToClient, WhichJob};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, Record};
+use dc_net::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_test_support::link::settings;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use crate::violation::Violation;
 use crate::work::{Kind, SubmitCommand};
 use dc_model::cluster::{ClusterRecord, When};
 use dc_model::{Outcome, SubtaskId, Tick, exit};
-use dcd::starter::rules::STORY_LEASES;
+use dc_starter::rules::STORY_LEASES;
 
 /// Jobs that have not ended by then are stuck.
 const ENOUGH: Tick = FAULTS_END + 3600 * SECOND;

@@ -10,8 +10,9 @@ use crate::run::{LEASE, SECOND, SIGKILL};
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Known, KnownPhase, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId, Tick};
-use dcd::starter::client::Event;
-use dcd::starter::rules::{self, Act, Ledger, State};
+use dc_starter::client::Event;
+use dc_starter::rules;
+use dc_starter::rules::{Act, Ledger, State};
 use dcsched::sim::Random;
 use std::collections::BTreeMap;
 

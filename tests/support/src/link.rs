@@ -1,7 +1,7 @@
 //! Connections of fake schedulers, nodes and commands.
 
-use dc_net::{Parties, Party, Rule, Rules, Settings};
 use dc_model::cluster::Kind;
+use dc_net::{Parties, Party, Rule, Rules, Settings};
 use std::sync::Arc;
 
 /// Accepts the messages of these tables from these parties. The send queue takes the largest message.

@@ -57,7 +57,10 @@ mod tests {
         let passed = run("", list.path());
         let said = String::from_utf8(passed.stderr).unwrap();
         assert!(passed.status.success());
-        assert!(said.starts_with("skipped: skip::tests::lacks_a_tool: needs a tool (tests/support/"), "{said}");
+        assert!(
+            said.starts_with("skipped: skip::tests::lacks_a_tool: needs a tool (tests/support/"),
+            "{said}"
+        );
         run("", list.path());
         assert_eq!(std::fs::read_to_string(list.path()).unwrap(), said.repeat(2));
         assert_eq!(run("true", list.path()).status.code(), Some(101));

@@ -2,9 +2,9 @@
 
 use super::Plan;
 use super::owed::Owed;
-use dc_node_client::client::Stream;
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::wire::OutputAt;
+use dc_node_client::client::Stream;
 use std::time::{Duration, Instant};
 
 /// Pause between two tries to reach a node: the first, and the longest.

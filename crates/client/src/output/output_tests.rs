@@ -6,14 +6,14 @@ use crate::nodes::Unreached;
 use crate::output::Missing;
 use crate::output::Streams;
 use crate::replica::Lane;
-use dc_node_client::client::Stream;
-use dc_net::{
-    Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
-};
 use dc_model::cluster::NodeState;
 use dc_model::cluster::peer::{FROM_PEER, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FrameBuffer, OutputAt, ToStarter};
 use dc_model::{Attempt, JobUuid, Rank};
+use dc_net::{
+    Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
+};
+use dc_node_client::client::Stream;
 use std::io::Read;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -104,7 +104,8 @@ impl Reach for Made {
         }
         let path = self.dir.path().join(number.to_string());
         let listener = LocalListener::bind(&path, LocalPolicy::Own).unwrap();
-        let stream = Stream::dial(&dc_node_client::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
+        let stream =
+            Stream::dial(&dc_node_client::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
         let from = Parties::of(&[Party::Local]);
         let rule = |(kind, _, bytes): &(u8, &str, usize)| Rule { kind: *kind, from, body_bytes_max: *bytes };

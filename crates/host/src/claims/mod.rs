@@ -8,7 +8,7 @@ mod view;
 pub use content::{NAME_BYTES_MAX, Says, WITHIN_MAX};
 pub use view::{Neighbour, crowd, overlapping};
 
-use dc_spool::files::Locked;
+use dc_sys::files::Locked;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, mkdirat};

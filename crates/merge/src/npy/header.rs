@@ -1,9 +1,9 @@
 //! The header of an `.npy` file for results: little-endian, in C order. `dc_model::npy` parses it.
 
 use super::{NpyError, data_bytes};
-use crate::Dtype;
-use crate::value;
-use dc_model::npy::{self as bytes, DIMENSIONS_MAX, FIRST_BYTES, HeaderError, MAGIC};
+use crate::{Dtype, value};
+use dc_domain::npy as bytes;
+use dc_domain::npy::{DIMENSIONS_MAX, FIRST_BYTES, HeaderError, MAGIC};
 use std::fmt::Write as _;
 use std::io::Read;
 

@@ -1,9 +1,8 @@
 //! Reads an `.npy` grid row by row, so that a file of any size needs only the memory of one row.
 
 use super::{Header, NpyError, header};
-use crate::Dtype;
-use crate::value;
-use dc_model::npy::HeaderError;
+use crate::{Dtype, value};
+use dc_domain::npy::HeaderError;
 use std::io::{ErrorKind, Read};
 
 /// A grid being read, from its first row on.

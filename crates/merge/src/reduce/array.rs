@@ -2,7 +2,7 @@
 
 use crate::npy::{self, NpyError};
 use crate::{Dtype, Layout, MergeError, Part};
-use dc_model::npy::HeaderError;
+use dc_domain::npy::HeaderError;
 use dc_spool::result::Reader;
 use std::fmt;
 use std::io::{self, Read};
@@ -38,7 +38,7 @@ impl Array {
         let (header, data_bytes) = header.map_err(|error| match error {
             NpyError::Io(error) => part.unusable(error),
             NpyError::Header(HeaderError::Magic) => no_array(part, "is opaque bytes"),
-            _ if reader.meta().len < dc_model::npy::FIRST_BYTES as u64 => no_array(part, "is opaque bytes"),
+            _ if reader.meta().len < dc_domain::npy::FIRST_BYTES as u64 => no_array(part, "is opaque bytes"),
             error => no_array(part, error),
         })?;
         let values = data_bytes / header.dtype.bytes() as u64;

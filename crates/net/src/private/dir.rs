@@ -1,6 +1,6 @@
 //! The directory of a private scheduler or node: on this host, locked while its process lives, removed after it.
 
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};

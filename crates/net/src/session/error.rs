@@ -4,7 +4,7 @@ use crate::fingerprint::Fingerprint;
 use crate::frames::FrameError;
 use crate::join::JoinRefused;
 use crate::peers::Refused;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::io;
 use thiserror::Error;
 

@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
-use dc_test_support::wait::DEADLINE;
 use dc_net::*;
+use dc_test_support::wait::DEADLINE;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

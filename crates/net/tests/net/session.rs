@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
-use dc_net::*;
 use dc_model::Versions;
+use dc_net::*;
 use proptest::prelude::*;
 use std::os::unix::net::UnixStream;
 

@@ -99,7 +99,7 @@ fn on_linux_4_18_a_job_is_started_signalled_and_killed() {
     host.configure(&format!("cgroup = {parent}\n"));
     let (came, _) = host.start(&start(ANN));
     let state = || fs::read_to_string(format!("/proc/{}/stat", came.pid)).unwrap();
-    let kill = |uid, signal| Request { signal, ..common::request(Verb::Kill, uid, 1) };
+    let kill = |uid, signal| Request { signal, ..crate::harness::request(Verb::Kill, uid, 1) };
 
     let old =
         "/usr/bin/strace -qq -u dc -o /dev/null -e inject=openat2,close_range,pidfd_send_signal:error=ENOSYS";

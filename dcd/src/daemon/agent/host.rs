@@ -1,9 +1,9 @@
 //! All I/O that the agent needs. dcd implements it with the system, the cluster simulator with a model.
 
-use crate::starter::client::{ConnectError, Event, JobDir, Lost};
 use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
+use dc_starter::client::{ConnectError, Event, JobDir, Lost};
 use std::fmt::Debug;
 
 /// The control connection to a starter. Dropping it closes it.

@@ -2,11 +2,11 @@
 
 use super::job::{Job, Want};
 use super::{Agent, Host, Open, Refusal, Talk};
-use crate::starter::client::ConnectError;
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use dc_model::shown::plain;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
+use dc_starter::client::ConnectError;
 use std::path::PathBuf;
 use tracing::{debug, info, warn};
 

@@ -11,10 +11,10 @@ mod protocol;
 
 pub use host::{Channel, Cleanup, Host, Refusal};
 
-use crate::starter::client::JobDir;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
 use dc_model::{CpuSet, JobUuid};
+use dc_starter::client::JobDir;
 use job::Job;
 use lease::Lease;
 use leftovers::Leftovers;

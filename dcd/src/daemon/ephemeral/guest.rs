@@ -1,7 +1,7 @@
 //! What differs on a host that dc only visits: the user, some variables, and the way to other nodes.
 
-use dc_net::private::{Origin, Tunnel, digest_of_variable};
 use dc_model::cluster::data::NodeAddress;
+use dc_net::private::{Origin, Tunnel, digest_of_variable};
 use nix::unistd::{User, geteuid};
 use std::collections::BTreeMap;
 use std::ffi::OsString;

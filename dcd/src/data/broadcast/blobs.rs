@@ -2,10 +2,10 @@
 //! to several users. Files are verified on arrival; the least recently used are evicted when space runs out.
 //! Jobs get hard links or copies, so eviction does not affect them.
 
-use crate::starter::transfer::job_files::JOB_FILE_MODE;
 use dc_model::cluster::files::hex;
 use dc_spool::Spool;
-use dc_spool::files::{Dir, FileError, NewFile, ReadFile};
+use dc_starter::transfer::job_files::JOB_FILE_MODE;
+use dc_sys::files::{Dir, FileError, NewFile, ReadFile};
 use nix::unistd::geteuid;
 use std::fs::File;
 use std::path::{Path, PathBuf};

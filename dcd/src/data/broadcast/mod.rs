@@ -6,13 +6,13 @@ mod blobs;
 pub(crate) use blobs::Blobs;
 
 use super::nodes::Nodes;
+use dc_model::cluster::data::{FromData, NodeAddress, ToData};
+use dc_model::codec::DecodeError;
+use dc_net::Sha256;
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
 use dc_node_client::line::{Line, LineError};
 use dc_node_client::tree::{Progress, Upload, branches, cut, give};
-use dc_net::Sha256;
-use dc_model::cluster::data::{FromData, NodeAddress, ToData};
-use dc_model::codec::DecodeError;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) fn take(
     bytes: u64,
     below: &[NodeAddress],
 ) -> Result<(), LineError> {
-    let refused = |error: dc_spool::files::FileError| cut(error.to_string());
+    let refused = |error: dc_sys::files::FileError| cut(error.to_string());
     if let Some(file) = blobs.open(&hash).filter(|file| file.len_bytes() == bytes) {
         line.say(&ToData::Length(None))?;
         let upload =
@@ -116,7 +116,7 @@ fn pass_on<'a>(
 pub(super) fn send(line: &mut Line<'_>, blobs: &Blobs, hash: &[u8; 32]) -> Result<(), LineError> {
     let Some(file) = blobs.open(hash) else { return line.say(&ToData::Length(None)) };
     line.say(&ToData::Length(Some(file.len_bytes())))?;
-    crate::starter::transfer::answers::pieces(&file, &mut |piece| line.say(&ToData::Piece(piece)))
+    dc_starter::transfer::answers::pieces(&file, &mut |piece| line.say(&ToData::Piece(piece)))
 }
 
 /// Makes sure that a file is on this node: if it is missing, the other nodes are asked one after another.

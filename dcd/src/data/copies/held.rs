@@ -2,9 +2,9 @@
 //! The offer reaches the gang's other nodes only when all its files are copied. No I/O.
 
 use super::backlog::CopyItem;
-use crate::starter::safe_sets::SetPart;
 use dc_model::wire::Fence;
 use dc_model::{Restart, SubtaskId};
+use dc_starter::safe_sets::SetPart;
 use std::collections::BTreeMap;
 
 #[derive(Default, Debug)]

@@ -22,13 +22,13 @@ pub(crate) use store::{ResultOwner, Store, StoredCopy};
 
 use super::nodes::Nodes;
 use crate::data::mailbox::Mailbox;
-use crate::starter::client::{JobDir, JobDirs, Life};
-use crate::starter::safe_sets::SetPart;
-use crate::starter::transfer::hear_changes;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::job::JobRecord;
 use dc_model::wire::Fence;
 use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_starter::client::{JobDir, JobDirs, Life};
+use dc_starter::safe_sets::SetPart;
+use dc_starter::transfer::hear_changes;
 use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

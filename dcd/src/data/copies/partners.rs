@@ -6,14 +6,14 @@
 use super::super::nodes::Nodes;
 use super::backlog::CopyItem;
 use super::store::{ResultOwner, Store};
-use crate::starter::client::JobDirs;
-use crate::starter::transfer::location::{UP_NS, upload};
+use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
+use dc_model::{JobUuid, VERSION_7};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
 use dc_node_client::line::{Line, LineError};
-use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
-use dc_model::{JobUuid, VERSION_7};
 use dc_spool::layout;
+use dc_starter::client::JobDirs;
+use dc_starter::transfer::location::{UP_NS, upload};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};

@@ -2,8 +2,8 @@
 //! and change the files at any time: so reports are bounded, nothing here waits for the user's processes, and
 //! the partner verifies what it receives.
 
-use crate::starter::transfer::changes::Key;
 use dc_model::{JobUuid, Restart};
+use dc_starter::transfer::changes::Key;
 use std::collections::BTreeMap;
 
 /// Limit of subtasks whose checkpoints are tracked: more than a node runs.

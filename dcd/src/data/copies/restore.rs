@@ -4,14 +4,14 @@
 
 use super::super::nodes::Nodes;
 use super::store::Store;
-use crate::starter::client::{JobDir, JobDirs};
-use crate::starter::transfer::location::{Location, copy};
-use dc_node_client::clock;
-use dc_node_client::line::LineError;
-use dc_net::Conn;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_net::Conn;
+use dc_node_client::clock;
+use dc_node_client::line::LineError;
 use dc_spool::layout;
+use dc_starter::client::{JobDir, JobDirs};
+use dc_starter::transfer::location::{Location, copy};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};

@@ -2,12 +2,11 @@
 //! results, the last two checkpoints of each subtask, and those that its gang holds. Removed when the job is forgotten, or
 //! after a day without a request.
 
-use crate::starter::client::JobDir;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::Spool;
 use dc_spool::checkpoint::{Checkpoints, Incoming};
-use dc_spool::files::{Dir, FileError, NewFile};
-use dc_spool::layout;
+use dc_spool::{Spool, layout};
+use dc_starter::client::JobDir;
+use dc_sys::files::{Dir, FileError, NewFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -2,17 +2,17 @@
 //! started, by process id. Every wait has a deadline and says what it waited for.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_test_support::process::tagged;
-use dc_test_support::sample::{self, new_job};
-use dc_test_support::wait::{holds_within, within};
-use dc_net::{
-    Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, LocalListener, LocalPolicy,
-    Name, Party, Peer, PeersFile, Role, Session, Settings, Socket, UnixSeconds,
-};
 use dc_model::cluster::node::{FROM_NODE, FromNode, Held, Register, ToNode};
 use dc_model::job::JobRecord;
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Sink, StreamPlan, ToStarter};
 use dc_model::{Attempt, JobUuid, Outcome};
+use dc_net::{
+    Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, LocalListener, LocalPolicy,
+    Name, Party, Peer, PeersFile, Role, Session, Settings, Socket, UnixSeconds,
+};
+use dc_test_support::process::tagged;
+use dc_test_support::sample::{self, new_job};
+use dc_test_support::wait::{holds_within, within};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -488,7 +488,7 @@ impl Drop for Node {
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
                 let _ = dc_host::sweep::sweep_job_in(job, &entry.path());
-                let _ = dcd::starter::client::clean_up(job, &entry.path());
+                let _ = dc_starter::client::clean_up(job, &entry.path());
             }
         }
     }

@@ -5,11 +5,11 @@
 pub mod proc;
 pub mod served;
 
-pub use dc_test_support::sample::shell;
-use dc_test_support::sample::{new_job, shell_hello};
 use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Output, ToStarter};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
-use dcd::starter::spawn::Starter;
+use dc_starter::spawn::Starter;
+pub use dc_test_support::sample::shell;
+use dc_test_support::sample::{new_job, shell_hello};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::VecDeque;
 use std::fs::File;

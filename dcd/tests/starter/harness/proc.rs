@@ -1,9 +1,9 @@
 //! Polls /proc for conditions that no event announces, until they hold or a deadline passes.
 
 use super::DEADLINE;
+use dc_model::JobUuid;
 use dc_test_support::process::tagged;
 use dc_test_support::wait::holds_within;
-use dc_model::JobUuid;
 use std::fs;
 
 /// Polls until the condition holds.

@@ -3,12 +3,13 @@
 
 use super::{DEADLINE, proc};
 use dc_host::process::calls::{PidFd, signal_process};
+use dc_model::wire::{FromStarter, Hello, KnownPhase, Launch, Opening, Output, StarterState, ToStarter};
+use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
+use dc_starter::client;
+use dc_starter::client::{Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use dc_test_support::process;
 use dc_test_support::sample::{new_job, shell_hello};
 use dc_test_support::wait::within;
-use dc_model::wire::{FromStarter, Hello, KnownPhase, Launch, Opening, Output, StarterState, ToStarter};
-use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
-use dcd::starter::client::{self, Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 use std::collections::VecDeque;

@@ -4,8 +4,9 @@
 use super::weighted;
 use crate::cost::makespan;
 use crate::partition::{Piece, Splitter, nest};
+use dc_domain::Domain;
+use dc_model::Block;
 use dc_model::cost::Measurements;
-use dc_model::{Block, Domain};
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 

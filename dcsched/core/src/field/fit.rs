@@ -3,7 +3,7 @@
 
 use super::in_tiles;
 use super::solve::{Prior, Problem, Row};
-use dc_model::Domain;
+use dc_domain::Domain;
 use dc_model::cost::{CostField, Timing};
 
 /// For fields of one axis, and of both. The numbers were chosen on bands, hot spots and gradients with and without

@@ -1,8 +1,9 @@
 //! Compares a run with the field so far: does noise explain the difference, or a slow core?
 
 use super::Rate;
+use dc_domain::Domain;
+use dc_model::Block;
 use dc_model::cost::{Measurements, Timing};
-use dc_model::{Block, Domain};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds of the noise of a time, as the standard deviation of its logarithm.

@@ -13,8 +13,9 @@ mod solve;
 mod tests;
 
 pub use cut::{Shape, cut};
+use dc_domain::Domain;
+use dc_model::Block;
 use dc_model::cost::{CostField, Measurements, Timing};
-use dc_model::{Block, Domain};
 use std::collections::BTreeMap;
 
 /// The most cells of a grid that gets a field: cutting by it takes about 3 bytes a cell.

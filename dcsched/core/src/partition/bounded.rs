@@ -60,7 +60,7 @@ fn longer(region: Region) -> Axis {
 #[cfg(test)]
 mod tests {
     use super::super::{Splitter, nest};
-    use dc_model::Domain;
+    use dc_domain::Domain;
 
     #[test]
     fn rectangles_are_bounded_and_as_many() {

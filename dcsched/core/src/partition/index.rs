@@ -3,7 +3,8 @@
 //! lies between is counted in the domain.
 
 use super::numbers::Numbers;
-use dc_model::{Block, Domain};
+use dc_domain::Domain;
+use dc_model::Block;
 
 /// Up to this many cells the index is fine: 1 byte a cell, and sums that cost next to nothing.
 const FINE_CELLS_MAX: u64 = 1 << 24;

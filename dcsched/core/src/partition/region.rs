@@ -1,7 +1,8 @@
 //! A part of the domain that is still to be split, and the ways to cut it in two.
 
 use super::index::{Index, Quantity};
-use dc_model::{Block, Domain};
+use dc_domain::Domain;
+use dc_model::Block;
 
 /// Along which a cut divides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

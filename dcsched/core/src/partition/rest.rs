@@ -1,7 +1,8 @@
 //! Blocks for effective cells that an edit of the domain has added outside of all existing blocks.
 
 use super::Piece;
-use dc_model::{Block, Domain};
+use dc_domain::Domain;
+use dc_model::Block;
 
 /// Covers the effective cells outside of `taken` by blocks that overlap neither those nor each other. Each
 /// costs at most `cost_max`, or is a single cell. They come row by row from the top.

@@ -1,7 +1,8 @@
 //! Uniform tiles: the same rectangle again and again from the upper left, for codes that want blocks of one shape.
 
 use super::Piece;
-use dc_model::{Block, Domain};
+use dc_domain::Domain;
+use dc_model::Block;
 
 /// How many tiles of `width` × `height` the grid takes, those without an effective cell counted too.
 #[must_use]

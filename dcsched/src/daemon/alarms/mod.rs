@@ -12,7 +12,7 @@ use dc_model::cluster::alarms::AlarmRow;
 use dc_model::cluster::members::HostFacts;
 use dc_model::shown::plain;
 use dc_model::{Tick, hostlist};
-use dc_spool::files::Sampler;
+use dc_sys::files::Sampler;
 use dcsched_core::alarm::{Alarm, Condition, Phase, Timers};
 use notes::{ALARM, BACKUP, Backup};
 use std::cell::OnceCell;

@@ -1,8 +1,8 @@
 //! An agent: the process of srun, ssh or PBS that runs `dcd ephemeral` on other hosts.
 
 use super::{Event, Events};
-use dc_net::private::{self, Ports, Report, Side, Tunnel, beside};
 use dc_model::shell::quoted;
+use dc_net::private::{self, Ports, Report, Side, Tunnel, beside};
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;

@@ -1,9 +1,9 @@
 //! A Slurm allocation as its variables describe it, and the srun that starts a node on each of its hosts.
 
 use super::agent;
-use dc_net::private::{Origin, digest_of_variable};
 use dc_model::cluster::SUSPENDABLE_VARIABLE;
 use dc_model::hostlist;
+use dc_net::private::{Origin, digest_of_variable};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 

@@ -3,7 +3,7 @@
 use super::super::{Daemon, Options, open, settings};
 use dc_net::private::{Boot, Origin, Seat, own_hosts, write_secret};
 use dc_net::{KeyPair, Name, Peer, Role};
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::Path;

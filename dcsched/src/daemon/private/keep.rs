@@ -4,9 +4,9 @@
 use super::agent::Agent;
 use super::allocation::{self, Component};
 use super::{Crew, Event, Events, Private, S, State, Wanted, files};
+use dc_model::{StopReason, Tick};
 use dc_net::private::door::{self, Answer, Ready, Request};
 use dc_net::private::{ENDING, OwnDir, Ports, Seat, beside, write_secret};
-use dc_model::{StopReason, Tick};
 use dcsched_core::cluster::Event as CoreEvent;
 use dcsched_core::job::JobPhase;
 use nix::sys::signal::Signal;

@@ -2,8 +2,8 @@
 
 use super::allocation::Component;
 use super::{Private, State};
-use dc_net::private::door::Ready;
 use dc_model::resources::GPU;
+use dc_net::private::door::Ready;
 
 impl Private {
     /// The answer to commands, once no node is awaited. `allocated` has the same nodes, in the same order.

@@ -6,9 +6,9 @@ mod slurm;
 
 use super::settings::ns;
 use super::{Daemon, Failed, clock};
-use dc_net::Fingerprint;
 use dc_model::Tick;
 use dc_model::cluster::NodeState;
+use dc_net::Fingerprint;
 use dcsched_core::cluster::{Cluster, Event, NodeId};
 use dcsched_core::provider::{Fit, Loan, Order, Provider, Rules, Usage};
 use std::collections::BTreeMap;

@@ -98,7 +98,7 @@ pub fn list(names: &[String]) -> Result<List, String> {
 fn parse(text: &str) -> Result<List, String> {
     let mut list = List::new();
     for line in text.lines().filter(|line| line.contains('|')) {
-        let unreadable = || format!("a line of squeue cannot be read: {}", dc_spool::files::shown(line));
+        let unreadable = || format!("a line of squeue cannot be read: {}", dc_sys::files::shown(line));
         let [job, name, state, nodes, left, reason] = line.splitn(6, '|').collect::<Vec<_>>()[..] else {
             return Err(unreadable());
         };

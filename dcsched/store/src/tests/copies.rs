@@ -5,7 +5,7 @@ use super::{
     snapshot_now,
 };
 use crate::{Stopped, Store, StoreError, check, copy, init, repair};
-use dc_spool::files::{Dir, Linux};
+use dc_sys::files::{Dir, Linux};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Failing disks: each call fails in turn, once or from then on; and a full disk that gets space again.
 
 use super::*;
-use dc_spool::fakes::{FailingDisk, Fault};
-use dc_spool::files::{Disk, Linux};
+use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::files::{Disk, Linux};
 use nix::errno::Errno;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;

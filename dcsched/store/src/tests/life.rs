@@ -101,7 +101,7 @@ fn a_second_one_is_refused_in_one_line_and_of_many_one_wins() {
         let won: usize = std::thread::scope(|scope| {
             let opener = || {
                 gate.wait();
-                let opened = Store::open_on(std::sync::Arc::new(dc_spool::files::Linux), &dir, small());
+                let opened = Store::open_on(std::sync::Arc::new(dc_sys::files::Linux), &dir, small());
                 gate.wait();
                 match opened {
                     Ok(_) => 1,
@@ -211,7 +211,7 @@ fn a_snapshot_finds_its_record_behind_the_longest_ones() {
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) =
-        Store::open_on(std::sync::Arc::new(dc_spool::files::Linux), &dir, Options::default()).unwrap();
+        Store::open_on(std::sync::Arc::new(dc_sys::files::Linux), &dir, Options::default()).unwrap();
     for bytes in [PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, 5, PAYLOAD_BYTES_MAX / 3, PAYLOAD_BYTES_MAX] {
         let seq = store.append(KIND, &vec![7; bytes], Room::Normal).unwrap();
         store.wait_durable(seq).unwrap();

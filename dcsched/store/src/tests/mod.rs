@@ -11,8 +11,8 @@ mod replicas;
 
 use crate::read::{self, Found};
 use crate::*;
+use dc_sys::files::Dir;
 use dc_test_support::dir_in_memory;
-use dc_spool::files::Dir;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
@@ -44,7 +44,7 @@ pub(super) fn state(seq: u64) -> Vec<u8> {
 }
 
 pub(super) fn open_small(path: &Path) -> (Store, Recovered) {
-    Store::open_on(std::sync::Arc::new(dc_spool::files::Linux), path, small()).unwrap()
+    Store::open_on(std::sync::Arc::new(dc_sys::files::Linux), path, small()).unwrap()
 }
 
 /// Appends `count` records in batches of `group`, and waits for each.

@@ -1,7 +1,7 @@
 //! A disk that records all calls in order, so that every possible result of a power cut can be made: what was
 //! synced, and any part of the rest, in sectors, in any order.
 
-use dc_spool::files::{Disk, Linux};
+use dc_sys::files::{Disk, Linux};
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

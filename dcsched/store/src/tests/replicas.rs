@@ -13,7 +13,7 @@ fn epoch_of(seq: u64) -> u32 {
     seq.div_ceil(EPOCH_RECORDS) as u32
 }
 
-fn open_replica(disk: Arc<dyn dc_spool::files::Disk>, path: &Path) -> Replica {
+fn open_replica(disk: Arc<dyn dc_sys::files::Disk>, path: &Path) -> Replica {
     Replica::open_on(disk, path, small()).unwrap().0
 }
 
@@ -52,7 +52,7 @@ fn a_standby_goes_on_in_its_leaders_epoch_after_any_power_cut() {
             let (path, what) = (directory(tmp.path(), &left), format!("cut after event {cut}, {percent} %"));
             // Twice: the second start reads the segment that the first has added to the damaged ones.
             for _ in 0..2 {
-                let mut replica = open_replica(Arc::new(dc_spool::files::Linux), &path);
+                let mut replica = open_replica(Arc::new(dc_sys::files::Linux), &path);
                 let (epoch, seq) = replica.end();
                 assert!(seq >= told && epoch == epoch_of(seq), "{what}: record {seq} in epoch {epoch}");
                 follow(&mut replica);
@@ -70,7 +70,7 @@ fn a_member_does_not_run_alone() {
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (open, membership) =
-        (|| open_replica(Arc::new(dc_spool::files::Linux), &dir), Membership { epoch: 3, run: 4 });
+        (|| open_replica(Arc::new(dc_sys::files::Linux), &dir), Membership { epoch: 3, run: 4 });
     open().set_membership(Some(membership)).unwrap();
     assert_eq!(open().membership(), Some(membership));
     assert_eq!(Store::open(&dir).err(), Some(StoreError::Member { dir: dir.clone() }));
@@ -93,7 +93,7 @@ fn the_disk_has_no_record_that_the_mirror_lacks() {
     let tmp = dir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    let mut replica = open_replica(Arc::new(dc_spool::files::Linux), &dir);
+    let mut replica = open_replica(Arc::new(dc_sys::files::Linux), &dir);
     follow(&mut replica);
     let ((asks, asked), (answer, answers)) = (channel(), channel());
     let mut store = Store::start(replica, Some(Box::new(Scripted(asks, answers)))).unwrap();

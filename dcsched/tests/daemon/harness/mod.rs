@@ -1,9 +1,6 @@
 //! A dcsched in a directory of its own, and clients that talk to it as nodes and commands do.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-pub use dc_test_support::wait::DEADLINE;
-use dc_test_support::wait::within;
-use dc_net::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
 use dc_model::cluster::client::TO_CLIENT;
 use dc_model::cluster::node::{FromNode, Held, Incarnation, KillMode, LimitModes, Register, TO_NODE, ToNode};
 use dc_model::cluster::{FromClient, ToClient, Wants};
@@ -11,6 +8,9 @@ use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
 use dc_model::wire::{FrameBuffer, FromStarter, Launch, ToStarter};
 use dc_model::{JobUuid, Outcome, Topology};
+use dc_net::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
+pub use dc_test_support::wait::DEADLINE;
+use dc_test_support::wait::within;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::{BufRead, BufReader};
 use std::os::fd::AsFd;
@@ -342,7 +342,8 @@ pub fn uuid(n: u64) -> JobUuid {
 
 /// A job with this many subtasks.
 pub fn record(n: u64, subtasks: u32) -> JobRecord {
-    let mut record = JobRecord { name: format!("job-{n}"), ..dc_test_support::sample::record(uuid(n), subtasks) };
+    let mut record =
+        JobRecord { name: format!("job-{n}"), ..dc_test_support::sample::record(uuid(n), subtasks) };
     record.options.grace_ms = 1000;
     record
 }

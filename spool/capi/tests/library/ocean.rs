@@ -4,10 +4,10 @@
 use crate::build::{good, library, source};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_spool::checkpoint::Checkpoints;
-use dc_spool::files::Dir;
 use dc_spool::header::FileKind;
 use dc_spool::record_file::RecordFile;
 use dc_spool::result::{Dtype, Layout, Results};
+use dc_sys::files::Dir;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};

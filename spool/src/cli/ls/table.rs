@@ -7,7 +7,7 @@ use super::{Listing, state_word};
 use dc_model::SubtaskId;
 use dc_model::job::JobRecord;
 use dc_model::shell::quoted;
-use dc_spool::files::shown;
+use dc_sys::files::shown;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;

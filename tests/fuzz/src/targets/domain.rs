@@ -3,11 +3,11 @@
 
 use super::netcdf;
 use crate::random::Random;
+use dc_domain::mesh::Mesh;
+use dc_domain::netcdf::Version;
+use dc_domain::npy::{FIRST_BYTES, Header, dictionary_bytes, prefix_bytes};
+use dc_domain::{Domain, DomainError, DomainReader, Meaning, Selection};
 use dc_model::Block;
-use dc_model::domain::mesh::Mesh;
-use dc_model::domain::{Domain, DomainError, DomainReader, Meaning, Selection};
-use dc_model::netcdf::Version;
-use dc_model::npy::{FIRST_BYTES, Header, dictionary_bytes, prefix_bytes};
 
 pub fn run(data: &[u8]) {
     let Some((how, bytes)) = data.split_first() else { return };

@@ -1,12 +1,11 @@
 //! The journal, read from files as a resume does. Two targets: arbitrary bytes as segments, optionally with
 //! correct checksums; and a valid journal, damaged as the input says.
 
-use crate::scratch;
-use crate::seal;
+use crate::{scratch, seal};
 use dc_model::{JobUuid, Record};
-use dc_spool::files::Dir;
 use dc_spool::journal::{Before, JournalError, Writer, read_all, read_found, samples};
 use dc_spool::layout;
+use dc_sys::files::Dir;
 use std::path::Path;
 use std::sync::OnceLock;
 

@@ -1,6 +1,6 @@
 //! The header of NetCDF's classic formats: it must survive writing and reading.
 
-use dc_model::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
+use dc_domain::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
 
 pub fn header(data: &[u8]) {
     let Ok(Some(header)) = Header::parse(data) else { return };

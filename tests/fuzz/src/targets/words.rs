@@ -2,7 +2,7 @@
 //! file, name patterns.
 //! A parsed value must print as a text with the same meaning.
 
-use dc_model::domain::Selection;
+use dc_domain::Selection;
 use dc_model::pattern::{Names, Pattern};
 use dc_model::{CpuSet, JobUuid, Rank, RestartOn, SubtaskId, bind, distribution, size, timespec};
 

@@ -1,13 +1,13 @@
 //! The relay: exact bytes in both directions, bounded memory, connections only to the cluster's nodes, and a
 //! cluster with a host that cannot reach a node.
 
-use dc_node_client::relay::Relay;
 use dc_integration::fake_scheduler::{FakeScheduler, node};
 use dc_integration::random::Random;
 use dc_integration::wait::until;
 use dc_integration::{Cluster, DEADLINE, Plan, Scratch, built, process};
-use dc_net::{Endpoint, KeyPair};
 use dc_model::cluster::NodeRow;
+use dc_net::{Endpoint, KeyPair};
+use dc_node_client::relay::Relay;
 use nix::sys::signal::Signal;
 use std::fs;
 use std::io::{Read, Write};

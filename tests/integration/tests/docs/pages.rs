@@ -576,7 +576,7 @@ fn files_that_are_named() {
 
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
 fn events_in_code() -> BTreeMap<String, Words> {
-    let code = read("dcrun/src/events.rs");
+    let code = read("dcrun/src/run/ui/events.rs");
     let body = code.split("pub enum Event<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
     let mut events: BTreeMap<String, Words> = BTreeMap::new();
     let mut last = String::new();
@@ -620,13 +620,13 @@ fn events() {
     let names = |events: &BTreeMap<String, Words>| events.keys().cloned().collect::<Words>();
     assert_same(
         "events",
-        ("dcrun/src/events.rs", &names(&code)),
+        ("dcrun/src/run/ui/events.rs", &names(&code)),
         ("JSON EVENTS of dc-output(7)", &names(&listed)),
     );
     let described = events_described();
     assert_same(
         "events",
-        ("dcrun/src/events.rs", &names(&code)),
+        ("dcrun/src/run/ui/events.rs", &names(&code)),
         ("docs/json-events.md", &names(&described)),
     );
     for (name, fields) in &code {

@@ -1,7 +1,7 @@
 //! Domains of ocean and hydrology users: a variable of a NetCDF file, an ESRI ASCII grid, and a condition.
 
+use dc_domain::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
 use dc_integration::{Cluster, Plan, Scratch, linked_fixture, npy};
-use dc_model::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
 
 const NX: u32 = 20;
 const NY: u32 = 11;

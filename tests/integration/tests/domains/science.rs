@@ -3,9 +3,9 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
+use dc_domain::{Meaning, Selection};
 use dc_integration::installed::{Installed, blocks};
 use dc_integration::{Ask, Cluster, Plan, Scratch, built, root};
-use dc_model::domain::{Meaning, Selection};
 use std::time::Duration;
 
 /// Lets Python find xarray, netCDF4, rasterio and dcspool; `None` if the first three are not installed.
@@ -147,7 +147,7 @@ fn threads_take_turns_in_libnetcdf_and_libtiff() {
 #[ignore = "threads_take_turns_in_libnetcdf_and_libtiff runs it"]
 fn threads_read_domains() {
     for (file, effective) in [("sea.nc", Some(3)), ("cut.nc", None), ("sea.tif", Some(3))] {
-        let read = || dc_spool::domain_file::read(file.as_ref(), Meaning::Mask, Selection::default());
+        let read = || dc_domain::file::read(file.as_ref(), Meaning::Mask, Selection::default());
         let read_often =
             || (0..10).for_each(|_| assert_eq!(read().ok().map(|it| it.domain.effective()), effective));
         std::thread::scope(|threads| (0..4).for_each(|_| drop(threads.spawn(read_often))));

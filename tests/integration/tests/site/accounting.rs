@@ -139,13 +139,15 @@ fn long_lists_and_reports_come_whole() {
     let small = Small::without_nodes();
     let count = 2 * PAGE_JOBS as u64;
     let entry = |id| Entry { id, ended_ms: (count - id) / 7, kernel: format!("{id:04}"), ..Entry::default() };
-    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry)).unwrap();
+    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry))
+        .unwrap();
     let wanted: String = (1..=count).map(|id| format!("{id:04}\n")).collect();
     for [option, value] in [["-E", "now"], ["--by", "kernel"]] {
         assert_eq!(out(&small, "dcacct", &["-anPo", "kernel", option, value]), wanted);
     }
     let task = |position| Entry { id: count + 1, position, ..entry(position) };
-    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task)).unwrap();
+    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task))
+        .unwrap();
     assert_eq!(out(&small, "dcacct", &["-nPo", "kernel", "-j", &(count + 1).to_string()]), wanted);
 }
 

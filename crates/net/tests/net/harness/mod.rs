@@ -1,8 +1,8 @@
 //! Two sessions connected through memory, and a small cluster for them.
 #![allow(dead_code, clippy::unwrap_used)]
 
-use dc_net::*;
 use dc_model::Versions;
+use dc_net::*;
 use std::io::{Cursor, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -7,11 +7,11 @@ mod reconnect;
 mod serve;
 
 use super::{Channel, Cleanup};
-use crate::starter::client::JobDir;
 use dc_model::cluster::node::FromNode;
 use dc_model::lease::LeaseTerms;
 use dc_model::wire::{FromStarter, Hello, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
+use dc_starter::client::JobDir;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Delay before connecting again to a starter that does not answer yet, in ns.

@@ -2,9 +2,9 @@
 
 use super::{AGAIN_NS, Job, MUTE_NS, Pending, State, Want};
 use crate::daemon::agent::{Channel, Refusal};
-use crate::starter::client::{ConnectError, JobDir, Lost};
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
+use dc_starter::client::{ConnectError, JobDir, Lost};
 
 impl<C: Channel> Job<C> {
     /// The worker thread has opened the job, or failed.

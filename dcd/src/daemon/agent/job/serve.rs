@@ -2,10 +2,10 @@
 
 use super::{Closing, Job, ORDERS_MAX, State, WAITING_BYTES_MAX, Want};
 use crate::daemon::agent::{Channel, orders};
-use crate::starter::client::{Event, JobDir};
 use dc_model::cluster::node::{FromNode, Held};
 use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};
+use dc_starter::client::{Event, JobDir};
 
 impl<C: Channel> Job<C> {
     /// Decoded orders from dcsched.
@@ -222,7 +222,7 @@ impl<C: Channel> Job<C> {
             FromStarter::Vacated { .. } => self.tell(0, &said, wants),
             // If this message is lost, the attempt is stopped at the end of its grace.
             FromStarter::Saved { .. } => self.tell(0, &said, wants),
-            FromStarter::Fence(part) if part.id.group == crate::starter::safe_sets::SAFE_SETS => {
+            FromStarter::Fence(part) if part.id.group == dc_starter::safe_sets::SAFE_SETS => {
                 wants.push(Want::SetPart(part.clone()));
             }
             // If this message is lost, the starter repeats it.

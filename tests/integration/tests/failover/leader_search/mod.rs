@@ -6,9 +6,9 @@ mod with_etcd;
 use dc_integration::cluster::{Cluster, Job, Plan};
 use dc_integration::small::Small;
 use dc_integration::{built, until};
-use dc_test_support::process;
-use dc_net::{Away, Conn, LocalListener, LocalPolicy, Party, Session, Socket};
 use dc_model::cluster::client::FROM_CLIENT;
+use dc_net::{Away, Conn, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_test_support::process;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal;
 use std::fs;
@@ -129,7 +129,11 @@ fn take_over(small: &mut Small) {
 
 fn ended(child: Child) -> (i32, String, String) {
     let output = child.wait_with_output().unwrap();
-    (output.status.code().unwrap(), dc_test_support::text(&output.stdout), dc_test_support::text(&output.stderr))
+    (
+        output.status.code().unwrap(),
+        dc_test_support::text(&output.stdout),
+        dc_test_support::text(&output.stderr),
+    )
 }
 
 #[test]

@@ -1,0 +1,36 @@
+//! The checksum by which a resumed job notices that a block of its domain has changed.
+
+use super::Domain;
+use dc_model::Block;
+use xxhash_rust::xxh3::Xxh3;
+
+/// XXH3-64 of the places and weights of a block's effective cells, as docs/spool-format.md defines it.
+#[must_use]
+pub fn block_hash(domain: &Domain, block: Block) -> u64 {
+    let mut hasher = Xxh3::new();
+    let mut add = |number: u32| hasher.update(&number.to_le_bytes());
+    for y in block.y0..block.y1 {
+        for run in domain.row_runs(y, block.x0..block.x1) {
+            [y, run.start, run.end].into_iter().for_each(&mut add);
+            if !domain.is_mask() {
+                run.for_each(|x| add(domain.weight(x, y)));
+            }
+        }
+    }
+    hasher.digest()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocks_hash_covers_its_own_weights() {
+        let domain = Domain::from_weights(4, 1, vec![0, 7, 8, 9]).unwrap();
+        let stored = [0u32, 1, 3, 7, 8].map(u32::to_le_bytes).concat();
+        assert_eq!(
+            block_hash(&domain, Block { x0: 0, y0: 0, x1: 3, y1: 1 }),
+            xxhash_rust::xxh3::xxh3_64(&stored)
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! Errors in a domain's file: one line each, with a remedy if it is not obvious.
+
+use crate::netcdf;
+use crate::npy::HeaderError;
+use dc_model::shown::shown;
+
+const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
+    with their shape and type, as in FILE:90x40,f4be";
+
+/// Why bytes are not a valid domain.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum DomainError {
+    /// No bytes at all.
+    #[error("the file is empty; {FORMATS}")]
+    NoBytes,
+    #[error("no known format: it begins with \"{}\"; {FORMATS}", begin.escape_ascii())]
+    NotNetpbm {
+        /// Its first bytes, at most 4.
+        begin: Vec<u8>,
+    },
+    /// A known format that is not supported.
+    #[error("this is {what}, which dcrun does not read; {remedy}")]
+    Foreign {
+        /// Its name with an article.
+        what: &'static str,
+        /// How to convert it to a supported format.
+        remedy: &'static str,
+    },
+    /// A colour or PAM image of the netpbm family.
+    #[error("this is {what} (P{number}), not a PBM or PGM file; {tool} makes one of it")]
+    OtherNetpbm {
+        /// The digit after the P.
+        number: char,
+        /// Its name with an article.
+        what: &'static str,
+        /// The command that converts it.
+        tool: &'static str,
+    },
+    /// The header ends before it is complete.
+    #[error("the header ends before its {what}")]
+    HeaderCut { what: &'static str },
+    #[error("this NetCDF file is truncated within its header: copy or download it again")]
+    NetCdfCut,
+    /// Something in the header that is not a number.
+    #[error("byte {at}: the header's {what} should be here, not '{}'", (*found).escape_ascii())]
+    HeaderNumber { what: &'static str, at: usize, found: u8 },
+    /// Something other than white space between the header and a raw raster.
+    #[error("byte {at}: one white space should end the header, not '{}'", (*found).escape_ascii())]
+    HeaderEnd { at: usize, found: u8 },
+    /// A number in the header that overflows.
+    #[error("the header's {what} is far too large")]
+    HeaderOverflow { what: &'static str },
+    /// A side of 0.
+    #[error("a grid of {nx} × {ny} has no cells")]
+    NoCells { nx: u64, ny: u64 },
+    /// A side that is too long.
+    #[error("a grid of {nx} × {ny} is too large; {} is the longest side", super::SIDE_MAX)]
+    Grid { nx: u64, ny: u64 },
+    /// A maxval that PGM does not allow.
+    #[error("maxval is {maxval}; PGM allows 1 to 65535")]
+    Maxval { maxval: u64 },
+    /// A binary raster that is too short.
+    #[error("truncated: expected {expected} bytes after the header for a grid of {nx} × {ny}, found {found}")]
+    Truncated {
+        nx: u32,
+        ny: u32,
+        /// The expected length of the raster.
+        expected: u64,
+        /// Bytes after the header.
+        found: u64,
+    },
+    /// A plain raster that is too short.
+    #[error(
+        "truncated: expected {expected} values for a grid of {nx} × {ny}, found {found} in the {bytes} bytes after the header"
+    )]
+    TooFewValues {
+        nx: u32,
+        ny: u32,
+        /// The expected number of values.
+        expected: u64,
+        found: u64,
+        /// Bytes after the header.
+        bytes: u64,
+    },
+    /// Bytes after the raster.
+    #[error(
+        "bytes left after the grid of {nx} × {ny}: {extra}; are the sides in the header right? (one image a file)"
+    )]
+    Trailing {
+        nx: u32,
+        ny: u32,
+        /// How many bytes.
+        extra: u64,
+    },
+    /// An invalid byte in a plain raster.
+    #[error("byte {at}: '{}' is not a valid {what} (cell {x}, {y})", (*found).escape_ascii())]
+    Value { what: &'static str, at: usize, found: u8, x: u64, y: u64 },
+    /// A weight above the header's maxval.
+    #[error("cell {x}, {y} is {value}, above the header's maxval {maxval}")]
+    AboveMaxval {
+        x: u64,
+        y: u64,
+        /// Its value; if that overflows, the largest number possible.
+        value: u64,
+        maxval: u16,
+    },
+    /// A number of weights that differs from the number of cells.
+    #[error("{expected} weights are wanted, {found} are there")]
+    Values { expected: u64, found: u64 },
+    /// The header of an `.npy` file.
+    #[error("the .npy file {0}")]
+    Npy(#[from] HeaderError),
+    /// The array of an `.npy` file is not two-dimensional.
+    #[error("the array of the .npy file has {axes} as its number of axes; a grid has 2, rows and columns")]
+    Axes { axes: usize },
+    /// The header of a NetCDF file.
+    #[error("the NetCDF file {0}")]
+    NetCdf(#[from] netcdf::HeaderError),
+    /// No variable was taken.
+    #[error("the NetCDF file {what}; give one as FILE:VARIABLE: {names}")]
+    NoVariable {
+        /// Why, as the end of a sentence.
+        what: String,
+        /// Possible variables with their axes.
+        names: String,
+    },
+    /// A name that would be read back as a condition or an index.
+    #[error(
+        "the name of the variable {} looks like a condition; add one, as in FILE:{}:!=0",
+        shown(name),
+        shown(name)
+    )]
+    NameOfVariable { name: String },
+    #[error("{variable} has {what}")]
+    VariableAxes {
+        /// Its name and axes.
+        variable: String,
+        /// Too many or too few axes, and the remedy.
+        what: String,
+    },
+    #[error("{variable} has fewer axes than the {given} indices that were given")]
+    Indices { variable: String, given: usize },
+    #[error("index {index} is beyond the axis {axis} of length {length}; the first is 0")]
+    Index { axis: String, length: u64, index: u64 },
+    /// The file ends before the values of a variable.
+    #[error("truncated: the values of {} end at byte {end}, the file at {len_bytes}", shown(variable))]
+    VariableCut { variable: String, end: u64, len_bytes: u64 },
+    /// A variable of a format that has none.
+    #[error("a file of this format has no variables: leave out '{}'", shown(given))]
+    NoVariables { given: String },
+    /// Heights and depths, for example.
+    #[error(
+        "some values are below 0, others above, and none is missing: add a condition for the effective ones, such as ':<0', in quotes"
+    )]
+    Signs,
+    /// Something in an ESRI ASCII grid that is no number.
+    #[error("byte {at}: '{word}' is not a valid {what}")]
+    Word { at: u64, word: String, what: &'static str },
+    /// A value that is not a valid weight.
+    #[error("cell {x}, {y} is {found}; a weight is a whole number from 0 to {}{remedy}", super::WEIGHT_MAX)]
+    Weight {
+        x: u32,
+        y: u32,
+        found: String,
+        /// The remedy, or empty.
+        remedy: &'static str,
+    },
+    /// The file is a mask, but weights were requested.
+    #[error("this is a mask, and weights were asked for: leave out weights:")]
+    NoWeights,
+    /// The message of a library or of the system, with the remedy.
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("as a METIS graph: line {line}: {what}")]
+    Graph { line: usize, what: String },
+    /// Connectivity that is no mesh, or a request that a mesh cannot meet.
+    #[error("{0}")]
+    Mesh(String),
+    /// The sum of the weights overflows.
+    #[error("the weights of all cells together are above {}", u64::MAX)]
+    Cost,
+    #[error("no memory for the {bytes} bytes that the grid takes")]
+    Memory { bytes: u64 },
+    #[error("the domain is empty: none of its {nx} × {ny} cells is effective (in a PBM 1 is effective)")]
+    Empty { nx: u32, ny: u32 },
+}

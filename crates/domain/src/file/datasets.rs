@@ -1,0 +1,171 @@
+//! Opens the formats that have variables: NetCDF, GeoTIFF and raw values.
+
+use super::{netcdf4, raw, tiff};
+use crate::netcdf::{Header, MAGIC};
+use crate::{Dataset, DomainError, Map, Selection};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+/// So many bytes hold the signature of every format, and the header of an ESRI grid.
+const BEGIN_BYTES: u64 = 4096;
+
+/// An open file with variables.
+#[derive(Debug)]
+pub(super) struct Opened {
+    pub data: Box<dyn Dataset>,
+    /// Whether it is of NetCDF; other formats have one variable, which dc has named.
+    pub is_netcdf: bool,
+    pub map: Option<Map>,
+}
+
+/// `None` for other formats. `path` is that of the file, unless it is in memory only.
+pub(super) fn open(
+    file: &File,
+    path: Option<&Path>,
+    selection: &Selection,
+) -> Result<Option<Opened>, DomainError> {
+    let netcdf = |data| Ok(Some(Opened { data, is_netcdf: true, map: None }));
+    let own = || file.try_clone().map_err(unreadable);
+    if let Some(shape) = selection.variable.as_deref().and_then(raw::Shape::parse) {
+        return Ok(Some(Opened { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));
+    }
+    match &first_bytes(file, BEGIN_BYTES)?[..] {
+        begin if begin.starts_with(MAGIC) => netcdf(Box::new(Classic::open(own()?)?)),
+        [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
+        [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
+            let (data, map) = tiff::open(own()?, selection.at.first().copied().unwrap_or(0))?;
+            Ok(Some(Opened { data: Box::new(data), is_netcdf: false, map: Some(map) }))
+        }
+        _ => Ok(None),
+    }
+}
+
+pub(super) fn begin(file: &File) -> Result<Vec<u8>, DomainError> {
+    first_bytes(file, BEGIN_BYTES)
+}
+
+/// Up to so many bytes from the beginning. The file's position is at its beginning afterwards.
+pub(super) fn first_bytes(mut file: &File, most: u64) -> Result<Vec<u8>, DomainError> {
+    let mut bytes = Vec::new();
+    let rewind = |mut file: &File| io::Seek::rewind(&mut file);
+    rewind(file).and_then(|()| (&mut file).take(most).read_to_end(&mut bytes)).map_err(unreadable)?;
+    rewind(file).map(|()| bytes).map_err(unreadable)
+}
+
+pub(super) fn unreadable(error: io::Error) -> DomainError {
+    DomainError::Unreadable(match error.kind() {
+        io::ErrorKind::UnexpectedEof => "the file is truncated: copy or download it again".to_owned(),
+        _ => error.to_string(),
+    })
+}
+
+/// A buffer whose length a file has asked for.
+pub(super) fn buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
+    let (mut all, len) = (Vec::new(), usize::try_from(bytes).unwrap_or(usize::MAX));
+    all.try_reserve_exact(len).map_err(|_| DomainError::Memory { bytes })?;
+    all.resize(len, 0);
+    Ok(all)
+}
+
+/// Makes big-endian values of this machine's.
+pub(super) fn to_big_endian(values: &mut [u8], size: usize) {
+    if cfg!(target_endian = "little") && size > 1 {
+        values.chunks_exact_mut(size).for_each(<[u8]>::reverse);
+    }
+}
+
+/// A file of NetCDF's classic formats.
+#[derive(Debug)]
+struct Classic {
+    file: File,
+    header: Header,
+    len_bytes: u64,
+}
+
+impl Classic {
+    fn open(file: File) -> Result<Self, DomainError> {
+        let len_bytes = file.metadata().map_err(unreadable)?.len();
+        let mut most = BEGIN_BYTES;
+        loop {
+            if let Some(mut header) = Header::parse(&first_bytes(&file, most)?)? {
+                header.count_records(len_bytes);
+                return Ok(Self { file, header, len_bytes });
+            }
+            if most >= len_bytes {
+                return Err(DomainError::NetCdfCut);
+            }
+            most *= 4;
+        }
+    }
+}
+
+impl Dataset for Classic {
+    fn header(&self) -> &Header {
+        &self.header
+    }
+
+    fn len_bytes(&self) -> u64 {
+        self.len_bytes
+    }
+
+    fn read_at(&mut self, at: u64, out: &mut [u8]) -> Result<(), DomainError> {
+        self.file.read_exact_at(out, at).map_err(unreadable)
+    }
+}
+
+/// A format that yields a variable's values in slabs of its own choice.
+pub(super) trait Slabs: std::fmt::Debug {
+    /// The big-endian values around this byte of a variable, and the byte at which they begin.
+    fn slab(&mut self, header: &Header, variable: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError>;
+}
+
+/// Presents such a format as a classic file.
+#[derive(Debug)]
+pub(super) struct Arranged<S> {
+    header: Header,
+    len_bytes: u64,
+    slabs: S,
+    /// The last slab, and its position in the presented file.
+    last: (u64, Vec<u8>),
+}
+
+impl<S: Slabs> Arranged<S> {
+    /// No variable may have an axis of length 0.
+    pub(super) fn new(mut header: Header, slabs: S) -> Self {
+        let len_bytes = header.arrange();
+        Self { header, len_bytes, slabs, last: (0, Vec::new()) }
+    }
+}
+
+impl<S: Slabs> Dataset for Arranged<S> {
+    fn header(&self) -> &Header {
+        &self.header
+    }
+
+    fn len_bytes(&self) -> u64 {
+        self.len_bytes
+    }
+
+    fn read_at(&mut self, mut at: u64, mut out: &mut [u8]) -> Result<(), DomainError> {
+        let beyond = || unreadable(io::ErrorKind::UnexpectedEof.into());
+        while !out.is_empty() {
+            if at < self.last.0 || at - self.last.0 >= self.last.1.len() as u64 {
+                let nth = self.header.variables.partition_point(|variable| variable.begin <= at);
+                let nth = nth.checked_sub(1).ok_or_else(beyond)?;
+                let variable = &self.header.variables[nth];
+                if at - variable.begin >= self.header.value_bytes(variable) {
+                    return Err(beyond());
+                }
+                self.last.1 = Vec::new();
+                let (begin, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
+                self.last = (variable.begin + begin, values);
+            }
+            let there = self.last.1.get((at - self.last.0) as usize..).filter(|rest| !rest.is_empty());
+            let count = io::Write::write(&mut out, there.ok_or_else(beyond)?).map_err(unreadable)?;
+            at += count as u64;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! C libraries that are loaded when a file needs them, so that dc builds and runs without them.
+//!
+//! Unsafe because it calls the dynamic loader, and makes function pointers of addresses.
+#![allow(unsafe_code)]
+
+use crate::DomainError;
+use dc_model::shown::{plain, shown};
+use nix::libc::{self, c_int, c_void};
+use std::ffi::{CStr, CString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// A library, and what a user without it is told.
+#[derive(Debug)]
+pub struct Wanted {
+    /// What needs it.
+    pub purpose: &'static str,
+    /// Its file's name without `.so`.
+    pub name: &'static str,
+    pub versions: &'static [u32],
+    /// The environment variable that may name its file.
+    pub variable: &'static str,
+    /// Its packages.
+    pub install: &'static str,
+    pub dependency: Option<LibraryDependency>,
+}
+
+/// A library that some builds of another one use without being linked to it.
+#[derive(Debug)]
+pub struct LibraryDependency {
+    pub name: &'static str,
+    pub versions: &'static [u32],
+    /// Parts of the loader's reason that show that it is missing.
+    pub signs: &'static [&'static str],
+    pub remedy: &'static str,
+}
+
+/// A loaded library. It is never unloaded.
+#[derive(Debug)]
+pub struct Library {
+    handle: *mut c_void,
+    name: &'static str,
+}
+
+impl Wanted {
+    /// Loads the file that the variable names; else the library where the system looks, or beside a directory of
+    /// `PATH`, as conda and environment modules have it.
+    ///
+    /// # Errors
+    /// Says how to get it, or why the loader refuses it.
+    pub fn load(&self) -> Result<Library, DomainError> {
+        let Self { purpose, name, variable, install, .. } = self;
+        let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
+        let files =
+            given.clone().map_or_else(|| candidates(name, self.versions, directories()), |file| vec![file]);
+        let mut refusal = None;
+        for file in files {
+            match self.open_with_dependency(&file) {
+                Ok(handle) => return Ok(Library { handle, name }),
+                Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+                Err(LoadError::NotFound) => {}
+            }
+        }
+        let why = match refusal {
+            Some(reason) => {
+                let remedy =
+                    self.dependency.as_ref().filter(|it| it.signs.iter().any(|it| reason.contains(it)));
+                let remedy = remedy.map_or("load the module that it was built with", |it| it.remedy);
+                format!("cannot be loaded ({}): {remedy}, or set {variable} to another file", plain(&reason))
+            }
+            None => {
+                let at = given.map(|file| format!(" at {}", shown(&file))).unwrap_or_default();
+                format!(
+                    "is not found{at}: install it ({install}), load its module, or set {variable} to its file"
+                )
+            }
+        };
+        Err(DomainError::Unreadable(format!("{purpose} needs {name}, which {why}")))
+    }
+
+    /// The dependency is loaded only after a failure: its symbols would replace those of a build that has its own.
+    fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LoadError> {
+        let opened = open(file, libc::RTLD_LOCAL);
+        let (Err(LoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
+            return opened;
+        };
+        let own = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+        let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(beside(dir)));
+        let files = candidates(dependency.name, dependency.versions, near.chain(directories()).collect());
+        if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
+            return open(file, libc::RTLD_LOCAL);
+        }
+        opened
+    }
+}
+
+/// The directories of libraries beside this one.
+fn beside(dir: &Path) -> [PathBuf; 2] {
+    ["lib", "lib64"].map(|lib| dir.with_file_name(lib))
+}
+
+/// The directories to search. The first is empty, and stands for the system's.
+fn directories() -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let bins = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
+    [PathBuf::new()].into_iter().chain(bins.flat_map(|bin| beside(&bin))).collect()
+}
+
+fn candidates(name: &str, versions: &[u32], directories: Vec<PathBuf>) -> Vec<PathBuf> {
+    let versions = versions.iter().map(|version| format!("{name}.so.{version}"));
+    let names: Vec<String> = versions.chain([format!("{name}.so")]).collect();
+    directories.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))).collect()
+}
+
+/// Why a library was not loaded.
+#[derive(Debug)]
+pub enum LoadError {
+    NotFound,
+    /// The file exists; this is the loader's reason.
+    Refused(String),
+}
+
+/// Loads a path, or a name that the system looks up. `scope` is `RTLD_LOCAL` or `RTLD_GLOBAL`.
+///
+/// # Errors
+/// Tells a missing file from one that cannot be used.
+pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LoadError> {
+    let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LoadError::NotFound)?;
+    if name.as_bytes().contains(&b'/') && !file.exists() {
+        return Err(LoadError::NotFound);
+    }
+    // SAFETY: a C string.
+    let handle = unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | scope) };
+    if !handle.is_null() {
+        return Ok(handle);
+    }
+    // SAFETY: after a failure dlerror has a text for this thread, and strerror has one for each known number.
+    let [reason, no_file] = unsafe {
+        [libc::dlerror(), libc::strerror(libc::ENOENT)]
+            .map(|it| CStr::from_ptr(it).to_string_lossy().into_owned())
+    };
+    // The reason begins with the name of what is missing, which may be a library that this one needs.
+    let is_missing = reason.starts_with(&format!("{}: ", file.display())) && reason.ends_with(&no_file);
+    Err(if is_missing { LoadError::NotFound } else { LoadError::Refused(reason) })
+}
+
+impl Library {
+    /// # Safety
+    /// `F` is the pointer type of this function.
+    ///
+    /// # Errors
+    /// When the library does not have it.
+    pub unsafe fn function<F: Copy>(&self, name: &CStr) -> Result<F, DomainError> {
+        const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
+        // SAFETY: the handle is open, and the name a C string.
+        let address = unsafe { libc::dlsym(self.handle, name.as_ptr()) };
+        if address.is_null() {
+            let name = name.to_string_lossy();
+            return Err(DomainError::Unreadable(format!(
+                "this {} lacks {name}: install a newer one",
+                self.name
+            )));
+        }
+        // SAFETY: by the caller's contract.
+        Ok(unsafe { std::mem::transmute_copy(&address) })
+    }
+}
+
+/// Declares a struct of a library's functions, by their names in C, and its `load`.
+#[macro_export]
+macro_rules! functions {
+    (struct $api:ident { $($name:ident: $type:ty,)+ }) => {
+        #[derive(Debug)]
+        #[allow(non_snake_case)]
+        struct $api { $($name: $type,)+ }
+
+        impl $api {
+            fn load(wanted: &$crate::file::library::Wanted) -> Result<Self, $crate::DomainError> {
+                let library = wanted.load()?;
+                let text = |name: &'static str| std::ffi::CStr::from_bytes_until_nul(name.as_bytes()).unwrap_or_default();
+                // SAFETY: the types are those of the library's header.
+                Ok(unsafe { Self { $($name: library.function(text(concat!(stringify!($name), "\0")))?,)+ } })
+            }
+        }
+    };
+}

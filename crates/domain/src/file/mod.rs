@@ -1,0 +1,243 @@
+//! A domain's file, in any format: what it holds, and its identity for a resume to compare.
+
+mod datasets;
+mod frame;
+pub mod library;
+mod netcdf4;
+mod raw;
+mod tiff;
+
+pub use frame::origin;
+
+use super::{
+    Dataset, Domain, DomainError, DomainReader, Meaning, Selection, SelectionError, doubt, level_axis,
+};
+use crate::mesh::{Cells, Mesh, Origin, Parts};
+use datasets::Opened;
+use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
+use dc_model::shown::shown;
+use dc_sys::hash::each_piece;
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use thiserror::Error;
+
+/// Why a file is not a domain.
+#[derive(Debug, Error)]
+pub enum DomainFileError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Format(#[from] DomainError),
+}
+
+/// A domain, and where it came from.
+#[derive(Clone, Debug)]
+pub struct DomainFile {
+    pub domain: Domain,
+    pub file: FileIdentity,
+    /// With the name of the variable that was taken.
+    pub selection: Selection,
+    /// What the user should know of how it was read.
+    pub notes: Vec<String>,
+}
+
+impl DomainFile {
+    /// As the job record has it.
+    #[must_use]
+    pub fn identity(&self) -> DomainIdentity {
+        DomainIdentity {
+            file: self.file.clone(),
+            nx: self.domain.nx(),
+            ny: self.domain.ny(),
+            kind: if self.domain.is_mask() { DomainKind::Mask } else { DomainKind::Weights },
+            selection: self.selection.to_string(),
+            blocks: None,
+        }
+    }
+}
+
+/// Splits `FILE:SELECTION`. A file whose own name has colons is taken as it is, so the longest name of a file that
+/// is there counts; without one, all of it is the file's name.
+///
+/// # Errors
+/// When what follows the file's name selects nothing.
+pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
+    let bytes = given.as_os_str().as_bytes();
+    let is_there = |path: &Path| std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
+    let colons = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b':').map(|(at, _)| at);
+    let colons = if is_there(given) { None } else { Some(colons) };
+    for at in colons.into_iter().flatten() {
+        let (file, selection) = (&bytes[..at], &bytes[at + 1..]);
+        let file = Path::new(OsStr::from_bytes(file));
+        if is_there(file) {
+            // A name of other bytes is in no file: NetCDF has names in UTF-8.
+            let selection = String::from_utf8_lossy(selection);
+            if selection.is_empty() {
+                return Err(SelectionError::Nothing);
+            }
+            return Ok((file.to_owned(), Selection::parse(&selection)?));
+        }
+    }
+    Ok((given.to_owned(), Selection::default()))
+}
+
+/// Reads a domain. A pipe or the like is held in memory: its length is known only at its end.
+///
+/// # Errors
+/// When it cannot be read, or is no domain.
+pub fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<DomainFile, DomainFileError> {
+    let mut file = File::open(path)?;
+    if file.metadata()?.is_file() {
+        return identified(file, path, Some(path), meaning, selection);
+    }
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    of_bytes(path, &bytes, meaning, selection)
+}
+
+/// As [`read`], from the content of a file.
+pub fn of_bytes(
+    path: &Path,
+    bytes: &[u8],
+    meaning: Meaning,
+    selection: Selection,
+) -> Result<DomainFile, DomainFileError> {
+    identified(in_memory(bytes)?, path, None, meaning, selection)
+}
+
+/// `on_disk`: the path at which the file can be opened again.
+fn identified(
+    file: File,
+    path: &Path,
+    on_disk: Option<&Path>,
+    meaning: Meaning,
+    selection: Selection,
+) -> Result<DomainFile, DomainFileError> {
+    let identity = |(len_bytes, hash)| FileIdentity { path: path.to_owned(), len_bytes, hash };
+    let Some(mut opened) = datasets::open(&file, on_disk, &selection)? else {
+        let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
+        let file = identity(each_piece(file, |piece| reader.push(piece).map_err(DomainFileError::from))?);
+        let (domain, selection) = reader.finish()?;
+        return Ok(DomainFile { domain, file, selection, notes: Vec::new() });
+    };
+    let is_named = selection.variable.is_some() || !opened.is_netcdf;
+    let (domain, selection) = of_dataset(&mut *opened.data, meaning, selection)?;
+    let (header, name) = (opened.data.header(), selection.variable.as_deref().unwrap_or_default());
+    let notes = [
+        (!is_named).then(|| format!("the domain is its variable {}", shown(name))),
+        level_axis(header, &selection)
+            .map(|axis| format!("a cell costs the number of its effective levels along {}", shown(axis))),
+        header.variable(name).and_then(doubt),
+    ];
+    (&file).rewind()?;
+    let file = identity(each_piece(file, |_| io::Result::Ok(()))?);
+    Ok(DomainFile { domain, file, selection, notes: notes.into_iter().flatten().collect() })
+}
+
+fn of_dataset(
+    data: &mut dyn Dataset,
+    meaning: Meaning,
+    selection: Selection,
+) -> Result<(Domain, Selection), DomainError> {
+    let (mut domain, selection) = Domain::of_dataset(data, meaning, selection)?;
+    if selection == Parts::selection() {
+        Parts::order(data, &mut domain)?;
+    }
+    Ok((domain, selection))
+}
+
+fn in_memory(bytes: &[u8]) -> io::Result<File> {
+    let mut file = File::from(memfd_create(c"domain", MFdFlags::MFD_CLOEXEC)?);
+    file.write_all(bytes)?;
+    file.rewind().map(|()| file)
+}
+
+/// Reads a domain from a regular file, and no more of it than is needed: one variable of a large file. A mesh is one
+/// part.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Result<Domain, DomainFileError> {
+    let file = File::open(path)?;
+    let mut opened = datasets::open(&file, Some(path), &selection)?;
+    if let Some(mesh) = mesh_in(&file, opened.as_mut(), meaning, &selection)? {
+        let parts = Parts::new(&mesh, &vec![0; mesh.weights.len()], &Origin::default());
+        return Ok(of_bytes(path, &parts.file, Meaning::Weights, Parts::selection())?.domain);
+    }
+    match opened {
+        Some(mut opened) => Ok(of_dataset(&mut *opened.data, meaning, selection)?.0),
+        None => Ok(identified(file, path, Some(path), meaning, selection)?.domain),
+    }
+}
+
+/// The mesh that a file and a selection mean, if they mean one. `piped`: the content of a file that is no regular one.
+///
+/// # Errors
+/// As [`read`].
+pub fn mesh(
+    path: &Path,
+    piped: Option<&[u8]>,
+    meaning: Meaning,
+    selection: &Selection,
+) -> Result<Option<Mesh>, DomainFileError> {
+    let file = piped.map_or_else(|| File::open(path), in_memory)?;
+    let mut opened = datasets::open(&file, piped.is_none().then_some(path), selection)?;
+    Ok(mesh_in(&file, opened.as_mut(), meaning, selection)?)
+}
+
+fn mesh_in(
+    file: &File,
+    opened: Option<&mut Opened>,
+    meaning: Meaning,
+    selection: &Selection,
+) -> Result<Option<Mesh>, DomainError> {
+    if let Some(Opened { data, .. }) = opened {
+        let cells = Cells::find(data.header(), selection);
+        return cells.map(|cells| cells.read(&mut **data, meaning, selection)).transpose();
+    }
+    if !Mesh::is_graph(&datasets::begin(file)?) {
+        return Ok(None);
+    }
+    if !selection.is_default() {
+        return Err(DomainError::NoVariables { given: selection.to_string() });
+    }
+    Mesh::of_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_in_pieces_is_the_file_as_a_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let (nx, ny) = (1000u32, 300u32);
+        let mut bytes = format!("P5\n{nx} {ny}\n255\n").into_bytes();
+        bytes.extend((0..nx * ny).map(|i| (i % 251) as u8));
+        let path = dir.path().join("a.pgm");
+        std::fs::write(&path, &bytes).unwrap();
+        let found = read(&path, Meaning::AsFound, Selection::default()).unwrap();
+        assert_eq!(found.domain, Domain::read(&bytes).unwrap());
+        assert_eq!(found.file, dc_sys::hash::identify_bytes(&path, &bytes));
+        assert_eq!(read_domain(&path, Meaning::AsFound, Selection::default()).unwrap(), found.domain);
+        let of_directory = read(dir.path(), Meaning::AsFound, Selection::default());
+        assert!(matches!(of_directory, Err(DomainFileError::Read(_))));
+    }
+
+    /// A header that claims more than a short file holds is refused before anything is allocated.
+    #[test]
+    fn a_file_that_is_too_short_allocates_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.npy");
+        let text = "{'descr': '|b1', 'fortran_order': False, 'shape': (2147483647, 2147483647), }";
+        let length = [text.len() as u8, 0];
+        std::fs::write(&path, [b"\x93NUMPY\x01\x00", &length[..], text.as_bytes(), &[1; 9]].concat())
+            .unwrap();
+        let error = read(&path, Meaning::AsFound, Selection::default()).unwrap_err().to_string();
+        assert!(error.starts_with("truncated: expected 4611686014132420609 bytes"), "{error}");
+    }
+}

@@ -1,0 +1,291 @@
+//! NetCDF-4 and HDF5 files, by libnetcdf. A variable in a group is called `GROUP/NAME`.
+//!
+//! Unsafe because it calls a C library by pointers.
+#![allow(unsafe_code)]
+
+use super::datasets::{Arranged, Slabs, buffer, first_bytes, to_big_endian, unreadable};
+use super::library::Wanted;
+use crate::DomainError;
+use crate::netcdf::{Attribute, Dimension, Header, Type, Variable};
+use nix::libc::{c_char, c_int, c_void};
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString};
+use std::fs::File;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::ptr::null_mut;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const LIBRARY: Wanted = Wanted {
+    purpose: "a NetCDF-4 file",
+    name: "libnetcdf",
+    versions: &[23, 22, 19, 18, 15, 13, 11, 7],
+    variable: "DC_NETCDF_LIBRARY",
+    dependency: None,
+    install: "apt install netcdf-bin, dnf install netcdf, conda install libnetcdf",
+};
+const GLOBAL: c_int = -1;
+const STRING: c_int = 12;
+const ENUM: c_int = 15;
+/// `NC_MAX_NAME`, and the zero after it.
+const NAME_BYTES: usize = 257;
+const SLAB_BYTES: u64 = 32 << 20;
+/// Holds the compressed chunks that successive slabs share.
+const CACHE_BYTES: usize = 256 << 20;
+/// Groups that contain each other are followed so far.
+const DEPTH_MAX: usize = 16;
+
+/// libnetcdf is not thread-safe, even for different files. Every call of it is made with this lock.
+fn lock_library() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+type Ids = unsafe extern "C" fn(c_int, *mut c_int, *mut c_int) -> c_int;
+
+crate::functions! {
+    struct Api {
+        nc_open: unsafe extern "C" fn(*const c_char, c_int, *mut c_int) -> c_int,
+        nc_open_mem: unsafe extern "C" fn(*const c_char, c_int, usize, *mut c_void, *mut c_int) -> c_int,
+        nc_close: unsafe extern "C" fn(c_int) -> c_int,
+        nc_strerror: unsafe extern "C" fn(c_int) -> *const c_char,
+        nc_inq_grps: Ids,
+        nc_inq_varids: Ids,
+        nc_inq_grpname: unsafe extern "C" fn(c_int, *mut c_char) -> c_int,
+        nc_inq_dim: unsafe extern "C" fn(c_int, c_int, *mut c_char, *mut usize) -> c_int,
+        nc_inq_var: unsafe extern "C" fn(c_int, c_int, *mut c_char, *mut c_int, *mut c_int, *mut c_int, *mut c_int) -> c_int,
+        nc_inq_varnatts: unsafe extern "C" fn(c_int, c_int, *mut c_int) -> c_int,
+        nc_inq_user_type: unsafe extern "C" fn(c_int, c_int, *mut c_char, *mut usize, *mut c_int, *mut usize, *mut c_int) -> c_int,
+        nc_inq_attname: unsafe extern "C" fn(c_int, c_int, c_int, *mut c_char) -> c_int,
+        nc_inq_att: unsafe extern "C" fn(c_int, c_int, *const c_char, *mut c_int, *mut usize) -> c_int,
+        nc_get_att: unsafe extern "C" fn(c_int, c_int, *const c_char, *mut c_void) -> c_int,
+        nc_free_string: unsafe extern "C" fn(usize, *mut *mut c_char) -> c_int,
+        nc_set_var_chunk_cache: unsafe extern "C" fn(c_int, c_int, usize, usize, f32) -> c_int,
+        nc_get_vara: unsafe extern "C" fn(c_int, c_int, *const usize, *const usize, *mut c_void) -> c_int,
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct NetCdf4 {
+    api: Api,
+    root: Option<c_int>,
+    /// The content of a file that has no path; the library reads it until it is closed.
+    memory: Vec<u8>,
+    /// Group and number of each variable of the header.
+    ids: Vec<(c_int, c_int)>,
+    /// The variable that was read last.
+    cached: Option<usize>,
+}
+
+pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>, DomainError> {
+    let mut it =
+        NetCdf4 { api: Api::load(&LIBRARY)?, root: None, memory: Vec::new(), ids: Vec::new(), cached: None };
+    // Declared after `it`, so that an error releases the lock before `drop` takes it.
+    let _lock = lock_library();
+    silence_hdf5();
+    let mut root = 0;
+    let status = match path {
+        Some(path) => {
+            // The library takes some relative paths for addresses on the network.
+            let path = std::fs::canonicalize(path).map_err(unreadable)?;
+            let path = CString::new(path.into_os_string().into_vec()).unwrap_or_default();
+            // SAFETY: a C string, and a place for the result.
+            unsafe { (it.api.nc_open)(path.as_ptr(), 0, &raw mut root) }
+        }
+        None => {
+            it.memory = first_bytes(file, u64::MAX)?;
+            let (len, bytes) = (it.memory.len(), it.memory.as_mut_ptr().cast());
+            // SAFETY: the bytes stay in place until the file is closed.
+            unsafe { (it.api.nc_open_mem)(c"pipe".as_ptr(), 0, len, bytes, &raw mut root) }
+        }
+    };
+    it.check(status)?;
+    it.root = Some(root);
+    let mut header = Header::new([]);
+    header.attributes = it.attributes(root, GLOBAL)?;
+    it.add_group(root, "", &mut header, &mut BTreeMap::new())?;
+    Ok(Arranged::new(header, it))
+}
+
+/// HDF5 prints its errors, also those that libnetcdf expects, in every thread but the first that libnetcdf ran in.
+fn silence_hdf5() {
+    type SetHandler = unsafe extern "C" fn(i64, *mut c_void, *mut c_void) -> c_int;
+    // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
+    unsafe {
+        if let Ok(set) = LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2")) {
+            set(0, null_mut(), null_mut());
+        }
+    }
+}
+
+impl Drop for NetCdf4 {
+    fn drop(&mut self) {
+        let _lock = lock_library();
+        // SAFETY: the file is open; nothing was written that could be lost.
+        self.root.map(|root| unsafe { (self.api.nc_close)(root) });
+    }
+}
+
+fn text(name: &[u8]) -> String {
+    CStr::from_bytes_until_nul(name).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+impl NetCdf4 {
+    fn check(&self, status: c_int) -> Result<(), DomainError> {
+        if status == 0 {
+            return Ok(());
+        }
+        // SAFETY: the library returns a static text for every number.
+        let why = unsafe { CStr::from_ptr((self.api.nc_strerror)(status)) }.to_string_lossy();
+        Err(DomainError::Unreadable(format!(
+            "libnetcdf cannot read this NetCDF-4 or HDF5 file ({why}): it may be truncated, open for writing, or on a \
+             file system that needs HDF5_USE_FILE_LOCKING=FALSE"
+        )))
+    }
+
+    fn list(&self, ask: Ids, group: c_int) -> Result<Vec<c_int>, DomainError> {
+        let mut count = 0;
+        // SAFETY: without a list the library only counts.
+        self.check(unsafe { ask(group, &raw mut count, null_mut()) })?;
+        let mut ids = vec![0; count.max(0) as usize];
+        // SAFETY: there is room for as many as it has counted.
+        self.check(unsafe { ask(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
+    }
+
+    /// Adds the variables that have numbers or letters. `known`: the header's number of each dimension so far.
+    fn add_group(
+        &mut self,
+        group: c_int,
+        prefix: &str,
+        header: &mut Header,
+        known: &mut BTreeMap<c_int, usize>,
+    ) -> Result<(), DomainError> {
+        let mut name = [0u8; NAME_BYTES];
+        for id in self.list(self.api.nc_inq_varids, group)? {
+            let (mut kind, mut count, ask) = (0, 0, self.api.nc_inq_var);
+            // SAFETY: the name has room, and null pointers are not written.
+            self.check(unsafe {
+                ask(
+                    group,
+                    id,
+                    name.as_mut_ptr().cast(),
+                    &raw mut kind,
+                    &raw mut count,
+                    null_mut(),
+                    null_mut(),
+                )
+            })?;
+            let Some(kind) = self.kind(group, kind) else { continue };
+            let mut axes = vec![0; count.max(0) as usize];
+            // SAFETY: there is room for as many as it has counted.
+            self.check(unsafe {
+                ask(group, id, null_mut(), null_mut(), null_mut(), axes.as_mut_ptr(), null_mut())
+            })?;
+            let attributes = self.attributes(group, id)?;
+            let mut variable =
+                Variable::new(&format!("{prefix}{}", text(&name)), kind, Vec::new(), attributes);
+            for axis in axes {
+                let mut length = 0;
+                // SAFETY: the name has room.
+                self.check(unsafe {
+                    (self.api.nc_inq_dim)(group, axis, name.as_mut_ptr().cast(), &raw mut length)
+                })?;
+                variable.dimensions.push(*known.entry(axis).or_insert_with(|| {
+                    header.dimensions.push(Dimension { name: text(&name), length: length as u64 });
+                    header.dimensions.len() - 1
+                }));
+            }
+            if header.shape(&variable).all(|(_, length)| length > 0) {
+                header.variables.push(variable);
+                self.ids.push((group, id));
+            }
+        }
+        for inner in self.list(self.api.nc_inq_grps, group)? {
+            // SAFETY: the name has room.
+            self.check(unsafe { (self.api.nc_inq_grpname)(inner, name.as_mut_ptr().cast()) })?;
+            if prefix.matches('/').count() < DEPTH_MAX {
+                self.add_group(inner, &format!("{prefix}{}/", text(&name)), header, known)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A type of numbers or letters; of an enumeration, that of its numbers.
+    fn kind(&self, group: c_int, kind: c_int) -> Option<Type> {
+        Type::of_number(kind as u32).or_else(|| {
+            let (mut base, mut class, ask) = (0, 0, self.api.nc_inq_user_type);
+            // SAFETY: null pointers are not written.
+            let status = unsafe {
+                ask(group, kind, null_mut(), null_mut(), &raw mut base, null_mut(), &raw mut class)
+            };
+            Type::of_number(base as u32).filter(|_| status == 0 && class == ENUM)
+        })
+    }
+
+    fn attributes(&self, group: c_int, id: c_int) -> Result<Vec<Attribute>, DomainError> {
+        let (mut all, mut count, api) = (Vec::new(), 0, &self.api);
+        // SAFETY: a place for the result.
+        self.check(unsafe { (api.nc_inq_varnatts)(group, id, &raw mut count) })?;
+        for nth in 0..count {
+            let (mut name, mut kind, mut len) = ([0u8; NAME_BYTES], 0, 0);
+            // SAFETY: the name has room.
+            self.check(unsafe { (api.nc_inq_attname)(group, id, nth, name.as_mut_ptr().cast()) })?;
+            // SAFETY: the name is a C string.
+            self.check(unsafe {
+                (api.nc_inq_att)(group, id, name.as_ptr().cast(), &raw mut kind, &raw mut len)
+            })?;
+            // SAFETY: each caller has room for `len` values of the type.
+            let get = |to: *mut c_void| {
+                self.check(unsafe { (api.nc_get_att)(group, id, name.as_ptr().cast(), to) })
+            };
+            if kind == STRING {
+                let mut strings: Vec<*mut c_char> = vec![null_mut(); len];
+                get(strings.as_mut_ptr().cast())?;
+                // SAFETY: the library has made C strings.
+                let read =
+                    |string: &*mut c_char| unsafe { CStr::from_ptr(*string) }.to_string_lossy().into_owned();
+                let texts: Vec<String> =
+                    strings.iter().filter(|string| !string.is_null()).map(read).collect();
+                // SAFETY: they are the library's, and not used again.
+                unsafe { (api.nc_free_string)(len, strings.as_mut_ptr()) };
+                all.push(Attribute::of_text(&text(&name), &texts.join(" ")));
+            } else if let Some(kind) = self.kind(group, kind) {
+                let mut bytes = buffer((len as u64).saturating_mul(kind.bytes().into()))?;
+                get(bytes.as_mut_ptr().cast())?;
+                to_big_endian(&mut bytes, kind.bytes().into());
+                all.push(Attribute { name: text(&name), kind, bytes });
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Slabs for NetCdf4 {
+    /// Rows of the last two axes.
+    fn slab(&mut self, header: &Header, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+        let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
+        let _lock = lock_library();
+        if self.cached.replace(nth) != Some(nth) {
+            // SAFETY: plain numbers. Without the cache reading is only slower.
+            unsafe { (self.api.nc_set_var_chunk_cache)(group, id, CACHE_BYTES, 10_007, 0.75) };
+        }
+        let mut lengths: Vec<u64> = header.shape(variable).map(|(_, length)| length).collect();
+        lengths.resize(lengths.len().max(1), 1);
+        let (size, rows) = (variable.kind.bytes(), lengths.len().saturating_sub(2));
+        let row_bytes = lengths.get(rows + 1).copied().unwrap_or(1).saturating_mul(size.into());
+        let (mut starts, mut counts) = (vec![0; lengths.len()], vec![1; lengths.len()]);
+        let mut row = at / row_bytes;
+        for axis in (0..=rows).rev() {
+            (starts[axis], row) = ((row % lengths[axis]) as usize, row / lengths[axis]);
+        }
+        let count = (SLAB_BYTES / row_bytes).clamp(1, lengths[rows] - starts[rows] as u64);
+        counts[rows] = count as usize;
+        counts.iter_mut().zip(&lengths).skip(rows + 1).for_each(|(count, length)| *count = *length as usize);
+        let mut values = buffer(count * row_bytes)?;
+        let to = values.as_mut_ptr().cast();
+        // SAFETY: both lists have an entry for each axis, and the buffer has room for the product of the counts.
+        self.check(unsafe { (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to) })?;
+        to_big_endian(&mut values, size.into());
+        Ok((at - at % row_bytes, values))
+    }
+}

@@ -1,0 +1,75 @@
+//! Raw values without a header, as MITgcm has them. In place of a variable's name stand their shape and type:
+//! `COLUMNSxROWS[xLEVELS…],TYPE`, as in `90x40,f4be`.
+
+use super::datasets::{Arranged, Slabs, buffer, unreadable};
+use crate::DomainError;
+use crate::dtype::Dtype;
+use crate::netcdf::{Attribute, Header, Variable};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+const SLAB_BYTES: u64 = 1 << 20;
+const AXES: [&str; 4] = ["x", "y", "level", "record"];
+
+#[derive(Debug)]
+pub(super) struct Shape<'a> {
+    text: &'a str,
+    /// The fastest axis first.
+    lengths: Vec<u64>,
+    dtype: Dtype,
+    is_little_endian: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Raw {
+    file: File,
+    is_little_endian: bool,
+}
+
+impl<'a> Shape<'a> {
+    /// `None` for a text that does not begin with a shape and a comma.
+    pub(super) fn parse(text: &'a str) -> Option<Result<Self, DomainError>> {
+        let (shape, kind) = text.split_once(',')?;
+        let lengths: Vec<u64> = shape.split('x').map(|length| length.parse().ok()).collect::<Option<_>>()?;
+        let (code, order) = kind.split_at_checked(2).unwrap_or_default();
+        let dtype = Dtype::parse(code)
+            .filter(|it| matches!(order, "be" | "le") || order.is_empty() && it.bytes() == 1);
+        Some(match dtype.filter(|_| (2..=AXES.len()).contains(&lengths.len()) && !lengths.contains(&0)) {
+            Some(dtype) => Ok(Self { text, lengths, dtype, is_little_endian: order == "le" }),
+            None => Err(DomainError::Unreadable(
+                "raw values are given as FILE:COLUMNSxROWS[xLEVELS],TYPE; a type is u1 or i1, or one of u2 i2 u4 i4 u8 \
+                 i8 f4 f8 and its byte order, be or le, as in 90x40,f4be"
+                    .to_owned(),
+            )),
+        })
+    }
+
+    pub(super) fn open(self, file: File) -> Result<Arranged<Raw>, DomainError> {
+        let mut header = Header::new(AXES.into_iter().zip(self.lengths.iter().copied()));
+        let axes = (0..self.lengths.len()).rev().collect();
+        // NetCDF's default fill values are numbers like any other here.
+        let no_fill = Attribute::of_numbers("_FillValue", [f64::NAN]);
+        let variable = Variable::new(self.text, self.dtype.in_netcdf(), axes, vec![no_fill]);
+        let (expected, found) = (header.value_bytes(&variable), file.metadata().map_err(unreadable)?.len());
+        if expected != found {
+            return Err(DomainError::Unreadable(format!(
+                "{} takes {expected} bytes, the file has {found}: check shape and type",
+                self.text
+            )));
+        }
+        header.variables.push(variable);
+        Ok(Arranged::new(header, Raw { file, is_little_endian: self.is_little_endian }))
+    }
+}
+
+impl Slabs for Raw {
+    fn slab(&mut self, header: &Header, variable: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+        let (variable, begin) = (&header.variables[variable], at - at % SLAB_BYTES);
+        let mut values = buffer((header.value_bytes(variable) - begin).min(SLAB_BYTES))?;
+        self.file.read_exact_at(&mut values, begin).map_err(unreadable)?;
+        if self.is_little_endian {
+            values.chunks_exact_mut(variable.kind.bytes().into()).for_each(<[u8]>::reverse);
+        }
+        Ok((begin, values))
+    }
+}

@@ -1,0 +1,283 @@
+//! The first image of a TIFF file, by libtiff, with GDAL's missing value and scale, and GeoTIFF's place on the map.
+//!
+//! Unsafe because it calls a C library by pointers.
+#![allow(unsafe_code)]
+
+use super::datasets::{Arranged, Slabs, buffer, to_big_endian};
+use super::library::Wanted;
+use crate::dtype::Dtype;
+use crate::netcdf::{Attribute, Header, Variable};
+use crate::{DomainError, Map};
+use nix::libc::{c_char, c_int, c_void};
+use std::ffi::CStr;
+use std::fs::File;
+use std::os::fd::{AsRawFd, IntoRawFd};
+use std::ptr::null;
+use std::sync::{Mutex, PoisonError};
+
+const LIBRARY: Wanted = Wanted {
+    purpose: "a TIFF file",
+    name: "libtiff",
+    versions: &[6, 5],
+    variable: "DC_TIFF_LIBRARY",
+    dependency: None,
+    install: "apt install libtiff-tools, dnf install libtiff, conda install libtiff",
+};
+const VARIABLE: &str = "values";
+
+const WIDTH: u32 = 256;
+const HEIGHT: u32 = 257;
+const BITS: u32 = 258;
+const COLOURS: u32 = 262;
+const BANDS: u32 = 277;
+const STRIP_HEIGHT: u32 = 278;
+const PLANES: u32 = 284;
+const TILE_WIDTH: u32 = 322;
+const TILE_HEIGHT: u32 = 323;
+const NUMBER_KIND: u32 = 339;
+/// Tags that libtiff passes on as lists, each with TIFF's number of its type.
+const PIXEL_SCALE: (u32, c_int) = (33550, 12);
+const TIE_POINTS: (u32, c_int) = (33922, 12);
+const TRANSFORMATION: (u32, c_int) = (34264, 12);
+const GEO_KEYS: (u32, c_int) = (34735, 3);
+const GDAL_METADATA: (u32, c_int) = (42112, 2);
+const GDAL_NODATA: (u32, c_int) = (42113, 2);
+const YCBCR: u16 = 6;
+/// The field's length is passed in 32 bits, not in 16.
+const LONG_COUNT: c_int = -3;
+
+type Handle = *mut c_void;
+type Get = unsafe extern "C" fn(Handle, u32, ...) -> c_int;
+type OfField = unsafe extern "C" fn(*const c_void) -> c_int;
+type SetHandler = unsafe extern "C" fn(*const c_void) -> *const c_void;
+type Decode = unsafe extern "C" fn(Handle, u32, *mut c_void, isize) -> isize;
+
+crate::functions! {
+    struct Api {
+        TIFFFdOpen: unsafe extern "C" fn(c_int, *const c_char, *const c_char) -> Handle,
+        TIFFClose: unsafe extern "C" fn(Handle),
+        TIFFSetWarningHandler: SetHandler,
+        TIFFSetErrorHandler: SetHandler,
+        TIFFGetField: Get,
+        TIFFFindField: unsafe extern "C" fn(Handle, u32, c_int) -> *const c_void,
+        TIFFFieldPassCount: OfField,
+        TIFFFieldReadCount: OfField,
+        TIFFRawStripSize64: unsafe extern "C" fn(Handle, u32) -> u64,
+        TIFFReadEncodedStrip: Decode,
+        TIFFReadEncodedTile: Decode,
+    }
+}
+
+impl Api {
+    /// Keeps the library's messages off standard error. A kernel's own handlers are put back.
+    fn quietly<T>(&self, call: impl FnOnce() -> T) -> T {
+        // The handlers are global: a second thread would save the first one's null, and restore that.
+        static HANDLERS: Mutex<()> = Mutex::new(());
+        let _lock = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let setters = [self.TIFFSetWarningHandler, self.TIFFSetErrorHandler];
+        // SAFETY: null means no handler.
+        let before = setters.map(|set| unsafe { set(null()) });
+        let done = call();
+        for (set, handler) in setters.into_iter().zip(before) {
+            // SAFETY: the handler that was there.
+            unsafe { set(handler) };
+        }
+        done
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Tiff {
+    api: Api,
+    handle: Handle,
+    shape: Shape,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Shape {
+    nx: u64,
+    ny: u64,
+    /// Columns and rows of a tile or strip.
+    width: u64,
+    height: u64,
+    is_tiled: bool,
+    bits: u64,
+    /// The bands that lie together in a tile.
+    interleaved: u64,
+    /// The value of tiles that the file leaves out.
+    absent: [u8; 8],
+}
+
+impl Drop for Tiff {
+    fn drop(&mut self) {
+        // SAFETY: it is open.
+        unsafe { (self.api.TIFFClose)(self.handle) }
+    }
+}
+
+fn refused(why: &str) -> DomainError {
+    DomainError::Unreadable(format!("this TIFF file {why}"))
+}
+
+/// `band` is the one whose scale applies.
+pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Map), DomainError> {
+    let api = Api::load(&LIBRARY)?;
+    // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
+    let handle =
+        api.quietly(|| unsafe { (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr()) });
+    if handle.is_null() {
+        return Err(refused("is damaged or truncated: copy or download it again"));
+    }
+    // The library closes it.
+    let _ = file.into_raw_fd();
+    let mut it = Tiff { api, handle, shape: Shape::default() };
+    let long = |tag| it.number::<u32>(tag).map(u64::from);
+    let short = |tag| it.number::<u16>(tag).map_or(1, u64::from);
+    let (nx, ny, bands, bits) =
+        (long(WIDTH).unwrap_or(0), long(HEIGHT).unwrap_or(0), short(BANDS), short(BITS));
+    let letter = ["", "u", "i", "f"].get(short(NUMBER_KIND) as usize).copied().unwrap_or_default();
+    let dtype = Dtype::parse(&format!("{letter}{}", bits.div_ceil(8)));
+    let is_plain =
+        bits.is_power_of_two() && (bits >= 8 || letter == "u") && it.number(COLOURS) != Some(YCBCR);
+    let dtype = dtype.filter(|_| is_plain).ok_or_else(|| {
+        refused("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
+    })?;
+    let (width, height) = match (long(TILE_WIDTH), long(TILE_HEIGHT)) {
+        (Some(width), Some(height)) => (width, height),
+        _ => (nx, long(STRIP_HEIGHT).unwrap_or(ny).min(ny)),
+    };
+    if [nx, ny, bands, width, height].contains(&0) {
+        return Err(refused("has no cells"));
+    }
+    let nodata = it.text(GDAL_NODATA).trim().parse().ok();
+    let (is_tiled, interleaved) = (long(TILE_WIDTH).is_some(), if short(PLANES) == 2 { 1 } else { bands });
+    let absent = native(dtype, nodata.unwrap_or(0.0));
+    it.shape = Shape { nx, ny, width, height, is_tiled, bits, interleaved, absent };
+    // Without a declared value none is missing, whatever NetCDF's default is.
+    let mut attributes = vec![Attribute::of_numbers("_FillValue", [nodata.unwrap_or(f64::NAN)])];
+    let metadata = it.text(GDAL_METADATA);
+    for (role, name) in [("scale", "scale_factor"), ("offset", "add_offset")] {
+        let item = metadata.split_once(&format!("sample=\"{band}\" role=\"{role}\">"));
+        let number = item.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
+        attributes.extend(number.map(|number| Attribute::of_numbers(name, [number])));
+    }
+    let mut header = Header::new([("band", bands), ("y", ny), ("x", nx)]);
+    header.variables.push(Variable::new(VARIABLE, dtype.in_netcdf(), vec![0, 1, 2], attributes));
+    let map = it.map().unwrap_or_else(|| Map::of_image(ny as u32));
+    Ok((Arranged::new(header, it), map))
+}
+
+/// A number as this machine holds it in a type, in the first bytes.
+fn native(dtype: Dtype, number: f64) -> [u8; 8] {
+    let bits = match dtype {
+        Dtype::F4 => (number as f32).to_bits().into(),
+        Dtype::F8 => number.to_bits(),
+        _ => number as i128 as u64,
+    };
+    (if cfg!(target_endian = "big") { bits << (64 - 8 * dtype.bytes()) } else { bits }).to_ne_bytes()
+}
+
+impl Tiff {
+    /// `T` is the type that libtiff has for the tag.
+    fn number<T: Default>(&self, tag: u32) -> Option<T> {
+        let mut value = T::default();
+        // SAFETY: each of this file's calls names the tag's type.
+        (unsafe { (self.api.TIFFGetField)(self.handle, tag, &raw mut value) } == 1).then_some(value)
+    }
+
+    /// `T` is the tag's type. Empty if the file has no such list.
+    fn list<T: Copy>(&self, (tag, kind): (u32, c_int)) -> Vec<T> {
+        let (api, mut values, mut long, mut short) = (&self.api, null::<T>(), 0u32, 0u16);
+        // SAFETY: a field is found only if it has this type, and says how its length is passed.
+        unsafe {
+            let field = (api.TIFFFindField)(self.handle, tag, kind);
+            if field.is_null() {
+                return Vec::new();
+            }
+            match ((api.TIFFFieldPassCount)(field) != 0, (api.TIFFFieldReadCount)(field)) {
+                (true, LONG_COUNT) => (api.TIFFGetField)(self.handle, tag, &raw mut long, &raw mut values),
+                (true, _) => (api.TIFFGetField)(self.handle, tag, &raw mut short, &raw mut values),
+                (false, _) if size_of::<T>() == 1 => (api.TIFFGetField)(self.handle, tag, &raw mut values),
+                (false, _) => 0,
+            };
+            let len = match long.max(short.into()) as usize {
+                _ if values.is_null() => return Vec::new(),
+                0 if (api.TIFFFieldPassCount)(field) == 0 => CStr::from_ptr(values.cast()).count_bytes(),
+                len => len,
+            };
+            std::slice::from_raw_parts(values, len).to_vec()
+        }
+    }
+
+    fn text(&self, tag: (u32, c_int)) -> String {
+        String::from_utf8_lossy(&self.list::<u8>(tag)).trim_end_matches('\0').to_owned()
+    }
+
+    /// `None` without a place, or if rows do not run along x.
+    fn map(&self) -> Option<Map> {
+        let keys = self.list::<u16>(GEO_KEYS);
+        let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
+        let [scale, ties, matrix] =
+            [PIXEL_SCALE, TIE_POINTS, TRANSFORMATION].map(|tag| self.list::<f64>(tag));
+        let ([x, y], step) = match (&scale[..], &ties[..], &matrix[..]) {
+            (&[dx, dy, ..], &[i, j, _, x, y, ..], _) => ([x - i * dx, y + j * dy], [dx, -dy]),
+            (_, _, &[dx, 0.0, _, x, 0.0, dy, _, y, ..]) => ([x, y], [dx, dy]),
+            _ => return None,
+        };
+        // Keys: 1024 the kind of system, 1025 whether points are the cells' centres, 2048 and 3072 the system.
+        let half = if key(1025) == Some(2) { 0.0 } else { 0.5 };
+        let is_geographic = key(1024) == Some(2);
+        let epsg = key(if is_geographic { 2048 } else { 3072 }).filter(|code| (1..32767).contains(code));
+        Some(Map { first: [x + half * step[0], y + half * step[1]], step, is_geographic, wkt: None, epsg })
+    }
+
+    /// Decodes a tile or strip; `false` if the file leaves it out.
+    fn decode(&self, number: u64, to: &mut [u8]) -> Result<bool, DomainError> {
+        let (api, number) = (&self.api, u32::try_from(number).unwrap_or(u32::MAX));
+        let decode = if self.shape.is_tiled { api.TIFFReadEncodedTile } else { api.TIFFReadEncodedStrip };
+        api.quietly(|| {
+            // SAFETY: the library writes no more than the length.
+            if unsafe { decode(self.handle, number, to.as_mut_ptr().cast(), to.len() as isize) } > 0 {
+                return Ok(true);
+            }
+            // SAFETY: the number is below that of all tiles. For one of no bytes the library returns an error.
+            if matches!(unsafe { (api.TIFFRawStripSize64)(self.handle, number) }, 0 | u64::MAX) {
+                return Ok(false);
+            }
+            Err(refused("is damaged or truncated, or this libtiff lacks its compression: try gdal_translate FILE OUT.tif"))
+        })
+    }
+}
+
+impl Slabs for Tiff {
+    /// A strip, or a row of tiles, of one band.
+    fn slab(&mut self, _: &Header, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+        let Shape { nx, ny, width, height, bits, interleaved, absent, .. } = self.shape;
+        let size = bits.div_ceil(8);
+        let (band, y) = (at / size / nx / ny, at / size / nx % ny);
+        let (across, top) = (nx.div_ceil(width), y - y % height);
+        let (plane, sample) = (band / interleaved, band % interleaved);
+        let line_bytes = (width * interleaved * bits).div_ceil(8);
+        let mut tile = buffer(line_bytes.saturating_mul(height))?;
+        let mut values = buffer((nx * size).saturating_mul(height.min(ny - top)))?;
+        for column in 0..across {
+            let is_there =
+                self.decode((plane * ny.div_ceil(height) + y / height) * across + column, &mut tile)?;
+            for (row, line) in
+                values.chunks_exact_mut((nx * size) as usize).zip(tile.chunks_exact(line_bytes as usize))
+            {
+                let cells = row[(column * width * size) as usize..].chunks_exact_mut(size as usize);
+                for (x, value) in (0..width).zip(cells) {
+                    let bit = (x * interleaved + sample) * bits;
+                    let from = if is_there { &line[(bit / 8) as usize..] } else { &absent };
+                    value.copy_from_slice(&from[..size as usize]);
+                    if is_there && bits < 8 {
+                        value[0] = value[0] << (bit % 8) >> (8 - bits);
+                    }
+                }
+            }
+        }
+        to_big_endian(&mut values, size as usize);
+        Ok(((band * ny + top) * nx * size, values))
+    }
+}

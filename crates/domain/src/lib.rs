@@ -1,0 +1,334 @@
+//! A domain: a mask or weight field over a grid, from which subtasks are cut.
+//! Reads a PBM, PGM, `.npy`, NetCDF or ESRI ASCII file at once ([`Domain::read`]) or piece by piece
+//! ([`DomainReader`]), and stores it packed: a cell of a mask takes 1 bit, a weight 2 or 4 bytes.
+
+mod bits;
+mod block_hash;
+mod cells;
+mod conventions;
+mod dataset;
+pub mod dtype;
+mod error;
+mod esri;
+#[cfg(feature = "files")]
+pub mod file;
+mod foreign;
+mod frame;
+mod halo;
+mod levels;
+mod map;
+pub mod mesh;
+pub mod netcdf;
+mod netcdf_domain;
+mod netpbm;
+pub mod npy;
+mod npy_domain;
+mod reader;
+mod selection;
+mod variable;
+mod weights;
+
+#[cfg(test)]
+#[path = "domain_tests.rs"]
+mod tests;
+
+use bits::Bits;
+pub use block_hash::block_hash;
+pub use conventions::doubt;
+pub use dataset::Dataset;
+use dc_model::Block;
+pub use error::DomainError;
+pub use frame::{Frame, Source};
+pub use halo::{Halo, HaloBlock, Periodic};
+pub use map::Map;
+pub use reader::DomainReader;
+pub use selection::{Comparison, Condition, Selection, SelectionError};
+use std::ops::Range;
+pub use variable::level_axis;
+use weights::Weights;
+pub use weights::{RowWeights, WEIGHT_MAX};
+
+/// The longest side of a grid, in cells. The formats' own tools have the same limit.
+pub const SIDE_MAX: u32 = i32::MAX as u32;
+
+/// A grid of `nx` columns and `ny` rows whose cells are effective or not.
+///
+/// Two notions are kept apart. A cell is *effective* when its weight is above 0; results hold one entry for each
+/// such cell. The *cost* of a set of cells is the sum of their weights. In a mask every weight is 0 or 1, and the
+/// two are equal. There is at least one effective cell.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Domain {
+    nx: u32,
+    ny: u32,
+    cells: Cells,
+    effective: u64,
+    cost: u64,
+    /// Of a mesh, which is one row with the cells of each part together: the number of each cell in the mesh.
+    order: Option<Vec<u32>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Cells {
+    /// 1 bit for each cell.
+    Mask(Bits),
+    /// 2 or 4 bytes for each cell, row-major.
+    Weights(Weights),
+}
+
+/// How the values of a file are interpreted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Meaning {
+    /// Depending on the format: bits, truth values and the fields of NetCDF and ESRI files are a mask, other numbers
+    /// are weights. With a condition everything is a mask.
+    #[default]
+    AsFound,
+    /// As a mask: cells with a value other than 0 are effective.
+    Mask,
+    Weights,
+}
+
+impl Domain {
+    /// Reads a PBM (P1, P4; 1 is effective), a PGM (P2, P5; the value is the weight), an `.npy` file of two axes, rows
+    /// and columns (truth values are a mask, whole numbers weights), a NetCDF file with one field, or an ESRI ASCII grid.
+    ///
+    /// # Errors
+    /// Describes the first fault. Nothing is allocated for a header that claims more data than there is.
+    pub fn read(bytes: &[u8]) -> Result<Self, DomainError> {
+        Self::read_as(bytes, Meaning::AsFound)
+    }
+
+    /// As [`Domain::read`], with this interpretation of the values.
+    ///
+    /// # Errors
+    /// As [`Domain::read`], and if the values do not allow this interpretation.
+    pub fn read_as(bytes: &[u8], meaning: Meaning) -> Result<Self, DomainError> {
+        let mut reader = DomainReader::new(meaning, Selection::default(), bytes.len() as u64);
+        reader.push(bytes)?;
+        Ok(reader.finish()?.0)
+    }
+
+    /// Creates a mask cell by cell from `effective(x, y)`.
+    ///
+    /// # Errors
+    /// A side that is 0 or too long, or no effective cell at all.
+    pub fn from_mask(
+        nx: u32,
+        ny: u32,
+        mut effective: impl FnMut(u32, u32) -> bool,
+    ) -> Result<Self, DomainError> {
+        check_sides(u64::from(nx), u64::from(ny))?;
+        let mut bits = Bits::new(nx, ny)?;
+        for y in 0..ny {
+            for x in 0..nx {
+                if effective(x, y) {
+                    bits.set(x, y);
+                }
+            }
+        }
+        Self::of_bits(nx, ny, bits)
+    }
+
+    /// Creates a field of weights from `nx` × `ny` values, row-major.
+    ///
+    /// # Errors
+    /// A side that is 0 or too long, a count other than `nx` × `ny`, or no effective cell at all.
+    pub fn from_weights(nx: u32, ny: u32, weights: Vec<u16>) -> Result<Self, DomainError> {
+        check_sides(u64::from(nx), u64::from(ny))?;
+        let expected = u64::from(nx) * u64::from(ny);
+        let found = weights.len() as u64;
+        if expected != found {
+            return Err(DomainError::Values { expected, found });
+        }
+        Self::of_weights(nx, ny, Weights::Narrow(weights))
+    }
+
+    /// The number of weights must be that of the grid's cells.
+    fn of_weights(nx: u32, ny: u32, weights: Weights) -> Result<Self, DomainError> {
+        let (effective, cost) = weights.totals()?;
+        if effective == 0 {
+            return Err(DomainError::Empty { nx, ny });
+        }
+        Ok(Self { nx, ny, cells: Cells::Weights(weights), effective, cost, order: None })
+    }
+
+    fn of_bits(nx: u32, ny: u32, bits: Bits) -> Result<Self, DomainError> {
+        let effective = bits.count_all();
+        if effective == 0 {
+            return Err(DomainError::Empty { nx, ny });
+        }
+        Ok(Self { nx, ny, cells: Cells::Mask(bits), effective, cost: effective, order: None })
+    }
+
+    /// For the parts of a mesh: the number that each cell of the only row has in the mesh.
+    #[must_use]
+    pub fn order(&self) -> Option<&[u32]> {
+        self.order.as_deref()
+    }
+
+    /// The place of a cell in the user's data: row by row in a grid, its number in a mesh.
+    #[must_use]
+    pub fn index(&self, x: u32, y: u32) -> u64 {
+        match self.order().and_then(|order| order.get(x as usize)) {
+            Some(cell) => (*cell).into(),
+            None => u64::from(y) * u64::from(self.nx) + u64::from(x),
+        }
+    }
+
+    #[must_use]
+    pub fn nx(&self) -> u32 {
+        self.nx
+    }
+
+    #[must_use]
+    pub fn ny(&self) -> u32 {
+        self.ny
+    }
+
+    #[must_use]
+    pub fn block(&self) -> Block {
+        Block { x0: 0, y0: 0, x1: self.nx, y1: self.ny }
+    }
+
+    /// Whether it is a mask, so that every weight is 0 or 1 and cost is the count of effective cells.
+    #[must_use]
+    pub fn is_mask(&self) -> bool {
+        matches!(self.cells, Cells::Mask(_))
+    }
+
+    /// Effective cells of the whole grid; at least 1.
+    #[must_use]
+    pub fn effective(&self) -> u64 {
+        self.effective
+    }
+
+    /// The sum of all weights; at least 1.
+    #[must_use]
+    pub fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    /// The weight of a cell; 0 outside the grid.
+    #[must_use]
+    pub fn weight(&self, x: u32, y: u32) -> u32 {
+        if x >= self.nx || y >= self.ny {
+            return 0;
+        }
+        match &self.cells {
+            Cells::Mask(bits) => u32::from(bits.get(x, y)),
+            Cells::Weights(_) => self.weights_of(y).get(x as usize),
+        }
+    }
+
+    /// Whether a cell is effective; none is outside the grid.
+    #[must_use]
+    pub fn is_effective(&self, x: u32, y: u32) -> bool {
+        self.weight(x, y) > 0
+    }
+
+    /// Effective cells in the part of `block` that lies in the grid.
+    #[must_use]
+    pub fn effective_in(&self, block: Block) -> u64 {
+        self.rows(block)
+            .map(|(y, xs)| match &self.cells {
+                Cells::Mask(bits) => bits.count(y, xs),
+                Cells::Weights(_) => self.weights_in(y, &xs).count(),
+            })
+            .sum()
+    }
+
+    /// The sum of the weights in the part of `block` that lies in the grid.
+    #[must_use]
+    pub fn cost_in(&self, block: Block) -> u64 {
+        self.rows(block)
+            .map(|(y, xs)| match &self.cells {
+                Cells::Mask(bits) => bits.count(y, xs),
+                Cells::Weights(_) => self.weights_of(y).sum(xs.start as usize..xs.end as usize),
+            })
+            .sum()
+    }
+
+    /// Whether each cell of row `y` within `columns` is effective. Cells outside the grid are not.
+    pub fn row_mask(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = bool> + '_ {
+        columns.map(move |x| self.is_effective(x, y))
+    }
+
+    /// The runs of effective cells of row `y` within `columns`, from left to right; a merge copies each run
+    /// at once.
+    pub fn row_runs(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = Range<u32>> + '_ {
+        let end = columns.end.min(self.nx);
+        let mut at = columns.start;
+        std::iter::from_fn(move || {
+            if y >= self.ny {
+                return None;
+            }
+            let start = self.next(y, at..end, true)?;
+            let stop = self.next(y, start..end, false).unwrap_or(end);
+            at = stop;
+            Some(start..stop)
+        })
+    }
+
+    /// 64 cells of row `y` from column `64 * word` on, the leftmost in the highest bit: set where effective.
+    /// Bits outside the grid are 0.
+    #[must_use]
+    pub fn row_word(&self, y: u32, word: u32) -> u64 {
+        if y >= self.ny {
+            return 0;
+        }
+        match &self.cells {
+            Cells::Mask(bits) => bits.word(y, word),
+            Cells::Weights(_) => {
+                let first = word.saturating_mul(64);
+                let columns = first..first.saturating_add(64).min(self.nx).max(first);
+                let row = self.weights_in(y, &columns);
+                let bit = |i: u32| u64::from(row.get(i as usize) != 0) << (63 - i);
+                (0..columns.end - first).fold(0, |w, i| w | bit(i))
+            }
+        }
+    }
+
+    /// The weights of row `y`; `None` for a mask or a row outside the grid.
+    #[must_use]
+    pub fn row_weights(&self, y: u32) -> Option<RowWeights<'_>> {
+        (!self.is_mask() && y < self.ny).then(|| self.weights_of(y))
+    }
+
+    /// The first column in `columns` whose cell is (or is not) `effective`. All columns must be in the grid.
+    fn next(&self, y: u32, columns: Range<u32>, effective: bool) -> Option<u32> {
+        match &self.cells {
+            Cells::Mask(bits) => bits.next(y, columns, effective),
+            Cells::Weights(_) => {
+                let found = self.weights_in(y, &columns).position(effective)?;
+                Some(columns.start + found as u32)
+            }
+        }
+    }
+
+    /// For each row of `block`, the columns that lie in the grid.
+    fn rows(&self, block: Block) -> impl Iterator<Item = (u32, Range<u32>)> + use<> {
+        let (x0, x1) = (block.x0, block.x1.min(self.nx));
+        (block.y0..block.y1.min(self.ny)).filter(move |_| x0 < x1).map(move |y| (y, x0..x1))
+    }
+
+    /// A row of the weights; empty for a mask. `y` must be in the grid.
+    fn weights_of(&self, y: u32) -> RowWeights<'_> {
+        self.weights_in(y, &(0..self.nx))
+    }
+
+    fn weights_in(&self, y: u32, columns: &Range<u32>) -> RowWeights<'_> {
+        let Cells::Weights(weights) = &self.cells else { return RowWeights::Narrow(&[]) };
+        let row = y as usize * self.nx as usize;
+        weights.part(row + columns.start as usize..row + columns.end as usize)
+    }
+}
+
+/// Checks the side lengths of a grid.
+fn check_sides(nx: u64, ny: u64) -> Result<(), DomainError> {
+    if nx == 0 || ny == 0 {
+        return Err(DomainError::NoCells { nx, ny });
+    }
+    if nx > u64::from(SIDE_MAX) || ny > u64::from(SIDE_MAX) {
+        return Err(DomainError::Grid { nx, ny });
+    }
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! Meshes in NetCDF files: MPAS's `cellsOnCell`, or a UGRID topology. A variable with a value for each cell makes a
+//! mask or weights, as on a grid.
+
+use super::{Mesh, check_size};
+use crate::dataset::{Dataset, each_piece};
+use crate::netcdf::{Header, Variable};
+use crate::netcdf_domain::Grid;
+use crate::variable::{Place, selected};
+use crate::{DomainError, Meaning, Selection};
+use dc_model::shown::shown;
+
+const NEIGHBOURS: &str = "cellsOnCell";
+/// How many of a cell's neighbours count.
+const COUNTS: &str = "nEdgesOnCell";
+const FACE: &str = "face";
+const NODE: &str = "node";
+
+/// The cells of a mesh in a file.
+#[derive(Clone, Debug)]
+pub struct Cells {
+    /// Their dimension.
+    pub axis: usize,
+    /// Of UGRID: the variable that describes the mesh, and whether the cells are its faces or nodes.
+    pub topology: Option<(Variable, &'static str)>,
+    /// The neighbours of each cell of MPAS; the nodes of each face or edge of UGRID.
+    table: Variable,
+    /// The dimension of the table's rows.
+    rows: usize,
+    /// The variable of the mask or weights.
+    field: Option<Variable>,
+}
+
+impl Cells {
+    /// The mesh that a selection means: the file's first one, the one that it names, or the one on whose cells
+    /// alone its variable lies.
+    #[must_use]
+    pub fn find(header: &Header, selection: &Selection) -> Option<Self> {
+        let mut all = mpas(header).into_iter().chain(ugrid(header));
+        let Some(name) = &selection.variable else { return all.next() };
+        let variable = header.variable(name)?;
+        let (axes, _) = selected(header, variable, selection).ok()?;
+        let long: Vec<usize> =
+            axes.iter().filter(|axis| axis.length != 1).map(|axis| axis.dimension).collect();
+        all.find_map(|cells| match &cells.topology {
+            Some((topology, _)) if topology == variable => Some(cells),
+            _ => (long == [cells.axis]).then(|| Self { field: Some(variable.clone()), ..cells }),
+        })
+    }
+
+    /// # Errors
+    /// When the file cannot be read, or names a cell that it does not have.
+    pub fn read(
+        &self,
+        data: &mut dyn Dataset,
+        meaning: Meaning,
+        selection: &Selection,
+    ) -> Result<Mesh, DomainError> {
+        if self.field.is_none() && (meaning == Meaning::Weights || selection.condition.is_some()) {
+            let what =
+                "weights and conditions of a mesh need a variable with a value for each cell: FILE:VARIABLE";
+            return Err(DomainError::Mesh(what.to_owned()));
+        }
+        let rows = self.read_rows(data)?;
+        let cells = check_size(length(data.header(), self.axis))?;
+        // Limits what is allocated by what the file holds.
+        if cells == 0 || u64::from(cells) > data.len_bytes() {
+            return Err(DomainError::Mesh(format!(
+                "the mesh has {cells} cells, which the file does not hold"
+            )));
+        }
+        let location = self.topology.as_ref().map(|(_, location)| *location);
+        let beyond = rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE));
+        if let Some(entry) = beyond {
+            let name = shown(&self.table.name);
+            return Err(DomainError::Mesh(format!(
+                "{name} names cell {entry} (from 0), and the mesh has {cells}"
+            )));
+        }
+        let rows = || (0..).zip(&rows);
+        let sides = |row: &[u32]| -> Vec<(u32, u32)> {
+            row.iter().copied().zip(row.iter().copied().cycle().skip(1)).filter(|(a, b)| a != b).collect()
+        };
+        let pairs = match location {
+            None => rows().flat_map(|(cell, row)| row.iter().map(move |other| (cell, *other))).collect(),
+            Some(NODE) => rows().flat_map(|(_, row)| sides(row)).collect(),
+            Some(_) => {
+                let of_face = |(face, row): (u32, &Vec<u32>)| {
+                    sides(row).into_iter().map(move |(a, b)| (a.min(b), a.max(b), face))
+                };
+                let mut all: Vec<_> = rows().flat_map(of_face).collect();
+                all.sort_unstable();
+                let shared = all.windows(2).filter(|two| (two[0].0, two[0].1) == (two[1].0, two[1].1));
+                shared.map(|two| (two[0].2, two[1].2)).collect()
+            }
+        };
+        let mut mesh = Mesh::of_pairs(cells, pairs)?;
+        if let Some(field) = &self.field {
+            let (axes, begin) = selected(data.header(), field, selection)?;
+            let cell_bytes =
+                axes.iter().find(|axis| axis.dimension == self.axis).map_or(0, |axis| axis.bytes);
+            let place = Place {
+                nx: cells,
+                ny: 1,
+                axes: [self.axis; 2],
+                begin,
+                row_bytes: 0,
+                cell_bytes,
+                level_axis: None,
+                levels: 1,
+                level_bytes: 0,
+            };
+            let row = Grid::at(place, field, data.len_bytes(), meaning, selection)?.read(data)?;
+            mesh.weights = (0..cells).map(|x| row.weight(x, 0)).collect();
+        }
+        Ok(mesh)
+    }
+
+    /// The table's entries from 0 on, without those that only fill a row.
+    fn read_rows(&self, data: &mut dyn Dataset) -> Result<Vec<Vec<u32>>, DomainError> {
+        let number = |name: &str| self.table.attribute(name).and_then(|it| it.numbers().next());
+        let first = if self.topology.is_some() { number("start_index").unwrap_or(0.0) } else { 1.0 };
+        let fill = number("_FillValue").or(self.table.kind.default_fill().map(|fill| fill as f64));
+        let values =
+            numbers(data, &self.table, |n| (n >= first && Some(n) != fill).then_some((n - first) as u32))?;
+        let count = length(data.header(), self.rows) as usize;
+        let width = values.len().checked_div(count).unwrap_or(0);
+        let counts = data
+            .header()
+            .variable(COUNTS)
+            .filter(|it| self.topology.is_none() && it.dimensions == [self.rows]);
+        let counts =
+            counts.cloned().map(|it| numbers(data, &it, |n| n as usize)).transpose()?.unwrap_or_default();
+        let is_transposed = self.table.dimensions.first() != Some(&self.rows);
+        let row = |row: usize| {
+            let at = |column| if is_transposed { column * count + row } else { row * width + column };
+            (0..counts.get(row).map_or(width, |count| width.min(*count)))
+                .filter_map(|it| values[at(it)])
+                .collect()
+        };
+        Ok((0..count.min(values.len())).map(row).collect())
+    }
+}
+
+/// All values of a variable.
+pub(super) fn numbers<T>(
+    data: &mut dyn Dataset,
+    variable: &Variable,
+    convert: impl Fn(f64) -> T,
+) -> Result<Vec<T>, DomainError> {
+    let (kind, mut all) = (variable.kind, Vec::new());
+    each_piece(data, variable, |piece| {
+        let values = piece.chunks_exact(kind.bytes().into());
+        all.try_reserve(values.len())
+            .map_err(|_| DomainError::Memory { bytes: size_of_val(&all[..]) as u64 })?;
+        all.extend(values.map(|value| convert(kind.number(value))));
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+fn length(header: &Header, dimension: usize) -> u64 {
+    let stated = header.dimensions.get(dimension).map_or(0, |it| it.length);
+    if stated == 0 { header.records.unwrap_or(0) } else { stated }
+}
+
+fn mpas(header: &Header) -> Option<Cells> {
+    let table = header.variable(NEIGHBOURS)?;
+    let [axis, _] = table.dimensions[..] else { return None };
+    Some(Cells { axis, topology: None, table: table.clone(), rows: axis, field: None })
+}
+
+/// The faces and the nodes of each topology; those with faces come first.
+fn ugrid(header: &Header) -> Vec<Cells> {
+    let mut all = Vec::new();
+    for topology in header.variables.iter().filter(|it| it.text("cf_role") == "mesh_topology") {
+        let table = |of: &'static str| {
+            Some((of, header.variable(&topology.text(&format!("{of}_node_connectivity")))?))
+        };
+        let Some((of, table)) = table(FACE).or_else(|| table("edge")) else { continue };
+        let [first, second] = table.dimensions[..] else { continue };
+        let is_second = header
+            .dimensions
+            .get(second)
+            .is_some_and(|it| it.name == topology.text(&format!("{of}_dimension")));
+        let rows = if is_second { second } else { first };
+        let places = topology.text("node_coordinates");
+        let nodes = places.split(' ').find_map(|name| header.variable(name)?.dimensions.first().copied());
+        for (location, axis) in [(FACE, (of == FACE).then_some(rows)), (NODE, nodes)] {
+            let (topology, table) = (Some((topology.clone(), location)), table.clone());
+            all.extend(axis.map(|axis| Cells { axis, topology, table, rows, field: None }));
+        }
+    }
+    all.sort_by_key(|cells| cells.axis != cells.rows);
+    all
+}

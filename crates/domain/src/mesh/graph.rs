@@ -1,0 +1,143 @@
+//! METIS's graph files: `CELLS EDGES [FORMAT [WEIGHTS]]`, then a line for each cell with its size and weights, as far
+//! as the digits of the format say so, and its neighbours from 1 on.
+
+use super::{Mesh, check_size};
+use crate::{DomainError, Meaning};
+
+impl Mesh {
+    /// Whether a file begins like a graph: with a comment, or with a line of two to four numbers.
+    #[must_use]
+    pub fn is_graph(begin: &[u8]) -> bool {
+        let first = lines(begin).find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
+        first.starts_with(b"%") || numbers(first).is_ok_and(|header| (2..=4).contains(&header.len()))
+    }
+
+    /// # Errors
+    /// Names the first line that is wrong.
+    pub fn of_graph(text: &[u8], meaning: Meaning) -> Result<Self, DomainError> {
+        let at = |line| move |what| DomainError::Graph { line, what };
+        let mut lines = (1..).zip(lines(text)).filter(|(_, line)| !line.starts_with(b"%"));
+        let (first, header) = lines.find(|(_, line)| !line.trim_ascii().is_empty()).unwrap_or((1, b""));
+        let (cells, edges, format) = match numbers(header).map_err(at(first))?[..] {
+            [cells @ 1..=u32::MAX, edges] => (cells, edges, 0),
+            [
+                cells @ 1..=u32::MAX,
+                edges,
+                format @ (0 | 1 | 10 | 11 | 100 | 101 | 110 | 111),
+                ref rest @ ..,
+            ] => {
+                if !matches!(rest, [] | [0 | 1]) {
+                    return Err(at(first)("a cell has several weights; dc balances one".to_owned()));
+                }
+                (cells, edges, format)
+            }
+            _ => return Err(at(first)("the header should be CELLS EDGES [FORMAT]".to_owned())),
+        };
+        let [has_size, has_weight, has_edge_weights] = [100, 10, 1].map(|digit| format / digit % 10 == 1);
+        if meaning == Meaning::Weights && !has_weight {
+            return Err(DomainError::NoWeights);
+        }
+        let mut mesh =
+            Self { weights: Vec::new(), begins: vec![0], neighbours: Vec::new(), edge_weights: Vec::new() };
+        let mut line_of = Vec::new();
+        for (line, text) in lines {
+            let all = numbers(text).map_err(at(line))?;
+            if mesh.weights.len() == cells as usize {
+                if all.is_empty() {
+                    continue;
+                }
+                return Err(at(line)(format!("the header says {cells} cells, and more lines follow")));
+            }
+            let mut all = all.into_iter().skip(has_size.into());
+            let weight = if has_weight { all.next() } else { Some(1) };
+            let weight = weight.ok_or_else(|| at(line)("the cell's weight is missing".to_owned()))?;
+            mesh.weights.push(if meaning == Meaning::Mask { weight.min(1) } else { weight });
+            line_of.push(line);
+            while let Some(other) = all.next() {
+                if !(1..=cells).contains(&other) || other as usize == mesh.weights.len() {
+                    return Err(at(line)(format!("{other} is not another of the cells 1 to {cells}")));
+                }
+                mesh.neighbours.push(other - 1);
+                if has_edge_weights {
+                    let none = || at(line)(format!("the edge to {other} needs a weight above 0"));
+                    mesh.edge_weights.push(all.next().filter(|weight| *weight > 0).ok_or_else(none)?);
+                }
+            }
+            mesh.begins.push(check_size(mesh.neighbours.len() as u64)?);
+        }
+        if mesh.weights.len() < cells as usize {
+            return Err(at(first)(format!(
+                "the header says {cells} cells, the file has {}",
+                mesh.weights.len()
+            )));
+        }
+        // METIS may crash on other graphs.
+        let mut sorted: Vec<(u32, u32, u32)> = mesh.edges().collect();
+        sorted.sort_unstable();
+        for (nth, &(one, other, weight)) in sorted.iter().enumerate() {
+            let what = match sorted.binary_search(&(other, one, weight)) {
+                Err(_) => "does not have the same edge",
+                Ok(_) if sorted.get(nth + 1).is_some_and(|next| (next.0, next.1) == (one, other)) => {
+                    "is listed twice"
+                }
+                Ok(_) => continue,
+            };
+            return Err(at(line_of[one as usize])(format!("the neighbour {} {what}", other + 1)));
+        }
+        if sorted.len() as u64 != 2 * u64::from(edges) {
+            return Err(at(first)(format!(
+                "the header says {edges} edges, the file has {}",
+                sorted.len() / 2
+            )));
+        }
+        check_size(cells.into()).map(|_| mesh)
+    }
+}
+
+/// An empty line is a cell without neighbours, so the last line end begins none.
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n')
+}
+
+fn numbers(line: &[u8]) -> Result<Vec<u32>, String> {
+    let number = |word: &[u8]| {
+        let parsed = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
+        let shown = || word.get(..20).unwrap_or(word).escape_ascii();
+        parsed.ok_or_else(|| format!("'{}' is not a whole number from 0 to {}", shown(), u32::MAX))
+    };
+    line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).map(number).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_weights_and_a_cell_without_neighbours() {
+        let mesh =
+            Mesh::of_graph(b"% a\r\n3 1 111\r\n9 5 2 7\r\n% b\r\n9 0 1 7\r\n9 2\r\n\r\n", Meaning::AsFound)
+                .unwrap();
+        assert_eq!((mesh.weights, mesh.begins), (vec![5, 0, 2], vec![0, 1, 2, 2]));
+        assert_eq!((mesh.neighbours, mesh.edge_weights), (vec![1, 0], vec![7, 7]));
+        assert_eq!(Mesh::of_graph(b"3 1\n2\n1\n\n", Meaning::AsFound).unwrap().weights, [1, 1, 1]);
+    }
+
+    #[test]
+    fn a_fault_names_its_line() {
+        for (text, said) in [
+            ("2 1\n2\n\n", "line 2: the neighbour 2 does not have the same edge"),
+            ("2 2\n2 2\n1 1\n", "line 2: the neighbour 2 is listed twice"),
+            ("2 1\n0\n1\n", "line 2: 0 is not another of the cells 1 to 2"),
+            ("2 1\n2\n1.5\n", "line 3: '1.5' is not a whole number"),
+            ("3 1\n2\n1\n", "line 1: the header says 3 cells, the file has 2"),
+            ("2 2\n2\n1\n", "line 1: the header says 2 edges, the file has 1"),
+            ("2 1\n2\n1\n1\n", "line 4: the header says 2 cells, and more"),
+            ("2 1 10 2\n1 1 2\n1 1 1\n", "line 1: a cell has several weights"),
+            ("4000000000 0\n", "the file has 0"),
+        ] {
+            let error = Mesh::of_graph(text.as_bytes(), Meaning::AsFound).unwrap_err().to_string();
+            assert!(error.contains(said), "{error}");
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Domains in numpy's `.npy` files: an array of rows and columns, in C or Fortran order, of either byte
+//! order. Truth values are a mask, whole numbers weights. Read as a stream, so that a mask needs memory only
+//! for its bits.
+
+use super::bits::Bits;
+use super::cells::{Cells, Field, Value};
+use super::selection::Condition;
+use super::{Domain, DomainError, Meaning, check_sides};
+use crate::npy::{Descr, FIRST_BYTES, Header, HeaderError, Kind, dictionary_bytes, prefix_bytes};
+
+/// Reads a file piece by piece.
+#[derive(Debug)]
+pub(super) struct Decoder {
+    meaning: Meaning,
+    condition: Option<Condition>,
+    len_bytes: u64,
+    /// The part of the header received so far.
+    head: Vec<u8>,
+    grid: Option<Grid>,
+}
+
+impl Decoder {
+    pub(super) fn new(meaning: Meaning, condition: Option<Condition>, len_bytes: u64) -> Self {
+        Self { meaning, condition, len_bytes, head: Vec::new(), grid: None }
+    }
+
+    pub(super) fn push(&mut self, mut bytes: &[u8]) -> Result<(), DomainError> {
+        while self.grid.is_none() {
+            let wanted = self.header_bytes()?;
+            let missing = wanted.saturating_sub(self.head.len());
+            if missing == 0 {
+                self.grid = Some(self.try_begin()?);
+                break;
+            }
+            let (now, later) = bytes.split_at_checked(missing).unwrap_or((bytes, &[]));
+            self.head.extend_from_slice(now);
+            bytes = later;
+            if now.is_empty() {
+                return Ok(());
+            }
+        }
+        match &mut self.grid {
+            Some(grid) => grid.push(bytes),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn finish(self) -> Result<Domain, DomainError> {
+        match self.grid {
+            Some(grid) => grid.finish(),
+            None => Err(DomainError::HeaderCut { what: "array" }),
+        }
+    }
+
+    /// Length of the header, as far as it can be determined from the bytes received.
+    fn header_bytes(&self) -> Result<usize, HeaderError> {
+        let Some(first) = self.head.first_chunk::<FIRST_BYTES>() else { return Ok(FIRST_BYTES) };
+        let prefix = prefix_bytes(first)?;
+        match self.head.get(..prefix) {
+            Some(all) => Ok(prefix + dictionary_bytes(all)?),
+            None => Ok(prefix),
+        }
+    }
+
+    /// Called with the whole header. Nothing is allocated if the file is shorter than the header requires.
+    fn try_begin(&self) -> Result<Grid, DomainError> {
+        let prefix = self.head.first_chunk::<FIRST_BYTES>().map_or(Ok(0), prefix_bytes)?;
+        let Header { descr_text, fortran_order, shape } =
+            Header::parse(self.head.get(prefix..).unwrap_or_default())?;
+        let descr = Descr::parse(&descr_text).ok_or(HeaderError::Type(descr_text))?;
+        let [rows, columns] = sides(&shape)[..] else { return Err(DomainError::Axes { axes: shape.len() }) };
+        check_sides(columns, rows)?;
+        // `check_sides` has limited them.
+        let (nx, ny) = (columns as u32, rows as u32);
+        let cells = u64::from(nx) * u64::from(ny);
+        let expected = cells.checked_mul(u64::from(descr.bytes)).ok_or(HeaderError::Shape)?;
+        let found = self.len_bytes.saturating_sub(self.head.len() as u64);
+        if found < expected {
+            return Err(DomainError::Truncated { nx, ny, expected, found });
+        }
+        if found > expected {
+            return Err(DomainError::Trailing { nx, ny, extra: found - expected });
+        }
+        if self.meaning == Meaning::Weights && descr.kind == Kind::Bool {
+            return Err(DomainError::NoWeights);
+        }
+        let is_single = descr.kind == Kind::Float && descr.bytes == 4;
+        let condition = self.condition.map(|c| if is_single { c.in_single_precision() } else { c });
+        let cells = match (self.meaning, condition) {
+            (Meaning::Weights, condition) => Cells::weights(nx, ny, condition)?,
+            (_, Some(condition)) => Cells::Chosen(Bits::new(nx, ny)?, condition),
+            (Meaning::AsFound, None) if descr.kind != Kind::Bool => Cells::whole_weights(nx, ny)?,
+            (_, None) if descr.kind == Kind::Float => Cells::Field(Field::new(nx, ny, false)?),
+            (_, None) => Cells::Mask(Bits::new(nx, ny)?),
+        };
+        Ok(Grid { nx, ny, descr, fortran_order, cells, x: 0, y: 0, cut: Vec::new() })
+    }
+}
+
+/// Rows and columns, without additional axes of length 1, which arrays with a single time or level have.
+fn sides(shape: &[u64]) -> Vec<u64> {
+    let mut over = shape.len().saturating_sub(2);
+    let mut is_kept = |length: &&u64| {
+        let is_dropped = **length == 1 && over > 0;
+        over -= usize::from(is_dropped);
+        !is_dropped
+    };
+    shape.iter().filter(|length| is_kept(length)).copied().collect()
+}
+
+/// A partly read array.
+#[derive(Debug)]
+struct Grid {
+    nx: u32,
+    ny: u32,
+    descr: Descr,
+    fortran_order: bool,
+    cells: Cells,
+    /// Position of the next value; after the last, y is ny, or in Fortran order x is nx.
+    x: u32,
+    y: u32,
+    /// The first bytes of a value that continues in the next piece.
+    cut: Vec<u8>,
+}
+
+impl Grid {
+    fn push(&mut self, mut bytes: &[u8]) -> Result<(), DomainError> {
+        let size = usize::from(self.descr.bytes);
+        if !self.cut.is_empty() {
+            let (now, later) = bytes.split_at_checked(size - self.cut.len()).unwrap_or((bytes, &[]));
+            self.cut.extend_from_slice(now);
+            bytes = later;
+            if self.cut.len() < size {
+                return Ok(());
+            }
+            let value = std::mem::take(&mut self.cut);
+            self.put(&value)?;
+        }
+        while let (1, false, Cells::Mask(_)) = (size, self.fortran_order, &self.cells) {
+            let rest = self.put_eights(bytes);
+            let Some((one, rest)) = rest.split_at_checked(1) else { return Ok(()) };
+            self.put(one)?;
+            bytes = rest;
+        }
+        let values = bytes.chunks_exact(size);
+        self.cut.extend_from_slice(values.remainder());
+        for value in values {
+            self.put(value)?;
+        }
+        Ok(())
+    }
+
+    /// Fast path for masks: packs eight truth values at a time into a byte, within a row. Returns the
+    /// remaining bytes.
+    fn put_eights<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let Cells::Mask(bits) = &mut self.cells else { return bytes };
+        if !self.x.is_multiple_of(8) || self.y >= self.ny {
+            return bytes;
+        }
+        let whole = ((self.nx - self.x) / 8 * 8) as usize;
+        let (row, _) = bytes.split_at_checked(whole).unwrap_or((bytes, &[]));
+        let (eights, _) = row.as_chunks::<8>();
+        for eight in eights {
+            let packed = eight.iter().fold(0u8, |all, byte| all << 1 | u8::from(*byte != 0));
+            bits.set_eight(self.x, self.y, packed);
+            self.x += 8;
+        }
+        if self.x == self.nx {
+            (self.x, self.y) = (0, self.y + 1);
+        }
+        bytes.get(eights.len() * 8..).unwrap_or_default()
+    }
+
+    /// Stores the next value, given by all its bytes.
+    fn put(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
+        let (x, y) = (self.x, self.y);
+        if x >= self.nx || y >= self.ny {
+            // The file has grown while it was being read.
+            return Err(DomainError::Trailing { nx: self.nx, ny: self.ny, extra: bytes.len() as u64 });
+        }
+        self.cells.put(self.nx, x, y, value_of(self.descr, bytes))?;
+        if self.fortran_order {
+            (self.x, self.y) = if y + 1 == self.ny { (x + 1, 0) } else { (x, y + 1) };
+        } else {
+            (self.x, self.y) = if x + 1 == self.nx { (0, y + 1) } else { (x + 1, y) };
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<Domain, DomainError> {
+        let (nx, ny) = (self.nx, self.ny);
+        let done = if self.fortran_order {
+            u64::from(self.x) * u64::from(ny) + u64::from(self.y)
+        } else {
+            u64::from(self.y) * u64::from(nx) + u64::from(self.x)
+        };
+        let size = u64::from(self.descr.bytes);
+        let (expected, found) = (u64::from(nx) * u64::from(ny) * size, done * size + self.cut.len() as u64);
+        if found != expected {
+            return Err(DomainError::Truncated { nx, ny, expected, found });
+        }
+        self.cells.finish(nx, ny)
+    }
+}
+
+/// Decodes a value, which has the length of its type.
+fn value_of(descr: Descr, bytes: &[u8]) -> Value {
+    let join = |all: u64, byte: &u8| all << 8 | u64::from(*byte);
+    let bits = if descr.big_endian { bytes.iter().fold(0, join) } else { bytes.iter().rev().fold(0, join) };
+    let unused = 64 - 8 * u32::from(descr.bytes);
+    match (descr.kind, descr.bytes) {
+        (Kind::Bool | Kind::Unsigned, _) => Value::Integer(i128::from(bits)),
+        (Kind::Signed, _) => Value::Integer(i128::from((bits << unused) as i64 >> unused)),
+        (Kind::Float, 4) => Value::Float(f64::from(f32::from_bits(bits as u32))),
+        (Kind::Float, _) => Value::Float(f64::from_bits(bits)),
+    }
+}
+
+#[cfg(test)]
+#[path = "npy_domain_tests.rs"]
+mod tests;

@@ -1,0 +1,6 @@
+//! What dc needs of the operating system in every program: durable files, and their checksums.
+
+#[cfg(any(test, feature = "fakes"))]
+pub mod fakes;
+pub mod files;
+pub mod hash;

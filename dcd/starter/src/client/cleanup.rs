@@ -1,0 +1,47 @@
+//! Cleans up after a starter that was killed: processes that had left their rank's group, and the files in
+//! its directory. A starter that exits normally kills everything it ever started, so that nothing is looked
+//! for.
+
+use super::lock::{Lock, noted, open_dir};
+use super::{LOCK, Life, SOCKET, life};
+use dc_host::cgroup::group::Group;
+use dc_host::sweep::sweep_job_in;
+use dc_model::JobUuid;
+use nix::errno::Errno;
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// Kills every process that a dead starter of this directory has left, and removes its socket. When it
+/// returns, nothing of the job runs on behalf of this directory. Returns how many were killed; 0 if the
+/// starter lives. Waits until the killed processes are gone, which may take a moment.
+///
+/// # Errors
+/// When the processes cannot be looked for, or some are stuck in the kernel (ETIMEDOUT).
+pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
+    if life(dir)? == Life::Absent {
+        return Ok(0);
+    }
+    let fd = open_dir(dir)?;
+    let group = noted(&fd)?;
+    // Held until everything is done, so that no other starter starts meanwhile.
+    let Ok(_lock) = Lock::take(&fd)? else { return Ok(0) };
+    let group = PathBuf::from(OsString::from_vec(group));
+    // The user may have written anything into the lock file: only a group named after the job is accepted. It
+    // was recorded when all processes were in it; without it, all processes of this host are checked.
+    let killed = match Group::is_of(&group, job) {
+        true => Group::at(group).kill()?,
+        false => sweep_job_in(job, dir)?,
+    };
+    let killed = killed + dc_host::cgroup::ranks::kill_left(job, Some(dir))?;
+    crate::tmpdir::remove_all(dir);
+    for name in [SOCKET, LOCK] {
+        match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
+            Ok(()) | Err(Errno::ENOENT) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(killed)
+}

@@ -1,0 +1,82 @@
+//! Finds the starters of this node: every job's directory is checked once, when dcd starts.
+
+use super::lock::{is_held, open_dir};
+use super::privileged::Privileged;
+use super::{JobDir, LOCK, SOCKET};
+use dc_model::JobUuid;
+use nix::errno::Errno;
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
+use std::io;
+use std::path::Path;
+
+/// Whether a directory has a starter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Life {
+    /// A starter lives. If it has only just been started its socket may not exist yet.
+    Alive,
+    /// A starter ended without cleaning up: it was killed, or the host was restarted.
+    Dead,
+    /// There is no starter, or it has exited normally.
+    Absent,
+}
+
+/// A job's directory on this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Found {
+    pub job: JobUuid,
+    pub job_dir: JobDir,
+    /// Whether it has a starter.
+    pub life: Life,
+}
+
+/// Checks all directories in `jobs` that are named after a job, in the order of their names. If `jobs` does
+/// not exist, there are none.
+pub fn find(jobs: &Path) -> io::Result<Vec<Found>> {
+    find_with(jobs, None)
+}
+
+/// Like [`find`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
+///
+/// # Errors
+/// When a directory of this user cannot be checked.
+pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found>> {
+    let entries = match std::fs::read_dir(jobs) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) else { continue };
+        if !entry.file_type()?.is_dir() {
+            continue;
+        }
+        let looked = JobDir::of(job, entry.path(), exec).and_then(|job_dir| Ok((job_dir.life()?, job_dir)));
+        match looked {
+            Ok((life, job_dir)) => found.push(Found { job, job_dir, life }),
+            // Removed since it was listed.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if exec.is_some() => {
+                tracing::warn!(%job, "skipping the job's directory: {}", error.to_string().escape_debug());
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    found.sort_by(|a, b| a.job_dir.dir().cmp(b.job_dir.dir()));
+    Ok(found)
+}
+
+pub fn life(dir: &Path) -> io::Result<Life> {
+    let dir = open_dir(dir)?;
+    if is_held(&dir)? == Some(true) {
+        return Ok(Life::Alive);
+    }
+    // A starter that exits normally removes both files.
+    let is_there = |name: &str| match fstatat(&dir, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+        Ok(_) => Ok(true),
+        Err(Errno::ENOENT) => Ok(false),
+        Err(errno) => Err(io::Error::from(errno)),
+    };
+    Ok(if is_there(SOCKET)? || is_there(LOCK)? { Life::Dead } else { Life::Absent })
+}

@@ -1,0 +1,208 @@
+//! A job's directory on this node, and the operations on it: done by this process if the job belongs to its
+//! own user, or by `dc-exec` if dcd runs as a user of its own. Both ways behave the same. Everything except
+//! [`JobDir::new`] may block.
+
+use super::connect::{ConnectError, socket_of};
+use super::gpus::GpuGate;
+use super::privileged::{Owned, Privileged, PrivilegedError};
+use super::start::{StartError, Starting};
+use super::{Life, clean_up, helper, life};
+use dc_exec::Stage;
+use dc_host::sweep::sweep_job_in;
+use dc_model::JobUuid;
+use dc_model::wire::Host;
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Starting or checking takes some ms; killing everything of a job some seconds.
+const HELPER_MS_MAX: u16 = 30_000;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JobDir {
+    job: JobUuid,
+    dir: PathBuf,
+    by: Option<(Privileged, Owned)>,
+}
+
+/// The jobs' directories of this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JobDirs {
+    jobs: PathBuf,
+    exec: Option<Privileged>,
+}
+
+impl JobDirs {
+    /// `jobs` is their parent directory; `exec` is set if dc-exec is needed.
+    #[must_use]
+    pub fn new(jobs: &Path, exec: Option<&Privileged>) -> Self {
+        Self { jobs: jobs.to_owned(), exec: exec.cloned() }
+    }
+
+    /// The existing directory of a job.
+    pub fn of(&self, job: JobUuid) -> io::Result<JobDir> {
+        JobDir::of(job, self.jobs.join(job.to_string()), self.exec.as_ref())
+    }
+}
+
+impl JobDir {
+    /// The directory of a job; `exec`, with the job's user, is set if dc-exec is needed.
+    #[must_use]
+    pub fn new(job: JobUuid, dir: PathBuf, exec: Option<(&Privileged, u32)>) -> Self {
+        let by = exec.map(|(exec, uid)| (exec.clone(), Owned { job, uid }));
+        Self { job, dir, by }
+    }
+
+    /// For an existing directory: its owner is the job's user. A directory that still belongs to root is an
+    /// empty one, left by a crash before it was given to the user.
+    ///
+    /// # Errors
+    /// When it does not exist; also ENOENT if dc-exec creates the directories and it still belongs to root.
+    pub fn of(job: JobUuid, dir: PathBuf, exec: Option<&Privileged>) -> io::Result<Self> {
+        let stat = std::fs::symlink_metadata(&dir)?;
+        if exec.is_some() && stat.uid() == 0 {
+            return Err(Errno::ENOENT.into());
+        }
+        Ok(Self::new(job, dir, exec.map(|exec| (exec, stat.uid()))))
+    }
+
+    #[must_use]
+    pub fn job(&self) -> JobUuid {
+        self.job
+    }
+
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Whether dc-exec is needed, so that each operation takes some milliseconds.
+    #[must_use]
+    pub fn is_other_users(&self) -> bool {
+        self.by.is_some()
+    }
+
+    /// What holds another user's job to its GPUs on this host.
+    #[must_use]
+    pub fn gpu_gate(&self, host: &Host) -> Option<GpuGate> {
+        self.by.as_ref().and_then(|(exec, of)| GpuGate::new(exec, *of, host))
+    }
+
+    /// Creates another user's directory and starts the starter in it. `None` if the job is this user's own.
+    pub fn start_as_user(&self, first_lease: Duration) -> Option<Result<(), StartError>> {
+        let (exec, of) = self.by.as_ref()?;
+        let begun = Starting::through(|said| {
+            // The starter has no proof of identity yet, so that there is no digest to compare.
+            exec.start(*of, [0; 32], first_lease, said).map_err(StartError::from)
+        });
+        Some(begun.and_then(|starting| self.in_time(exec, *of, starting).wait()))
+    }
+
+    pub fn connect(&self) -> Result<OwnedFd, ConnectError> {
+        let Some((exec, of)) = &self.by else { return socket_of(&self.dir) };
+        let dir = || self.dir.to_string_lossy().escape_debug().to_string();
+        match exec.connect(*of) {
+            Ok(stream) => Ok(stream.into()),
+            Err(PrivilegedError::Stranger { found, .. }) => {
+                Err(ConnectError::Stranger { dir: dir(), uid: found })
+            }
+            Err(PrivilegedError::Refused { stage: Stage::Connect | Stage::Directory, errno, .. })
+                if [Errno::ENOENT, Errno::ECONNREFUSED, Errno::EAGAIN, Errno::UnknownErrno]
+                    .contains(&Errno::from_raw(errno)) =>
+            {
+                // A starter takes its lock before it listens.
+                match self.life() {
+                    Ok(Life::Alive) => Err(ConnectError::NotYet { dir: dir() }),
+                    Ok(_) => Err(ConnectError::Dead { dir: dir() }),
+                    Err(error) => Err(ConnectError::Exec { dir: dir(), why: error.to_string() }),
+                }
+            }
+            Err(error) => Err(ConnectError::Exec { dir: dir(), why: error.to_string() }),
+        }
+    }
+
+    /// Whether the directory has a starter.
+    pub fn life(&self) -> io::Result<Life> {
+        match &self.by {
+            None => life(&self.dir),
+            Some((exec, of)) => self.run_helper(exec, *of, false),
+        }
+    }
+
+    /// Kills what a dead starter left; with `by_force` also a living one. Returns whether one still lives.
+    pub fn clean_up(&self, by_force: bool) -> io::Result<Life> {
+        let Some((exec, of)) = &self.by else {
+            if by_force && life(&self.dir)? == Life::Alive {
+                sweep_job_in(self.job, &self.dir)?;
+            }
+            clean_up(self.job, &self.dir)?;
+            return life(&self.dir);
+        };
+        let found = self.run_helper(exec, *of, false)?;
+        if found == Life::Absent || found == Life::Alive && !by_force {
+            return Ok(found);
+        }
+        // Processes that have cleared their environment are found by the control group, if there is one;
+        // fails if there is none.
+        let _ = exec.kill(*of, nix::libc::SIGKILL, None);
+        self.run_helper(exec, *of, true)
+    }
+
+    fn run_helper(&self, exec: &Privileged, of: Owned, does_kill: bool) -> io::Result<Life> {
+        let other = |error: StartError| io::Error::other(error.to_string());
+        let mut is_there = true;
+        let begun = Starting::through(|said| match exec.sweep(of, does_kill, said)? {
+            Some(pid) => Ok(pid),
+            None => {
+                is_there = false;
+                Err(StartError::Ended { how: "no directory".to_owned(), said: String::new() })
+            }
+        });
+        match begun {
+            Err(_) if !is_there => Ok(Life::Absent),
+            Err(error) => Err(other(error)),
+            Ok(starting) => self.in_time(exec, of, starting).wait_for(helper::found).map_err(other),
+        }
+    }
+
+    /// The process runs as the user, who may have stopped it. SIGKILL would also hit the job's control group.
+    fn in_time(&self, exec: &Privileged, of: Owned, starting: Starting) -> Starting {
+        starting.or_ended_by(HELPER_MS_MAX, |process| {
+            tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
+            for signal in [nix::libc::SIGTERM, nix::libc::SIGCONT] {
+                let _ = exec.kill(of, signal, Some(process));
+            }
+        })
+    }
+
+    /// Removes another user's directory. `None` if the job is this user's own.
+    ///
+    /// # Errors
+    /// While a process of the job runs, or when something cannot be removed.
+    pub fn remove_as_user(&self) -> Option<Result<(), PrivilegedError>> {
+        self.by.as_ref().map(|(exec, of)| exec.remove(*of))
+    }
+
+    /// Opens a file of the job for reading: `name` is relative to its directory; symbolic links are refused.
+    ///
+    /// # Errors
+    /// When it does not exist (ENOENT), or is not a regular file.
+    pub fn open_in_job(&self, name: &str) -> io::Result<File> {
+        if let Some((exec, of)) = &self.by {
+            return exec.open(*of, name).map_err(|error| match error {
+                PrivilegedError::Refused { errno, .. } if errno == Errno::ENOENT as i32 => {
+                    Errno::ENOENT.into()
+                }
+                error => io::Error::other(error.to_string()),
+            });
+        }
+        let dir = super::lock::open_dir(&self.dir)?;
+        let file = File::from(dc_exec::beneath(dir.as_fd(), name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?);
+        if file.metadata()?.is_file() { Ok(file) } else { Err(Errno::EINVAL.into()) }
+    }
+}

@@ -1,0 +1,60 @@
+//! Notices an MPI job that no file of the kernel has shown, such as an mpirun behind make or Python. The processes of
+//! all attempts are listed at growing intervals, so that short subtasks cost nothing.
+
+use crate::stop_plan::is_mpi_launcher;
+use crate::table::Table;
+use crate::timers::{Timer, Timers};
+use dc_host::process::children::descendants;
+use dc_model::wire::FileFootprint;
+use nix::time::{ClockId, clock_gettime};
+use nix::unistd::Pid;
+use std::time::{Duration, Instant};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// An interval is at least this many times the CPU time of the search before it.
+const PAUSE_FACTOR: u32 = 200;
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
+}
+
+fn has_launcher(rank: Pid) -> bool {
+    let name = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    descendants(rank).into_iter().chain([rank]).any(|pid| is_mpi_launcher(&name(pid)))
+}
+
+#[derive(Default, Debug)]
+pub struct LauncherWatch {
+    has_timer: bool,
+}
+
+impl LauncherWatch {
+    /// Sets the timer of the first search, unless a search is due already.
+    pub(crate) fn begin(&mut self, timers: &mut Timers) {
+        if !std::mem::replace(&mut self.has_timer, true) {
+            timers.set(Instant::now() + INTERVAL_MIN, Timer::Launchers);
+        }
+    }
+
+    /// Gives the attempts that run a launcher their footprint, and sets the next timer while others run.
+    pub(crate) fn search(&mut self, table: &mut Table, timers: &mut Timers, now: Instant) {
+        let cpu_before = cpu_time();
+        let mut youngest: Option<Duration> = None;
+        for entry in table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none()) {
+            let Some(process) = entry.process else { continue };
+            let age = now.saturating_duration_since(process.since);
+            if age >= INTERVAL_MIN / 2 && has_launcher(process.pid) {
+                entry.footprint = Some(FileFootprint::LaunchedMpi);
+            } else {
+                youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
+            }
+        }
+        self.has_timer = youngest.is_some();
+        if let Some(age) = youngest {
+            let cost = cpu_time().saturating_sub(cpu_before);
+            let interval = (age / 4).clamp(INTERVAL_MIN, INTERVAL_MAX).max(cost * PAUSE_FACTOR);
+            timers.set(now + interval, Timer::Launchers);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The launcher's command line and environment: one launcher process for all ranks on this host, with its own
+//! binding and its ways to other hosts switched off.
+
+use crate::shim::protocol::OF_PRTE;
+use dc_model::{JobUuid, MpiFamily};
+use nix::sys::statvfs::statvfs;
+use std::ffi::{CStr, CString, NulError};
+use std::fs::DirBuilder;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
+const SHARED_BYTES: u64 = 12 << 20;
+const SHARED_A_RANK_BYTES: u64 = 5 << 20;
+/// Inherited from Slurm. By the first Intel MPI guesses the ranks' nodes, by the second it looks for srun.
+const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
+/// Intel MPI and MVAPICH bind ranks in the library.
+pub const NO_OWN_BINDING: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
+
+/// The argv of the launcher `path`, from argv\[0\] on; the program to start comes last. `programs`: the number of
+/// each rank's program.
+pub fn arguments(
+    path: &[u8],
+    family: MpiFamily,
+    programs: &[u32],
+    directory: Option<&Path>,
+    shim: &[&[u8]],
+) -> Result<Vec<CString>, NulError> {
+    let mut words: Vec<Vec<u8>> = Vec::new();
+    let mut add = |list: &[&str]| words.extend(list.iter().map(|word| word.as_bytes().to_vec()));
+    let mut counts = programs.chunk_by(|a, b| a == b).map(|ranks| ranks.len().to_string());
+    let count = counts.next().unwrap_or_default();
+    match family {
+        MpiFamily::OpenMpi => {
+            // A bare name: an absolute path implies --prefix.
+            add(&["mpirun", "-n", &count, "--bind-to", "none", "--oversubscribe"]);
+            // Use this host only, even inside another batch system's job. Components are excluded, not chosen: each
+            // release has others, and reports those that it lacks.
+            add(&["--mca", "plm", "^rsh,ssh,slurm,tm,lsf,alps,pals"]);
+            add(&["--mca", "ras", "^slurm,tm,pbs,lsf,gridengine,alps,flux"]);
+            // Where FLUX_JOB_ID is set, 4.1 would take Flux's PMI, and crash.
+            add(&["--mca", "pmix", "^flux", "--mca", "orte_default_hostfile", "none"]);
+            if let Some(directory) = directory {
+                let directory = directory.to_string_lossy();
+                add(&["--mca", "orte_tmpdir_base", &directory]);
+                add(&["--mca", "btl_vader_backing_directory", &directory]);
+            }
+        }
+        MpiFamily::Mpich => {
+            // It starts the proxy that is beside argv[0], or else one of PATH, which may be another release's.
+            add(&["", "-n", &count, "-bind-to", "none", "-launcher", "fork"]);
+            add(&["-rmk", "user", "-hosts", "localhost"]);
+            words[0] = path.to_vec();
+        }
+        MpiFamily::Pmi | MpiFamily::Pmix => {}
+    }
+    words.extend(shim.iter().map(|word| word.to_vec()));
+    // To the launcher the ranks of each program are a program of their own, by which MPI_APPNUM is right.
+    for count in counts {
+        words.extend([":", "-n", &count].map(|word| word.as_bytes().to_vec()));
+        words.extend(shim.iter().map(|word| word.to_vec()));
+    }
+    words.into_iter().map(CString::new).collect()
+}
+
+/// The launcher's own variables, in place of the job's of the same names.
+pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut variables = Vec::new();
+    match family {
+        MpiFamily::OpenMpi => {
+            if nix::unistd::geteuid().is_root() {
+                // mpirun refuses to run as root otherwise; whoever runs dc as root has decided that already.
+                variables.push("OMPI_ALLOW_RUN_AS_ROOT=1".to_owned());
+                variables.push("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1".to_owned());
+            }
+            let [directory_of, hostfile] = OF_PRTE;
+            variables.extend(directory.map(|path| format!("{directory_of}={}", path.display())));
+            variables.push(format!("{hostfile}=none"));
+        }
+        MpiFamily::Pmi | MpiFamily::Pmix => {}
+        MpiFamily::Mpich => {
+            for (name, value) in NO_OWN_BINDING {
+                if !has(name) {
+                    variables.push(format!("{name}={value}"));
+                }
+            }
+        }
+    }
+    variables
+}
+
+fn name(variable: &CString) -> &[u8] {
+    variable.to_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
+}
+
+pub fn is_set(variables: &[CString], wanted: &str) -> bool {
+    variables.iter().any(|variable| name(variable) == wanted.as_bytes())
+}
+
+/// The variables whose names are not in `overrides`.
+pub fn without(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
+    let names: Vec<_> = overrides.iter().map(name).collect();
+    variables.iter().filter(|variable| !names.contains(&name(variable))).cloned().collect()
+}
+
+pub fn without_misleading(variables: &[CString]) -> Vec<CString> {
+    without(variables, &MISLEADING.map(CString::from))
+}
+
+/// A private directory for the temporary files of an MPI: removed with the gang, however it ends. It is named
+/// after the job, so that a later starter of the job removes what a killed one has left. It is in shared
+/// memory, or in the directory for temporary files if there is too little of that.
+pub fn private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
+    let shared = Path::new("/dev/shm");
+    let free_bytes = statvfs(shared).map_or(0, |space| space.blocks_available() * space.fragment_size());
+    let has_room = free_bytes >= SHARED_BYTES + ranks as u64 * SHARED_A_RANK_BYTES;
+    let base = if has_room { shared.to_owned() } else { std::env::temp_dir() };
+    // Two nodes of a cluster may be on one host.
+    let node = if node == 0 { String::new() } else { format!(".{node}") };
+    let path = base.join(format!("dc-mpi-{job}{node}"));
+    let make = || DirBuilder::new().mode(0o700).create(&path);
+    match make() {
+        Err(e) if e.kind() == ErrorKind::AlreadyExists => {
+            let meta = std::fs::symlink_metadata(&path)?;
+            if !meta.is_dir() || meta.uid() != nix::unistd::geteuid().as_raw() {
+                return Err(ErrorKind::PermissionDenied.into());
+            }
+            std::fs::remove_dir_all(&path)?;
+            make()?;
+        }
+        other => other?,
+    }
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(family: MpiFamily, programs: &[u32]) -> String {
+        let words = arguments(b"/bin/x", family, programs, Some(Path::new("/d")), &[b"/s", b"rank"]).unwrap();
+        words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn the_launchers_own_binding_is_off_and_no_other_host_is_reached() {
+        assert_eq!(
+            line(MpiFamily::OpenMpi, &[0; 3]),
+            "mpirun -n 3 --bind-to none --oversubscribe --mca plm ^rsh,ssh,slurm,tm,lsf,alps,pals \
+             --mca ras ^slurm,tm,pbs,lsf,gridengine,alps,flux --mca pmix ^flux --mca orte_default_hostfile none \
+             --mca orte_tmpdir_base /d --mca btl_vader_backing_directory /d /s rank"
+        );
+        assert_eq!(
+            line(MpiFamily::Mpich, &[0, 0, 1]),
+            "/bin/x -n 2 -bind-to none -launcher fork -rmk user -hosts localhost /s rank : -n 1 /s rank"
+        );
+        assert_eq!(variables(MpiFamily::Mpich, None, |name| name == "I_MPI_PIN"), ["MV2_ENABLE_AFFINITY=0"]);
+    }
+}

@@ -1,0 +1,174 @@
+//! Where shims connect: a socket without a file, for this user alone, protected by a token that only the
+//! launcher's processes know.
+
+use crate::shim::protocol::{FromShim, TOKEN_BYTES, WORD_BYTES_MAX};
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use nix::sys::socket::{
+    AddressFamily, Backlog, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr, accept4, bind,
+    getsockopt, listen, recv, send, sendmsg, socket, sockopt,
+};
+use std::fs::File;
+use std::io::{IoSlice, Read};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+const EVENTS_MAX: usize = 64;
+/// Epoll tokens: the listening socket, the launcher's output, the PMIx server; connections use their index.
+const LISTENER: u64 = u64::MAX;
+const CHATTER: u64 = u64::MAX - 1;
+const SERVER: u64 = u64::MAX - 2;
+/// The epoll token of a rank's socket is this, its world in the upper half, and its seat.
+const RANK: u64 = 1 << 62;
+
+#[derive(Debug)]
+pub enum Incoming {
+    /// A shim's message; `None` if the connection was closed, or sent something invalid.
+    Word(usize, Option<FromShim>),
+    /// The launcher has written output, or closed it.
+    Chatter,
+    /// A rank that dc launched itself has written to its socket, or closed it.
+    Rank { world: u32, seat: usize },
+    /// The PMIx server has sent something, or is gone.
+    Server,
+}
+
+/// The listening socket and its connections.
+#[derive(Debug)]
+pub struct Listener {
+    epoll: Epoll,
+    /// `None` if there are no shims.
+    listener: Option<OwnedFd>,
+    connections: Vec<Option<OwnedFd>>,
+    pub token: [u8; TOKEN_BYTES],
+    name: String,
+}
+
+impl Listener {
+    /// Listens for this many shims.
+    pub fn open(ranks: usize) -> nix::Result<Self> {
+        let mut random = [0; 2 * TOKEN_BYTES];
+        let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
+        drawn.map_err(|e| e.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
+        let (token, rest) = random.split_first_chunk::<TOKEN_BYTES>().ok_or(Errno::EIO)?;
+        let name = format!("dc-gang-{}", hex(rest));
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
+        bind(listener.as_raw_fd(), &UnixAddr::new_abstract(name.as_bytes())?)?;
+        let backlog = i32::try_from(ranks).unwrap_or(i32::MAX).clamp(1, 4096);
+        listen(&listener, Backlog::new(backlog)?)?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER))?;
+        Ok(Self { epoll, listener: Some(listener), connections: Vec::new(), token: *token, name })
+    }
+
+    /// Without a listening socket, for ranks that dc launches itself.
+    pub fn of_ranks() -> nix::Result<Self> {
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        Ok(Self {
+            epoll,
+            listener: None,
+            connections: Vec::new(),
+            token: [0; TOKEN_BYTES],
+            name: String::new(),
+        })
+    }
+
+    pub fn add_rank(&self, world: u32, seat: usize, socket: impl AsFd) -> nix::Result<()> {
+        self.epoll
+            .add(socket, EpollEvent::new(EpollFlags::EPOLLIN, RANK | u64::from(world) << 32 | seat as u64))
+    }
+
+    /// The value of the variable by which shims find the starter.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.name, hex(&self.token))
+    }
+
+    pub fn add_server(&self, socket: impl AsFd) -> nix::Result<()> {
+        self.epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, SERVER))
+    }
+
+    /// Watches the launcher's output.
+    pub fn add_chatter(&self, pipe: &OwnedFd) -> nix::Result<()> {
+        self.epoll.add(pipe, EpollEvent::new(EpollFlags::EPOLLIN, CHATTER))
+    }
+
+    /// The launcher's output has ended.
+    pub fn remove_chatter(&self, pipe: &OwnedFd) {
+        let _ = self.epoll.delete(pipe);
+    }
+
+    /// Readable when [`Listener::take`] has something.
+    #[must_use]
+    pub fn epoll(&self) -> &Epoll {
+        &self.epoll
+    }
+
+    /// What is ready; of each connection the next message.
+    pub fn take(&mut self) -> Vec<Incoming> {
+        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
+        let mut came = Vec::new();
+        for event in &events[..ready] {
+            match event.data() {
+                LISTENER => self.accept(),
+                CHATTER => came.push(Incoming::Chatter),
+                SERVER => came.push(Incoming::Server),
+                token if token & RANK != 0 => came.push(Incoming::Rank {
+                    world: ((token & !RANK) >> 32) as u32,
+                    seat: token as u32 as usize,
+                }),
+                index => came.extend(self.receive(index as usize)),
+            }
+        }
+        came
+    }
+
+    fn accept(&mut self) {
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let Some(listener) = &self.listener else { return };
+        while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
+            let connection = dc_host::process::calls::own(fd);
+            let peer = getsockopt(&connection, sockopt::PeerCredentials);
+            if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
+                continue;
+            }
+            let event = EpollEvent::new(EpollFlags::EPOLLIN, self.connections.len() as u64);
+            if self.epoll.add(&connection, event).is_ok() {
+                self.connections.push(Some(connection));
+            }
+        }
+    }
+
+    fn receive(&mut self, index: usize) -> Option<Incoming> {
+        let connection = self.connections.get(index)?.as_ref()?;
+        let mut bytes = [0; WORD_BYTES_MAX];
+        match recv(connection.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
+            Err(Errno::EAGAIN | Errno::EINTR) => None,
+            Ok(len) if len > 0 => Some(Incoming::Word(index, FromShim::decode(&bytes[..len]).ok())),
+            _ => Some(Incoming::Word(index, None)),
+        }
+    }
+
+    /// Sends a message of one byte, with descriptors.
+    pub fn send(&self, index: usize, word: u8, fds: &[BorrowedFd<'_>]) -> nix::Result<()> {
+        let connection = self.connections.get(index).and_then(Option::as_ref).ok_or(Errno::ENOTCONN)?;
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
+        if fds.is_empty() {
+            return send(connection.as_raw_fd(), &[word], flags).map(drop);
+        }
+        let raw: Vec<i32> = fds.iter().map(AsRawFd::as_raw_fd).collect();
+        let control = [ControlMessage::ScmRights(&raw)];
+        sendmsg::<UnixAddr>(connection.as_raw_fd(), &[IoSlice::new(&[word])], &control, flags, None).map(drop)
+    }
+
+    pub fn close(&mut self, index: usize) {
+        if let Some(connection) = self.connections.get_mut(index) {
+            *connection = None;
+        }
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

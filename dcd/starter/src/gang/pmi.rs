@@ -1,0 +1,409 @@
+//! PMI-1, the protocol by which a rank of MPICH and its relatives finds the other ranks: a server for the
+//! ranks of one node. Each rank sends lines such as `cmd=get kvsname=dc key=K` and waits for the answer.
+//! Values that ranks put are visible to all ranks, on every node, after the next barrier. Version 1.2 adds barriers of
+//! some ranks, which sessions need: `cmd=barrier_in group=0,2:TAG`.
+
+use super::pmi_requests::{self, SpawnLines};
+use crate::pmix::protocol::Request;
+use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::wire::Fence;
+use std::collections::{BTreeSet, HashMap};
+
+/// The longest line that a rank may send, in bytes; a barrier may list many ranks.
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// The size of a rank's buffer for a value, with its final zero.
+const VALUE_BYTES: usize = 1024;
+/// Total bytes of a job's keys and values.
+const STORE_BYTES_MAX: usize = 256 << 20;
+
+/// What the caller must do after a line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Act {
+    /// Send this to the rank at a seat.
+    Answer(usize, String),
+    /// All of a group's ranks on this node are in the barrier. Send these bytes to the group's nodes;
+    /// [`Server::on_fenced`] takes those of all.
+    Fence { group: u64, nodes: u32, bytes: Vec<u8> },
+    /// A rank has called MPI_Abort with this code.
+    Abort(usize, i32),
+    /// A rank has called MPI_Init.
+    Init,
+    /// A rank wants PMI-2, and gets an error.
+    OtherVersion,
+    /// The rank at a seat waits for the answer of the gang's services.
+    Request(usize, Request),
+}
+
+/// How far a rank has come with MPI.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Phase {
+    /// It has not called MPI_Init.
+    #[default]
+    Outside,
+    Inside,
+    Finalized,
+}
+
+#[derive(Default, Debug)]
+struct Client {
+    phase: Phase,
+    aborted: Option<i32>,
+    line: Vec<u8>,
+    spawn: Option<SpawnLines>,
+    waits: bool,
+    /// Whether it has put something before its last barrier, and since then.
+    has_put: (bool, bool),
+}
+
+impl Client {
+    /// Whether the rank is in the barrier of MPI_Finalize: unlike in MPI_Init, ranks put nothing before it.
+    fn is_at_its_last(&self) -> bool {
+        self.has_put == (true, false)
+    }
+}
+
+/// A barrier of version 1.2 that ranks of this node wait in. The threads of a rank may be in several at once.
+#[derive(Debug)]
+struct Barrier {
+    tag: String,
+    /// The seats of its ranks on this node, and those that have not come yet.
+    seats: BTreeSet<usize>,
+    missing: BTreeSet<usize>,
+    nodes: u32,
+}
+
+#[derive(Debug)]
+pub struct Server {
+    /// The name of the ranks' store. MPICH 5 names its shared memory after it, so that no two gangs have the same.
+    name: String,
+    /// The rank at each seat.
+    ranks: Vec<u32>,
+    /// The number of each one's program.
+    programs: Vec<u32>,
+    /// The node of each rank of the job.
+    nodes: Vec<u32>,
+    universe: u32,
+    is_spawned: bool,
+    barriers: HashMap<u64, Barrier>,
+    mapping: String,
+    store: HashMap<String, String>,
+    store_bytes: usize,
+    /// Keys and values put since the last barrier of all nodes.
+    new: Writer,
+    clients: Vec<Client>,
+    /// The ranks that have not entered the last barrier, which was given up: they are let through.
+    late: BTreeSet<usize>,
+}
+
+impl Server {
+    /// A server for the ranks of this node, and the number of each one's program. `nodes`: the node of each
+    /// rank of the job.
+    #[must_use]
+    pub fn new(name: String, ranks: Vec<u32>, programs: Vec<u32>, nodes: &[u32]) -> Self {
+        Self {
+            name,
+            clients: ranks.iter().map(|_| Client::default()).collect(),
+            ranks,
+            programs,
+            nodes: nodes.to_vec(),
+            universe: nodes.len() as u32,
+            is_spawned: false,
+            barriers: HashMap::new(),
+            mapping: mapping(nodes),
+            store: HashMap::new(),
+            store_bytes: 0,
+            new: Writer::new(),
+            late: BTreeSet::new(),
+        }
+    }
+
+    /// Sets `MPI_UNIVERSE_SIZE`.
+    pub fn set_universe(&mut self, universe: u32) {
+        self.universe = universe;
+    }
+
+    #[must_use]
+    pub fn universe(&self) -> u32 {
+        self.universe
+    }
+
+    /// The ranks were spawned, and find their parents by these values.
+    pub fn set_spawned(&mut self, values: Vec<(String, String)>) {
+        self.is_spawned = true;
+        self.store.extend(values);
+    }
+
+    /// The number of ranks on this node.
+    #[must_use]
+    pub fn seats(&self) -> usize {
+        self.ranks.len()
+    }
+
+    /// The seat of a rank on this node.
+    #[must_use]
+    pub fn seat_of(&self, rank: u32) -> Option<usize> {
+        self.ranks.iter().position(|here| *here == rank)
+    }
+
+    #[must_use]
+    pub fn rank_at(&self, seat: usize) -> u32 {
+        self.ranks[seat]
+    }
+
+    /// Sets the phase of a rank that does not speak PMI-1.
+    pub fn set_phase(&mut self, seat: usize, phase: Phase) {
+        if let Some(client) = self.clients.get_mut(seat) {
+            client.phase = phase;
+        }
+    }
+
+    pub fn set_aborted(&mut self, seat: usize, code: i32) {
+        if let Some(client) = self.clients.get_mut(seat) {
+            client.aborted = Some(code);
+        }
+    }
+
+    #[must_use]
+    pub fn phase(&self, seat: usize) -> Phase {
+        self.clients.get(seat).map_or(Phase::Outside, |client| client.phase)
+    }
+
+    /// The code with which a rank has called MPI_Abort.
+    #[must_use]
+    pub fn aborted(&self, seat: usize) -> Option<i32> {
+        self.clients.get(seat).and_then(|client| client.aborted)
+    }
+
+    /// The variables for a rank, except for the descriptor.
+    #[must_use]
+    pub fn variables(&self, seat: usize) -> Vec<String> {
+        let own = [format!("PMI_RANK={}", self.ranks[seat]), format!("PMI_SIZE={}", self.nodes.len())];
+        own.into_iter().chain(self.is_spawned.then(|| "PMI_SPAWNED=1".to_owned())).collect()
+    }
+
+    /// Handles bytes that a rank has sent. `None`: they are not valid PMI-1.
+    pub fn on_bytes(&mut self, seat: usize, bytes: &[u8]) -> Option<Vec<Act>> {
+        let mut acts = Vec::new();
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let client = self.clients.get_mut(seat)?;
+            client.line.extend_from_slice(piece);
+            if client.line.len() > LINE_BYTES_MAX {
+                return None;
+            }
+            if client.line.pop_if(|last| *last == b'\n').is_none() {
+                continue;
+            }
+            let line = std::mem::take(&mut client.line);
+            if client.spawn.is_none() && line != b"mcmd=spawn" {
+                self.on_line(seat, std::str::from_utf8(&line).ok()?, &mut acts);
+            } else if let Some(spawn) = client.spawn.get_or_insert_default().on_line(&line) {
+                client.spawn = None;
+                acts.push(Act::Request(seat, Request::Spawn(spawn)));
+            }
+        }
+        Some(acts)
+    }
+
+    fn on_line(&mut self, seat: usize, line: &str, acts: &mut Vec<Act>) {
+        if let Some(request) = pmi_requests::of_line(line) {
+            return acts.push(Act::Request(seat, request));
+        }
+        // A value is the last field, and may contain spaces.
+        let (fields, value) = line.split_once(" value=").unwrap_or((line, ""));
+        let field = |name: &str| {
+            fields
+                .split(' ')
+                .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+                .unwrap_or_default()
+        };
+        let answer = match field("cmd") {
+            "initack" => format!(
+                "cmd=initack rc=0\ncmd=set size={}\ncmd=set rank={}\ncmd=set debug=0",
+                self.nodes.len(),
+                self.ranks[seat]
+            ),
+            "init" if field("pmi_version") == "2" => {
+                acts.push(Act::OtherVersion);
+                "cmd=response_to_init pmi_version=1 pmi_subversion=2 rc=-1".to_owned()
+            }
+            "init" => {
+                self.clients[seat].phase = Phase::Inside;
+                acts.push(Act::Init);
+                "cmd=response_to_init pmi_version=1 pmi_subversion=2 rc=0".to_owned()
+            }
+            "get_maxes" => format!("cmd=maxes kvsname_max=256 keylen_max=64 vallen_max={VALUE_BYTES}"),
+            "get_appnum" => format!("cmd=appnum appnum={}", self.programs[seat]),
+            "get_universe_size" => format!("cmd=universe_size size={}", self.universe),
+            "get_my_kvsname" => format!("cmd=my_kvsname kvsname={}", self.name),
+            "put" => self.put(seat, field("key"), value),
+            "get" => match self.get(field("key")) {
+                Some(value) => format!("cmd=get_result rc=0 msg=success value={value}"),
+                None => "cmd=get_result rc=-1 msg=key_not_found value=unknown".to_owned(),
+            },
+            "barrier_in" if field("group").is_empty() => return self.on_barrier(seat, acts),
+            "barrier_in" => match self.on_group_barrier(seat, field("group"), acts) {
+                Some(()) => return,
+                None => "cmd=barrier_out rc=-1 msg=invalid_group tag=0".to_owned(),
+            },
+            "finalize" => {
+                self.clients[seat].phase = Phase::Finalized;
+                "cmd=finalize_ack".to_owned()
+            }
+            "abort" => {
+                let code = field("exitcode").parse().unwrap_or(1);
+                self.clients[seat].aborted = Some(code);
+                return acts.push(Act::Abort(seat, code));
+            }
+            "" => return,
+            other => format!("cmd={other}_result rc=-1 msg=not_supported"),
+        };
+        acts.push(Act::Answer(seat, answer + "\n"));
+    }
+
+    fn get(&self, key: &str) -> Option<&str> {
+        match key {
+            // Without it ranks compare the names of their hosts.
+            "PMI_process_mapping" if self.mapping.len() < VALUE_BYTES => Some(&self.mapping),
+            key => self.store.get(key).map(String::as_str),
+        }
+    }
+
+    fn put(&mut self, seat: usize, key: &str, value: &str) -> String {
+        self.store_bytes += key.len() + value.len();
+        if self.store_bytes > STORE_BYTES_MAX {
+            return "cmd=put_result rc=-1 msg=too_much".to_owned();
+        }
+        // Names of hosts come before the first barrier of MPI_Init, which must not be taken for the last.
+        self.clients[seat].has_put.1 |= !key.starts_with("hostname");
+        self.new.bytes(key.as_bytes());
+        self.new.bytes(value.as_bytes());
+        self.store.insert(key.to_owned(), value.to_owned());
+        "cmd=put_result rc=0 msg=success".to_owned()
+    }
+
+    fn on_barrier(&mut self, seat: usize, acts: &mut Vec<Act>) {
+        self.clients[seat].waits = true;
+        let is_late = self.late.remove(&seat);
+        if is_late {
+            self.release(Fence::ALL, acts);
+        }
+        // Other nodes may still wait: in MPICH 5 only a node's first rank puts values, so that the barrier is not
+        // recognised as the last where all ranks are in it.
+        if (is_late && self.late.is_empty()) || self.clients.iter().all(|client| client.waits) {
+            acts.push(self.fence(Fence::ALL, self.node_count()));
+        }
+    }
+
+    /// `name` is `WORLD`, `NODE` or a list of ranks, then `:` and a tag. `None`: it is no group of this rank.
+    fn on_group_barrier(&mut self, seat: usize, name: &str, acts: &mut Vec<Act>) -> Option<()> {
+        let group = group_number(name);
+        if !self.barriers.contains_key(&group) {
+            let barrier = self.barrier(name).filter(|barrier| barrier.seats.contains(&seat))?;
+            self.barriers.insert(group, barrier);
+        }
+        let barrier = self.barriers.get_mut(&group)?;
+        barrier.missing.take(&seat)?;
+        if barrier.missing.is_empty() {
+            let nodes = barrier.nodes;
+            acts.push(self.fence(group, nodes));
+        }
+        Some(())
+    }
+
+    fn barrier(&self, name: &str) -> Option<Barrier> {
+        let (members, tag) = name.split_once(':').unwrap_or((name, "0"));
+        let all = 0..self.ranks.len();
+        let (seats, nodes): (BTreeSet<usize>, u32) = match members {
+            "WORLD" => (all.collect(), self.node_count()),
+            "NODE" => (all.collect(), 1),
+            list => {
+                let ranks: BTreeSet<u32> =
+                    list.split(',').map(|rank| rank.parse().ok()).collect::<Option<_>>()?;
+                let nodes: Option<BTreeSet<_>> =
+                    ranks.iter().map(|rank| self.nodes.get(*rank as usize)).collect();
+                (all.filter(|seat| ranks.contains(&self.ranks[*seat])).collect(), nodes?.len() as u32)
+            }
+        };
+        Some(Barrier { tag: tag.to_owned(), missing: seats.clone(), seats, nodes })
+    }
+
+    fn node_count(&self) -> u32 {
+        self.nodes.iter().max().map_or(1, |last| last + 1)
+    }
+
+    fn fence(&mut self, group: u64, nodes: u32) -> Act {
+        // Another barrier may end before this one, and must then bring the same values.
+        let is_world =
+            self.barriers.len() <= 1 && self.barriers.values().all(|one| one.seats.len() == self.ranks.len());
+        let is_for_all = is_world && nodes == self.node_count();
+        let bytes = if is_for_all { std::mem::take(&mut self.new.bytes) } else { self.new.bytes.clone() };
+        Act::Fence { group, nodes, bytes }
+    }
+
+    /// Every node has reached the barrier: takes the combined bytes of all of them.
+    pub fn on_fenced(&mut self, group: u64, bytes: &[u8], acts: &mut Vec<Act>) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(bytes);
+        while !r.rest().is_empty() {
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let (key, value) = (text(r.bytes()?), text(r.bytes()?));
+            self.store.insert(key, value);
+        }
+        self.release(group, acts);
+        Ok(())
+    }
+
+    /// Ends a group's barrier.
+    pub fn release(&mut self, group: u64, acts: &mut Vec<Act>) {
+        if let Some(Barrier { tag, seats, .. }) = self.barriers.remove(&group) {
+            let answer = |seat| Act::Answer(seat, format!("cmd=barrier_out rc=0 tag={tag}\n"));
+            return acts.extend(seats.into_iter().map(answer));
+        }
+        for (seat, client) in self.clients.iter_mut().enumerate().filter(|(_, client)| client.waits) {
+            client.waits = false;
+            client.has_put = (client.has_put.0 | client.has_put.1, false);
+            acts.push(Act::Answer(seat, "cmd=barrier_out\n".to_owned()));
+        }
+    }
+
+    /// Whether ranks wait in the barrier of MPI_Finalize.
+    #[must_use]
+    pub fn is_at_its_end(&self) -> bool {
+        let mut waiting = self.clients.iter().filter(|client| client.waits).peekable();
+        waiting.peek().is_some() && waiting.all(Client::is_at_its_last)
+    }
+
+    /// Releases the ranks in the barrier of MPI_Finalize, and those that reach it later. MPICH before 4.2
+    /// hangs there over several hosts: to close its connections a rank needs another one, which already waits
+    /// in this barrier.
+    pub fn give_up_last_barrier(&mut self, acts: &mut Vec<Act>) {
+        if self.is_at_its_end() {
+            self.late = (0..self.clients.len()).filter(|seat| !self.clients[*seat].waits).collect();
+            self.release(Fence::ALL, acts);
+        }
+    }
+}
+
+/// The same number on every node (FNV-1a), and never [`Fence::ALL`].
+pub fn group_number(name: &str) -> u64 {
+    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)
+}
+
+/// The placement of ranks in MPICH's format: runs of equal nodes as (first node, nodes, ranks on each).
+fn mapping(nodes: &[u32]) -> String {
+    let mut blocks: Vec<(u32, u32, usize)> = Vec::new();
+    for run in nodes.chunk_by(|a, b| a == b) {
+        let node = run.first().copied().unwrap_or_default();
+        match blocks.last_mut() {
+            Some((first, count, ranks)) if *ranks == run.len() && *first + *count == node => *count += 1,
+            _ => blocks.push((node, 1, run.len())),
+        }
+    }
+    let blocks: Vec<String> =
+        blocks.iter().map(|(first, count, ranks)| format!("({first},{count},{ranks})")).collect();
+    format!("(vector,{})", blocks.join(","))
+}
+
+#[cfg(test)]
+#[path = "pmi_tests.rs"]
+mod tests;

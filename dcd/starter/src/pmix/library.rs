@@ -1,0 +1,227 @@
+//! libpmix, loaded at run time: its start, and the registration of ranks.
+//!
+//! Unsafe because it calls a C library by pointers.
+#![allow(unsafe_code)]
+
+use super::abi::{
+    Array, DATA_ARRAY, INFO, Info, OnDone, PROC_RANK, Proc, SUCCEEDED, SUCCESS, UINT16, slice, strings,
+};
+use super::calls::{self, FUNCTIONS};
+use super::locality;
+use super::protocol::{Begin, FromServer, Member, Reply, SESSION, World};
+use dc_domain::file::library::{LoadError, open};
+use nix::libc::{self, c_char, c_int, c_void};
+use std::collections::BTreeSet;
+use std::ffi::{CStr, CString, OsStr};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::ptr::null_mut;
+
+const LIBRARY: &CStr = c"libpmix.so.2";
+const VERSION_MIN: u32 = 3;
+/// The prefix of a list that is not encoded otherwise (since version 4).
+const PLAIN_LIST: &str = "raw:";
+
+type Init = unsafe extern "C" fn(*const [*const c_void; FUNCTIONS], *const Info, usize) -> c_int;
+type Version = unsafe extern "C" fn() -> *const c_char;
+type Generate = unsafe extern "C" fn(*const c_char, *mut *mut c_char) -> c_int;
+type RegisterWorld =
+    unsafe extern "C" fn(*const c_char, c_int, *const Info, usize, Option<OnDone>, *mut c_void) -> c_int;
+type RegisterRank =
+    unsafe extern "C" fn(*const Proc, u32, u32, *mut c_void, Option<OnDone>, *mut c_void) -> c_int;
+type SetupFork = unsafe extern "C" fn(*const Proc, *mut *const *const c_char) -> c_int;
+type OnAddresses = extern "C" fn(c_int, *const u8, usize, Box<Member>);
+type Addresses = unsafe extern "C" fn(*const Proc, OnAddresses, Box<Member>) -> c_int;
+
+/// The loaded and started library.
+pub struct Library {
+    job: Begin,
+    session: CString,
+    regex: Generate,
+    ppn: Generate,
+    register_world: RegisterWorld,
+    register_rank: RegisterRank,
+    setup_fork: SetupFork,
+    addresses: Addresses,
+}
+
+fn c_string(bytes: &[u8]) -> Result<CString, String> {
+    CString::new(bytes).map_err(|_| "a name has a zero byte".to_owned())
+}
+
+fn check(what: &str, status: c_int) -> Result<(), String> {
+    match status {
+        SUCCESS | SUCCEEDED => Ok(()),
+        status => Err(format!("{what} of libpmix fails with {status}")),
+    }
+}
+
+/// The library's encoding of a list of hosts, or of their ranks.
+fn encoded(generate: Generate, list: &[u8]) -> Result<CString, String> {
+    let (text, mut made) = (c_string(list)?, null_mut());
+    // SAFETY: the function takes a C string, and makes one.
+    let made = unsafe {
+        check("PMIx_generate", generate(text.as_ptr(), &raw mut made))?;
+        CStr::from_ptr(made)
+    };
+    // Long lists are compressed, with zero bytes in them.
+    if made.to_bytes().starts_with(b"blob") {
+        return c_string(&[PLAIN_LIST.as_bytes(), list].concat());
+    }
+    Ok(made.to_owned())
+}
+
+/// Loads the job's own libpmix, whose path may be empty; else the system's.
+fn load(own: &[u8]) -> Result<*mut c_void, String> {
+    let mut refusal = None;
+    for file in [own, LIBRARY.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
+        match open(Path::new(OsStr::from_bytes(file)), libc::RTLD_GLOBAL) {
+            Ok(handle) => return Ok(handle),
+            Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+            Err(LoadError::NotFound) => {}
+        }
+    }
+    let name = LIBRARY.to_string_lossy();
+    Err(refusal
+        .map_or(format!("{name} is not installed"), |reason| format!("{name} cannot be loaded: {reason}")))
+}
+
+impl Library {
+    pub fn begin(job: Begin, socket: UnixStream) -> Result<Self, String> {
+        let functions = calls::begin(&job.nspace, job.node, socket);
+        let handle = load(&job.library)?;
+        let find = |name: &CStr| {
+            // SAFETY: the library is open.
+            let found = unsafe { libc::dlsym(handle, name.as_ptr()) };
+            (!found.is_null()).then_some(found).ok_or(format!("libpmix has no {}", name.to_string_lossy()))
+        };
+        let directory = c_string(job.directory.as_os_str().as_bytes())?;
+        let host = c_string(job.hosts.get(job.node as usize).map_or(&b"localhost"[..], |host| host))?;
+        // SAFETY: the types are those of the library's headers; strings and structs outlive the calls that take them.
+        unsafe {
+            let version: Version = std::mem::transmute(find(c"PMIx_Get_version")?);
+            let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
+            let major =
+                version.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok());
+            if major.is_none_or(|major| major < VERSION_MIN) {
+                return Err(format!(
+                    "libpmix says that it is {version}, and dc needs version {VERSION_MIN} or later"
+                ));
+            }
+            let init: Init = std::mem::transmute(find(c"PMIx_server_init")?);
+            let settings = [
+                Info::text("pmix.srvr.tmpdir", &directory),
+                Info::text("pmix.sys.tmpdir", &directory),
+                Info::text("pmix.hname", &host),
+            ];
+            check("PMIx_server_init", init(&raw const functions, settings.as_ptr(), settings.len()))?;
+            let regex: Generate = std::mem::transmute(find(c"PMIx_generate_regex")?);
+            let ppn: Generate = std::mem::transmute(find(c"PMIx_generate_ppn")?);
+            let register_world: RegisterWorld = std::mem::transmute(find(c"PMIx_server_register_nspace")?);
+            let register_rank: RegisterRank = std::mem::transmute(find(c"PMIx_server_register_client")?);
+            let setup_fork: SetupFork = std::mem::transmute(find(c"PMIx_server_setup_fork")?);
+            let addresses: Addresses = std::mem::transmute(find(c"PMIx_server_dmodex_request")?);
+            let session = c_string(job.directory.join(SESSION).as_os_str().as_bytes())?;
+            Ok(Self { job, session, regex, ppn, register_world, register_rank, setup_fork, addresses })
+        }
+    }
+
+    /// Registers a world, also on nodes without its ranks. Returns the variables of each rank on this node.
+    pub fn register(&self, world: &World) -> Result<Vec<Vec<Vec<u8>>>, String> {
+        let ranks_of = |node: u32| {
+            let ranks = (0u32..).zip(&world.nodes).filter(move |(_, of)| **of == node);
+            ranks.map(|(rank, _)| rank)
+        };
+        let used: Vec<u32> = world.nodes.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
+        let list = |node: &u32| ranks_of(*node).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
+        let hosts: Vec<_> =
+            used.iter().filter_map(|node| self.job.hosts.get(*node as usize).cloned()).collect();
+        let hosts = encoded(self.regex, &hosts.join(&b','))?;
+        let places = encoded(self.ppn, used.iter().map(list).collect::<Vec<_>>().join(";").as_bytes())?;
+        let bindings = world.here.iter().map(|(_, cpus)| {
+            let locality = locality::of(Path::new(locality::CPUS), cpus)?;
+            Some([CString::new(locality).ok()?, CString::new(format!("hwloc:{cpus}")).ok()?])
+        });
+        let bindings: Vec<_> = bindings.collect();
+        let data = self.data_of_ranks(world, &used, &bindings);
+        let array = |data: &Vec<Info>| Array { kind: INFO, size: data.len(), items: data.as_ptr().cast() };
+        let arrays: Vec<Array> = data.iter().map(array).collect();
+        let mut infos = vec![
+            Info::text("pmix.nmap", &hosts),
+            Info::text("pmix.pmap", &places),
+            Info::number("pmix.job.size", world.nodes.len() as u32),
+            Info::number("pmix.univ.size", world.universe),
+            Info::number("pmix.max.size", world.universe),
+            Info::number("pmix.local.size", world.here.len() as u32),
+            // Open MPI 5 makes one elsewhere otherwise, and leaves it there.
+            Info::text("pmix.tmpdir", &self.session),
+        ];
+        infos.extend(
+            arrays.iter().map(|array| Info::new("pmix.pdata", DATA_ARRAY, |data| data.array = array)),
+        );
+        let process = |rank| Proc::new(&self.job.nspace, Member { world: world.number, rank });
+        let (first, here) = (process(0), world.here.len() as c_int);
+        // SAFETY: strings and structs outlive the call.
+        let status = unsafe {
+            (self.register_world)(first.nspace.as_ptr(), here, infos.as_ptr(), infos.len(), None, null_mut())
+        };
+        check("PMIx_server_register_nspace", status)?;
+        let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let register = |who: Proc| {
+            let mut environment = std::ptr::null();
+            // SAFETY: as above; the library makes a list that ends with null.
+            unsafe {
+                let status = (self.register_rank)(&raw const who, uid, gid, null_mut(), None, null_mut());
+                check("PMIx_server_register_client", status)?;
+                check("PMIx_server_setup_fork", (self.setup_fork)(&raw const who, &raw mut environment))?;
+                Ok(strings(environment))
+            }
+        };
+        ranks_of(self.job.node).map(process).map(register).collect()
+    }
+
+    /// The data of each rank, its number first. If any is given, the library no longer derives ranks' nodes and seats.
+    fn data_of_ranks(
+        &self,
+        world: &World,
+        used: &[u32],
+        bindings: &[Option<[CString; 2]>],
+    ) -> Vec<Vec<Info>> {
+        let mut seats = vec![0u16; used.len()];
+        let of_rank = |(rank, node): (u32, &u32)| {
+            let index = used.partition_point(|other| other < node);
+            let seat = seats[index];
+            seats[index] = seat.wrapping_add(1);
+            let mut data = vec![
+                Info::new("pmix.rank", PROC_RANK, |data| data.number = rank),
+                Info::number("pmix.nodeid", index as u32),
+                Info::new("pmix.lrank", UINT16, |data| data.short = seat),
+                Info::new("pmix.nrank", UINT16, |data| data.short = seat),
+            ];
+            if *node == self.job.node {
+                let seat = usize::from(seat);
+                data.extend(world.here.get(seat).map(|(program, _)| Info::number("pmix.appnum", *program)));
+                if let Some(Some([locality, cpus])) = bindings.get(seat) {
+                    data.extend([Info::text("pmix.locstr", locality), Info::text("pmix.cpuset", cpus)]);
+                }
+            }
+            data
+        };
+        (0..).zip(&world.nodes).map(of_rank).collect()
+    }
+
+    /// Sends the addresses of a rank on this node to the starter, once the rank has given them.
+    pub fn send_addresses(&self, of: Member) {
+        extern "C" fn send(status: c_int, data: *const u8, len: usize, of: Box<Member>) {
+            // SAFETY: the library gives bytes with their length.
+            let bytes = unsafe { slice(data, len) }.to_vec();
+            let reply = if status == SUCCESS { Reply::Done(bytes) } else { Reply::NotFound };
+            calls::tell(&FromServer::Addresses { of: *of, reply });
+        }
+        // SAFETY: the library copies the process, and calls `send` once if it returns a success.
+        if unsafe { (self.addresses)(&Proc::new(&self.job.nspace, of), send, Box::new(of)) } != SUCCESS {
+            calls::tell(&FromServer::Addresses { of, reply: Reply::NotFound });
+        }
+    }
+}

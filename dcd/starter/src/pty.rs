@@ -1,0 +1,106 @@
+//! The rank of `dcrun --pty`: runs the user's program on a pseudo-terminal, and connects that to the rank's streams.
+//! When this process ends, the program gets SIGHUP, as from a window that is closed.
+//!
+//! Standard input carries frames: a length u8 and as many typed bytes, or 0 and the window's rows and columns, u16 each,
+//! little-endian. The first frame has the window.
+
+use dc_host::process::calls::{lead_session, set_window};
+use dc_model::exit;
+use dc_sys::files::shown;
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::pty::openpty;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command, ExitCode};
+
+/// The argument that makes the starter's program act as this rank.
+pub const WORD: &str = "pty";
+/// How often the program's end is checked while the terminal is silent.
+const LOOK_MS: u8 = 100;
+/// Reads after the program's end: more than a terminal buffers, but a background process cannot go on for ever.
+const LAST_READS: u32 = 64;
+
+#[must_use]
+pub fn keys_frames(keys: &[u8]) -> Vec<u8> {
+    keys.chunks(u8::MAX.into()).flat_map(|keys| [&[keys.len() as u8], keys].concat()).collect()
+}
+
+#[must_use]
+pub fn window_frame(rows: u16, columns: u16) -> Vec<u8> {
+    [&[0][..], &rows.to_le_bytes(), &columns.to_le_bytes()].concat()
+}
+
+fn pass_frame(mut terminal: &File) -> io::Result<()> {
+    fn next<const N: usize>() -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        io::stdin().read_exact(&mut bytes).map(|()| bytes)
+    }
+    match next::<1>()? {
+        [0] => Ok(set_window(terminal.as_fd(), u16::from_le_bytes(next()?), u16::from_le_bytes(next()?))?),
+        [length] => {
+            let mut keys = vec![0; length.into()];
+            io::stdin().read_exact(&mut keys)?;
+            terminal.write_all(&keys)
+        }
+    }
+}
+
+pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
+    let program = words.next().unwrap_or_default();
+    let mut command = Command::new(&program);
+    command.args(words);
+    ExitCode::from(start(command).and_then(|(child, terminal)| show(child, &terminal)).unwrap_or_else(
+        |error| {
+            dc_cli::say("dcrun", &format!("cannot run {} on a terminal: {error}", shown(&program)));
+            match error.kind() {
+                io::ErrorKind::NotFound => exit::NOT_FOUND,
+                io::ErrorKind::PermissionDenied => exit::CANNOT_EXECUTE,
+                _ => exit::DC_ERROR,
+            }
+        },
+    ))
+}
+
+/// Returns the program's process, and the master side of its terminal.
+fn start(mut command: Command) -> io::Result<(Child, File)> {
+    // Another attempt is sent all input again, and would repeat every command that was typed.
+    if std::env::var_os("DC_ATTEMPT").is_some_and(|attempt| attempt != "1") {
+        return Err(io::Error::other("the session was interrupted, and is not repeated"));
+    }
+    let pair = openpty(None, None)?;
+    for fd in [&pair.master, &pair.slave] {
+        fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+    }
+    let terminal = File::from(pair.master);
+    pass_frame(&terminal)?;
+    command.stdin(pair.slave.try_clone()?).stdout(pair.slave.try_clone()?).stderr(pair.slave);
+    lead_session(&mut command);
+    let (child, keys) = (command.spawn()?, terminal.try_clone()?);
+    std::thread::Builder::new().spawn(move || while pass_frame(&keys).is_ok() {})?;
+    Ok((child, terminal))
+}
+
+/// Copies the terminal's output until the program has ended; returns its status.
+fn show(mut child: Child, mut terminal: &File) -> io::Result<u8> {
+    let (mut bytes, mut reads_left) = ([0; 4096], LAST_READS);
+    while reads_left > 0 {
+        let has_ended = child.try_wait()?.is_some();
+        reads_left -= u32::from(has_ended);
+        if poll(&mut [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)], LOOK_MS) == Ok(1) {
+            // The read fails when no process has the terminal open any more.
+            let Ok(count @ 1..) = terminal.read(&mut bytes) else { break };
+            io::stdout().write_all(&bytes[..count])?;
+            io::stdout().flush()?;
+        } else if has_ended {
+            break;
+        }
+    }
+    let status = child.wait()?;
+    Ok(status
+        .code()
+        .map_or_else(|| exit::SIGNAL_BASE + status.signal().unwrap_or(0) as u8, |code| code as u8))
+}

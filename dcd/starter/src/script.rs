@@ -1,0 +1,133 @@
+//! The additions for batch scripts, which no command watches: dc's lines in their output, their ends on disk,
+//! and their TMPDIR.
+
+use super::Starter;
+use super::attempt::State;
+use super::table::AttemptKey;
+use super::timers::Timer;
+use super::tmpdir::{self, TmpDirs};
+use crate::client::ends;
+use dc_host::launch::Refused;
+use dc_model::SubtaskId;
+use dc_model::job::OpenMode;
+use dc_model::wire::Hello;
+use std::collections::HashMap;
+use std::ffi::CString;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+/// Most ends are acknowledged within this time, and then cost no write.
+const SAVE_AFTER: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Default)]
+pub struct Scripts {
+    /// The lines of reruns that are about to be launched.
+    remarks: HashMap<SubtaskId, String>,
+    pub(super) tmpdirs: Option<TmpDirs>,
+}
+
+impl Starter {
+    pub(super) fn is_script(&self) -> bool {
+        self.hello.as_ref().is_some_and(|hello| hello.host.is_script)
+    }
+
+    pub(super) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
+        // An attempt that has ended is not told that it is stopped.
+        self.on_children();
+        match self.table.of_subtask(subtask, attempt) {
+            Some(key) if self.is_lingering_script(key) => {}
+            Some(key) => self.remark(key, &text),
+            None => drop(self.scripts.remarks.insert(subtask, text)),
+        }
+    }
+
+    /// Whether a script has exited, and the processes that it has left behind are being watched.
+    pub(super) fn is_lingering_script(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && !self.is_frozen
+            && self.table.get(key).is_some_and(|it| it.state == State::Lingering)
+    }
+
+    /// Whether this is a script's first run. Its attempt may have any number, after failures to start.
+    pub(super) fn is_first_run(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
+    }
+
+    /// Writes the line that precedes a launch, and keeps a script's standard error for further ones.
+    pub(super) fn keep_stderr(&mut self, key: AttemptKey, stderr: BorrowedFd<'_>) {
+        let is_script = self.is_script();
+        // An emptied file has no earlier run to set apart.
+        let is_emptied =
+            self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OpenMode::Truncate));
+        let Some(entry) = self.table.get_mut(key) else { return };
+        let text = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied);
+        if is_script || text.is_some() {
+            entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
+        }
+        text.into_iter().for_each(|text| self.remark(key, &text));
+        if let Some(entry) = self.table.get_mut(key).filter(|_| !is_script) {
+            entry.stderr = None;
+        }
+    }
+
+    pub(super) fn remark(&self, key: AttemptKey, text: &str) {
+        if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
+            // The job's state and the books have the same fact.
+            let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
+        }
+    }
+
+    /// For a script, notes where its directories are. For a step, makes that of its script on this node.
+    pub(super) fn prepare_tmpdirs(&mut self, hello: &Hello) {
+        let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
+        self.scripts.tmpdirs = TmpDirs::new(hello, &serve.dir);
+        self.scripts.tmpdirs.iter().flat_map(TmpDirs::names).for_each(|name| job.env.set_shared(name, None));
+        match tmpdir::of_step(hello) {
+            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared(name, Some(&dir))),
+            Err(error) => self.control.notice(format!("cannot make the job's TMPDIR: {error}")),
+        }
+    }
+
+    /// Makes the directory of a script's attempt; gives the variables that name it.
+    pub(super) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, Refused> {
+        let (Some(dirs), Some(entry)) = (&self.scripts.tmpdirs, self.table.get(key)) else {
+            return Ok(Vec::new());
+        };
+        match dirs.begin(&entry.launch) {
+            Ok(dir) => Ok(dirs.names().filter_map(|name| super::env::of_path(name, &dir)).collect()),
+            Err(error) => {
+                self.control.notice(format!("cannot make the job's TMPDIR: {error}"));
+                Err(Refused { stage: dc_model::LaunchStage::Files, errno: error.raw_os_error().unwrap_or(0) })
+            }
+        }
+    }
+
+    pub(super) fn remove_tmpdirs(&mut self) {
+        self.scripts.tmpdirs.take().into_iter().for_each(TmpDirs::finish);
+    }
+
+    /// An attempt has ended by itself, and its report is the newest.
+    pub(super) fn want_ends_saved(&mut self) {
+        if self.is_script() {
+            self.timers
+                .set(Instant::now() + SAVE_AFTER, Timer::SaveEnds(self.control.ledger().next_seq() - 1));
+        }
+    }
+
+    /// Saves all kept ends, unless report `seq` is acknowledged or saved already.
+    pub(super) fn save_ends(&mut self, seq: u64) {
+        let (Some(serve), ledger) = (&mut self.serve, self.control.ledger()) else { return };
+        if seq <= ledger.acked_seq().max(serve.saved_seq) {
+            return;
+        }
+        serve.saved_seq = ledger.next_seq() - 1;
+        if let Err(error) = ends::save(&serve.dir, ledger.own_ends()) {
+            self.control.notice(format!(
+                "the script's exit status is not saved, and a reboot would lose it: {error}"
+            ));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Pauses the ranks between the end of the lease and the scheduler's word on each of them.
+
+use super::lease::boottime_ns;
+use crate::Starter;
+use crate::attempt::State;
+use crate::table::AttemptKey;
+use crate::timers::Timers;
+use dc_host::sweep::kill_tree;
+use dc_model::wire::FromStarter;
+use nix::libc::SIGKILL;
+use std::time::Instant;
+
+#[derive(Debug, Default)]
+pub struct Pause {
+    /// The start of the current pause, and the timers that stand still during it.
+    current: Option<(Instant, Timers)>,
+    /// Start and end of the latest pause, by CLOCK_BOOTTIME.
+    latest: Option<(u64, Option<u64>)>,
+}
+
+impl Starter {
+    /// Ends the attempts that have not begun: they must not begin without a lease.
+    pub(super) fn drop_unstarted(&mut self) {
+        self.on_children();
+        for key in self.table.keys() {
+            let state = self.table.get(key).map(|entry| entry.state);
+            if matches!(state, Some(State::Following | State::Held | State::Picking | State::Launching)) {
+                self.stop_by(key, SIGKILL as u8);
+            }
+        }
+        self.end_late();
+    }
+
+    pub(super) fn pause(&mut self) {
+        let ranks = || self.table.values().filter(|entry| entry.state.holds_cores());
+        let Some(serve) = self.serve.as_mut().filter(|_| ranks().next().is_some()) else { return };
+        serve.pause = Pause {
+            current: Some((Instant::now(), self.timers.suspend())),
+            latest: Some((boottime_ns(), None)),
+        };
+        let mut freezer = serve.lease.freezer();
+        let is_frozen = match &self.group {
+            Some(group) => group.leave().is_ok() && freezer.freeze(group.dir()),
+            None => ranks()
+                .all(|entry| entry.group.iter().flat_map(|it| it.dirs()).any(|dir| freezer.freeze(dir))),
+        };
+        if !is_frozen {
+            freezer.stop_descendants();
+        }
+    }
+
+    /// Lets the ranks go on, and moves their clocks past the pause.
+    pub(super) fn resume(&mut self) {
+        let Some(serve) = &mut self.serve else { return };
+        serve.lease.freezer().thaw();
+        let Some((since, timers)) = serve.pause.current.take() else { return };
+        serve.pause.latest = serve.pause.latest.map(|(start, _)| (start, Some(boottime_ns())));
+        if let Some(Err(error)) = self.group.as_ref().map(|group| group.take(nix::unistd::getpid())) {
+            self.control.notice(format!("later ranks run outside the job's control group: {error}"));
+        }
+        let length = since.elapsed();
+        self.timers.resume(timers, length);
+        for key in self.table.keys() {
+            let Some(entry) = self.table.get_mut(key) else { continue };
+            entry.paused += length;
+            entry.process.iter_mut().for_each(|process| process.since += length);
+            entry.left.iter_mut().for_each(|left| left.postpone(length));
+        }
+        self.tell_pause();
+    }
+
+    /// The time as ranks count it: it stands still during a pause.
+    pub(crate) fn rank_clock(&self) -> Instant {
+        self.serve
+            .as_ref()
+            .and_then(|serve| serve.pause.current.as_ref())
+            .map_or_else(Instant::now, |it| it.0)
+    }
+
+    /// The latest pause. Every new connection gets it, because a scheduler may have crashed before recording it.
+    pub(crate) fn pause_report(&self) -> Option<FromStarter> {
+        let ((start, end), now) = (self.serve.as_ref()?.pause.latest?, boottime_ns());
+        let end = end.unwrap_or(now);
+        Some(FromStarter::Paused { length_ns: end.saturating_sub(start), age_ns: now.saturating_sub(end) })
+    }
+
+    fn tell_pause(&mut self) {
+        self.pause_report().iter().for_each(|report| self.control.tell(report));
+    }
+
+    /// The scheduler kills an attempt. If that has outlived the lease, its successor may be running, so processes
+    /// outside its process group must not get to resume either. Returns whether that is so.
+    pub(crate) fn kill_if_lapsed(&mut self, key: AttemptKey) -> bool {
+        let Some(serve) = self.serve.as_mut().filter(|serve| serve.lease.has_lapsed()) else { return false };
+        serve.has_lost_ranks = true;
+        self.processes_of(key).into_iter().for_each(kill_tree);
+        true
+    }
+}

@@ -1,0 +1,105 @@
+//! Runs the command of `dcrun --overlap`. What it leaves running is killed when it ends, and all of it when the
+//! visitor is gone.
+
+use super::helper::Member;
+use dc_host::process::calls::signal_group;
+use dc_host::sweep::{become_subreaper, kill_descendants};
+use dc_model::cluster::{FromData, ToData};
+use dc_model::codec::DecodeError;
+use dc_model::exit;
+use dc_model::shown::shown;
+use dc_node_client::line::{Line, LineError};
+use dc_node_client::pipe::{Sink, Source};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::unistd::Pid;
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
+
+/// Runs the command and kills what it left behind. Returns the message with its exit status, for the caller to send.
+pub(super) fn run(line: &mut Line<'_>, argv: &[Vec<u8>], ranks: &[Member]) -> Result<ToData, LineError> {
+    let mut words = argv.iter().map(|word| OsStr::from_bytes(word));
+    let program = words.next().unwrap_or_default();
+    let pids: Vec<String> = ranks.iter().map(|member| member.pid.to_string()).collect();
+    let mut command = Command::new(program);
+    command.args(words).env("DC_PIDS", pids.join(" ")).process_group(0);
+    let ended = match start(command) {
+        Ok((child, end)) => follow(line, child, Source(Some(end))),
+        Err(error) => {
+            line.say(&ToData::Errors(
+                format!("dcrun: cannot run {}: {error}\n", shown(program)).into_bytes(),
+            ))?;
+            while line.hear::<FromData>(u64::MAX)? != FromData::Written {}
+            let is_missing = error.kind() == io::ErrorKind::NotFound;
+            Ok(if is_missing { exit::NOT_FOUND } else { exit::CANNOT_EXECUTE })
+        }
+    };
+    let _ = kill_descendants(&[]);
+    ended.map(ToData::Exited)
+}
+
+/// Returns the process, and a pipe that is closed at its end.
+fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
+    become_subreaper()?;
+    let (end, held) = io::pipe()?;
+    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let pid = Pid::from_raw(child.id().cast_signed());
+    std::thread::Builder::new().spawn(move || {
+        // It is not reaped here, so that its group's number stays valid for signals.
+        while waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) == Err(nix::Error::EINTR) {}
+        drop(held);
+    })?;
+    Ok((child, end.into()))
+}
+
+/// Carries the streams until the command has ended and the visitor has written its output; returns its status.
+fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, LineError> {
+    let mut stdin = Sink::new(child.stdin.take().map(Into::into));
+    let mut stdout = Source(child.stdout.take().map(Into::into));
+    let mut stderr = Source(child.stderr.take().map(Into::into));
+    let (mut status, mut is_free) = (None, true);
+    loop {
+        while let Some(message) = line.try_hear()? {
+            match message {
+                FromData::Piece(piece) => stdin.put(piece),
+                FromData::Written => is_free = true,
+                FromData::Signal(signal) if status.is_none() => {
+                    let _ = signal_group(Pid::from_raw(child.id().cast_signed()), signal);
+                }
+                FromData::Signal(_) => {}
+                _ => return Err(DecodeError::Impossible("request during a command").into()),
+            }
+        }
+        if let (Some(status), None, None, true) = (status, &stdout.0, &stderr.0, is_free) {
+            return Ok(status);
+        }
+        let awaited = [stdin.awaited(), stdout.awaited(is_free), stderr.awaited(is_free), end.awaited(true)];
+        let [takes_input, has_output, has_errors, has_ended] = line.poll(awaited, u64::MAX)?;
+        // After an error no more input is requested.
+        if takes_input && stdin.write() == Ok(true) {
+            line.say(&ToData::Written)?;
+        }
+        let filled = |piece: &Vec<u8>| !piece.is_empty();
+        let message = match (has_output, has_errors) {
+            (true, _) => stdout.read().filter(filled).map(ToData::Piece),
+            (_, true) => stderr.read().filter(filled).map(ToData::Errors),
+            _ => None,
+        };
+        if let Some(message) = message {
+            is_free = false;
+            line.say(&message)?;
+        }
+        if has_ended {
+            end.0 = None;
+            let code = child.wait().ok().and_then(|it| {
+                it.code().or_else(|| it.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal))
+            });
+            status = Some(code.map_or(exit::DC_ERROR, |code| code as u8));
+            // They may hold the output open.
+            let _ = kill_descendants(&[]);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Visits to a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
+//! and gives it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
+//! and may attach to the ranks where Yama restricts ptrace (`crates/host/src/launch/child.rs`).
+//!
+//! On a node dcd brings the connection. On one machine the starter listens at an abstract socket named after the
+//! job, which leaves no file behind.
+
+mod command;
+mod debugger;
+mod helper;
+mod stacks;
+
+pub(super) use helper::main;
+
+use super::{ROLE_WORD, Starter, transfer};
+use dc_host::cgroup::ranks::RankGroup;
+use dc_host::launch::Plan;
+use dc_model::wire::Launch;
+use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
+use dc_net::Conn;
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::unistd::{Pid, geteuid};
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::CString;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+
+/// The argument that makes the starter's program act as the helper.
+pub(super) const WORD: &str = "visit";
+/// Why a visit's connection has ended early.
+pub const ENDED: &str = "the job has ended there";
+/// The beginnings of those variables of a rank that also hold for all ranks of a node together.
+const COMMON: [&str; 6] =
+    ["DC_NODELIST=", "DC_NNODES=", "DC_CPUS=", "DC_GRES_", "CUDA_VISIBLE", "ROCR_VISIBLE"];
+
+#[derive(Debug, Default)]
+pub(super) struct Visits {
+    listener: Option<UnixListener>,
+    /// The control groups of the helpers that run.
+    groups: HashMap<Pid, RankGroup>,
+}
+
+impl Visits {
+    pub(super) fn socket(&self) -> Option<BorrowedFd<'_>> {
+        self.listener.as_ref().map(AsFd::as_fd)
+    }
+
+    /// A child that is no rank has ended.
+    pub(super) fn forget(&mut self, pid: Pid) {
+        self.groups.remove(&pid);
+    }
+}
+
+fn socket_name(job: JobUuid) -> String {
+    format!("dc-starter-{job}")
+}
+
+fn address(job: JobUuid) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(socket_name(job))
+}
+
+/// Whether dcrun runs this job on this machine.
+#[must_use]
+pub fn is_here(job: JobUuid) -> bool {
+    // A connection would start a helper.
+    let sockets = std::fs::read("/proc/net/unix").unwrap_or_default();
+    String::from_utf8_lossy(&sockets).contains(&format!("@{}", socket_name(job)))
+}
+
+/// Connects to the starter of such a job; `None` if there is none. Root may look at any
+/// job, but runs commands only beside its own.
+///
+/// # Errors
+/// When the job belongs to another user, or the connection fails.
+pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<Conn>> {
+    let socket = match UnixStream::connect_addr(&address(job)?) {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
+        socket => socket?,
+    };
+    let me = geteuid();
+    if getsockopt(&socket, PeerCredentials)?.uid() != me.as_raw() && (runs_command || !me.is_root()) {
+        return Err(io::Error::other("the job belongs to another user"));
+    }
+    transfer::dialled(socket).map(Some).map_err(io::Error::other)
+}
+
+impl Starter {
+    /// The job runs all the same if this fails.
+    pub(super) fn listen_for_visits(&mut self, job: JobUuid) {
+        if !self.is_serving() {
+            let listener = address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
+            self.visits.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
+        }
+    }
+
+    pub(super) fn accept_visit(&mut self) {
+        let may = |socket: &UnixStream| {
+            getsockopt(socket, PeerCredentials)
+                .is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid()))
+        };
+        match self.visits.listener.as_ref().map(UnixListener::accept) {
+            Some(Ok((socket, _))) if may(&socket) => self.on_visit(&socket),
+            // Without a free descriptor the listener would stay readable, and the loop would spin.
+            Some(Err(error)) if error.raw_os_error() == Some(nix::libc::EMFILE) => {
+                self.visits.listener = None
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_visit(&mut self, socket: &UnixStream) {
+        if let Err(error) = self.launch_helper(socket) {
+            self.control.notice(format!("cannot start a process for dcctl stacks or --overlap: {error}"));
+        }
+    }
+
+    /// The cores, memory and devices of all ranks on this node: the memory is that of the largest.
+    fn all_ranks(&self) -> Option<Launch> {
+        let mut launches = self.table.values().map(|entry| &entry.launch);
+        let mut all = Launch::clone(launches.next()?);
+        for launch in launches {
+            let (sum, more) = (&mut all.resources, &launch.resources);
+            all.cpus = all.cpus.or(&launch.cpus);
+            sum.within = sum.within.or(&more.within);
+            sum.mem_bytes = sum.mem_bytes.max(more.mem_bytes);
+            sum.devices.extend(more.devices.iter().cloned());
+        }
+        all.resources.devices.sort_by(|a, b| (&a.kind, a.index).cmp(&(&b.kind, b.index)));
+        all.resources.devices.dedup();
+        Some(all)
+    }
+
+    /// Those of MPI_Comm_spawn count for the rank whose cores they use.
+    fn running_processes(&self) -> BTreeSet<(Rank, SubtaskId, Pid)> {
+        let mut running = BTreeSet::new();
+        for key in self.table.keys() {
+            let Some(entry) = self.table.get(key).filter(|it| it.told_started && it.state.holds_cores())
+            else {
+                continue;
+            };
+            let pids = entry.process.map(|process| process.pid).into_iter().chain(self.spawned_pids(key));
+            running.extend(pids.map(|pid| (entry.launch.rank, entry.launch.subtask, pid)));
+        }
+        running
+    }
+
+    fn launch_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
+        let all = self.all_ranks();
+        let Some(job) = &self.job else { return Ok(()) };
+        // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
+        let running = self.running_processes();
+        let words = ["dc-starter", ROLE_WORD, WORD].map(str::to_owned).into_iter();
+        let words = words.chain([all.is_some().to_string()]);
+        let words = words.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));
+        let argv = words.map(CString::new).collect::<Result<Vec<_>, _>>()?;
+        let mut own = all.as_ref().map(|all| job.env.own(all, 0, None)).transpose()?.unwrap_or_default();
+        own.retain(|variable| COMMON.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes())));
+        let confined = self.confinement.as_mut().zip(all.as_ref());
+        // Like a rank it runs without a group if none can be made.
+        let group = confined.and_then(|(it, all)| it.group_beside(all, running.len().max(1) as u64).ok());
+        let (null, unbound) = (File::options().write(true).open("/dev/null")?, CpuSet::new());
+        let launched = self.launcher.launch(&Plan {
+            program: c"/proc/self/exe",
+            argv: [&argv, &[]],
+            env: [job.env.shared(), &own],
+            cwd: None,
+            groups: group.as_ref().map_or(&[], |group| &group.entrances),
+            cpus: all.as_ref().filter(|_| self.binds).map_or(&unbound, |all| &all.cpus),
+            numa: None,
+            stdin: Some(socket.as_fd()),
+            stdout: null.as_fd(),
+            stderr: null.as_fd(),
+            mask: &self.rank_mask,
+            files_max: job.files_max,
+            pmi: None,
+        });
+        let pid = launched.map_err(|refused| io::Error::from_raw_os_error(refused.errno))?.pid;
+        self.visits.groups.extend(group.map(|group| (pid, group)));
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! Takes the backtraces of the ranks on this node, and of the processes that they have started.
+
+use super::debugger::{Debugger, Thread};
+use super::helper::Member;
+use dc_host::process::children;
+use dc_model::cluster::ToData;
+use dc_model::cluster::data::Backtrace;
+use dc_node_client::line::{Line, LineError};
+use nix::unistd::{Pid, getpgid, getppid};
+use std::collections::{BTreeSet, HashMap};
+use std::fs::read_to_string;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// Debuggers that run at the same time, unless there are fewer cores.
+const DEBUGGERS_MAX: usize = 8;
+/// A process in an uninterruptible wait at so many looks is not attached: the debugger would hang with it.
+const LOOKS: usize = 10;
+const LOOK: Duration = Duration::from_millis(20);
+
+/// Sends all backtraces, and returns the last message.
+pub(super) fn send(line: &mut Line<'_>, ranks: &[Member]) -> Result<ToData, LineError> {
+    let Some(debugger) = Debugger::find() else {
+        return Ok(ToData::No("neither eu-stack nor gdb is installed: install elfutils".to_owned()));
+    };
+    let (members, next) = (with_descendants(ranks), AtomicUsize::new(0));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    // If the visitor leaves, debuggers that have begun finish: a killed one may leave its process stopped.
+    std::thread::scope(|scope| {
+        let (sender, received) = channel();
+        for sender in std::iter::repeat_n(sender, cores.min(DEBUGGERS_MAX)) {
+            let (members, next, debugger) = (&members, &next, &debugger);
+            let work = move || {
+                while let Some(member) = members.get(next.fetch_add(1, Ordering::Relaxed))
+                    && sender.send(backtraces(debugger, *member)).is_ok()
+                {}
+            };
+            if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, work) {
+                return Ok(ToData::No(format!("cannot start a thread: {error}")));
+            }
+        }
+        loop {
+            match received.recv_timeout(Duration::from_secs(1)) {
+                Ok(found) => found.into_iter().try_for_each(|one| line.say(&ToData::Backtrace(one)))?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return Ok(ToData::Done),
+            }
+            line.poll([], 0)?;
+            line.try_hear::<dc_model::cluster::FromData>()?;
+        }
+    })
+}
+
+/// Adds the descendants of the ranks, and orphans that are still in a rank's process group.
+fn with_descendants(ranks: &[Member]) -> Vec<Member> {
+    let mut owners: HashMap<Pid, Member> = ranks.iter().map(|rank| (rank.pid, *rank)).collect();
+    let mut members = Vec::new();
+    for pid in children::descendants(getppid()) {
+        let kin = [Some(pid), children::parent_of(pid), getpgid(Some(pid)).ok()];
+        if let Some(owner) = kin.into_iter().find_map(|kin| owners.get(&kin?).copied()) {
+            owners.insert(pid, owner);
+            members.push(Member { pid, ..owner });
+        }
+    }
+    members
+}
+
+fn state(pid: Pid) -> Option<char> {
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.chars().next()
+}
+
+fn is_stuck(pid: Pid) -> bool {
+    (0..LOOKS).all(|look| {
+        std::thread::sleep(if look == 0 { Duration::ZERO } else { LOOK });
+        state(pid) == Some('D')
+    })
+}
+
+/// One for each different stack of the process; none if it has ended.
+fn backtraces(debugger: &Debugger, Member { rank, subtask, pid }: Member) -> Vec<Backtrace> {
+    let Ok(name) = std::fs::read(format!("/proc/{pid}/comm")) else { return Vec::new() };
+    let program = String::from_utf8_lossy(&name).trim_end().to_owned();
+    let threads = if is_stuck(pid) {
+        let place = read_to_string(format!("/proc/{pid}/wchan")).ok().filter(|place| place.len() > 1);
+        let frame = format!("[uninterruptible wait in {}]", place.as_deref().unwrap_or("the kernel"));
+        Ok(vec![Thread { id: pid.as_raw(), frames: vec![frame] }])
+    } else {
+        debugger.threads(pid)
+    };
+    let (stacks, error) = match threads {
+        Ok(threads) => {
+            (threads.into_iter().map(|it| (it.id == pid.as_raw(), it.frames)).collect(), String::new())
+        }
+        Err(_) if matches!(state(pid), None | Some('Z' | 'X')) => return Vec::new(),
+        Err(error) => (BTreeSet::from([(true, Vec::new())]), explained(pid, error)),
+    };
+    let backtrace = |(is_main, frames)| {
+        let (pid, program, error) = (pid.as_raw().cast_unsigned(), program.clone(), error.clone());
+        Backtrace { rank, subtask, pid, program, is_main, frames, error }
+    };
+    stacks.into_iter().map(backtrace).collect()
+}
+
+/// Replaces the debugger's words for a refused attach by the reason.
+fn explained(pid: Pid, error: String) -> String {
+    if !error.contains("not permitted") {
+        return error;
+    }
+    let status = read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
+    if tracer.is_some_and(|tracer| tracer.trim() != "0") {
+        return "another debugger is attached".to_owned();
+    }
+    match read_to_string("/proc/sys/kernel/yama/ptrace_scope").unwrap_or_default().trim() {
+        "1" => "kernel.yama.ptrace_scope is 1, which allows only a rank's first process: start the program \
+                with exec, or have it set to 0"
+            .to_owned(),
+        scope @ ("2" | "3") => {
+            format!("kernel.yama.ptrace_scope is {scope}, which forbids debuggers: have it set to 1")
+        }
+        _ => error,
+    }
+}

@@ -1,0 +1,185 @@
+//! `dcacct`: what jobs have used, job by job or summed.
+
+mod columns;
+mod named;
+mod query;
+
+pub use query::time;
+
+use super::{Failed, NOT_ALL, Said, SchedArgs, document};
+use clap::Parser;
+use dc_cli::columns::{Column, choose};
+use dc_cli::table;
+use dc_model::cluster::books::{Entry, NOT_ENDED, Row, Sum};
+use dc_model::shown::plain;
+use serde_json::{Map, Value, json};
+
+#[derive(Parser, Debug)]
+#[command(
+    name = "dcacct",
+    version,
+    about = "Shows what the jobs of a cluster have used",
+    after_help = "See dcacct(1)."
+)]
+pub struct Cli {
+    /// These jobs with their steps and tasks, or tasks such as 12_3, of any user and time
+    #[arg(short, long, value_name = "JOBS")]
+    jobs: Option<String>,
+    /// Jobs of these users [default: your own]
+    #[arg(short, long, value_name = "USERS")]
+    user: Option<String>,
+    /// Jobs of all users
+    #[arg(short, long, conflicts_with = "user")]
+    allusers: bool,
+    /// Jobs of these accounts
+    #[arg(short = 'A', long, alias = "account", value_name = "ACCOUNTS", value_delimiter = ',')]
+    accounts: Vec<String>,
+    /// Jobs of these queues
+    #[arg(short = 'r', long, alias = "partition", value_name = "QUEUES", value_delimiter = ',')]
+    queue: Vec<String>,
+    /// Jobs of these names
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    name: Vec<String>,
+    /// Jobs in these states
+    #[arg(short, long, value_name = "STATES")]
+    state: Option<String>,
+    /// From this time on: 2026-03-01, 2026-03, 08:00, now-7days [default: midnight]
+    #[arg(short = 'S', long, value_name = "TIME")]
+    starttime: Option<String>,
+    /// Before this time
+    #[arg(short = 'E', long, value_name = "TIME")]
+    endtime: Option<String>,
+    /// Without the steps of scripts
+    #[arg(short = 'X', long)]
+    allocations: bool,
+    /// Sums instead of jobs, of all users and times unless named
+    #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = Sum::TEXTS.to_vec())]
+    by: Vec<String>,
+    /// Columns, with commas between
+    #[arg(short = 'o', long, value_name = "COLUMNS")]
+    format: Option<String>,
+    /// All columns
+    #[arg(short, long, conflicts_with = "format")]
+    long: bool,
+    /// Number, state and exit code only
+    #[arg(short, long, conflicts_with_all = ["format", "long", "by"])]
+    brief: bool,
+    /// No header
+    #[arg(short, long)]
+    noheader: bool,
+    /// A | after each column
+    #[arg(short, long, group = "form")]
+    parsable: bool,
+    /// A | between columns
+    #[arg(short = 'P', long, group = "form")]
+    parsable2: bool,
+    /// The delimiter, instead of |, for the two parsable forms
+    #[arg(long, value_name = "TEXT", default_value = "|", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    delimiter: String,
+    /// CSV
+    #[arg(long, group = "form")]
+    csv: bool,
+    /// One JSON document
+    #[arg(long, group = "form", conflicts_with_all = ["format", "long", "brief", "noheader"])]
+    json: bool,
+    #[command(flatten)]
+    sched: SchedArgs,
+}
+
+/// Runs the command; gives the exit status.
+pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+    let named = cli.jobs.as_deref().map(named::Named::parse).transpose()?.unwrap_or_default();
+    let query = query::of(&cli, &named, &jiff::Zoned::now())?;
+    let dial =
+        || cli.sched.dial().and_then(|mut connection| Ok(connection.check_release().map(|()| connection)?));
+    if !cli.by.is_empty() {
+        let keys = cli.by.join(",");
+        let columns = cli.columns(columns::SUMS, &format!("{keys},{}", columns::USUAL_SUMS))?;
+        let (mut sums, keys) = (dial()?.sums(query)?, choose(columns::SUMS, &keys)?);
+        sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.text)(sum)).collect::<Vec<_>>());
+        let all = || document(&json!({"v": 1, "sums": sums.iter().map(object).collect::<Vec<_>>()}));
+        said.text(&if cli.json { all()? } else { cli.draw(&columns, &sums)? })?;
+        return Ok(0);
+    }
+    let columns = cli.columns(columns::JOBS, if cli.brief { columns::BRIEF } else { columns::USUAL_JOBS })?;
+    let (mut jobs, missing) = named.select(dial()?.entries(query)?);
+    // Tasks and steps follow their script.
+    jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
+    if cli.json {
+        // Job by job: a tree of a million objects would take gigabytes.
+        write!(said.out, "{{\"v\":1,\"jobs\":[")?;
+        for (at, job) in jobs.iter().enumerate() {
+            write!(said.out, "{}{}", if at == 0 { "" } else { "," }, job_object(job))?;
+        }
+        said.text("]}\n")?;
+    } else {
+        said.text(&cli.draw(&columns, &jobs)?)?;
+    }
+    let mut status = 0;
+    for id in missing {
+        said.complain(&format!("job {id} is not in the accounting database, or other options exclude it"))?;
+        status = NOT_ALL;
+    }
+    Ok(status)
+}
+
+impl Cli {
+    fn columns<'a, R>(&self, all: &'a [Column<R>], usual: &str) -> Result<Vec<&'a Column<R>>, Failed> {
+        if self.long {
+            return Ok(all.iter().collect());
+        }
+        choose(all, &self.format.as_deref().map_or_else(|| usual.to_owned(), columns::own_names))
+    }
+
+    fn draw<R>(&self, columns: &[&Column<R>], rows: &[R]) -> Result<String, Failed> {
+        if !(self.csv || self.parsable || self.parsable2) {
+            return Ok(table::draw(columns, rows, !self.noheader));
+        }
+        let header = (!self.noheader).then(|| columns.iter().map(|column| column.name.to_owned()).collect());
+        let cells =
+            |row| columns.iter().map(|column| plain(&(column.text)(row)).to_string()).collect::<Vec<_>>();
+        let lines = header.into_iter().chain(rows.iter().map(cells));
+        if self.csv {
+            // A spreadsheet would run another user's job name as a formula.
+            let inert =
+                |cell: String| if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell };
+            let mut csv = csv::Writer::from_writer(Vec::new());
+            for line in lines {
+                csv.write_record(line.into_iter().map(inert))?;
+            }
+            csv.flush()?;
+            return Ok(String::from_utf8_lossy(csv.get_ref()).into_owned());
+        }
+        let escaped = self.delimiter.escape_unicode().to_string();
+        let end = if self.parsable { self.delimiter.as_str() } else { "" };
+        let line = |cells: Vec<String>| {
+            let cells: Vec<_> = cells.iter().map(|cell| cell.replace(&self.delimiter, &escaped)).collect();
+            cells.join(&self.delimiter) + end + "\n"
+        };
+        Ok(lines.map(line).collect())
+    }
+}
+
+fn object<R: Row>(row: &R) -> Value {
+    let (numbers, texts) = row.fields();
+    let values = numbers.into_iter().map(Value::from).chain(texts.into_iter().map(Value::from));
+    R::NUMBERS.iter().chain(R::TEXTS).map(|name| (*name).to_owned()).zip(values).collect::<Map<_, _>>().into()
+}
+
+fn job_object(job: &Entry) -> Value {
+    let mut object = object(job);
+    for name in ["parent", "submitted_ms", "started_ms", "limit_ms", "balance_permille"] {
+        if object[name] == 0 {
+            object[name] = Value::Null;
+        }
+    }
+    if job.ended_ms == NOT_ENDED {
+        (object["ended_ms"], object["status"]) = (Value::Null, Value::Null);
+    }
+    if job.tasks.is_empty() {
+        object["tasks"] = Value::Null;
+    }
+    object.as_object_mut().and_then(|fields| fields.remove("position"));
+    object["cells_per_s"] = columns::cells_per_s(job).into();
+    object
+}

@@ -1,0 +1,53 @@
+//! A Slurm allocation of several nodes: dcrun uses all of them through a private scheduler, which all commands of the
+//! allocation share.
+
+use crate::run::slurm;
+use crate::{signals, words};
+use dc_net::private::door::{self, Ready};
+use std::os::unix::net::UnixStream;
+use std::sync::OnceLock;
+
+/// The daemons stay for as long as a process holds such a connection.
+static ENTERED: OnceLock<(UnixStream, Ready)> = OnceLock::new();
+
+/// Whether this process stands for an allocation whose cores are not just those of this host.
+pub fn has_other_hosts() -> bool {
+    slurm::nodes().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
+}
+
+/// The allocation's scheduler, which is started if necessary.
+///
+/// # Errors
+/// Why its daemons do not start.
+pub fn enter() -> Result<&'static Ready, String> {
+    if let Some((_, ready)) = ENTERED.get() {
+        return Ok(ready);
+    }
+    let entered = signals::let_end(door::enter);
+    let entered = entered.map_err(|why| format!("dc's daemons do not start in this allocation: {why}"))?;
+    Ok(&ENTERED.get_or_init(|| entered).1)
+}
+
+/// The socket of the allocation's scheduler, for a job; `None` outside of an allocation, or where this process has
+/// one node to itself.
+pub fn find() -> Result<Option<String>, String> {
+    if !has_other_hosts() {
+        return Ok(None);
+    }
+    let ready = enter().map_err(|why| format!("{why}; --local runs the job on this host alone"))?;
+    ready.notes.iter().for_each(|note| words::say(note));
+    Ok(Some(ready.socket.to_string_lossy().into_owned()))
+}
+
+/// The cores of the nodes and their hardware threads, if this process uses the allocation's scheduler.
+pub fn cores_and_threads() -> Option<(u32, u32)> {
+    ENTERED.get().map(|(_, ready)| (ready.cores, ready.threads))
+}
+
+/// Ends the allocation's daemons where this process is the batch script (`exec dcrun`). Slurm kills all
+/// processes of the job when the script ends, and daemons that are killed leave their files.
+pub fn leave() {
+    if ENTERED.get().is_some() && slurm::is_task() {
+        door::end();
+    }
+}

@@ -1,0 +1,149 @@
+//! The files of a cluster's job on this host. A job that can go on without its scheduler (`--continue`) has a directory
+//! of its own, whose journal is written here from the scheduler's decisions.
+
+use super::backend::{Notice, Remote};
+use crate::run::backend::journal::{Journal, Told};
+use crate::run::event_loop::{Backend, Left};
+use crate::run::prepare;
+use crate::signals::let_end;
+use dc_client::mailbox::Mailbox;
+use dc_model::shell::quoted;
+use dc_model::{Record, exit};
+use dc_spool::layout;
+use dc_spool::spool::Spool;
+use dc_sys::files::Dir;
+use dcsched_core::job::{JobPhase, Phase};
+use std::io;
+
+/// The last line of a job whose work goes with the daemons of a host file or an allocation.
+const NOT_KEPT: &str = "the job cannot be resumed: its checkpoints and results are not kept; start it with --continue DIR, \
+                        on a file system that all nodes share, to keep them";
+
+/// The line at the start of such a job, if the user has named its directory.
+pub fn spool_warning(directory: &std::path::Path) -> String {
+    let directory = quoted(directory);
+    format!(
+        "--spool {directory} gets only the results that are merged, and the job cannot be resumed from it: \
+         --continue {directory} keeps checkpoints and results there, if all nodes share it"
+    )
+}
+
+impl From<Told> for Notice {
+    fn from(told: Told) -> Self {
+        Self::Journal(told)
+    }
+}
+
+pub struct Home {
+    spool: Spool,
+    /// `None` once it has failed or misses a decision.
+    journal: Option<Journal>,
+    /// Decisions that were in the journal before this run.
+    before_seq: u64,
+}
+
+impl Home {
+    pub fn open(home: prepare::Home, told: Mailbox<Notice>) -> io::Result<Self> {
+        let before_seq = home.writer.next_seq() - 1;
+        Ok(Self { spool: home.spool, journal: Some(Journal::start(home.writer, told)?), before_seq })
+    }
+
+    pub fn dir(&self) -> &Dir {
+        self.spool.dir()
+    }
+
+    /// Writes the scheduler's decision number `seq`.
+    pub fn append(&self, seq: u64, record: &Record) {
+        if let Some(journal) = &self.journal {
+            journal.append(&mut vec![(self.before_seq + seq, record.clone())], false);
+        }
+    }
+}
+
+impl Remote {
+    pub(super) fn on_journal(&mut self, told: Told) {
+        if let Told::Failed(why) | Told::Full(why) = told {
+            self.stop_journal(&why);
+        }
+    }
+
+    /// Writes no more decisions: the next run computes again what ends from here on.
+    pub(super) fn stop_journal(&mut self, why: &str) {
+        let journal = self.home.as_mut().and_then(|home| home.journal.take());
+        if let Some(journal) = journal {
+            journal.close();
+            self.front.say(format!(
+                "{why}; if the job is interrupted, the next run repeats the subtasks that \
+                     finish from now on"
+            ));
+        }
+    }
+
+    /// Keeps or removes the job's files. `status`: dcrun's; `None` if it abandons the job.
+    pub(super) fn leave_files(&mut self, status: Option<u8>) -> Left {
+        let (has_failed, keep) = (status != Some(exit::OK), self.front.view.keep);
+        let mut advice = format!("resume with: {}", self.resume_command());
+        let mut is_work_lost = false;
+        let can_resume = match self.home.take() {
+            Some(Home { spool, journal, .. }) if has_failed || keep => {
+                if self.front.view.continues {
+                    advice = format!(
+                        "the same command resumes the job; its files are in {}",
+                        quoted(spool.path())
+                    );
+                }
+                // A disk may hang.
+                let_end(|| journal.into_iter().for_each(Journal::close));
+                has_failed
+            }
+            Some(Home { spool, journal, .. }) => {
+                journal.into_iter().for_each(Journal::discard);
+                self.front.remove(spool);
+                false
+            }
+            None if status.is_none() => false,
+            None => {
+                is_work_lost = self.target.is_private && self.has_work_to_resume();
+                let can_resume = self.has_left_work() && !self.target.is_private;
+                if can_resume && self.named_spool {
+                    let directory = quoted(&self.results_dir);
+                    self.front
+                        .say_if_not_quiet(format!("the job's files are on its nodes, not in {directory}"));
+                }
+                self.remove_copies(can_resume);
+                can_resume
+            }
+        };
+        Left {
+            status: status.unwrap_or(exit::DC_ERROR),
+            is_kept: can_resume || keep,
+            advice: can_resume.then_some(advice).or_else(|| is_work_lost.then(|| NOT_KEPT.to_owned())),
+        }
+    }
+
+    /// Whether the scheduler has something of the job to go on from.
+    fn has_left_work(&self) -> bool {
+        let state = self.front.job.durable();
+        let has_work = self.has_checkpoints
+            || state.entries.iter().any(|entry| matches!(entry.phase, Phase::Computed | Phase::Merging));
+        has_work && state.phase != JobPhase::Ended(exit::OK) && !self.front.record.is_short()
+    }
+
+    /// Whether the job has left work that its user would miss. Most jobs without any are no more than commands.
+    fn has_work_to_resume(&self) -> bool {
+        self.has_left_work()
+            && (self.has_checkpoints || self.named_spool || self.front.record.has_work_to_keep())
+    }
+
+    /// Removes the directory that results were copied into, unless a resume needs the domain in it. A copy that cannot be
+    /// removed does no harm.
+    fn remove_copies(&self, can_resume: bool) {
+        let is_needed = can_resume && self.results_dir.join(layout::DOMAIN).exists();
+        if self.named_spool || self.front.view.keep || is_needed || self.results_dir.as_os_str().is_empty() {
+            return;
+        }
+        let own =
+            Spool::resume(&self.results_dir).ok().filter(|found| found.job.uuid == self.front.record.uuid);
+        own.into_iter().for_each(|found| drop(found.spool.remove()));
+    }
+}

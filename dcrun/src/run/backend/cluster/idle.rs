@@ -1,0 +1,35 @@
+//! Names the cores that a batch job has asked for with each task, and that ranks of one core leave idle.
+
+use super::{allocation, hosts, pbs};
+use crate::run::prepare::Surroundings;
+use crate::run::request::NewJob;
+use crate::run::slurm;
+use dc_model::CpuSet;
+
+/// The line for a job that is about to run in the batch job's own cores.
+pub fn line(job: &NewJob, at: &Surroundings) -> Option<String> {
+    let (cores, each, asked_by) = of_slurm(at).or_else(|| {
+        pbs::node_file(at)?;
+        Some((hosts::pbs_cores(at)?, pbs::threads(at), "NCPUS"))
+    })?;
+    let ranks = job.ranks.filter(|_| job.options.cores == 1 && !job.auto_cores && job.parts.is_empty())?;
+    let each = each.min(cores / ranks.max(1));
+    (each > 1).then(|| {
+        let idle = cores - ranks;
+        format!("{idle} of the allocation's {cores} cores stay idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}")
+    })
+}
+
+/// The allocation's cores, and those of a task.
+fn of_slurm(at: &Surroundings) -> Option<(u32, u32, &'static str)> {
+    let number = |name| at.var(name)?.to_str()?.parse::<u32>().ok();
+    let cpus_each = slurm::nodes().and(number("SLURM_CPUS_PER_TASK"))?;
+    // Slurm's CPUs are hardware threads on most machines that have these.
+    let (cores, threads) = allocation::cores_and_threads().or_else(|| {
+        let siblings = std::fs::read_to_string("/sys/devices/system/cpu/cpu0/topology/thread_siblings_list");
+        let of_core =
+            siblings.ok().and_then(|list| CpuSet::parse(list.trim())).map_or(1, |set| set.len().max(1));
+        number("SLURM_CPUS_ON_NODE").map(|cpus| (cpus / of_core as u32, cpus))
+    })?;
+    Some((cores, cpus_each.saturating_mul(cores).checked_div(threads)?, "--cpus-per-task"))
+}

@@ -1,0 +1,71 @@
+//! The hosts and cores of a PBS job.
+
+use super::hostfile::Hostfile;
+use crate::run::prepare::Surroundings;
+use std::process::{Command, Stdio};
+
+fn number(at: &Surroundings, name: &str) -> Option<u32> {
+    at.var(name)?.to_str()?.parse().ok().filter(|number| *number > 0)
+}
+
+/// The path of the job's node file, if this process stands for the whole job. The batch script is task 1; what
+/// pbsdsh or an MPI has started keeps to its host.
+pub fn node_file(at: &Surroundings) -> Option<&std::path::Path> {
+    let is_task =
+        ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
+    at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
+}
+
+/// The threads that the job has asked for with each rank.
+pub fn threads(at: &Surroundings) -> u32 {
+    number(at, "NCPUS").unwrap_or(1)
+}
+
+/// PBS sets OMP_NUM_THREADS to NCPUS. That is not the user's choice, and ranks get the number of their own cores.
+pub fn forget_threads(mut at: Surroundings) -> Surroundings {
+    if at.var("PBS_NODEFILE").is_some() && at.var("OMP_NUM_THREADS") == at.var("NCPUS") {
+        at.vars.retain(|(name, _)| name != "OMP_NUM_THREADS");
+    }
+    at
+}
+
+/// The node file names a host once for each rank; makes its slots the job's cores there.
+pub fn count_cores(file: &mut Hostfile, at: &Surroundings) {
+    // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
+    let is_unclear = threads(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
+    let status = is_unclear.then(|| status(at)).flatten().unwrap_or_default();
+    for host in &mut file.hosts {
+        let ranks = host.slots.unwrap_or(1);
+        let by_variables = match number(at, "NCPUS") {
+            Some(threads) => Some(ranks.saturating_mul(threads)),
+            None => host.slots.max(number(at, "PBS_NUM_PPN")),
+        };
+        host.slots = cores_in(&status, &host.name).map(|cores| cores.max(ranks)).or(by_variables);
+    }
+}
+
+fn status(at: &Surroundings) -> Option<String> {
+    let ask = Command::new("qstat").arg("-f").arg(at.var("PBS_JOBID")?).stdin(Stdio::null()).output();
+    // Long values go on in lines that begin with a tab.
+    Some(String::from_utf8_lossy(&ask.ok()?.stdout).replace("\n\t", ""))
+}
+
+/// A host's cores by `exec_host = n1/0*8+n2/0*8`, where names may lack their domain.
+fn cores_in(status: &str, host: &str) -> Option<u32> {
+    let chunks = status.lines().find_map(|line| line.trim().strip_prefix("exec_host = "))?.split('+');
+    let is_here = |chunk: &&str| chunk.split(['/', '.']).next() == host.split('.').next();
+    let cores = |chunk: &str| chunk.split_once('*').map_or(Some(1), |(_, cores)| cores.parse::<u32>().ok());
+    chunks.filter(is_here).try_fold(0u32, |sum, chunk| sum.checked_add(cores(chunk)?)).filter(|sum| *sum > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chunks_of_a_host_are_added() {
+        let status = "Job Id: 7\n    exec_host = n1/0*8+n10/0*4+n1/1*8+n2/0+n3/0*x\n    Hold_Types = n\n";
+        let cores = ["n1.lab", "n10", "n2", "n3", "n4"].map(|host| cores_in(status, host));
+        assert_eq!(cores, [Some(16), Some(4), Some(1), None, None]);
+    }
+}

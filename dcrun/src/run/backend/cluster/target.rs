@@ -1,0 +1,93 @@
+//! Which scheduler is used: that of the command line, else of `DC_SCHED`, else of dc.toml. Without any of
+//! them, or inside of a rank, the job runs on this machine; in an allocation of several hosts, on all of them.
+
+use super::{allocation, hosts, idle};
+use crate::run::prepare::Surroundings;
+use crate::run::request::{NewJob, Sched, Verbosity, View};
+use crate::words;
+use dc_client::{ALLOCATION_VARIABLE, ClusterError, Named, Target};
+use dc_config::Surroundings as ConfigSurroundings;
+use std::ffi::OsStr;
+use std::path::Path;
+
+/// The scheduler to ask; `None`: the job runs on this machine.
+pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+    find_with(None, sched, at)
+}
+
+/// As [`find`], for a new job: checks what hosts need for it, and names the cores that it leaves idle.
+pub fn find_for_job(
+    job: &NewJob,
+    sched: &Sched,
+    view: &View,
+    at: &Surroundings,
+) -> Result<Option<Target>, ClusterError> {
+    let target = find_with(Some(job), sched, at)?;
+    let is_in_own_cores = *sched == Sched::AsFound && at.var("DC_JOB_UUID").is_none();
+    if is_in_own_cores && target.as_ref().is_none_or(|it| it.is_private) && view.verbosity > Verbosity::Quiet
+    {
+        idle::line(job, at).iter().for_each(|line| words::say(line));
+    }
+    Ok(target)
+}
+
+/// The socket of the scheduler of the Slurm allocation that this process is in, for the commands that show and
+/// cancel jobs.
+pub fn socket_of_allocation() -> Result<Option<String>, String> {
+    let ready = allocation::has_other_hosts().then(allocation::enter).transpose()?;
+    Ok(ready.map(|ready| ready.socket.to_string_lossy().into_owned()))
+}
+
+/// A scheduler of this user's jobs alone: this side's key for it is kept beside its socket, because the user's own
+/// files name the scheduler of a lasting cluster.
+pub fn private(target: Target, socket: &Path) -> Target {
+    let (key, peers) = (socket.with_file_name("client/key"), socket.with_file_name("client/peers"));
+    Target { key, peers, key_of_job: None, is_private: true, ..target }
+}
+
+fn find_with(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+    let var = |name: &str| at.var(name).map(OsStr::to_owned);
+    let look = |named: Named<'_>| Target::find(named, &ConfigSurroundings::of(var), var, &at.cwd);
+    let own = |socket: &str| Ok(look(Named::Option(socket))?.map(|target| private(target, socket.as_ref())));
+    match sched {
+        Sched::Local => Ok(None),
+        Sched::At(given) => look(Named::Option(given)),
+        Sched::On(given) => own(&hosts::start(given, job, at).map_err(ClusterError::Hosts)?),
+        // A dcrun inside of a rank uses that rank's cores; one in a batch script uses the script's allocation.
+        _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
+        Sched::AsFound | Sched::Lasting => match look(Named::Elsewhere)? {
+            Some(target) => Ok(Some(target)),
+            None => {
+                of_allocation(job, sched, at).map_err(ClusterError::Hosts)?.map_or(Ok(None), |it| own(&it))
+            }
+        },
+    }
+}
+
+/// The socket of a scheduler for the allocation that this process is in.
+fn of_allocation(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<Option<String>, String> {
+    if job.is_some_and(|job| job.nodes.detach) && allocation::has_other_hosts() {
+        return Err(
+            "--detach: the job would be killed when this Slurm allocation ends; run dcrun in the background \
+                    (dcrun ... &), and wait for it"
+                .to_owned(),
+        );
+    }
+    match allocation::find()? {
+        // The daemons of a PBS job end with this dcrun.
+        None if *sched == Sched::AsFound => hosts::start_in_pbs(job, at),
+        found => Ok(found),
+    }
+}
+
+/// The scheduler for `--resume DIR`: one that the command line names, or that of the allocation that this process is in.
+/// Elsewhere nodes may not see the directory.
+pub fn find_for_directory(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+    if matches!(sched, Sched::At(_) | Sched::On(_)) {
+        return find(sched, at);
+    }
+    let is_in_allocation = crate::run::slurm::nodes().is_some()
+        || [ALLOCATION_VARIABLE, "PBS_NODEFILE"].iter().any(|name| at.var(name).is_some());
+    let found = if is_in_allocation { find(sched, at)? } else { None };
+    Ok(found.filter(|target| target.is_private || target.allocation.is_some()))
+}

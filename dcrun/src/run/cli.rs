@@ -1,0 +1,497 @@
+//! The command line as it is typed: names, values, help. What the values mean together is `request/mod.rs`'s business.
+
+mod cost;
+mod hosts;
+
+use clap::{ArgAction, Parser, ValueEnum};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+#[derive(Parser, Debug, Default)]
+#[command(
+    name = "dcrun",
+    version,
+    about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
+    after_help = "Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).",
+    override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --items FILE [OPTIONS] WORKER [ARGS]...\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
+                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
+                      dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
+    disable_version_flag = true,
+    disable_help_flag = true
+)]
+pub struct Cli {
+    /// Number of ranks, or the fewest and the most of an MPI job, as in 32-64; without a domain or list also of subtasks [also: -np]
+    #[arg(
+        short = 'n',
+        long = "ntasks",
+        value_name = "N",
+        allow_negative_numbers = true,
+        help_heading = "Work"
+    )]
+    pub ntasks: Option<String>,
+
+    /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF or ESRI ASCII
+    #[arg(
+        long,
+        value_name = "[mask:|weights:]FILE[:VARIABLE[:CONDITION]]",
+        conflicts_with = "subtasks",
+        help_heading = "Work"
+    )]
+    pub domain: Option<PathBuf>,
+
+    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; learned: by measured times [default: auto]
+    #[arg(
+        long,
+        value_name = "M|auto|WxH|learned[:M]",
+        allow_negative_numbers = true,
+        requires = "domain",
+        help_heading = "Work"
+    )]
+    pub split: Option<String>,
+
+    /// Give each block N cells of its neighbours on every side
+    #[arg(long, value_name = "N", requires = "domain", help_heading = "Work")]
+    pub halo: Option<u16>,
+
+    /// Let the halo wrap around these axes
+    #[arg(long, value_name = "x|y|xy", requires = "halo", help_heading = "Work")]
+    pub periodic: Option<dc_domain::Periodic>,
+
+    #[command(flatten)]
+    pub cost: cost::CostOptions,
+
+    /// Place ranks by their costs, a number on each line of FILE
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands"], help_heading = "Work")]
+    pub weights: Option<PathBuf>,
+
+    /// Take the subtasks from a list, CSV or JSON lines; - is standard input
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
+    pub subtasks: Option<PathBuf>,
+
+    /// Columns of the list under other names, such as cells=ncells,name=id
+    #[arg(long, value_name = "OURS=THEIRS,...", requires = "subtasks", help_heading = "Work")]
+    pub columns: Option<String>,
+
+    /// Run each line of a file as a shell command; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain"], help_heading = "Work")]
+    pub commands: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub map_options: super::map::MapOptions,
+
+    /// Give the lines of a file to workers that answer each with a line; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands", "weights", "map", "pty"], help_heading = "Work")]
+    pub items: Option<PathBuf>,
+
+    /// Items and answers are binary frames, not lines
+    #[arg(long, requires = "items", help_heading = "Work")]
+    pub frames: bool,
+
+    /// Write answers as they come, not in the order of the items
+    #[arg(long, requires = "items", help_heading = "Work")]
+    pub unordered: bool,
+
+    /// The ranks' working directory
+    #[arg(short = 'D', long = "chdir", value_name = "DIR", help_heading = "Work")]
+    pub chdir: Option<PathBuf>,
+
+    /// The job's name [default: the kernel's]
+    #[arg(short = 'J', long = "job-name", value_name = "NAME", help_heading = "Work")]
+    pub job_name: Option<String>,
+
+    /// Set the rank variables of Slurm, Open MPI, PMI and Flux too
+    #[arg(long, help_heading = "Work")]
+    pub compat_env: bool,
+
+    /// How an MPI kernel is launched: auto, native, exec[:openmpi|:mpich], none; or list [default: auto]
+    #[arg(long, value_name = "HOW", help_heading = "Work")]
+    pub mpi: Option<String>,
+
+    /// Whole cores for each subtask, or auto: by cost [also: --cpus-per-task] [default: 1]
+    #[arg(
+        short = 'c',
+        long = "cores",
+        alias = "cpus-per-task",
+        value_name = "CORES",
+        allow_negative_numbers = true,
+        help_heading = "Placement"
+    )]
+    pub cores: Option<String>,
+
+    /// Bind to core, thread, socket, numa, none, map_cpu:LIST or mask_cpu:LIST [default: core]
+    #[arg(long, alias = "cpu-bind", value_name = "[verbose,]WHAT", help_heading = "Placement")]
+    pub bind: Option<String>,
+
+    /// Spread over NUMA domains: block, cyclic or cost [default: cost]
+    #[arg(short = 'm', long, value_name = "HOW", help_heading = "Placement")]
+    pub distribution: Option<String>,
+
+    /// Memory for each subtask: megabytes, or with K, M, G or T
+    #[arg(
+        long,
+        value_name = "SIZE",
+        conflicts_with = "mem_per_cpu",
+        allow_negative_numbers = true,
+        help_heading = "Placement"
+    )]
+    pub mem: Option<String>,
+
+    /// Memory for each core of a subtask
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, help_heading = "Placement")]
+    pub mem_per_cpu: Option<String>,
+
+    /// GPUs of each rank
+    #[arg(
+        long,
+        alias = "gpus-per-task",
+        value_name = "COUNT",
+        allow_negative_numbers = true,
+        help_heading = "Placement"
+    )]
+    pub gpus: Option<String>,
+
+    /// Counted resources of each rank
+    #[arg(long, value_name = "NAME:COUNT,...", help_heading = "Placement")]
+    pub gres: Option<String>,
+
+    /// Run more ranks at a time than there are cores
+    #[arg(long, help_heading = "Placement")]
+    pub oversubscribe: bool,
+
+    /// Print split, placement and prediction, or the plan for METIS, MOM, mpirun or srun, and run nothing
+    #[arg(
+        long,
+        value_name = "metis|mom|rankfile|map_cpu",
+        num_args = 0..=1,
+        require_equals = true,
+        hide_possible_values = true,
+        help_heading = "Placement"
+    )]
+    pub plan: Option<Option<PlanFormat>>,
+
+    /// The queue [also: --partition] [default: the first that you may use]
+    #[arg(short = 'p', long, alias = "partition", value_name = "NAME", help_heading = "Cluster")]
+    pub queue: Option<String>,
+
+    /// The account that is charged [default: the first that you belong to]
+    #[arg(short = 'A', long, value_name = "NAME", help_heading = "Cluster")]
+    pub account: Option<String>,
+
+    /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
+    #[arg(long, value_name = "FEATURES", help_heading = "Cluster")]
+    pub constraint: Option<String>,
+
+    /// The quality of service
+    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    pub qos: Option<String>,
+
+    /// Run on the nodes of this reservation
+    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    pub reservation: Option<String>,
+
+    /// Hold these licenses while the job has cores: matlab:2,ansys
+    #[arg(long, value_name = "LIST", help_heading = "Cluster")]
+    pub licenses: Option<String>,
+
+    /// Number of nodes, or a minimum and a maximum, as in 2-4
+    #[arg(short = 'N', long, value_name = "NODES", help_heading = "Cluster")]
+    pub nodes: Option<String>,
+
+    /// Maximum ranks per node [also: --ppn]
+    #[arg(long, alias = "ppn", value_name = "N", allow_negative_numbers = true, help_heading = "Cluster")]
+    pub ntasks_per_node: Option<String>,
+
+    /// Only these nodes, such as n[001-008,12]
+    #[arg(short = 'w', long, value_name = "HOSTS", help_heading = "Cluster")]
+    pub nodelist: Option<String>,
+
+    /// Not these nodes
+    #[arg(short = 'x', long, value_name = "HOSTS", help_heading = "Cluster")]
+    pub exclude: Option<String>,
+
+    /// Share no node with other jobs
+    #[arg(long, help_heading = "Cluster")]
+    pub exclusive: bool,
+
+    /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, after:ID, singleton
+    #[arg(short = 'd', long, value_name = "JOBS", help_heading = "Cluster")]
+    pub dependency: Option<String>,
+
+    /// Give each node a copy of this file; may be repeated
+    #[arg(long, value_name = "FILE", help_heading = "Cluster")]
+    pub bcast: Vec<PathBuf>,
+
+    /// Exit as soon as the scheduler has stored the job
+    #[arg(long, help_heading = "Cluster")]
+    pub detach: bool,
+
+    /// Follow a job of the scheduler
+    #[arg(long, value_name = "JOB", help_heading = "Cluster")]
+    pub attach: Option<String>,
+
+    /// Run the command beside a running job of yours: its number, uuid or directory
+    #[arg(long, value_name = "JOB", help_heading = "Cluster")]
+    pub overlap: Option<OsString>,
+
+    /// The scheduler: HOST:PORT or the path of its socket [default: DC_SCHED, dc.toml]
+    #[arg(long, value_name = "ADDR", conflicts_with = "local", help_heading = "Cluster")]
+    pub sched: Option<String>,
+
+    /// Run on this machine, even if a scheduler is configured
+    #[arg(long, help_heading = "Cluster")]
+    pub local: bool,
+
+    #[command(flatten)]
+    pub hosts: hosts::HostOptions,
+
+    /// Write standard output to files, with standard error unless -e is given; none discards it
+    #[arg(short = 'o', long, value_name = "PATTERN", help_heading = "Output")]
+    pub output: Option<OsString>,
+
+    /// Write standard error to files; none discards it
+    #[arg(short = 'e', long, value_name = "PATTERN", help_heading = "Output")]
+    pub error: Option<OsString>,
+
+    /// Give standard input to none, rank N or all; or a file to all
+    #[arg(
+        short = 'i',
+        long,
+        value_name = "none|N|all|FILE",
+        allow_negative_numbers = true,
+        help_heading = "Output"
+    )]
+    pub input: Option<OsString>,
+
+    /// Put the rank before each line
+    #[arg(short = 'l', long, help_heading = "Output")]
+    pub label: bool,
+
+    /// Pass output on as it is read, not line by line
+    #[arg(short = 'u', long, help_heading = "Output")]
+    pub unbuffered: bool,
+
+    /// Run one rank on a terminal, such as a shell on a node
+    #[arg(long, conflicts_with_all = [
+            "input", "output", "error", "label", "result", "detach", "attach", "resume", "continue",
+            "domain", "subtasks", "commands", "weights", "restarts", "mpi",
+        ], help_heading = "Output")]
+    pub pty: bool,
+
+    /// Take a subtask's standard output as its result
+    #[arg(long, value_name = "stdout", hide_possible_values = true, help_heading = "Output")]
+    pub result: Option<ResultWord>,
+
+    /// Merge results: concat:FILE (-: standard output), table:FILE.csv, grid:FILE (.npy, .nc, .raw, .pgm), sum:, mean:, min: or max:FILE.npy, exec:COMMAND; may be repeated
+    #[arg(long, value_name = "KIND:FILE", help_heading = "Output")]
+    pub merge: Vec<OsString>,
+
+    /// The value of cells without a result in a merged grid [default: NaN]
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true, help_heading = "Output")]
+    pub fill: Option<String>,
+
+    /// Maximum restarts of a subtask [default: 3]
+    #[arg(
+        long,
+        alias = "max-restarts",
+        value_name = "K",
+        allow_negative_numbers = true,
+        help_heading = "Failures"
+    )]
+    pub restarts: Option<String>,
+
+    /// Failures that are tried again: signal, node, progress, exit [default: signal,node,progress]
+    #[arg(long, value_name = "LIST|none", help_heading = "Failures")]
+    pub restart_on: Option<String>,
+
+    /// Go on with the others when a subtask has failed for good
+    #[arg(long, help_heading = "Failures")]
+    pub keep_going: bool,
+
+    /// Continue when subtasks fail, and merge the available results
+    #[arg(long, help_heading = "Failures")]
+    pub partial: bool,
+
+    /// As in srun: -K0 is --keep-going, -K1 the default
+    #[arg(short = 'K', long, value_name = "0|1", num_args = 0..=1, require_equals = true, help_heading = "Failures")]
+    pub kill_on_bad_exit: Option<Option<String>>,
+
+    /// Time limit: minutes, m:s, h:m:s, d-h[:m[:s]], or 30s, 5m, 2h, 1d
+    #[arg(
+        short = 't',
+        long = "time",
+        value_name = "TIME",
+        allow_negative_numbers = true,
+        help_heading = "Failures"
+    )]
+    pub time: Option<String>,
+
+    /// Time limit of each attempt; exceeding it is a failure
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, help_heading = "Failures")]
+    pub subtask_time: Option<String>,
+
+    /// After a timeout, retry with --subtask-time multiplied by this [default: 1.5]
+    #[arg(
+        long,
+        value_name = "FACTOR",
+        requires = "subtask_time",
+        allow_negative_numbers = true,
+        help_heading = "Failures"
+    )]
+    pub retry_time: Option<String>,
+
+    /// When out of memory, retry with --mem multiplied by this
+    #[arg(long, value_name = "FACTOR", allow_negative_numbers = true, help_heading = "Failures")]
+    pub retry_mem: Option<String>,
+
+    /// Stop the job when the process that started dcrun ends
+    #[arg(long, help_heading = "Failures")]
+    pub die_with_parent: bool,
+
+    /// Run this shell command when the job has ended
+    #[arg(long, value_name = "COMMAND", help_heading = "Failures")]
+    pub notify: Option<String>,
+
+    /// Send the ranks a signal some seconds before the time limit [default: 60]
+    #[arg(long, value_name = "[B:]SIG[@SECONDS]", help_heading = "Failures")]
+    pub signal: Option<String>,
+
+    /// Keep the job's files in this new directory
+    #[arg(long, value_name = "DIR", conflicts_with = "resume", help_heading = "Files")]
+    pub spool: Option<PathBuf>,
+
+    /// Start a job in this directory, or resume the one that is there
+    #[arg(
+        id = "continue",
+        group = "goes_on",
+        long = "continue",
+        value_name = "DIR",
+        conflicts_with_all = ["resume", "spool", "report", "list", "attach"],
+        help_heading = "Files"
+    )]
+    pub continue_in: Option<PathBuf>,
+
+    /// At SIGUSR1 stop the job, and requeue the enclosing Slurm job
+    #[arg(long, requires = "continue", help_heading = "Files")]
+    pub requeue: bool,
+
+    /// Keep the job's files after a success too
+    #[arg(long, help_heading = "Files")]
+    pub keep: bool,
+
+    /// How results come from a cluster's nodes: auto, direct, mpi
+    #[arg(long, value_name = "HOW", help_heading = "Files")]
+    pub gather: Option<String>,
+
+    /// Resume the job in this directory, a cluster's job by its number, or the latest that was started here
+    #[arg(long, value_name = "DIR|JOB", group = "goes_on", num_args = 0..=1, help_heading = "Files")]
+    pub resume: Option<Option<PathBuf>>,
+
+    /// Go on with a job although the kernel, the domain or the arguments have changed
+    #[arg(long, requires = "goes_on", help_heading = "Files")]
+    pub force: bool,
+
+    /// Report on the job in this directory, or on the latest that was started here
+    #[arg(long, value_name = "DIR", num_args = 0..=1, help_heading = "Files")]
+    pub report: Option<Option<PathBuf>>,
+
+    /// List your jobs on this machine
+    #[arg(long, help_heading = "Files")]
+    pub list: bool,
+
+    /// Write events as JSON lines, to standard error or to FILE
+    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true, help_heading = "Messages")]
+    pub json: Option<Option<PathBuf>>,
+
+    /// Show the job on a web page, and print its link
+    #[arg(long, conflicts_with_all = ["detach", "plan", "list", "report", "overlap"], help_heading = "Messages")]
+    pub web: bool,
+
+    /// Print more messages
+    #[arg(short = 'v', long, conflicts_with = "quiet", help_heading = "Messages")]
+    pub verbose: bool,
+
+    /// Print errors only
+    #[arg(short = 'q', long, help_heading = "Messages")]
+    pub quiet: bool,
+
+    /// Print help
+    #[arg(short = 'h', long, action = ArgAction::HelpShort, help_heading = "Messages")]
+    pub help: Option<bool>,
+
+    /// Print version
+    #[arg(short = 'V', long, action = ArgAction::Version, help_heading = "Messages")]
+    pub version: Option<bool>,
+
+    /// The program to run, and its arguments
+    #[arg(value_name = "KERNEL [ARGS]", trailing_var_arg = true, hide = true)]
+    pub kernel: Vec<OsString>,
+
+    /// Whether `--` stands before the kernel.
+    #[arg(skip)]
+    pub after_dashes: bool,
+}
+
+impl Cli {
+    /// Reads a command line, after [`super::launchers::translate`].
+    ///
+    /// # Errors
+    /// What clap finds wrong with it; help and version too.
+    pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
+        let mut cli = Self::try_parse_from(&args)?;
+        let before_kernel = args.len().checked_sub(cli.kernel.len() + 1).and_then(|at| args.get(at));
+        cli.after_dashes = before_kernel.is_some_and(|arg| arg == "--");
+        Ok(cli)
+    }
+}
+
+/// The words of `--result`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum ResultWord {
+    /// Standard output
+    Stdout,
+}
+
+/// The words of `--plan`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum PlanFormat {
+    /// A partition as gpmetis writes it
+    Metis,
+    /// A mask table
+    Mom,
+    /// A rankfile of Open MPI
+    Rankfile,
+    /// A list for srun's --cpu-bind
+    #[value(name = "map_cpu")]
+    MapCpu,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn dashes_before_the_kernel_are_seen() {
+        for (line, wanted) in [
+            ("dcrun -n 4 -- ./k : -n 1 ./l", true),
+            ("dcrun -n 4 ./k : -n 1 ./l", false),
+            ("dcrun ./k -- : x", false),
+            ("dcrun -n 4 --plan", false),
+        ] {
+            let cli = Cli::read(line.split(' ').map(OsString::from).collect()).unwrap();
+            assert_eq!(cli.after_dashes, wanted, "{line}");
+        }
+    }
+
+    #[test]
+    fn json_takes_a_file_only_behind_an_equals_sign() {
+        let json = |given: &str| Cli::try_parse_from(["dcrun", given, "ls"]).unwrap().json;
+        assert_eq!(json("--json"), Some(None));
+        assert_eq!(json("--json=out"), Some(Some("out".into())));
+    }
+}

@@ -1,0 +1,69 @@
+//! Ends a chain of batch jobs (`--requeue`) whose runs gain nothing.
+
+use crate::run::prepare::Surroundings;
+use crate::words;
+use dc_model::{Attempt, Record, SubtaskId};
+use dc_spool::checkpoint::Checkpoints;
+use dc_sys::files::Dir;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The variable with the number of runs in a row without a gain that end a chain; 0: no number does.
+const VARIABLE: &str = "DC_REQUEUE_RUNS";
+const RUNS: usize = 3;
+
+/// Whether the job in this directory is worth another run; if not, says why.
+pub(super) fn is_worthwhile(directory: &Path, at: &Surroundings) -> bool {
+    let runs = at.var(VARIABLE).map_or(RUNS, |given| {
+        given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
+            words::say(&format!("{VARIABLE} is not a number: {RUNS} is used"));
+            RUNS
+        })
+    });
+    if runs == 0 || has_gained(directory, runs) != Some(false) {
+        return true;
+    }
+    words::say(&format!(
+        "the job is not queued again: in its last {runs} runs no subtask was completed and no checkpoint got further; \
+         give it more time, or set {VARIABLE}=0 if the kernel saves its state without dc"
+    ));
+    false
+}
+
+/// Whether one of the last runs has completed a subtask, logged an answer or written a later checkpoint; `None` if there were fewer
+/// runs, or the directory cannot be read.
+fn has_gained(directory: &Path, runs: usize) -> Option<bool> {
+    let dir = Dir::open(directory).ok()?;
+    let uuid = dc_spool::job::load(&dir).ok()?.uuid;
+    let records = dc_spool::journal::read_all(&dir, uuid).ok()?.records;
+    let all: Vec<_> = records.split_inclusive(|(_, record)| matches!(record, Record::Ended { .. })).collect();
+    if crate::run::items::last_run(&dir).is_some_and(|run| run as usize + runs > all.len()) {
+        return Some(true);
+    }
+    // Each subtask's first attempt in these runs, and the step that it went on from.
+    let mut began = BTreeMap::<SubtaskId, (Attempt, Option<u64>)>::new();
+    for (_, record) in all[all.len().checked_sub(runs)?..].iter().copied().flatten() {
+        match record {
+            Record::Done { .. } => return Some(true),
+            Record::Launched { subtask, attempt, .. } => {
+                began.entry(*subtask).or_insert((*attempt, None));
+            }
+            Record::Started { subtask, from: Some(from), .. } => {
+                if let Some((_, step)) = began.get_mut(subtask).filter(|(first, _)| from.attempt < *first) {
+                    *step = Some(from.step).max(*step);
+                }
+            }
+            _ => {}
+        }
+    }
+    let checkpoints = Checkpoints::open(&dir, uuid).ok()?;
+    for (subtask, (first, from)) in began {
+        let files = checkpoints.list(subtask).ok()?;
+        let furthest =
+            |is_new| files.iter().filter(|it| (it.attempt >= first) == is_new).map(|it| it.step).max();
+        if furthest(true) > furthest(false).max(from) {
+            return Some(true);
+        }
+    }
+    Some(false)
+}

@@ -1,0 +1,138 @@
+//! A plan in the formats of other programs: METIS, MOM, Open MPI and Slurm. A plan that the format cannot express is
+//! refused, never changed.
+
+mod layout;
+mod masked;
+mod parts;
+mod places;
+
+use super::cli::PlanFormat;
+use super::prepare::Planned;
+use super::prepare::plan::Plan;
+use super::request::NewJob;
+use super::ui::console;
+use dc_domain::Domain;
+use dc_model::Topology;
+use dc_model::job::{FileIdentity, JobRecord};
+use dc_sys::files::shown;
+use std::io::{self, Write};
+use thiserror::Error;
+
+/// Why a format cannot express the plan.
+#[derive(Debug, Error)]
+pub enum ExportError {
+    #[error("--plan={format} is for one machine: leave -N out")]
+    Nodes { format: &'static str },
+    /// A rank without work.
+    #[error(
+        "--plan={format}: rank {rank} of {ranks} has no subtask in this plan, and the format needs one for each: give a \
+         smaller -n, or --oversubscribe where this machine has too few cores"
+    )]
+    IdleRank { format: &'static str, rank: u32, ranks: u32 },
+    /// A subtask that no rank gets.
+    #[error(
+        "--plan=metis: subtask {name} has 0 cells and so no rank, and the format needs one for each line"
+    )]
+    NoRank {
+        /// Its name or number.
+        name: String,
+    },
+    #[error("--plan={format}: with --bind none a rank has no CPUs of its own to write down")]
+    Unbound { format: &'static str },
+    /// A rank whose subtasks run at different places.
+    #[error(
+        "--plan={format}: rank {rank} runs on CPUs {first}, then on {then}, and the format binds it once: give as many \
+         ranks as subtasks"
+    )]
+    Moves { format: &'static str, rank: u32, first: String, then: String },
+    /// Ranks that take turns on a core.
+    #[error(
+        "--plan={format}: ranks {first} and {second} run one after another on CPUs {cpus}, and the format starts all ranks \
+         at once: give a smaller -n, or --oversubscribe"
+    )]
+    Turns { format: &'static str, first: u32, second: u32, cpus: String },
+    /// More than `map_cpu` can say.
+    #[error(
+        "--plan=map_cpu: rank {rank} has CPUs {cpus}, and the format names one a rank: --plan=rankfile has all"
+    )]
+    SeveralCores { rank: u32, cpus: String },
+    /// Hardware threads in a format of cores.
+    #[error(
+        "--plan=rankfile: rank {rank} has CPUs {cpus}, a part of a core, and the format names whole cores: --bind core gives \
+         those, --plan=map_cpu names CPUs"
+    )]
+    PartOfCore { rank: u32, cpus: String },
+    /// A mask table without a grid.
+    #[error("--plan=mom: a mask table needs a grid: give --domain FILE")]
+    NoDomain,
+    /// Blocks that are no layout.
+    #[error(
+        "--plan=mom: MOM has a regular layout, not blocks of equal cost: leave --split out, or give the tiles as --split \
+         WxH"
+    )]
+    Blocks,
+    /// Tiles that MOM would cut otherwise.
+    #[error(
+        "--plan=mom: of {cells} {axis} MOM makes {parts} parts of {smallest} to {largest}, not of {asked}: give a side that \
+         divides {cells}, or leave --split out"
+    )]
+    Uneven { axis: &'static str, cells: u32, parts: u32, smallest: u32, largest: u32, asked: u32 },
+    /// A number of ranks that the layout cannot have.
+    #[error("--plan=mom: a layout of {nx},{ny} takes {least} to {most} ranks, not {ranks}: give such an -n")]
+    Ranks { nx: u32, ny: u32, least: u32, most: u32, ranks: u32 },
+    #[error(
+        "--plan=mom: there is no layout for {ranks} ranks with tiles of {} cells a side: give a smaller -n",
+        layout::SIDE_MIN
+    )]
+    NoLayout { ranks: u32 },
+    #[error("--plan=mom takes at most {} ranks and {} cells", layout::RANKS_MAX, layout::CELLS_MAX)]
+    TooLarge,
+    #[error(transparent)]
+    Write(#[from] io::Error),
+}
+
+/// The parts of a plan that the formats use.
+struct Export<'a> {
+    record: &'a JobRecord,
+    plan: &'a Plan,
+    topology: &'a Topology,
+    domain: Option<&'a Domain>,
+    /// The file that the subtasks come from.
+    source: Option<&'a FileIdentity>,
+    job: &'a NewJob,
+}
+
+/// Writes a plan to standard output. The inner error is that of writing.
+///
+/// # Errors
+/// When the format cannot express the plan; then nothing is written.
+pub fn write(format: PlanFormat, job: &NewJob, planned: &Planned) -> Result<io::Result<()>, ExportError> {
+    let export = Export {
+        record: &planned.record,
+        plan: &planned.plan,
+        topology: &planned.found.topology,
+        domain: planned.domain.as_ref(),
+        source: planned.source.as_ref(),
+        job,
+    };
+    let mut out = console::Stdout::pieces();
+    let written = match format {
+        PlanFormat::Metis => parts::write(&export, &mut out),
+        PlanFormat::Mom => masked::write(&export, &mut out),
+        PlanFormat::Rankfile => places::rankfile(&export, &mut out),
+        PlanFormat::MapCpu => places::map_cpu(&export, &mut out),
+    };
+    match written.and_then(|()| Ok(out.flush()?)) {
+        Err(ExportError::Write(error)) => Ok(Err(error)),
+        other => other.map(Ok),
+    }
+}
+
+impl Export<'_> {
+    /// A comment that names the source by its content, so that a stale file is noticed.
+    fn comment(&self) -> String {
+        self.source.map_or_else(String::new, |source| {
+            format!("# of {}, XXH3-128 {}\n", shown(&source.path), source.hash)
+        })
+    }
+}

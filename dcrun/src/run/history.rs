@@ -1,0 +1,158 @@
+//! The log of a user's jobs: a file of JSON lines beside the jobs' directories. No decision depends on it; if
+//! it cannot be written, jobs run all the same.
+
+use super::prepare::{SetupError, Surroundings, read_account, state_directory};
+use dc_client::history::{Line, NAME, add_up};
+pub use dc_client::history::{Past, to_report, to_resume};
+use dc_client::report::{Standing, State};
+use dc_model::job::JobRecord;
+use dc_model::shell::quoted;
+use dc_sys::files::Dir;
+use nix::fcntl::{Flock, FlockArg};
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// A longer log loses its older half.
+const BYTES_MAX: u64 = 256 << 10;
+/// The longest command that is stored, in characters.
+const COMMAND_CHARS_MAX: usize = 200;
+
+/// The log, and one job in it.
+#[derive(Debug)]
+pub struct Log {
+    path: PathBuf,
+    uuid: String,
+}
+
+impl Log {
+    /// Adds a run that begins. `None` without a place for a log, and for a job started by another job's rank.
+    /// `id`: the job's number, if a scheduler has its state.
+    #[must_use]
+    pub fn begin(record: &JobRecord, spool: &Path, id: Option<u64>, at: &Surroundings) -> Option<Self> {
+        if at.var("DC_JOB_UUID").is_some() {
+            return None;
+        }
+        let log = Self { path: path(at)?, uuid: record.uuid.to_string() };
+        let mut command = String::new();
+        for word in record.argv.iter().map(|word| quoted(OsStr::from_bytes(word))) {
+            if command.chars().count() + word.chars().count() > COMMAND_CHARS_MAX {
+                command.push_str(" …");
+                break;
+            }
+            command.push_str(if command.is_empty() { "" } else { " " });
+            command.push_str(&word);
+        }
+        log.add(&Line::Began {
+            uuid: log.uuid.clone(),
+            unix_s: now_unix_s(),
+            host: host(),
+            spool: spool.into(),
+            cwd: at.cwd.as_path().into(),
+            command,
+            id,
+            pid: id.map(|_| std::process::id()),
+        });
+        Some(log)
+    }
+
+    /// Adds the end of the run. `is_kept`: a scheduler keeps work to go on from.
+    pub fn end(&self, standing: Standing, is_kept: bool) {
+        let Standing { state, done, failed, total } = standing;
+        let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
+        self.add(&Line::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
+    }
+
+    /// A full disk or a read-only home must not keep a job from running.
+    fn add(&self, line: &Line) {
+        let _ = append(&self.path, line);
+    }
+}
+
+fn append(path: &Path, line: &Line) -> io::Result<()> {
+    let mut bytes = serde_json::to_vec(line)?;
+    bytes.push(b'\n');
+    let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
+    let mut file = open().or_else(|error| match path.parent() {
+        Some(parent) if error.kind() == io::ErrorKind::NotFound => {
+            DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+            open()
+        }
+        _ => Err(error),
+    })?;
+    // One write, so that lines of jobs that begin at once stay whole.
+    file.write_all(&bytes)?;
+    if file.metadata()?.len() > BYTES_MAX { shorten(file) } else { Ok(()) }
+}
+
+/// Keeps the newer half. A line that another dcrun adds at the same time may be lost.
+fn shorten(file: File) -> io::Result<()> {
+    let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
+    let mut text = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut text)?;
+    let half = text.len() / 2;
+    let begin = text.iter().skip(half).position(|byte| *byte == b'\n').map_or(text.len(), |at| half + at + 1);
+    file.set_len(0)?;
+    file.write_all(text.get(begin..).unwrap_or_default())
+}
+
+fn path(at: &Surroundings) -> Option<PathBuf> {
+    Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(NAME))
+}
+
+fn now_unix_s() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+}
+
+#[must_use]
+pub fn host() -> String {
+    nix::unistd::gethostname()
+        .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
+}
+
+/// The job that `choose` picks for dcrun's working directory.
+pub fn latest(
+    at: &Surroundings,
+    purpose: &'static str,
+    choose: for<'a> fn(&'a [Past], &Path) -> Option<&'a Past>,
+) -> Result<Past, SetupError> {
+    let found = choose(&listed(at), &at.cwd).cloned();
+    found.ok_or_else(|| SetupError::NoJobHere { dir: at.cwd.clone(), purpose })
+}
+
+/// The jobs of this user on this machine, the latest last, each with what its directory tells.
+#[must_use]
+pub fn listed(at: &Surroundings) -> Vec<Past> {
+    let text = path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
+    let host = host();
+    let mut jobs = add_up(&String::from_utf8_lossy(&text));
+    jobs.retain(|past| past.host == host);
+    for past in &mut jobs {
+        // Another job may use the path by now.
+        let dir = Dir::open(&past.spool).ok();
+        let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
+        past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
+        if past.id.is_some() {
+            // Without its dcrun the job may go on: only the scheduler knows.
+            let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+            let running = Standing { state: State::Running, done: 0, failed: 0, total: 0 };
+            past.standing = past.standing.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+            continue;
+        }
+        // A run that has logged its end has logged its progress, too.
+        if past.has_files && past.standing.is_none() {
+            let read = read_account(&past.spool, at).ok();
+            past.standing = read.map(|(_, account, is_running)| account.standing(is_running));
+        }
+        if past.standing.is_none() && past.ended_unix_s.is_none() {
+            past.standing = Some(Standing { state: State::Interrupted, done: 0, failed: 0, total: 0 });
+        }
+    }
+    jobs
+}

@@ -1,0 +1,316 @@
+//! Options of mpirun, mpiexec and srun with long names behind one dash: those that dcrun has are renamed to
+//! dcrun's, the others are refused with a hint what to use instead. Otherwise `-hostfile` would be read as
+//! `-h`, and `-envall` as a file called nvall.
+//!
+//! Only exact words of the tables match. Otherwise the rest of the word is a value: `-n4`, `-eerr.txt`.
+
+use super::cli::Cli;
+use std::ffi::OsString;
+use thiserror::Error;
+
+/// An option of another launcher.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum LauncherError {
+    /// dcrun has no such option.
+    #[error("{given} is an option of mpirun: {instead}")]
+    Other { given: String, instead: &'static str },
+    /// It would be read as `-h` with a value attached.
+    #[error("there is no option {given}; dcrun --help lists the options")]
+    Unknown { given: String },
+}
+
+const SAME: &[(&str, &str)] = &[
+    ("np", "--ntasks"),
+    ("ppn", "--ntasks-per-node"),
+    ("perhost", "--ntasks-per-node"),
+    ("npernode", "--ntasks-per-node"),
+    ("cpus-per-proc", "--cores"),
+    ("cpus-per-rank", "--cores"),
+    ("bind-to", "--bind"),
+    ("oversubscribe", "--oversubscribe"),
+    ("hostfile", "--hostfile"),
+    ("machinefile", "--hostfile"),
+    ("default-hostfile", "--hostfile"),
+    ("f", "--hostfile"),
+    ("launcher-exec", "--agent"),
+    ("wdir", "--chdir"),
+    ("wd", "--chdir"),
+    ("stdin", "--input"),
+    ("max-restarts", "--restarts"),
+    ("tag-output", "--label"),
+    ("prepend-rank", "--label"),
+    ("disable-auto-cleanup", "--keep-going"),
+    ("quiet", "--quiet"),
+    ("verbose", "--verbose"),
+    ("version", "--version"),
+    ("help", "--help"),
+];
+
+const ALREADY: &[&str] = &["envall", "genvall", "nooversubscribe", "allow-run-as-root"];
+
+const HOSTS: &str =
+    "--hostfile FILE names hosts, one a line; -w HOSTS chooses some of them, or nodes of a cluster";
+const ENVIRONMENT: &str = "ranks get dcrun's environment; set variables before it: NAME=VALUE dcrun ...";
+const MAPPING: &str = "-m spreads ranks, -c N gives each N cores, and --bind says what they are bound to";
+const MCA: &str = "set OMPI_MCA_NAME=VALUE in the environment, which ranks and their MPI get";
+const FILES: &str = "-o PATTERN and -e PATTERN write output into files, such as out.%t for each rank";
+const LOOK: &str = "--plan shows where ranks would run, and runs nothing";
+const PROGRAMS: &str = "the programs of an MPI job go on the command line: dcrun -n 2 ./a : -n 1 ./b";
+const UNNEEDED: &str = "dcrun has no equivalent; leave it out";
+
+/// Options that dcrun does not have, and what to use instead.
+const REFUSED: &[(&str, &[&str])] = &[
+    (
+        HOSTS,
+        &["host", "hosts", "hostlist", "machine", "nolocal", "localhost", "order-nodes", "skip-launch-node"],
+    ),
+    (ENVIRONMENT, &["env", "envlist", "envnone", "envexcl", "genv", "genvlist", "genvnone", "genvexcl"]),
+    (
+        MAPPING,
+        &[
+            "map-by",
+            "rank-by",
+            "bind-to-core",
+            "bind-to-socket",
+            "bycore",
+            "bynode",
+            "byslot",
+            "pernode",
+            "npersocket",
+            "ppr",
+            "rankfile",
+            "rf",
+            "cpu-list",
+            "cpu-set",
+            "membind",
+            "use-hwthread-cpus",
+            "binding",
+        ],
+    ),
+    (MCA, &["mca", "gmca", "am", "tune"]),
+    (
+        FILES,
+        &[
+            "output-filename",
+            "outfile-pattern",
+            "errfile-pattern",
+            "merge-stderr-to-stdout",
+            "prepend-pattern",
+        ],
+    ),
+    (
+        LOOK,
+        &[
+            "display-map",
+            "display-devel-map",
+            "display-allocation",
+            "display-topo",
+            "do-not-launch",
+            "print-rank-map",
+        ],
+    ),
+    ("--bind verbose,core tells each rank's CPUs", &["report-bindings"]),
+    ("-t TIME is the job's time limit: -t 30s", &["timeout"]),
+    ("--bcast FILE gives nodes of a cluster a copy", &["preload-files", "preload-binary"]),
+    (PROGRAMS, &["configfile", "app"]),
+    (
+        UNNEEDED,
+        &[
+            "launcher",
+            "launch-agent",
+            "bootstrap",
+            "rmk",
+            "iface",
+            "demux",
+            "pmi-port",
+            "usize",
+            "prefix",
+            "path",
+            "x11",
+            "xterm",
+            "timestamp-output",
+            "ordered-output",
+            "enable-recovery",
+            "disable-recovery",
+            "disable-hostname-propagation",
+            "print-all-exitcodes",
+            "leave-session-attached",
+            "show-progress",
+        ],
+    ),
+];
+
+/// Replaces other launchers' option names by dcrun's, and `-K0` by `-K=0`. The kernel and its arguments are
+/// left as they are.
+pub fn translate(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherError> {
+    translate_with(args, |_, _| Ok(false))
+}
+
+/// The same, after `takes` has seen each option: it may take it, and the arguments that follow.
+pub fn translate_with(
+    args: Vec<OsString>,
+    mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherError>,
+) -> Result<Vec<OsString>, LauncherError> {
+    let command = <Cli as clap::CommandFactory>::command();
+    let own = |is_it: &dyn Fn(&clap::Arg) -> bool| command.get_arguments().find(|arg| is_it(arg));
+    let long = |name: &str| {
+        own(&|arg| {
+            arg.get_long() == Some(name) || arg.get_all_aliases().is_some_and(|all| all.contains(&name))
+        })
+    };
+    let takes_value = |arg: &clap::Arg| arg.get_action().takes_values() && !arg.is_require_equals_set();
+    let mut out = Vec::with_capacity(args.len());
+    let mut args = args.into_iter();
+    out.extend(args.next());
+    while let Some(mut arg) = args.next() {
+        let text = arg.to_string_lossy().into_owned();
+        if !text.starts_with('-') || text == "--" || text == "-" {
+            out.push(arg);
+            break;
+        }
+        if takes(&text, &mut args)? {
+            continue;
+        }
+        let name = text.trim_start_matches('-').split('=').next().unwrap_or_default();
+        if !text.starts_with("--") || long(name).is_none() {
+            match foreign(&text)? {
+                Some(Foreign::Already) => continue,
+                Some(Foreign::Named(named)) => arg = named.into(),
+                None => {}
+            }
+        }
+        let text = arg.to_string_lossy().into_owned();
+        let has_value_after = match text.strip_prefix("--") {
+            Some(name) => long(name).is_some_and(takes_value),
+            None => {
+                let is_last = |at: usize| text[at..].chars().nth(1).is_none();
+                let valued = |letter| own(&|arg| arg.get_short() == Some(letter)).is_some_and(takes_value);
+                text.char_indices()
+                    .skip(1)
+                    .find(|(_, letter)| valued(*letter))
+                    .is_some_and(|(at, _)| is_last(at))
+            }
+        };
+        out.push(arg);
+        if has_value_after {
+            out.extend(args.next());
+        }
+    }
+    out.extend(args);
+    Ok(out)
+}
+
+/// Another launcher's option that dcrun takes.
+enum Foreign {
+    /// Under this name of dcrun's.
+    Named(String),
+    Already,
+}
+
+fn foreign(given: &str) -> Result<Option<Foreign>, LauncherError> {
+    // As in srun, the value is attached to the letter.
+    if let Some(value) = given.strip_prefix("-K").filter(|value| !value.is_empty() && !value.starts_with('='))
+    {
+        return Ok(Some(Foreign::Named(format!("-K={value}"))));
+    }
+    let word = given.strip_prefix("--").or_else(|| given.strip_prefix('-')).unwrap_or_default();
+    let (name, value) = word.find('=').map_or((word, ""), |at| word.split_at(at));
+    if let Some((_, own)) = SAME.iter().find(|(theirs, _)| *theirs == name) {
+        return Ok(Some(Foreign::Named(format!("{own}{value}"))));
+    }
+    if ALREADY.contains(&name) {
+        return Ok(Some(Foreign::Already));
+    }
+    if let Some((instead, _)) = REFUSED.iter().find(|(_, names)| names.contains(&name)) {
+        return Err(LauncherError::Other { given: given.to_owned(), instead });
+    }
+    if given.starts_with("-h") && given.len() > 2 {
+        return Err(LauncherError::Unknown { given: given.to_owned() });
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    fn words(line: &str) -> Vec<OsString> {
+        line.split_whitespace().map(OsString::from).collect()
+    }
+
+    fn parse(line: &str) -> Cli {
+        Cli::try_parse_from(translate(words(line)).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn what_follows_the_kernel_is_the_kernels() {
+        for line in
+            ["dcrun -n 4 k -n 7 --plan -np 3 -hostfile", "dcrun -np 4 -- k -n 7 --plan -np 3 -hostfile"]
+        {
+            let cli = parse(line);
+            assert_eq!(cli.ntasks.as_deref(), Some("4"));
+            assert!(cli.plan.is_none());
+            assert_eq!(cli.kernel, words("k -n 7 --plan -np 3 -hostfile"), "{line}");
+        }
+        assert_eq!(parse("dcrun -n 4 -- -odd").kernel, words("-odd"));
+        assert_eq!(parse("dcrun -J name ls -np").kernel, words("ls -np"));
+    }
+
+    #[test]
+    fn np_is_n_only_where_an_option_may_stand() {
+        for line in
+            ["-l -np 4", "--cores 2 -np 4", "--json -np 4", "-lc2 -np 4", "-lc 2 -np 4", "-np=4", "--np 4"]
+        {
+            assert_eq!(parse(&format!("dcrun {line} ls")).ntasks.as_deref(), Some("4"), "{line}");
+        }
+        for line in ["dcrun -J -np ls -np", "dcrun --cpu-bind -np ls", "dcrun -o -hostfile ls"] {
+            assert_eq!(translate(words(line)), Ok(words(line)));
+        }
+    }
+
+    #[test]
+    fn values_stand_at_their_letters() {
+        let cli = parse("dcrun -n4 -eerr.txt -ofile -lJname -c2 -t30 -wn1 -mblock ls");
+        let texts = [&cli.ntasks, &cli.job_name, &cli.cores, &cli.time, &cli.nodelist, &cli.distribution];
+        assert_eq!(texts.map(|text| text.as_deref().unwrap()), ["4", "name", "2", "30", "n1", "block"]);
+        assert_eq!((cli.error, cli.output, cli.label), (Some("err.txt".into()), Some("file".into()), true));
+        let value = |line: &str| parse(line).kill_on_bad_exit;
+        assert_eq!(value("dcrun -K0 ls"), Some(Some("0".to_owned())));
+        assert_eq!(value("dcrun --kill-on-bad-exit=1 ls"), Some(Some("1".to_owned())));
+        assert_eq!(value("dcrun -K ls"), Some(None));
+        assert_eq!(parse("dcrun -K 1 ls").kernel, words("1 ls"));
+        assert_eq!(parse("dcrun -n 2 ls -K0").kernel, words("ls -K0"));
+    }
+
+    #[test]
+    fn other_launchers_words_are_taken() {
+        let cli =
+            parse("dcrun -np 4 -ppn 2 -bind-to none -oversubscribe -envall -wdir /d -tag-output -verbose ls");
+        assert_eq!((cli.ntasks.as_deref(), cli.ntasks_per_node.as_deref()), (Some("4"), Some("2")));
+        assert_eq!((cli.bind.as_deref(), cli.chdir), (Some("none"), Some("/d".into())));
+        assert!(cli.oversubscribe && cli.label && cli.verbose && cli.error.is_none());
+        assert_eq!(cli.kernel, words("ls"));
+        for (theirs, own) in SAME {
+            assert!(translate(words(&format!("dcrun -{theirs}"))).unwrap()[1] == **own, "{theirs}");
+        }
+    }
+
+    #[test]
+    fn the_rest_is_refused_by_name() {
+        for line in ["-host n1", "-n 2 -hosts n1,n2", "-genv A 1", "-map-by core", "--host=h", "-mca a b"] {
+            let refused = translate(words(&format!("dcrun {line} ls"))).unwrap_err().to_string();
+            let option = line.split([' ', '=']).find(|word| word.len() > 2).unwrap();
+            assert!(refused.starts_with(option) && refused.contains(": "), "{refused}");
+        }
+        assert!(matches!(translate(words("dcrun -hx ls")), Err(LauncherError::Unknown { .. })));
+        // No word is listed twice, and none is dcrun's own.
+        let refused = REFUSED.iter().flat_map(|(_, names)| names.iter());
+        let mut all: Vec<&str> =
+            refused.chain(ALREADY).copied().chain(SAME.iter().map(|(name, _)| *name)).collect();
+        let count = all.len();
+        all.sort_unstable();
+        all.dedup();
+        assert_eq!(all.len(), count);
+    }
+}

@@ -1,0 +1,119 @@
+//! `--map`, `--combine` and `--reduce`: an ordinary job whose subtasks are pieces of files, whose results are their
+//! output, and whose merge sorts and reduces. So each piece counts once, whatever is killed. `stages.sh` has the pipelines.
+
+pub mod pieces;
+
+use super::cli::{Cli, ResultWord};
+use super::request::{RequestError, Work};
+use dc_model::job::{MergeKind, MergeTarget};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+const STAGES: &str = include_str!("stages.sh");
+/// For `pipefail`, which /bin/sh may lack.
+const BASH: &str = "/bin/bash";
+const COUNT: &str = "count";
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
+pub struct MapOptions {
+    /// Run a shell command on pieces of the files that stand in place of KERNEL; it prints lines of KEY, tab, VALUE
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        conflicts_with_all = ["subtasks", "domain", "commands", "weights", "output", "input", "result", "mpi"],
+        help_heading = "Work"
+    )]
+    pub map: Option<OsString>,
+
+    /// Shrink the mapper's output on the nodes
+    #[arg(long, value_name = "sum|count|COMMAND", requires = "map", help_heading = "Work")]
+    pub combine: Option<OsString>,
+
+    /// Reduce all lines, sorted by key, to standard output
+    #[arg(long, value_name = "sum|count|COMMAND", help_heading = "Work")]
+    pub reduce: Option<OsString>,
+
+    /// The input of one mapper [default: 1/64 of the files, from 1M to 64M]
+    #[arg(long, value_name = "SIZE", requires = "map", help_heading = "Work")]
+    pub piece: Option<String>,
+}
+
+fn refused(text: impl Into<String>) -> RequestError {
+    RequestError::Map(text.into())
+}
+
+impl MapOptions {
+    /// The merge of `--reduce`.
+    pub fn merge(&self) -> Result<Option<MergeTarget>, RequestError> {
+        let Some(reducer) = &self.reduce else { return Ok(None) };
+        if is_blank(reducer) {
+            return Err(refused("--reduce is empty: give sum, count or a command"));
+        }
+        if reducer == COUNT && self.map.is_none() {
+            return Err(refused(
+                "--reduce count counts on the nodes: give it with --map, at the job's start",
+            ));
+        }
+        Ok(Some(MergeTarget::new(MergeKind::Reduce, reducer)))
+    }
+}
+
+fn is_blank(command: &OsStr) -> bool {
+    command.as_bytes().trim_ascii().is_empty()
+}
+
+/// Turns the command line of a new job with `--map` into that of the job which does it; returns its work.
+pub fn expand(cli: &mut Cli) -> Result<Option<Work>, RequestError> {
+    let MapOptions { map, combine, reduce, piece } = &cli.map_options;
+    let Some(mapper) = map else {
+        return reduce
+            .as_ref()
+            .map_or(Ok(None), |_| Err(refused("--reduce needs --map; --map cat passes lines on")));
+    };
+    if is_blank(mapper) || combine.as_deref().is_some_and(is_blank) {
+        return Err(refused("--map and --combine need a command"));
+    }
+    if cli.kernel.is_empty() {
+        return Err(refused("--map needs files: dcrun --map COMMAND [--reduce COMMAND] FILE..."));
+    }
+    let combiner = match (combine, reduce) {
+        (Some(_), Some(reducer)) if reducer == COUNT => {
+            return Err(refused(
+                "--reduce count combines by itself: leave --combine out, or use --reduce sum",
+            ));
+        }
+        (Some(combiner), _) => combiner.clone(),
+        (None, Some(reducer)) if reducer == COUNT || reducer == "sum" => reducer.clone(),
+        (None, _) => OsString::new(),
+    };
+    let bytes = |given: &String| {
+        let bytes = dc_model::size::parse(given).ok().filter(|bytes| *bytes > 0);
+        bytes.ok_or_else(|| {
+            refused(format!("--piece {}: wanted a size such as 512K or 16M", given.escape_debug()))
+        })
+    };
+    let piece_bytes = piece.as_ref().map(bytes).transpose()?;
+    let words = [BASH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"].map(OsString::from);
+    let kernel = words.into_iter().chain([mapper.clone(), combiner]).collect();
+    if reduce.is_none() && cli.merge.is_empty() {
+        cli.merge.push("concat:-".into());
+    }
+    let files = std::mem::replace(&mut cli.kernel, kernel).into_iter().map(PathBuf::from).collect();
+    cli.job_name.get_or_insert_with(|| "map".to_owned());
+    (cli.result, cli.input, cli.mpi) =
+        (Some(ResultWord::Stdout), Some("none".into()), Some("none".to_owned()));
+    cli.after_dashes = true;
+    Ok(Some(Work::Pieces { files, piece_bytes }))
+}
+
+/// The variable that brings the stages to the nodes. It keeps them out of the command line that lists of jobs show.
+pub fn variable(work: &Work) -> Option<(OsString, OsString)> {
+    matches!(work, Work::Pieces { .. }).then(|| ("DC_MAP_SCRIPT".into(), STAGES.into()))
+}
+
+/// The program and arguments that sort standard input, and run this reducer on it.
+pub fn reduce_command(reducer: &OsStr) -> Vec<Vec<u8>> {
+    let script = format!("{STAGES}reduce \"$1\"");
+    [BASH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()].map(<[u8]>::to_vec).to_vec()
+}

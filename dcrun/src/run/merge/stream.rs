@@ -1,0 +1,94 @@
+//! Merges into targets that are no regular files: dcrun's standard output, after the ranks' output, a named
+//! pipe, a device. Nothing is replaced, and a stopped job does not wait for a reader.
+
+use super::exec::Leash;
+use crate::run::own_stream;
+use crate::run::ui::console::Pass;
+use nix::errno::Errno;
+use nix::libc;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+/// How often a wait for a pipe is interrupted to check whether the job is stopped.
+const LOOK: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub struct Stream<'a> {
+    to: To<'a>,
+    leash: &'a Leash,
+}
+
+#[derive(Debug)]
+enum To<'a> {
+    Console(&'a Pass, bool),
+    File(File),
+}
+
+/// Opens the stream that a path names; none, where it names a file, or nothing yet.
+///
+/// # Errors
+/// When it cannot be opened, or the job is stopped before somebody reads it.
+pub fn open<'a>(path: &Path, console: &'a Pass, leash: &'a Leash) -> io::Result<Option<Stream<'a>>> {
+    let to = match own_stream::number(path) {
+        Some(number @ (1 | 2)) => To::Console(console, number == 2),
+        Some(_) => To::File(open_written(path, leash)?),
+        None => {
+            let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
+            if !kind.is_some_and(|kind| kind.is_fifo() || kind.is_char_device()) {
+                return Ok(None);
+            }
+            To::File(open_written(path, leash)?)
+        }
+    };
+    Ok(Some(Stream { to, leash }))
+}
+
+/// Opens the file. While a pipe has no reader, tries again until the job is stopped.
+fn open_written(path: &Path, leash: &Leash) -> io::Result<File> {
+    loop {
+        let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
+        match File::options().append(true).custom_flags(flags).open(path) {
+            Err(error) if error.raw_os_error() == Some(libc::ENXIO) => {
+                std::thread::park_timeout(LOOK);
+                check(leash)?;
+            }
+            opened => return opened,
+        }
+    }
+}
+
+fn check(leash: &Leash) -> io::Result<()> {
+    if leash.is_stopped() { Err(io::Error::other("the job is stopped")) } else { Ok(()) }
+}
+
+impl Write for Stream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let file = match &mut self.to {
+            To::Console(console, stderr) => {
+                return console.write(*stderr, bytes, LOOK, || check(self.leash)).map(|()| bytes.len());
+            }
+            To::File(file) => file,
+        };
+        loop {
+            match nix::unistd::write(&*file, bytes) {
+                Err(Errno::EAGAIN) => {
+                    let timeout = PollTimeout::try_from(LOOK).unwrap_or(PollTimeout::ZERO);
+                    // The next write tells whether the pipe is ready.
+                    let _ = poll(&mut [PollFd::new(file.as_fd(), PollFlags::POLLOUT)], timeout);
+                    check(self.leash)?;
+                }
+                Err(Errno::EPIPE) => return Err(ErrorKind::BrokenPipe.into()),
+                written => return Ok(written?),
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

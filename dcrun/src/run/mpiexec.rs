@@ -1,0 +1,72 @@
+//! dcmpiexec: dcrun with the defaults of an mpiexec, and with its options for the ranks' environment.
+
+use super::cli::Cli;
+use super::launchers;
+use super::launchers::LauncherError;
+use super::prepare::Surroundings;
+use crate::error::Error;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+pub fn is_called(args: &[OsString]) -> bool {
+    args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == "dcmpiexec")
+}
+
+/// Reads the command line, and adds its variables to `at`.
+pub fn read(args: Vec<OsString>, at: &mut Surroundings) -> Result<Cli, Error> {
+    let has_programs = args.iter().any(|arg| arg == ":");
+    let mut cli = Cli::read(launchers::translate_with(args, |option, rest| {
+        let found = variable(option, has_programs, rest)?;
+        if let Some(Variable { name, value: Some(value) }) = found.clone() {
+            at.vars.retain(|(set, _)| *set != name);
+            at.vars.push((name, value));
+        }
+        Ok(found.is_some())
+    })?)?;
+    if cli.ntasks.is_none() && !has_programs {
+        let allocated = at.var("DC_NTASKS").or(at.var("SLURM_NTASKS"));
+        cli.ntasks = allocated.map(|count| count.to_string_lossy().into_owned());
+    }
+    cli.mpi.get_or_insert_with(|| "native".to_owned());
+    cli.restarts.get_or_insert_with(|| "0".to_owned());
+    cli.oversubscribe = true;
+    cli.quiet = !cli.verbose;
+    Ok(cli)
+}
+
+#[derive(Clone)]
+struct Variable {
+    name: OsString,
+    /// `None`: the inherited one.
+    value: Option<OsString>,
+}
+
+/// Reads the arguments of an option that sets a variable; `None` for another option.
+fn variable(
+    option: &str,
+    has_programs: bool,
+    rest: &mut dyn Iterator<Item = OsString>,
+) -> Result<Option<Variable>, LauncherError> {
+    let refused = |instead| LauncherError::Other { given: option.to_owned(), instead };
+    let mut next = || rest.next().ok_or_else(|| refused("it needs a name and a value"));
+    let (prefix, is_pair) = match option.trim_start_matches('-') {
+        "env" if has_programs => {
+            return Err(refused("all programs of a job have one environment: use -genv"));
+        }
+        "env" | "genv" => ("", true),
+        "mca" | "gmca" => ("OMPI_MCA_", true),
+        "x" => ("", false),
+        _ => return Ok(None),
+    };
+    let word = next()?;
+    let mut halves =
+        word.as_bytes().splitn(2, |byte| *byte == b'=').map(|half| OsStr::from_bytes(half).to_owned());
+    let mut name = OsString::from(prefix);
+    name.push(halves.next().unwrap_or_default());
+    let value = match halves.next() {
+        None if is_pair => Some(next()?),
+        value => value,
+    };
+    Ok(Some(Variable { name, value }))
+}

@@ -1,0 +1,57 @@
+//! `--notify` of a job that dcrun stays with: dcrun runs the command itself, after the merge and the output.
+
+use super::request::View;
+use crate::{signals, words};
+use dc_host::process::calls::PidFd;
+use dc_model::job::JobRecord;
+use dc_model::{EndState, notify};
+use nix::unistd::Pid;
+use std::io;
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
+
+pub struct Notify {
+    command: String,
+    id: Option<u64>,
+    name: String,
+    cwd: PathBuf,
+}
+
+impl Notify {
+    pub fn of(view: &View, record: &JobRecord, id: Option<u64>) -> Option<Self> {
+        Some(Self { command: view.notify.clone()?, id, name: record.name.clone(), cwd: record.cwd.clone() })
+    }
+
+    /// A failure is reported, and does not change dcrun's status. `of_job`: the job's own status and state; dcrun may have failed after its end.
+    pub fn send(self, status: u8, of_job: Option<(u8, EndState)>) {
+        let state = of_job.filter(|it| it.0 == status).map_or(EndState::of_status(status), |it| it.1);
+        match signals::let_end(|| self.run(status, state)) {
+            Ok(Some(end)) if end.success() => {}
+            Ok(Some(end)) => words::say(&format!("the command of --notify failed: {end}")),
+            Ok(None) => {
+                words::say(&format!("the command of --notify was killed after {} s", notify::LIMIT_S))
+            }
+            Err(error) => words::say(&format!("cannot run the command of --notify: {error}")),
+        }
+    }
+
+    fn run(&self, status: u8, state: EndState) -> io::Result<Option<ExitStatus>> {
+        let mut shell = Command::new("/bin/sh");
+        shell
+            .arg("-c")
+            .arg(&self.command)
+            .current_dir(&self.cwd)
+            .envs(notify::variables(self.id, &self.name, status, state));
+        // Standard output may be a merged result.
+        let mut child = shell.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;
+        let Ok(process) = PidFd::open(Pid::from_raw(child.id() as i32)) else {
+            return child.wait().map(Some);
+        };
+        process.wait_end(notify::LIMIT_S as u16 * 1000);
+        let end = child.try_wait()?;
+        if end.is_none() {
+            child.kill()?;
+        }
+        Ok(end)
+    }
+}

@@ -1,0 +1,224 @@
+//! Why a job cannot be started or resumed: one line each, with what to do about it.
+
+use super::fit::FitError;
+use super::kernel::KernelError;
+use super::mpi::MpiError;
+use crate::run::request::RequestError;
+use dc_domain::DomainError;
+use dc_host::draw::amount::counted;
+use dc_host::topology::TopologyError;
+use dc_lists::ListError;
+use dc_model::exit;
+use dc_spool::job::JobError;
+use dc_spool::lock::LockError;
+use dc_spool::spool::SpoolError;
+use dc_starter::spawn::SpawnError;
+use dc_sys::files::{FileError, shown};
+use dcsched_core::job::ReplayError;
+use std::io;
+use std::path::PathBuf;
+use thiserror::Error;
+
+/// Why there is no job to run.
+#[derive(Debug, Error)]
+pub enum SetupError {
+    /// A new option does not fit the job.
+    #[error(transparent)]
+    Request(RequestError),
+    /// An option about measured cost or the shape of blocks cannot be followed.
+    #[error("{0}")]
+    Cost(String),
+    /// The kernel cannot be run.
+    #[error("cannot run the kernel: {0}")]
+    Kernel(#[from] KernelError),
+    /// It is an MPI program that cannot be run as one.
+    #[error(transparent)]
+    Mpi(#[from] MpiError),
+    /// A file of the user's cannot be read.
+    #[error("cannot read {}: {source}", shown(path))]
+    Read { path: PathBuf, source: io::Error },
+    /// Input for a rank that does not exist.
+    #[error("-i {rank}: there are {total} subtasks, numbered from 0; give a smaller number, all or none")]
+    InputRank { rank: u32, total: u32 },
+    /// `DC_STDIN_KEEP` that is no number of bytes.
+    #[error("DC_STDIN_KEEP={}: not a number of bytes, with or without K, M or G", given.escape_debug())]
+    StdinKeep { given: String },
+    /// The domain's file is not a domain.
+    #[error("{}: {source}", shown(path))]
+    Domain { path: PathBuf, source: DomainError },
+    #[error("--bcast: {0}")]
+    Broadcast(String),
+    /// More tiles than a job can have.
+    #[error(
+        "--split {width}x{height} makes {total} tiles; {} is the most: give larger ones",
+        crate::run::request::COUNT_MAX
+    )]
+    Tiles { width: u32, height: u32, total: u64 },
+    /// The list's file is not a list.
+    #[error("{}: {source}", shown(path))]
+    List { path: PathBuf, source: ListError },
+    /// A report of a job whose directory is not there.
+    #[error(
+        "{} does not exist: a job's directory is removed after a success, unless it was run with --keep",
+        shown(dir)
+    )]
+    NoJobToReport { dir: PathBuf },
+    /// No job was started in this directory that `--resume` or `--report` could use.
+    #[error(
+        "there is no job to {purpose} that was started in {}: dcrun --list shows all, and each takes a job's directory too",
+        shown(dir)
+    )]
+    NoJobHere { dir: PathBuf, purpose: &'static str },
+    /// A report of a job of which no attempt has ended.
+    #[error("{} has no finished attempt: there is nothing to report yet", shown(dir))]
+    NothingToReport { dir: PathBuf },
+    /// A report of a job that was run by a dc that kept no times.
+    #[error(
+        "{} has no timings: an older dc ran it; only work resumed with this version is measured",
+        shown(dir)
+    )]
+    NoTimes { dir: PathBuf },
+    /// A list from standard input that is a terminal.
+    #[error("--subtasks -: standard input is a terminal; pipe a list into dcrun, or give its file")]
+    ListFromTerminal,
+    /// Every subtask of the list costs nothing.
+    #[error("{}: every subtask has 0 cells, so that there is nothing to run", shown(path))]
+    NothingToDo { path: PathBuf },
+    /// A subtask needs more cores than there are.
+    #[error("{what} needs {}, but this process may use {allowed}; ask for fewer with {remedy}", counted(u64::from(*cores), "core", "cores"))]
+    Cores {
+        what: String,
+        cores: u32,
+        allowed: usize,
+        /// Where to ask for fewer.
+        remedy: &'static str,
+    },
+    /// A node that the scheduler does not know.
+    #[error("{option}: there is no node {}; dcinfo lists the nodes", name.escape_debug())]
+    NoSuchNode { option: &'static str, name: String },
+    /// No node has come to the scheduler yet, so it is unknown how to cut the domain.
+    #[error(
+        "no node has registered with the scheduler yet, so the number of cores to cut the domain for is unknown: give -n RANKS"
+    )]
+    CoresUnknown,
+    #[error("-c auto: the cluster has no node yet whose cores could be divided; give -c a number")]
+    AutoCoresUnknown,
+    #[error("no node may run this job: -w and -x leave none; dcinfo lists the nodes")]
+    NoNodes,
+    #[error(
+        "{} has {weights} weights, and -n asks for {ranks} ranks: give a line for each rank",
+        shown(path)
+    )]
+    Weights { path: PathBuf, weights: u32, ranks: u32 },
+    /// More nodes than there are.
+    #[error("-N {min}: there are {nodes} nodes for this job; ranks a node are --ntasks-per-node, ranks -n")]
+    TooFewNodes { min: u32, nodes: usize },
+    /// More cores than any node has.
+    #[error("{what} needs {}, and no node for this job has more than {most}; ask for fewer with -c", counted(u64::from(*cores), "core", "cores"))]
+    NodeCores {
+        what: String,
+        cores: u32,
+        /// Cores of the largest node.
+        most: u32,
+    },
+    /// More memory than any node has.
+    #[error(
+        "{what} needs {wanted} of memory, and no node for this job has more than {most}; ask for less with --mem"
+    )]
+    NodeMemory {
+        what: String,
+        wanted: String,
+        /// The most memory of any node.
+        most: String,
+    },
+    /// Something that can never run on this machine.
+    #[error(transparent)]
+    Fit(#[from] FitError),
+    /// `--mem-per-cpu` times the cores overflows.
+    #[error("--mem-per-cpu: a subtask's cores together need too much memory (overflow)")]
+    MemoryOverflow,
+    /// Arguments that no process could be given.
+    #[error(
+        "subtask {subtask} has {bytes} bytes of arguments; {max} is the most that can be passed on: put them into a file"
+    )]
+    Arguments { subtask: String, bytes: usize, max: usize },
+    /// The working directory cannot be used.
+    #[error("-D {}: {source}", shown(path))]
+    Directory { path: PathBuf, source: io::Error },
+    /// dcrun's own working directory is gone.
+    #[error("cannot determine the working directory: {0}; change to another one")]
+    NoDirectory(#[source] io::Error),
+    /// The merged file could not be put where it should go.
+    #[error("--merge into {}: {why}", shown(target))]
+    Target { target: PathBuf, why: String },
+    /// The event file cannot be opened.
+    #[error("--json={}: {source}", shown(path))]
+    Events { path: PathBuf, source: io::Error },
+    /// Nowhere to keep the job's files.
+    #[error(
+        "neither XDG_STATE_HOME nor HOME is set: choose a directory for the job's files with --spool \
+             DIR"
+    )]
+    NoHome,
+    /// The directory above the job's cannot be made.
+    #[error("{0}; choose a directory for the job's files with --spool DIR")]
+    StateDirectory(#[source] FileError),
+    #[error(transparent)]
+    Spool(#[from] SpoolError),
+    #[error(transparent)]
+    Job(#[from] JobError),
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
+    #[error(transparent)]
+    Starter(#[from] SpawnError),
+    #[error("cannot {what}: {source}")]
+    System { what: &'static str, source: io::Error },
+    /// A resume of another user's job.
+    #[error("{} is a job of user {}: only that user can resume it", shown(dir), shown(owner))]
+    NotOwner { dir: PathBuf, owner: String },
+    /// The kernel of a resumed job is another one now.
+    #[error(
+        "the kernel {} has changed since the job was started: results could be inconsistent; --force resumes anyway",
+        shown(path)
+    )]
+    KernelChanged { path: PathBuf },
+    #[error(
+        "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
+         the directory to start this one",
+        shown(dir)
+    )]
+    OtherJob { dir: PathBuf, what: &'static str, stored: String, typed: String },
+    /// The domain of a resumed job is another one now.
+    #[error(
+        "the domain {} has changed since the job was started: its blocks would not fit it; {remedy}",
+        shown(path)
+    )]
+    DomainChanged { path: PathBuf, remedy: &'static str },
+    /// A fill value for a job that merges no grid.
+    #[error("--fill: this job merges no grid; leave it out")]
+    NoGrid,
+    #[error("{}: {error}; dcspool dump shows it, the job must be started from scratch", shown(dir))]
+    Replay { dir: PathBuf, error: ReplayError },
+}
+
+impl SetupError {
+    #[must_use]
+    pub fn status(&self) -> u8 {
+        match self {
+            Self::Kernel(error) => error.status(),
+            Self::Mpi(error) => error.status(),
+            _ => exit::DC_ERROR,
+        }
+    }
+
+    /// Whether another dcrun has the job.
+    #[must_use]
+    pub fn is_job_running(&self) -> bool {
+        matches!(self, Self::Spool(SpoolError::Lock(LockError::Held { .. })))
+    }
+
+    /// For failures of the system that the user did not cause.
+    pub fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::System { what, source }
+    }
+}

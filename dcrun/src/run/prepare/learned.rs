@@ -1,0 +1,335 @@
+//! Run times learned from earlier runs of a kernel: read when a job begins, extended when it ends. Only a
+//! hint: whatever is wrong with it, the job runs.
+
+mod apply;
+mod keep;
+mod times;
+
+pub use apply::apply;
+pub use keep::{Kept, Learnable, Saving, check_target, save_known};
+
+use super::Surroundings;
+use super::place_of_files::state_directory;
+use dc_domain::Domain;
+use dc_model::job::{ContentHash, JobRecord};
+use dc_model::{CostSums, Topology};
+use dc_spool::cost::{CostDir, CostError, CostKey, KernelCost};
+use dc_sys::hash::short;
+use dcsched_core::cost::{CostModel, makespan};
+use std::time::{SystemTime, UNIX_EPOCH};
+use times::Times;
+
+/// Runs whose ranks ran for less than this in total are not learned from: they measure mostly overhead, and
+/// should not wait for a file.
+const TAUGHT_NS_MIN: u64 = 100_000_000;
+/// Earlier knowledge counts as at most this many observations, so that the run's own soon outweigh it.
+const KNOWN_OBSERVATIONS_MAX: u64 = 16;
+/// A larger domain is not copied for the end of the run, but read again.
+const COPIED_CELLS_MAX: u64 = 1 << 24;
+/// Directory of the cost files, beside those of jobs.
+const COST: &str = "cost";
+
+/// Which earlier runs a prediction is based on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Source {
+    /// The same kernel, on this node, with these arguments.
+    Same,
+    /// The same kernel, on this node, with other arguments.
+    OtherArguments,
+    /// The same kernel, on another node.
+    OtherNode,
+}
+
+impl Source {
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Same => "same",
+            Self::OtherArguments => "other_arguments",
+            Self::OtherNode => "other_node",
+        }
+    }
+}
+
+/// What is known of a kernel.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Known {
+    pub model: CostModel,
+    /// Which runs it is based on.
+    pub source: Source,
+    pub observations: u64,
+    /// When the last of them ran, in seconds since 1970.
+    pub last_s: u64,
+    /// Each subtask's time in ns, if these subtasks or their cells were measured; it replaces `model`.
+    pub subtask_ns: Vec<u64>,
+    /// How much longer than its subtasks the job takes.
+    pub extra_ns: u64,
+}
+
+/// What is known of a job's kernel, and where its new times are stored.
+#[derive(Debug)]
+pub struct Learning {
+    dir: Option<CostDir>,
+    /// Hash of the kernel and of the program that it runs.
+    kernel: ContentHash,
+    /// The node's hardware, as hwloc describes it.
+    shape: String,
+    arguments: u64,
+    /// What is known; `None` for a new kernel.
+    pub known: Option<Known>,
+    /// Why the stored times cannot be used.
+    pub trouble: Option<CostError>,
+    times: Option<Times>,
+    domain: Option<Domain>,
+    /// How the job could be cut by its times, and how many of its blocks run at a time.
+    pub learnable: Option<(Learnable, u32)>,
+}
+
+impl Learning {
+    /// Looks for what is known of a job's kernel.
+    #[must_use]
+    pub fn look(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &Surroundings) -> Self {
+        let dir = directory(at);
+        let kernel = kernel(record);
+        let unit = Unit::of(record);
+        let (shape, old) = (shape(topology), arguments(record));
+        let arguments = unit.key(old);
+        let read = |kernel| dir.as_ref().map_or(Ok(None), |dir| dir.read(kernel));
+        let (found, trouble) = match read(kernel) {
+            Ok(found) => (found, None),
+            Err(error) => (None, Some(error)),
+        };
+        // The node is identified only if times are stored: otherwise the job starts sooner.
+        let known = found.and_then(|cost| {
+            let node = node(&shape);
+            choose(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
+        });
+        let times = Times::of(record, at);
+        let copy = domain
+            .filter(|it| times::grid(record).is_some() && it.block().area() <= COPIED_CELLS_MAX)
+            .cloned();
+        let mut learning =
+            Self { dir, kernel, shape, arguments, known, trouble, times, domain: copy, learnable: None };
+        if times::are_distinct(record) {
+            learning.recall_times(record, domain);
+        }
+        learning
+    }
+
+    /// Prefers the times of single subtasks, unless they come from runs that are less like this one.
+    fn recall_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
+        let found = match self.times.as_ref().map(Times::read) {
+            Some(Ok(found)) => found,
+            Some(Err(error)) if self.known.is_none() => return self.trouble = Some(error),
+            _ => return,
+        };
+        let Some(subtask_ns) = times::predict(&found, record, domain) else { return };
+        let source = match (found.node == node(&self.shape), found.arguments == self.arguments) {
+            (true, true) => Source::Same,
+            (true, false) => Source::OtherArguments,
+            (false, _) => Source::OtherNode,
+        };
+        if self.known.as_ref().is_none_or(|known| source <= known.source) {
+            let model = self.known.take().filter(|known| known.source == source).map(|known| known.model);
+            let (model, observations) =
+                (model.unwrap_or_default(), found.runs.iter().map(|run| run.len() as u64).sum());
+            let (last_s, extra_ns) = (found.last_s, found.extra_ns);
+            self.known = Some(Known { model, source, observations, last_s, subtask_ns, extra_ns });
+        }
+    }
+
+    /// What the core may use from the first subtask on: only times of the same kernel, node and arguments.
+    #[must_use]
+    pub fn seed(&self) -> CostModel {
+        match &self.known {
+            Some(Known { model, source: Source::Same, .. }) => {
+                let mut model = model.clone();
+                model.weigh_at_most(KNOWN_OBSERVATIONS_MAX);
+                model
+            }
+            _ => CostModel::default(),
+        }
+    }
+
+    /// Stores what a run has taught, if that is worthwhile.
+    ///
+    /// # Errors
+    /// When it cannot be kept; nothing depends on it.
+    pub fn keep(&self, taught: &CostModel, ran_ns: u64) -> Result<(), CostError> {
+        let Some(dir) = self.dir.as_ref().filter(|_| taught.observations() > 0 && ran_ns >= TAUGHT_NS_MIN)
+        else {
+            return Ok(());
+        };
+        let key = CostKey { node: node(&self.shape), arguments: self.arguments };
+        dir.add(self.kernel, key, taught.sums(), now_s())
+    }
+}
+
+fn directory(at: &Surroundings) -> Option<CostDir> {
+    state_directory(|name| at.var(name).map(std::ffi::OsStr::to_owned))
+        .map(|state| CostDir::new(state.join(COST)))
+}
+
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// The time until all are done if the longest start first.
+fn longest_first_ns(times_ns: &[u64], slots: u32) -> u64 {
+    let mut sorted = times_ns.to_vec();
+    sorted.sort_unstable_by(|a, b| b.cmp(a));
+    u64::try_from(makespan(sorted, slots)).unwrap_or(u64::MAX)
+}
+
+/// Whether a change saves at least a twentieth of the time, and a tenth of a second.
+fn is_worth(before_ns: u64, after_ns: u64) -> bool {
+    before_ns.saturating_sub(after_ns) >= (before_ns / 20).max(100_000_000)
+}
+
+/// The unit of a subtask's cost: times for one unit say nothing about the other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Unit {
+    /// Subtasks of equal cost, 1 each.
+    Subtasks,
+    /// Cells, of a domain or a list.
+    Cells,
+}
+
+impl Unit {
+    fn of(record: &JobRecord) -> Self {
+        let is_plain = record.domain.is_none() && record.subtasks.iter().all(|subtask| subtask.cells == 1);
+        if is_plain { Self::Subtasks } else { Self::Cells }
+    }
+
+    /// From measured times: if all subtasks cost 1, they were equal ones.
+    fn of_sums(sums: &CostSums) -> Self {
+        let weight = u128::from(sums.weight);
+        if sums.shift == 0 && sums.x == weight && sums.xx == weight { Self::Subtasks } else { Self::Cells }
+    }
+
+    /// The class of arguments with this unit.
+    fn key(self, arguments: u64) -> u64 {
+        match self {
+            Self::Subtasks => short(&[&arguments.to_le_bytes()[..], b"subtasks"].concat()),
+            Self::Cells => short(&[&arguments.to_le_bytes()[..], b"cells"].concat()),
+        }
+    }
+}
+
+/// The closest match: one of `keys` (of this node), else all other arguments, else all other nodes.
+fn choose(cost: &KernelCost, unit: Unit, keys: &[CostKey]) -> Option<Known> {
+    let sources: [(Source, &dyn Fn(CostKey) -> bool); 3] = [
+        (Source::Same, &|other| keys.contains(&other)),
+        (Source::OtherArguments, &|other| keys.iter().any(|key| other.node == key.node)),
+        (Source::OtherNode, &|_| true),
+    ];
+    sources.into_iter().find_map(|(source, is_meant)| {
+        let mut model = CostModel::default();
+        let mut last_s = 0;
+        let of_unit = cost.entries.iter().filter(|entry| Unit::of_sums(&entry.sums) == unit);
+        for entry in of_unit.filter(|entry| is_meant(entry.key)) {
+            model.add(&CostModel::from(entry.sums));
+            last_s = last_s.max(entry.last_s);
+        }
+        let observations = model.observations();
+        (observations > 0).then_some(Known {
+            model,
+            source,
+            observations,
+            last_s,
+            subtask_ns: Vec::new(),
+            extra_ns: 0,
+        })
+    })
+}
+
+/// Identifies a node by what determines its speed. A name alone says little where containers get a new one
+/// each time, and a processor alone little where two nodes share a home.
+fn node(shape: &str) -> u64 {
+    short(format!("{shape}\n{}", processor()).as_bytes())
+}
+
+fn shape(topology: &Topology) -> String {
+    format!(
+        "{}\n{} cores, {} threads, {} NUMA domains",
+        topology.host,
+        topology.cores.len(),
+        topology.cpus().iter().count(),
+        topology.numa.len()
+    )
+}
+
+/// What the job's times depend on: the kernel, and all else that ranks run.
+fn kernel(record: &JobRecord) -> ContentHash {
+    if record.programs.is_empty() {
+        return record.kernel.hash;
+    }
+    let files = std::iter::once(&record.kernel).chain(&record.programs);
+    let hashes: Vec<u8> = files.flat_map(|file| file.hash.0.to_le_bytes()).collect();
+    dc_sys::hash::identify_bytes(&record.kernel.path, &hashes).hash
+}
+
+/// The arguments that all subtasks share, and the cores a subtask.
+fn arguments(record: &JobRecord) -> u64 {
+    let mut bytes = Vec::with_capacity(256);
+    for arg in record.argv.iter().skip(1) {
+        bytes.extend_from_slice(arg);
+        bytes.push(0);
+    }
+    bytes.extend_from_slice(&record.options.cores.to_le_bytes());
+    short(&bytes)
+}
+
+/// The processor's make, by the short file that names its family, model and features: /proc/cpuinfo takes milliseconds
+/// where there are many. Nothing where there is no such file.
+fn processor() -> String {
+    let paths =
+        ["/sys/devices/system/cpu/modalias", "/sys/devices/system/cpu/cpu0/regs/identification/midr_el1"];
+    paths.iter().filter_map(|path| std::fs::read_to_string(path).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn taught(ns: u64) -> dc_model::CostSums {
+        let mut model = CostModel::default();
+        model.observe(10, ns);
+        model.sums()
+    }
+
+    #[test]
+    fn the_nearest_is_taken() {
+        let key = |node, arguments| CostKey { node, arguments };
+        let mut cost = KernelCost::new(ContentHash(1));
+        let choose = |cost: &KernelCost, key| choose(cost, Unit::Cells, &[key]);
+        assert_eq!(choose(&cost, key(1, 1)), None);
+        cost.add(key(2, 1), taught(100), 5);
+        let known = |cost: &KernelCost, key| choose(cost, key).unwrap();
+        assert_eq!(known(&cost, key(1, 1)).source, Source::OtherNode);
+        cost.add(key(1, 2), taught(200), 6);
+        cost.add(key(1, 3), taught(400), 7);
+        let other = known(&cost, key(1, 1));
+        assert_eq!((other.source, other.observations, other.last_s), (Source::OtherArguments, 2, 7));
+        assert_eq!(other.model.predict_ns(10), Some(300));
+        cost.add(key(1, 1), taught(800), 4);
+        let same = known(&cost, key(1, 1));
+        assert_eq!((same.source, same.model.predict_ns(10)), (Source::Same, Some(800)));
+    }
+
+    #[test]
+    fn times_of_equal_subtasks_say_nothing_of_cells() {
+        let key = |arguments| CostKey { node: 1, arguments };
+        let mut cost = KernelCost::new(ContentHash(1));
+        let mut model = CostModel::default();
+        model.observe(1, 1_000_000_000);
+        model.observe(1, 3_000_000_000);
+        cost.add(key(1), model.sums(), 5);
+        assert_eq!(choose(&cost, Unit::Cells, &[key(1)]), None);
+        let known = choose(&cost, Unit::Subtasks, &[key(7), key(1)]).unwrap();
+        assert_eq!((known.source, known.model.predict_ns(1)), (Source::Same, Some(2_000_000_000)));
+        cost.add(key(2), taught(500), 6);
+        assert_eq!(choose(&cost, Unit::Cells, &[key(1)]).unwrap().model.predict_ns(10), Some(500));
+        assert_ne!(Unit::Cells.key(1), Unit::Subtasks.key(1));
+    }
+}

@@ -1,0 +1,140 @@
+//! The times of single subtasks in the last runs of a kernel on one domain or list.
+
+use super::{arguments, directory, kernel};
+use crate::run::prepare::Surroundings;
+use dc_client::report::{Place, Took};
+use dc_domain::Domain;
+use dc_model::cost::{Measurements, TIMINGS_MAX, Timing};
+use dc_model::job::{ContentHash, DomainIdentity, JobRecord};
+use dc_model::{Block, Subtask};
+use dc_spool::cost::{CostDir, CostError};
+use dc_sys::hash::{identify_bytes, short};
+use dcsched_core::field;
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt;
+
+/// The file of a job's times.
+#[derive(Debug)]
+pub struct Times {
+    dir: Option<CostDir>,
+    name: ContentHash,
+}
+
+impl Times {
+    /// `None` for a job that is too large.
+    pub fn of(record: &JobRecord, at: &Surroundings) -> Option<Self> {
+        let mut key = kernel(record).0.to_le_bytes().to_vec();
+        match grid(record) {
+            _ if record.subtasks.len() as usize > TIMINGS_MAX => return None,
+            Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > field::CELLS_MAX => return None,
+            Some(grid) => {
+                key.extend(grid.file.hash.0.to_le_bytes());
+                key.push(grid.kind as u8);
+                key.extend(grid.selection.as_bytes());
+            }
+            // A list may be edited, and its lines name files by relative paths.
+            None => {
+                key.extend(record.domain.iter().flat_map(|domain| domain.file.hash.0.to_le_bytes()));
+                key.extend(arguments(record).to_le_bytes());
+                key.extend(record.cwd.as_os_str().as_bytes());
+                key.extend(
+                    record
+                        .subtasks
+                        .iter()
+                        .take(1)
+                        .filter(|it| is_anonymous(it))
+                        .flat_map(|_| record.subtasks.len().to_le_bytes()),
+                );
+            }
+        }
+        Some(Self { dir: directory(at), name: identify_bytes(&record.kernel.path, &key).hash })
+    }
+
+    /// Empty if nothing was measured.
+    pub fn read(&self) -> Result<Measurements, CostError> {
+        Ok(self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(self.name))?.unwrap_or_default())
+    }
+
+    pub fn write(&self, known: &Measurements) -> Result<(), CostError> {
+        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(self.name, known))
+    }
+}
+
+/// Whether subtasks differ in anything that a later run can know them by.
+pub fn are_distinct(record: &JobRecord) -> bool {
+    let first = record.subtasks.iter().next();
+    record.options.mpi.is_some() || record.domain.is_some() || first.is_some_and(|it| !is_anonymous(it))
+}
+
+fn is_anonymous(subtask: &Subtask) -> bool {
+    subtask.name.is_none() && subtask.args.iter().next().is_none()
+}
+
+/// The grid, if all subtasks are cut from it.
+pub fn grid(record: &JobRecord) -> Option<&DomainIdentity> {
+    let is_whole = record.of_first_program() == record.subtasks.len() as usize;
+    record.domain.as_ref().filter(|domain| is_whole && !crate::run::prepare::work::is_mesh(domain))
+}
+
+pub fn blocks(record: &JobRecord) -> Vec<Block> {
+    record.subtasks.iter().filter_map(|subtask| subtask.block).collect()
+}
+
+/// Identifies a subtask from run to run. Ranks of an MPI job and plain subtasks differ by their number.
+fn key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
+    if record.options.mpi.is_some() || is_anonymous(subtask) {
+        return id as u64;
+    }
+    let mut bytes = subtask.cells.to_le_bytes().to_vec();
+    let name = subtask.name.as_deref().map(str::as_bytes);
+    // A list without names numbers its lines, and a new line changes the numbers after it.
+    let name =
+        name.filter(|name| subtask.args.iter().next().is_none() || !name.iter().all(u8::is_ascii_digit));
+    name.into_iter().chain(subtask.args.iter()).for_each(|word| bytes.extend([word, b"\0"].concat()));
+    short(&bytes)
+}
+
+/// Each subtask's predicted time, in ns; `None` if less than half of them were measured.
+pub fn predict(known: &Measurements, record: &JobRecord, domain: Option<&Domain>) -> Option<Vec<u64>> {
+    known.runs.last()?;
+    let on_one_core = match grid(record) {
+        Some(_) => field::predict(known, domain?, &blocks(record))?,
+        None => of_list(known, record)?,
+    };
+    let each = |(ns, subtask): (u64, &Subtask)| {
+        if subtask.cells == 0 { 0 } else { ns / u64::from(subtask.cores.max(1)) }
+    };
+    Some(on_one_core.into_iter().zip(record.subtasks.iter()).map(each).collect())
+}
+
+/// A subtask that is new takes as long for a cell as the others.
+fn of_list(known: &Measurements, record: &JobRecord) -> Option<Vec<u64>> {
+    let newest: BTreeMap<u64, u64> =
+        known.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
+    let find =
+        |(id, subtask): (usize, &Subtask)| (newest.get(&key(record, id, subtask)).copied(), subtask.cells);
+    let all: Vec<(Option<u64>, u64)> = record.subtasks.iter().enumerate().map(find).collect();
+    let found = || all.iter().filter_map(|(ns, cells)| Some(((*ns)? as f64, *cells as f64)));
+    let cell_ns = found().map(|it| it.0).sum::<f64>() / found().map(|it| it.1).sum::<f64>();
+    let times = all.iter().map(|(ns, cells)| ns.unwrap_or((cell_ns * *cells as f64) as u64));
+    (2 * found().count() >= all.iter().filter(|it| it.1 > 0).count()).then(|| times.collect())
+}
+
+/// A run's times as they are kept. The blocks of an MPI rank have one time together.
+pub fn timings(record: &JobRecord, took: &[Took], host: &dyn Fn(u32) -> String) -> Vec<Timing> {
+    let has_blocks = grid(record).is_some();
+    let mut all: BTreeMap<u32, Timing> = BTreeMap::new();
+    for (one, subtask) in took.iter().filter_map(|it| Some((it, record.subtasks.get(it.subtask)?))) {
+        let core = match one.place {
+            Place::Cpu { node, cpu } => short(format!("{} {cpu}", host(node)).as_bytes()),
+            Place::Rank(_) => 0,
+        };
+        let key = if has_blocks { 0 } else { key(record, one.subtask.index(), subtask) };
+        let group = if has_blocks && record.options.mpi.is_some() { one.rank.0 } else { one.subtask.0 };
+        let timing =
+            all.entry(group).or_insert(Timing { key, blocks: Vec::new(), ns: 0, core, is_doubted: false });
+        timing.blocks.extend(subtask.block.filter(|_| has_blocks));
+        timing.ns = timing.ns.saturating_add(one.ns.saturating_mul(subtask.cores.max(1).into()));
+    }
+    all.into_values().collect()
+}

@@ -1,0 +1,164 @@
+//! Checks the merge targets before anything runs, so that hours of computing end neither with a missing
+//! directory, nor with the loss of a file that the job itself needs.
+
+use super::{SetupError, program};
+use crate::run::own_stream;
+use crate::run::request::{NewJob, View, Work};
+use dc_model::job::{InputFrom, JobRecord, MergeTarget, OutputTo, StreamOptions};
+use dc_sys::files::NewFile;
+use nix::unistd::{AccessFlags, access};
+use std::ffi::OsStr;
+use std::fs::FileType;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// A file that the job uses in another way, and what it is to the job.
+type Used = (&'static str, PathBuf);
+
+/// The targets as the job record has them.
+///
+/// # Errors
+/// When a file cannot be written, or the job itself uses it.
+pub fn check(
+    merges: &[MergeTarget],
+    fill: Option<&String>,
+    cwd: &Path,
+    used: &[Used],
+) -> Result<Vec<MergeTarget>, SetupError> {
+    let target = |merge: &MergeTarget| match merge.kind {
+        kind if kind.is_command() => merge.clone(),
+        kind => MergeTarget {
+            path: cwd.join(&merge.path),
+            fill: fill.filter(|_| kind.is_grid()).cloned(),
+            ..merge.clone()
+        },
+    };
+    let targets: Vec<MergeTarget> = merges.iter().map(target).collect();
+    check_again(&targets, used)?;
+    Ok(targets)
+}
+
+/// Whether results can be put there now.
+pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupError> {
+    let mut used = used.to_vec();
+    for target in targets.iter().filter(|target| !target.kind.is_command()) {
+        let refused = |why: String| SetupError::Target { target: target.path.clone(), why };
+        if check_one(target).map_err(refused)? {
+            continue;
+        }
+        if let Some((what, _)) = used.iter().find(|(_, path)| is_same(path, &target.path)) {
+            return Err(refused(format!("this is {what}, and would be replaced; give another file")));
+        }
+        used.push(("the target of another --merge", target.path.clone()));
+    }
+    Ok(())
+}
+
+/// Checks one target. Gives whether it is a stream, which replaces no file.
+fn check_one(target: &MergeTarget) -> Result<bool, String> {
+    let path = &target.path;
+    let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
+    if kind.is_some_and(|kind| kind.is_dir()) {
+        return Err("this is a directory; give a file in it".to_owned());
+    }
+    let is_own = own_stream::number(path).is_some();
+    if !is_own && kind.is_none_or(|kind| kind.is_file()) {
+        return check_file(path).map(|()| false);
+    }
+    if target.kind.is_grid() {
+        return Err("a grid can only be written to a regular file".to_owned());
+    }
+    if target.kind.is_reduction() {
+        return Err("an array can only be written to a regular file".to_owned());
+    }
+    match kind {
+        None => Err("there is no such open file".to_owned()),
+        // Written as they are open.
+        Some(_) if is_own => Ok(true),
+        Some(kind) if is_stream(kind) => access(path, AccessFlags::W_OK)
+            .map(|()| true)
+            .map_err(|errno| format!("it cannot be written: {}", errno.desc())),
+        Some(_) => Err("this is not a file, pipe or terminal".to_owned()),
+    }
+}
+
+fn is_stream(kind: FileType) -> bool {
+    kind.is_fifo() || kind.is_char_device()
+}
+
+fn check_file(path: &Path) -> Result<(), String> {
+    let real = NewFile::real_target(path).map_err(|error| error.to_string())?;
+    let directory = real.parent().unwrap_or(Path::new("/"));
+    if !directory.is_dir() {
+        return Err(match real == path {
+            true => "there is no such directory; make it first".to_owned(),
+            false => format!("it leads to {}, and there is no such directory", dc_sys::files::shown(&real)),
+        });
+    }
+    access(directory, AccessFlags::W_OK | AccessFlags::X_OK)
+        .map_err(|errno| format!("the directory cannot be written: {}", errno.desc()))
+}
+
+/// Whether two names are one file, or would be.
+fn is_same(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| std::fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+    match (id(one), id(other)) {
+        (None, None) => {
+            let real = |path: &Path| NewFile::real_target(path).ok();
+            real(one).is_some_and(|real_one| real(other) == Some(real_one))
+        }
+        (one, other) => one == other,
+    }
+}
+
+/// The files of a new job.
+pub fn used_by(job: &NewJob, view: &View, kernel: Option<&Path>, at: &Path, ranks_at: &Path) -> Vec<Used> {
+    let mut used: Vec<Used> = kernel.map(|path| ("the job's kernel", path.to_owned())).into_iter().collect();
+    match &job.work {
+        Work::Domain { file, .. } => used.push(("the job's domain", at.join(file))),
+        Work::List { file, .. } | Work::Commands { file } | Work::Weights { file }
+            if file.as_os_str() == "-" =>
+        {
+            used.push(("the job's list", "/dev/stdin".into()));
+        }
+        Work::List { file, .. } | Work::Commands { file } | Work::Weights { file } => {
+            used.push(("the job's list", at.join(file)))
+        }
+        Work::Pieces { files, .. } => {
+            used.extend(files.iter().map(|file| ("the job's input", at.join(file))))
+        }
+        Work::Plain => {}
+    }
+    used.extend(program::others(job, ranks_at).map(|path| ("the program that the job runs", path)));
+    used.extend(view.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
+    used.extend(streams(&job.options.streams, ranks_at));
+    used
+}
+
+/// The files of a resumed job.
+pub fn used_again(record: &JobRecord, view: &View, at: &Path) -> Vec<Used> {
+    let mut used = vec![("the job's kernel", record.kernel.path.clone())];
+    used.extend(record.programs.iter().map(|file| ("the program that the job runs", file.path.clone())));
+    used.extend(record.domain.iter().map(|domain| ("the job's domain", domain.file.path.clone())));
+    used.extend(view.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
+    used.extend(streams(&record.options.streams, &record.cwd));
+    used
+}
+
+/// The files of the ranks' streams whose names have no placeholders.
+fn streams(streams: &StreamOptions, cwd: &Path) -> Vec<Used> {
+    let file = |name: &[u8]| (!name.contains(&b'%')).then(|| cwd.join(OsStr::from_bytes(name)));
+    let output = |to: &Option<OutputTo>| match to {
+        Some(OutputTo::File(name)) => file(name),
+        _ => None,
+    };
+    let input = match &streams.stdin {
+        InputFrom::File(name) => file(name),
+        InputFrom::Nowhere => None,
+        _ => Some(PathBuf::from("/dev/stdin")),
+    };
+    let input = input.map(|path| ("the ranks' standard input", path));
+    let outputs = [output(&streams.stdout), output(&streams.stderr)].into_iter().flatten();
+    input.into_iter().chain(outputs.map(|path| ("the ranks' output", path))).collect()
+}

@@ -1,0 +1,158 @@
+//! From a checked command line to a job that can run: its subtasks, its directory, its starter.
+
+mod auto_cores;
+mod broadcast;
+mod claim;
+pub mod cluster;
+mod descriptors;
+mod draft;
+mod edited;
+mod error;
+mod fit;
+mod interpreter;
+mod items;
+pub mod kernel;
+pub mod learned;
+mod machine;
+mod merge_target;
+mod mpi;
+mod new;
+mod offer;
+mod outputs;
+mod past;
+mod place_of_files;
+pub mod plan;
+mod program;
+mod resume;
+mod same_job;
+mod stdin;
+pub mod step;
+mod work;
+
+pub use claim::Claimed;
+pub use error::SetupError;
+pub use machine::{Crew, Machine};
+pub use mpi::gather::Gatherer;
+pub use mpi::{find_parts, timeout_of};
+pub use new::{Planned, new, plan_only};
+pub use offer::Offer;
+pub use outputs::begin_outputs;
+pub use past::read_account;
+pub use place_of_files::{cache_directory, default_directory, state_directory};
+pub use resume::{Changes, Resumption, resume};
+pub use same_job::check_same_job;
+pub use stdin::is_missed as is_stdin_missed;
+
+use super::request::{Verbosity, View};
+use dc_client::report::Account;
+use dc_domain::file::DomainFile;
+use dc_model::Limits;
+use dc_model::job::{GangLauncher, JobRecord, RunInputs, Source};
+use dc_model::wire::Hello;
+use dc_spool::journal::Writer;
+use dc_spool::spool::Spool;
+use dcsched_core::cost::CostModel;
+use dcsched_core::job::Job;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+/// dcrun's own working directory, environment and limits.
+#[derive(Clone, Debug)]
+pub struct Surroundings {
+    pub cwd: PathBuf,
+    /// Its environment, before anything was added.
+    pub vars: Vec<(OsString, OsString)>,
+    /// Its limits and its umask.
+    pub limits: Limits,
+}
+
+impl Surroundings {
+    pub fn now() -> Result<Self, SetupError> {
+        let cwd = std::env::current_dir().map_err(SetupError::NoDirectory)?;
+        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dc_host::limits::own() })
+    }
+
+    #[must_use]
+    pub fn var(&self, name: &str) -> Option<&OsStr> {
+        self.vars.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_os_str())
+    }
+}
+
+/// What a run of a job needs on either back end.
+#[derive(Debug)]
+pub struct Prepared {
+    pub record: JobRecord,
+    pub inputs: RunInputs,
+    /// The domain, where results are merged onto its grid.
+    pub domain: Option<DomainFile>,
+    pub outlook: Outlook,
+    /// Figures of its earlier runs for the report.
+    pub account: Account,
+    /// Whether its subtasks have costs of their own.
+    pub has_costs: bool,
+    /// Bytes of standard input that are kept for another attempt.
+    pub stdin_kept_bytes: u64,
+    /// Lines for the user before anything runs.
+    pub warnings: Vec<String>,
+}
+
+/// What is expected of a run.
+#[derive(Debug, Default)]
+pub struct Outlook {
+    /// Its plan, if that is to be shown.
+    pub plan: Option<plan::Plan>,
+    /// What is known of its kernel, and where its new times are stored.
+    pub learning: Option<learned::Learning>,
+    /// Predicted time to its end, in ns.
+    pub predicted_ns: Option<u64>,
+}
+
+impl Outlook {
+    /// The times that a run may count on from its first subtask.
+    #[must_use]
+    pub fn seed(&self) -> CostModel {
+        self.learning.as_ref().map(learned::Learning::seed).unwrap_or_default()
+    }
+}
+
+/// A job's own directory, with its journal.
+#[derive(Debug)]
+pub struct Home {
+    pub spool: Spool,
+    pub writer: Writer,
+}
+
+/// A job that can run on this machine.
+#[derive(Debug)]
+pub struct Ready {
+    pub prepared: Prepared,
+    pub job: Job,
+    pub home: Home,
+    /// Its starter, and the first message to it.
+    pub crew: Crew,
+    pub hello: Hello,
+    /// Whether the user named the directory.
+    pub named_spool: bool,
+    /// Which CPUs it uses, and who else does.
+    pub claimed: Claimed,
+}
+
+/// The MPIs on this machine, and what the kernel was recognised as.
+pub fn mpi_list(kernel: Option<&OsStr>, at: &Surroundings) -> Result<Vec<String>, SetupError> {
+    let program = kernel.map(|name| kernel::find(name, at.var("PATH"), &at.cwd)).transpose()?;
+    Ok(mpi::list(program.as_deref(), at))
+}
+
+/// What this process adds to the job record.
+fn inputs(record: &JobRecord, view: &View, launcher: Option<&mpi::Launcher>, stdin: Source) -> RunInputs {
+    RunInputs {
+        launcher: launcher.map(|launcher| GangLauncher {
+            family: launcher.family,
+            path: launcher.path.as_os_str().as_bytes().to_vec(),
+            timeout_ms: u64::try_from(launcher.timeout.as_millis()).unwrap_or(u64::MAX),
+            verbose: view.verbosity == Verbosity::Verbose,
+        }),
+        ..dc_client::run_inputs(record, stdin)
+    }
+}

@@ -1,0 +1,422 @@
+//! MPI kernels: recognised, and given a launcher or refused. A recognised one is never started as N separate
+//! programs, unless the user says so.
+
+mod elf;
+pub mod gather;
+mod launcher;
+mod libraries;
+mod programs;
+mod protection;
+mod recognise;
+mod room;
+mod shell_variables;
+mod wrapped;
+
+use super::{SetupError, Surroundings, kernel};
+use crate::error::Error;
+use crate::run::request::{Mpi, NewJob, Part, Work, split_parts};
+use dc_host::draw::amount::{count, counted};
+use dc_model::job::NodeMpi;
+use dc_model::{MpiFamily, exit, size};
+pub use programs::make as make_programs;
+pub use protection::FileProtection;
+use recognise::{Kind, recognise};
+pub use room::check_gang;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use thiserror::Error;
+
+const PMIX: &str = "libpmix.so.2";
+/// How long all ranks may take to be there, unless `DC_MPI_TIMEOUT` says another.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest `DC_MPI_TIMEOUT`, in seconds.
+const TIMEOUT_S_MAX: u64 = 86_400;
+
+/// Why an MPI kernel cannot be run.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum MpiError {
+    /// Its launcher is not there.
+    #[error(
+        "{kernel} is an MPI program ({by}: {}), and its launcher {} is not on PATH: install {}, or add it to PATH; \
+         --mpi=none starts N programs that know nothing of each other",
+        family.name(), wanted(*family), package(*family)
+    )]
+    NoLauncher {
+        /// The kernel, escaped.
+        kernel: String,
+        by: String,
+        family: MpiFamily,
+    },
+    #[error(
+        "--mpi=exec: neither mpirun.openmpi nor mpiexec.hydra nor an mpirun of these is on PATH: install {} or {}",
+        package(MpiFamily::OpenMpi),
+        package(MpiFamily::Mpich)
+    )]
+    NoneAtAll,
+    /// An MPI that dc cannot launch.
+    #[error(
+        "{kernel} is an MPI program ({by}), of an MPI that dc does not know: --mpi=native works if it speaks PMI-1 or PMIx, \
+         --mpi=exec:openmpi or --mpi=exec:mpich if that launcher starts it; --mpi=none starts N programs that know nothing \
+         of each other"
+    )]
+    Foreign {
+        /// The kernel, escaped.
+        kernel: String,
+        by: String,
+    },
+    /// Its ranks would not all run at once.
+    #[error(
+        "an MPI job of {}{} needs {} cores at once, but this process may use \
+         {allowed}; ask for fewer with -n or -c, or let ranks share cores with --oversubscribe",
+        counted(u64::from(*ranks), "rank", "ranks"),
+        cores.map_or(String::new(), |cores| format!(" with {} each", counted(u64::from(cores), "core", "cores"))),
+        count(*needed)
+    )]
+    Cores {
+        ranks: u32,
+        /// Of each rank, where all have as many.
+        cores: Option<u32>,
+        needed: u64,
+        allowed: usize,
+    },
+    /// Programs of different MPIs.
+    #[error(
+        "{first} is a program of {}, and {other} of {}: one job cannot mix MPI libraries; build both with the same",
+        families[0].name(), families[1].name()
+    )]
+    Mixed {
+        /// Two of the programs, escaped.
+        first: String,
+        other: String,
+        families: [MpiFamily; 2],
+    },
+    #[error("--domain {path}: the domain of a program after `:` must be a regular file; write it into one")]
+    LaterDomain { path: String },
+    #[error(
+        "-N {nodes}: {ranks} ranks do not fit on so many nodes like this machine, with work for each; change -N or -n"
+    )]
+    Nodes { nodes: u32, ranks: u32 },
+    /// The memory of all ranks together.
+    #[error(
+        "the {ranks} ranks of an MPI job run at once, and with {} of memory do not fit together on a node \
+         that has {}; ask for less with --mem, or for fewer with -n",
+        size::shown(*wanted), size::shown(*node >> 20 << 20)
+    )]
+    Memory {
+        ranks: u32,
+        /// What all of them need, in bytes.
+        wanted: u64,
+        /// What they may have, in bytes.
+        node: u64,
+    },
+    /// Numbered CPUs that do not suffice for all ranks.
+    #[error(
+        "the {ranks} ranks of an MPI job run at once: --bind must give each of them CPUs of its own; name more, or let \
+         ranks share them with --oversubscribe"
+    )]
+    Bind { ranks: u32 },
+    #[error(
+        "an MPI job of {ranks} ranks has only {} with cells: each rank needs one; give -n {subtasks}",
+        counted(*subtasks as u64, "subtask", "subtasks")
+    )]
+    IdleRanks { ranks: u32, subtasks: usize },
+    /// `DC_MPI_TIMEOUT` that is no number.
+    #[error("DC_MPI_TIMEOUT={}: not a number of seconds from 1 to {TIMEOUT_S_MAX}", given.escape_debug())]
+    Timeout { given: String },
+}
+
+impl MpiError {
+    #[must_use]
+    pub fn status(&self) -> u8 {
+        match self {
+            Self::NoLauncher { .. } | Self::NoneAtAll => exit::NOT_FOUND,
+            _ => exit::DC_ERROR,
+        }
+    }
+}
+
+fn wanted(family: MpiFamily) -> &'static str {
+    match family {
+        MpiFamily::OpenMpi => "mpirun.openmpi (or an mpirun of Open MPI)",
+        _ => "mpiexec.hydra (or an mpiexec of MPICH)",
+    }
+}
+
+/// The Debian package of this MPI.
+fn package(family: MpiFamily) -> &'static str {
+    match family {
+        MpiFamily::OpenMpi => "openmpi-bin",
+        _ => "mpich",
+    }
+}
+
+/// How an MPI job's ranks are launched.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Launcher {
+    pub family: MpiFamily,
+    /// Its file. Where dc launches the ranks itself: the libpmix of their MPI, or empty.
+    pub path: PathBuf,
+    /// How long all ranks may take to be there.
+    pub timeout: Duration,
+}
+
+/// How a kernel is run.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Decision {
+    /// Its launcher; `None`: it is run like any other program.
+    pub launcher: Option<Launcher>,
+    /// A line for the user.
+    pub warning: Option<String>,
+    /// The kernel is known not to spawn.
+    cannot_spawn: bool,
+    pub protection: FileProtection,
+}
+
+impl Decision {
+    #[must_use]
+    pub fn for_nodes(&self, job: &NewJob, ranks: u32) -> NodeMpi {
+        match self.launcher {
+            Some(_) if self.cannot_spawn && job.parts.is_empty() => NodeMpi::WithoutSpawn,
+            Some(_) if job.options.oversubscribe => NodeMpi::Oversubscribed,
+            None if job.mpi == Mpi::Auto && self.warning.is_none() && ranks > 1 => NodeMpi::Unexpected,
+            _ => NodeMpi::Nothing,
+        }
+    }
+}
+
+/// Decides how a job's kernel is run. `behind`: the program that the kernel runs; `cwd`: the ranks'
+/// directory.
+pub fn decide_job(
+    job: &NewJob,
+    program: &Path,
+    behind: Option<&Path>,
+    at: &Surroundings,
+    cwd: &Path,
+) -> Result<Decision, MpiError> {
+    let mut decision = decide_command(job, program, at, cwd)?;
+    let is_alone = job.work == Work::Plain && job.ranks.unwrap_or(1) == 1;
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
+    let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
+    let wrapped = std::cell::LazyCell::new(|| wrapped::find(&job.kernel, &scripts, paths));
+    if decision == Decision::default() && job.mpi == Mpi::Auto && !is_alone {
+        decision.warning = wrapped.as_ref().map(|wrapped| {
+            format!(
+                "{} is an MPI program ({}), and each of its ranks is rank 0 of 1 here: --mpi=native starts them as one MPI \
+                 job, --mpi=none says that they are meant to be alone",
+                wrapped.program.escape_debug(),
+                wrapped.by
+            )
+        });
+    }
+    let is_mpi = decision.launcher.is_some();
+    decision.protection = protection::decide(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
+    Ok(decision)
+}
+
+/// Whether a job of `--commands` protects its files. `cwd`: the ranks' directory.
+pub fn protection_of_commands(
+    job: &NewJob,
+    commands: &dc_model::job::Subtasks,
+    at: &Surroundings,
+    cwd: &Path,
+) -> FileProtection {
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
+    protection::decide_commands(job, commands, paths)
+}
+
+/// Finds the programs of an MPI job with several: `:` begins another one, as for mpirun. For any other kernel it is an
+/// argument. A plan takes programs that are not there yet.
+pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<(), Error> {
+    let find = |name: &OsString| kernel::find(name, at.var("PATH"), &at.cwd);
+    let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
+    // If it is missing, or cannot be run, that is reported later.
+    let first = find(first).unwrap_or_default();
+    let decided = decide_command(job, &first, at, &at.cwd);
+    if !decided.is_ok_and(|decision| decision.launcher.is_some()) {
+        return Ok(());
+    }
+    split_parts(job)?;
+    for part in &mut job.parts {
+        if let Work::Domain { file, .. } = &mut part.work {
+            *file = at.cwd.join(&file);
+            if file.metadata().is_ok_and(|meta| !meta.is_file()) {
+                let path = file.to_string_lossy().escape_debug().to_string();
+                return Err(SetupError::from(MpiError::LaterDomain { path }).into());
+            }
+        }
+        let name = &part.kernel[0];
+        kernel::check_arguments(&part.kernel[1..]).map_err(SetupError::from)?;
+        part.file = match find(name) {
+            Err(_) if is_plan => at.cwd.join(name),
+            found => found.map_err(SetupError::from)?,
+        };
+    }
+    check_one_mpi(&first, &job.parts, at).map_err(SetupError::from)?;
+    Ok(())
+}
+
+/// Programs of MPICH and of Open MPI would wait for each other for ever.
+fn check_one_mpi(first: &Path, parts: &[Part], at: &Surroundings) -> Result<(), MpiError> {
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let files = std::iter::once(first).chain(parts.iter().map(|part| &*part.file));
+    let known = files.filter_map(|file| match recognise(file, &library_path) {
+        Kind::Mpi { family: family @ (MpiFamily::Mpich | MpiFamily::OpenMpi), .. } => Some((file, family)),
+        _ => None,
+    });
+    let known: Vec<_> = known.collect();
+    let shown = |file: &Path| file.to_string_lossy().escape_debug().to_string();
+    match known.windows(2).find(|pair| pair[0].1 != pair[1].1) {
+        Some(pair) => Err(MpiError::Mixed {
+            first: shown(pair[0].0),
+            other: shown(pair[1].0),
+            families: [pair[0].1, pair[1].1],
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Decides by the kernel's file, or by the program that it runs if it is a known wrapper.
+pub fn decide_command(
+    job: &NewJob,
+    kernel: &Path,
+    at: &Surroundings,
+    cwd: &Path,
+) -> Result<Decision, MpiError> {
+    let (argv, program) = wrapped::unwrap(&job.kernel, kernel, at.var("PATH"), cwd);
+    let asked = if job.mpi == Mpi::Auto && wrapped::runs_mpi4py(argv) { Mpi::Native } else { job.mpi };
+    decide(asked, &program, at)
+}
+
+/// Decides how a kernel is run, by its own file.
+///
+/// # Errors
+/// When it is an MPI program and cannot be run as one.
+fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, MpiError> {
+    let kernel = || program.to_string_lossy().escape_debug().to_string();
+    let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
+    let places = launcher::Places { library: None, path: at.var("PATH"), cwd: &at.cwd };
+    let find = |family, by: String| {
+        let path = launcher::find(family, launcher::Places { library: kind.library(family), ..places });
+        path.map(|path| (family, path)).ok_or_else(|| MpiError::NoLauncher { kernel: kernel(), by, family })
+    };
+    let pmix = || own_pmix(program, &kind, at);
+    let (family, path) = match (asked, kind.clone()) {
+        (Mpi::Auto, Kind::Plain) => return Ok(Decision::default()),
+        (Mpi::None, Kind::Plain) => return Ok(Decision::default()),
+        (Mpi::None, Kind::Mpi { by, .. } | Kind::Foreign { by }) => {
+            let warning = format!(
+                "{} is an MPI program ({by}): with --mpi=none its ranks know nothing of each other",
+                kernel()
+            );
+            return Ok(Decision { warning: Some(warning), ..Decision::default() });
+        }
+        (Mpi::Native | Mpi::Auto, Kind::Mpi { family: MpiFamily::Mpich, .. }) => {
+            (MpiFamily::Pmi, PathBuf::new())
+        }
+        (Mpi::Native, _) | (Mpi::Auto, Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
+            (MpiFamily::Pmix, pmix().unwrap_or_default())
+        }
+        (Mpi::Auto, Kind::Mpi { family: MpiFamily::OpenMpi, .. })
+            if pmix().is_some() || libraries::is_there(PMIX) =>
+        {
+            (MpiFamily::Pmix, pmix().unwrap_or_default())
+        }
+        (Mpi::Exec(None), Kind::Plain | Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
+            launcher::usual(places).ok_or(MpiError::NoneAtAll)?
+        }
+        (Mpi::Auto | Mpi::Exec(None), Kind::Mpi { family, by, .. }) => find(family, by)?,
+        (Mpi::Auto | Mpi::Exec(None), Kind::Foreign { by }) => {
+            return Err(MpiError::Foreign { kernel: kernel(), by });
+        }
+        (Mpi::Exec(Some(family)), _) => find(family, format!("--mpi=exec:{}", family.word()))?,
+    };
+    let cannot_spawn = asked == Mpi::Auto && recognise::cannot_spawn(program);
+    Ok(Decision {
+        launcher: Some(Launcher { family, path, timeout: timeout(at)? }),
+        cannot_spawn,
+        ..Decision::default()
+    })
+}
+
+/// How the tasks of a step find each other, and whether their program is known to use MPI.
+pub fn of_step(
+    argv: &[OsString],
+    kernel: &Path,
+    at: &Surroundings,
+    cwd: &Path,
+) -> Result<(Launcher, bool), MpiError> {
+    let (argv, program) = wrapped::unwrap(argv, kernel, at.var("PATH"), cwd);
+    let kind = recognise(&program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
+    let (family, path) = match kind {
+        Kind::Mpi { family: MpiFamily::Mpich, .. } => (MpiFamily::Pmi, None),
+        _ => (MpiFamily::Pmix, own_pmix(&program, &kind, at)),
+    };
+    let is_mpi = !matches!(kind, Kind::Plain) || wrapped::runs_mpi4py(argv);
+    Ok((Launcher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
+}
+
+/// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.
+fn own_pmix(program: &Path, kind: &Kind, at: &Surroundings) -> Option<PathBuf> {
+    let Kind::Mpi { library, .. } = kind else { return None };
+    let beside = library.as_ref().map(|library| library.with_file_name(PMIX)).filter(|file| file.exists());
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    beside.or_else(|| recognise::needed(program, PMIX, &library_path)).map(|file| at.cwd.join(file))
+}
+
+/// The launcher of a resumed job.
+pub fn again(family: MpiFamily, program: &Path, at: &Surroundings) -> Result<Launcher, MpiError> {
+    if family.is_native() {
+        let path =
+            decide(Mpi::Native, program, at)?.launcher.map(|launcher| launcher.path).unwrap_or_default();
+        return Ok(Launcher { family, path, timeout: timeout(at)? });
+    }
+    decide(Mpi::Exec(Some(family)), program, at)?.launcher.ok_or(MpiError::NoneAtAll)
+}
+
+fn timeout(at: &Surroundings) -> Result<Duration, MpiError> {
+    timeout_of(at.var("DC_MPI_TIMEOUT"))
+}
+
+/// The time that a value of `DC_MPI_TIMEOUT` stands for.
+pub fn timeout_of(given: Option<&OsStr>) -> Result<Duration, MpiError> {
+    let Some(given) = given.filter(|given| !given.is_empty()) else { return Ok(TIMEOUT) };
+    let seconds = given.to_str().and_then(|text| text.parse().ok());
+    match seconds.filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds)) {
+        Some(seconds) => Ok(Duration::from_secs(seconds)),
+        None => Err(MpiError::Timeout { given: given.to_string_lossy().into_owned() }),
+    }
+}
+
+/// The lines of `--mpi=list`: the MPIs on this machine, and what the kernel was recognised as.
+#[must_use]
+pub fn list(program: Option<&Path>, at: &Surroundings) -> Vec<String> {
+    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
+    let kind = program.map(|program| recognise(program, &library_path));
+    let mut lines: Vec<String> = MpiFamily::WITH_LAUNCHER
+        .into_iter()
+        .map(|family| {
+            let library = kind.as_ref().and_then(|kind| kind.library(family));
+            let path =
+                launcher::find(family, launcher::Places { library, path: at.var("PATH"), cwd: &at.cwd });
+            let found = path.map_or_else(
+                || format!("not found (install {})", package(family)),
+                |path| path.to_string_lossy().escape_debug().to_string(),
+            );
+            format!("exec:{}  {}: {found}", family.word(), family.name())
+        })
+        .collect();
+    lines.insert(0, "native  dc itself".to_owned());
+    lines.push("none  every rank a program of its own".to_owned());
+    if let (Some(program), Some(kind)) = (program, kind) {
+        let shown = program.to_string_lossy().escape_debug().to_string();
+        lines.push(match kind {
+            Kind::Plain => format!("{shown} is not recognised as an MPI program"),
+            Kind::Mpi { family, by, .. } => format!("{shown} is an MPI program ({by}: {})", family.name()),
+            Kind::Foreign { by } => format!("{shown} is an MPI program ({by}) that dc cannot launch"),
+        });
+    }
+    lines
+}

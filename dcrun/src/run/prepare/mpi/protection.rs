@@ -1,0 +1,88 @@
+//! Whether a job protects its files from restarts: it runs an MPI program that shows no sign of using dc, and the user
+//! has not asked for restarts. A use of dc that no file shows is noticed when the kernel runs.
+
+use super::elf::{defines, facts};
+use super::wrapped::{self, Paths};
+use crate::run::request::{Mpi, NewJob, Work};
+use dc_model::job::Subtasks;
+use object::ReadCache;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// A program that has dc's library linked in defines one of these.
+const FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
+/// Beside `dcspool`, these show a script that may have checkpoints: by that command, or by the Python module.
+const CHECKPOINT_WORDS: [&str; 3] = ["save", "restore", "import"];
+/// The commands of a list are searched until this many bytes of them are read.
+const COMMAND_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum FileProtection {
+    #[default]
+    Never,
+    /// No file shows an MPI program: the nodes watch for a launcher.
+    AfterLauncher,
+    Always,
+}
+
+/// `argv`: the command that is searched. `scripts`: the kernel's file, and that of the program that it is given.
+/// `is_mpi`: its ranks are one MPI job. `wraps_mpi`: whether these name an MPI program.
+pub fn decide(
+    job: &NewJob,
+    argv: &[OsString],
+    scripts: &[&Path],
+    is_mpi: bool,
+    wraps_mpi: impl Fn() -> bool,
+    paths: Paths<'_>,
+) -> FileProtection {
+    // The kernel of a domain reads its block from dc, and workers and filters write answers only.
+    let is_any_program = matches!(job.work, Work::Plain | Work::List { .. } | Work::Commands { .. });
+    let may_wrap_mpi = is_any_program && job.mpi == Mpi::Auto && job.options.items.is_none();
+    if job.wants_restarts || !is_mpi && !may_wrap_mpi {
+        return FileProtection::Never;
+    }
+    let words = wrapped::words(argv, scripts, paths).unwrap_or_default();
+    let starts_mpi = || {
+        let first = argv.first().map(|name| name.to_string_lossy().into_owned());
+        first.iter().chain(&words).any(|word| wrapped::is_launcher(word)) || !words.is_empty() && wraps_mpi()
+    };
+    let links_library = || {
+        let named = words.iter().filter(|word| word.contains('/'));
+        let mut named = named.filter_map(|word| wrapped::program(word, scripts, paths));
+        scripts.iter().copied().chain(job.parts.iter().map(|part| &*part.file)).any(links_dc)
+            || named.any(|file| links_dc(&file))
+    };
+    let names_dcspool = words.iter().any(|word| Path::new(word).ends_with("dcspool"));
+    if names_dcspool && words.iter().any(|word| CHECKPOINT_WORDS.contains(&&**word)) {
+        return FileProtection::Never;
+    }
+    // A script that only hands over the result, as `lmp && dcspool result`, starts its program from the beginning.
+    let has_results = !job.options.merges.is_empty() && !job.options.streams.result_stdout;
+    let is_unaware = if names_dcspool { starts_mpi() } else { !has_results && (is_mpi || starts_mpi()) };
+    match is_unaware {
+        true if !links_library() => FileProtection::Always,
+        false if !is_mpi => FileProtection::AfterLauncher,
+        _ => FileProtection::Never,
+    }
+}
+
+/// The same for the lines of `--commands`. One line that runs such a program protects all.
+pub fn decide_commands(job: &NewJob, commands: &Subtasks, paths: Paths<'_>) -> FileProtection {
+    let mut bytes = 0;
+    let lines = commands.iter().flat_map(|command| command.args.iter()).take_while(|line| {
+        let is_read = bytes < COMMAND_BYTES_MAX;
+        bytes += line.len();
+        is_read
+    });
+    let argv: Vec<_> =
+        job.kernel.iter().cloned().chain(lines.map(|line| OsStr::from_bytes(line).into())).collect();
+    decide(job, &argv, &[], false, || wrapped::find(&argv, &[], paths).is_some(), paths)
+}
+
+fn links_dc(program: &Path) -> bool {
+    let Ok(data) = File::open(program).map(ReadCache::new) else { return false };
+    facts(&data).is_some_and(|own| own.needed.iter().any(|name| name.starts_with("libdcspool.so")))
+        || defines(&data, &FUNCTIONS).is_some()
+}

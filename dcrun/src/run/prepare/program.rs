@@ -1,0 +1,121 @@
+//! The program that the kernel is given to run, where the kernel is an interpreter or a wrapper: m.py in `python3 m.py`,
+//! ./ocean in `nice ./ocean`. What a job computes depends on it as much as on the kernel's own file.
+
+use crate::run::request::{NewJob, Part, Work};
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Interpreters, without version, and the letter of the option that takes code instead of a file.
+const INTERPRETERS: &[(&str, u8)] = &[
+    ("python", b'c'),
+    ("pypy", b'c'),
+    ("sh", b'c'),
+    ("bash", b'c'),
+    ("dash", b'c'),
+    ("ksh", b'c'),
+    ("zsh", b'c'),
+    ("fish", b'c'),
+    ("perl", b'e'),
+    ("ruby", b'e'),
+    ("Rscript", b'e'),
+    ("julia", b'e'),
+    ("node", b'e'),
+    ("lua", b'e'),
+    ("octave", 0),
+    ("tclsh", 0),
+    ("php", b'r'),
+    ("java", 0),
+    ("gnuplot", b'e'),
+    ("awk", 0),
+    ("gawk", 0),
+    ("mawk", 0),
+];
+
+/// The first bytes of an executable file: of a script, and of an ELF file.
+const MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
+
+/// What ranks run besides the kernel: what that is given to run, and the other programs of an MPI job with
+/// their domains.
+pub fn others(job: &NewJob, cwd: &Path) -> impl Iterator<Item = PathBuf> {
+    let of_part = |part: &Part| {
+        let domain = if let Work::Domain { file, .. } = &part.work { Some(file.clone()) } else { None };
+        [Some(part.file.clone()), find(&part.kernel, cwd), domain]
+    };
+    find(&job.kernel, cwd).into_iter().chain(job.parts.iter().flat_map(of_part).flatten())
+}
+
+/// The first argument that names a file, if it is run: by an interpreter any file is, by other programs a script or an
+/// executable. Relative names count from `cwd`.
+pub fn find(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
+    let mut code_letter = interpreter(argv.first()?);
+    for arg in argv.get(1..).unwrap_or_default() {
+        if code_letter.is_some_and(|letter| takes_code(arg, letter)) {
+            return None;
+        }
+        let path = cwd.join(arg);
+        if path.is_file() {
+            return (code_letter.is_some() || is_executable(&path)).then_some(path);
+        }
+        code_letter = code_letter.or_else(|| interpreter(arg));
+    }
+    None
+}
+
+/// The letter of an interpreter's option for code; `None` for any other program.
+fn interpreter(name: &OsStr) -> Option<u8> {
+    let name = Path::new(name).file_name()?.to_str()?;
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.' || c == '-');
+    INTERPRETERS.iter().find(|(known, _)| *known == stem).map(|(_, letter)| *letter)
+}
+
+/// `-c CODE`, also as the last of several letters such as `-lc`; and Python's `-m MODULE`.
+fn takes_code(arg: &OsStr, letter: u8) -> bool {
+    let bytes = arg.as_bytes();
+    bytes.len() > 1
+        && bytes[0] == b'-'
+        && bytes[1] != b'-'
+        && (bytes.last() == Some(&letter) || bytes == b"-m")
+}
+
+fn is_executable(path: &Path) -> bool {
+    let mut start = [0; 4];
+    let read = File::open(path).and_then(|mut file| file.read(&mut start)).unwrap_or(0);
+    MAGICS.iter().any(|magic| start[..read].starts_with(magic))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_that_is_run_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, content) in [("m.py", "print()"), ("k", "#!/bin/sh\n"), ("data", "1 2 3")] {
+            std::fs::write(dir.path().join(name), content).unwrap();
+        }
+        let found = |line: &str| {
+            let argv: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            find(&argv, dir.path()).map(|path| path.strip_prefix(dir.path()).unwrap().display().to_string())
+        };
+        for (line, wanted) in [
+            ("python3 m.py data", Some("m.py")),
+            ("/opt/venv/bin/python3.11 -u -W ignore ./m.py", Some("m.py")),
+            ("env A=1 python3 m.py", Some("m.py")),
+            ("nice -n 5 ./k data", Some("k")),
+            ("bash -e data", Some("data")),
+            ("bash -lc ./k data", None),
+            ("python3 -m data m.py", None),
+            ("perl -ne 1 data", None),
+            ("cat data k", None),
+            ("./k", None),
+            ("python3", None),
+            ("python3 none.py", None),
+        ] {
+            assert_eq!(found(line).as_deref(), wanted, "{line}");
+        }
+        assert_eq!(find(&[], dir.path()), None);
+    }
+}

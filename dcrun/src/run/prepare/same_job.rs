@@ -1,0 +1,179 @@
+//! `--continue DIR` goes on only with the job that the command line describes.
+
+use super::resume::check_owner;
+use super::work::{Made, is_mesh, make};
+use super::{Machine, SetupError, Surroundings, find_parts, kernel};
+use crate::run::request::{NewJob, Work};
+use dc_domain::{Selection, file};
+use dc_model::args::Entry;
+use dc_model::job::{Items, JobRecord, MergeTarget, Subtasks};
+use dc_model::shell::quoted;
+use dc_spool::layout;
+use dc_spool::spool::Spool;
+use dc_sys::files::Dir;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// What differs, as the stored job has it, and as it was typed.
+type Difference = (&'static str, String, String);
+
+/// Refuses a stored job with another command, list, domain or merge target than `typed`. Numbers of ranks, and other
+/// options that change no result, may differ from run to run.
+pub fn check_same_job(
+    directory: &Path,
+    typed: &NewJob,
+    at: &Surroundings,
+    machine: &mut Machine,
+) -> Result<(), SetupError> {
+    let dir = at.cwd.join(directory);
+    check_owner(&dir)?;
+    // The resume reports a job that cannot be read.
+    let Some(record) = Dir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
+        return Ok(());
+    };
+    let difference = of_command(&record, typed, at, machine)
+        .or_else(|| of_domain(&record, typed, &at.cwd))
+        .or_else(|| of_items(&record, typed))
+        .or_else(|| of_merges(&record, typed, &at.cwd));
+    let Some((what, stored, typed)) = difference else { return Ok(()) };
+    // A job that still runs is reported as that.
+    Spool::resume(&dir)?;
+    Err(SetupError::OtherJob { dir, what, stored, typed })
+}
+
+fn of_command(
+    record: &JobRecord,
+    typed: &NewJob,
+    at: &Surroundings,
+    machine: &mut Machine,
+) -> Option<Difference> {
+    let mut job = typed.clone();
+    let made = find_parts(&mut job, at, false).ok().and_then(|()| subtasks(job, &at.cwd, machine));
+    // Words behind the shared ones are in the subtasks' arguments.
+    let shared = made.as_ref().map_or(record.argv.len(), |made| made.shared_words);
+    let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
+    let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
+    let is_same_program = words.first() == stored.first()
+        || kernel::find(typed.kernel.first()?, at.var("PATH"), &at.cwd)
+            .is_ok_and(|path| is_same_file(&path, &record.kernel.path));
+    if !is_same_program || words.get(1..shared) != stored.get(1..) {
+        return Some(("other arguments", line(&stored), line(&words)));
+    }
+    let made = made?;
+    let (old, new) = (arguments(&record.subtasks), arguments(&made.subtasks));
+    let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
+    let whole = |own: Option<&Vec<Entry<'_>>>| {
+        let Some(own) = own else { return "the end of the list".to_owned() };
+        let (mut variables, mut words) = (Vec::new(), stored.clone());
+        for entry in own {
+            match *entry {
+                Entry::Variable(variable) => variables.push(variable),
+                Entry::Argument(word) => words.push(word),
+                Entry::Program { .. } => {}
+            }
+        }
+        line(&[variables, words].concat())
+    };
+    Some(("other arguments for a subtask", whole(old.get(at)), whole(new.get(at))))
+}
+
+/// Subtasks with the arguments that this job would have; `None` if its list cannot be read again.
+fn subtasks(mut job: NewJob, cwd: &Path, machine: &mut Machine) -> Option<Made> {
+    match &job.work {
+        Work::List { file, .. } | Work::Commands { file } => {
+            let path = cwd.join(file);
+            (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
+        }
+        Work::Pieces { .. } => {}
+        Work::Plain | Work::Domain { .. } | Work::Weights { .. } => job.work = Work::Plain,
+    }
+    (job.options.cores, job.auto_cores) = (1, false);
+    job.parts.iter_mut().for_each(|part| (part.work, part.cores, part.auto_cores) = (Work::Plain, 1, false));
+    make(&job, cwd, &[], &mut || machine.topology()).ok()
+}
+
+/// The subtasks' own arguments and variables, without repetitions: those depend on the number of ranks.
+fn arguments(subtasks: &Subtasks) -> Vec<Vec<Entry<'_>>> {
+    // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
+    let counts = |entry: &Entry<'_>| match entry {
+        Entry::Program { .. } => false,
+        Entry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
+        Entry::Argument(_) => true,
+    };
+    let mut all: Vec<Vec<_>> =
+        subtasks.iter().map(|it| it.args.iter().map(Entry::from).filter(counts).collect()).collect();
+    all.dedup();
+    all
+}
+
+fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {
+    let Work::Domain { file, selection, .. } = &typed.work else { return None };
+    let path = cwd.join(file);
+    let named = |path: &Path, selection: &str| match selection {
+        "" => quoted(path),
+        _ => format!("{} ({})", quoted(path), selection.escape_debug()),
+    };
+    let given = named(&path, &selection.to_string());
+    let Some(stored) = &record.domain else { return Some(("another domain", "none".to_owned(), given)) };
+    let mesh = is_mesh(stored).then(|| file::origin(&stored.file.path));
+    let is_copy =
+        stored.file.path.ends_with(layout::DOMAIN) && stored.file.path.with_file_name(layout::JOB).exists();
+    let (old_path, old_selection) = match &mesh {
+        Some(Some(origin)) => (Some(&origin.path), &origin.selection),
+        // A mesh from a pipe.
+        Some(None) => return None,
+        None => ((!is_copy).then_some(&stored.file.path), &stored.selection),
+    };
+    // The stored selection names the variable that dcrun has found by itself.
+    let is_selected = |old: Selection| {
+        old == Selection {
+            variable: selection.variable.clone().or(old.variable.clone()),
+            ..selection.clone()
+        }
+    };
+    let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
+        && Selection::parse(old_selection).is_ok_and(is_selected);
+    (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+}
+
+/// The items themselves are compared with the log as they are read.
+fn of_items(record: &JobRecord, typed: &NewJob) -> Option<Difference> {
+    let words = |items: &Option<Items>| {
+        let Some(items) = items else { return "none".to_owned() };
+        let path = |path: &Option<PathBuf>| path.as_ref().map_or("-".to_owned(), quoted);
+        let frames = if items.is_framed { " --frames" } else { "" };
+        let unordered = if items.is_unordered { " --unordered" } else { "" };
+        format!("--items {}{frames}{unordered} --merge concat:{}", path(&items.input), path(&items.output))
+    };
+    let (stored, given) = (words(&record.options.items), words(&typed.options.items));
+    (stored != given).then_some(("other items", stored, given))
+}
+
+fn of_merges(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {
+    let target = |merge: &MergeTarget| match merge.kind {
+        kind if kind.is_command() => merge.path.clone(),
+        _ => cwd.join(&merge.path),
+    };
+    let (stored, given) = (&record.options.merges, &typed.options.merges);
+    let is_stored = |new: &MergeTarget| {
+        stored.iter().any(|old| old.kind == new.kind && is_same_file(&old.path, &target(new)))
+    };
+    let all = |merges: &[MergeTarget]| match merges {
+        [] => "none".to_owned(),
+        _ => merges.iter().map(|merge| quoted(&target(merge))).collect::<Vec<_>>().join(" "),
+    };
+    (!given.iter().all(is_stored)).then(|| ("another --merge", all(stored), all(given)))
+}
+
+/// A merge target need not exist, so its directory is resolved instead.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let real = |path: &Path| {
+        path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))
+    };
+    one == other || real(one).is_some_and(|one| Some(one) == real(other))
+}
+
+fn line(words: &[&[u8]]) -> String {
+    words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
+}

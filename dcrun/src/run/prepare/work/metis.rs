@@ -1,0 +1,124 @@
+//! Partitions a mesh by the METIS library, with the defaults of its `gpmetis`.
+//!
+//! Unsafe because it calls a C library by pointers.
+#![allow(unsafe_code)]
+
+use dc_domain::DomainError;
+use dc_domain::file::library::{LibraryDependency, Wanted};
+use dc_domain::mesh::Mesh;
+use nix::libc::{self, c_int, c_void};
+use std::os::fd::AsFd;
+use std::ptr::null_mut;
+
+const LIBRARY: Wanted = Wanted {
+    purpose: "splitting a mesh",
+    name: "libmetis",
+    versions: &[5, 0],
+    variable: "DC_METIS_LIBRARY",
+    install: "apt install libmetis5, dnf install metis, conda install metis",
+    // METIS 5.2 as its own makefile builds it.
+    dependency: Some(LibraryDependency {
+        name: "libGKlib",
+        versions: &[0],
+        signs: &["gk_", "libGKlib"],
+        remedy: "install GKlib beside it as a shared library (make config shared=1)",
+    }),
+};
+const OK: c_int = 1;
+const OPTIONS: usize = 40;
+/// METIS adds weights in its own integers.
+const SUM_MAX: u64 = 1 << 29;
+
+type List = *mut c_void;
+
+dc_domain::functions! {
+    struct Api {
+        METIS_SetDefaultOptions: unsafe extern "C" fn(List) -> c_int,
+        METIS_PartGraphKway:
+            unsafe extern "C" fn(List, List, List, List, List, List, List, List, List, List, List, List, List) -> c_int,
+    }
+}
+
+/// The part of each cell, from 0. `parts` is at most the number of effective cells, and each part gets one.
+pub fn partition(mesh: &Mesh, parts: u32) -> Result<Vec<u32>, DomainError> {
+    if parts == 1 {
+        return Ok(vec![0; mesh.weights.len()]);
+    }
+    let api = Api::load(&LIBRARY)?;
+    // The width of its integers is chosen when METIS is built, and shows in how many bytes the options take.
+    let mut options = [0i64; OPTIONS];
+    // SAFETY: there is room for the options in either width.
+    unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
+    let found =
+        if options[OPTIONS - 1] == 0 { run::<u32>(&api, mesh, parts) } else { run::<u64>(&api, mesh, parts) };
+    let failed =
+        || DomainError::Mesh(format!("METIS could not make {parts} parts of the mesh: it may lack memory"));
+    found.map(|part_of| without_empty(mesh, part_of, parts)).ok_or_else(failed)
+}
+
+/// `T` has the width of the library's integers.
+fn run<T: From<u32> + Into<u64>>(api: &Api, mesh: &Mesh, parts: u32) -> Option<Vec<u32>> {
+    let of = |numbers: &[u32]| numbers.iter().copied().map(T::from).collect::<Vec<T>>();
+    let mut lists = [
+        of(&[mesh.weights.len() as u32]),
+        of(&[1]),
+        of(&mesh.begins),
+        of(&mesh.neighbours),
+        of(&within_sum(&mesh.weights)),
+        of(&within_sum(&mesh.edge_weights)),
+        of(&[parts]),
+        of(&[0]),
+        of(&vec![0; mesh.weights.len()]),
+    ];
+    let [cells, kinds, begins, neighbours, weights, edges, count, cut, part_of] =
+        lists.each_mut().map(|list| if list.is_empty() { null_mut() } else { list.as_mut_ptr().cast() });
+    let none = null_mut();
+    // SAFETY: the lists have the lengths that METIS documents, and are a graph with each edge at both its ends.
+    let status = silently(|| unsafe {
+        (api.METIS_PartGraphKway)(
+            cells, kinds, begins, neighbours, weights, none, edges, count, none, none, none, cut, part_of,
+        )
+    });
+    let [.., part_of] = lists;
+    let part = |part: T| u32::try_from(part.into()).ok().filter(|part| *part < parts && status == OK);
+    part_of.into_iter().map(part).collect()
+}
+
+/// Weights in the same proportions whose sum METIS can hold.
+fn within_sum(weights: &[u32]) -> Vec<u32> {
+    let divisor = weights.iter().copied().map(u64::from).sum::<u64>().div_ceil(SUM_MAX).max(1);
+    weights.iter().map(|weight| u64::from(*weight).div_ceil(divisor) as u32).collect()
+}
+
+/// METIS prints remarks on standard output, where a plan goes.
+fn silently<T>(call: impl FnOnce() -> T) -> T {
+    let kept = std::io::stdout().as_fd().try_clone_to_owned();
+    if let (Ok(_), Ok(null)) = (&kept, std::fs::File::create("/dev/null")) {
+        let _ = nix::unistd::dup2_stdout(null);
+    }
+    let done = call();
+    // SAFETY: null means all of C's streams.
+    unsafe { libc::fflush(null_mut()) };
+    let _ = kept.map(nix::unistd::dup2_stdout);
+    done
+}
+
+/// With few cells for each part METIS leaves parts empty: each of these gets a cell of a part that has several.
+fn without_empty(mesh: &Mesh, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
+    let mut counts = vec![0u32; parts as usize];
+    let mut cells: Vec<usize> = (0..part_of.len()).filter(|cell| mesh.weights[*cell] > 0).collect();
+    cells.iter().for_each(|cell| counts[part_of[*cell] as usize] += 1);
+    let empty: Vec<u32> = (0..parts).filter(|part| counts[*part as usize] == 0).collect();
+    if empty.is_empty() {
+        return part_of;
+    }
+    // Each cell is ranked by the size of its part just before it is taken: the largest parts give first.
+    let mut ranks = vec![0; part_of.len()];
+    for cell in &cells {
+        let count = &mut counts[part_of[*cell] as usize];
+        ranks[*cell] = std::mem::replace(count, *count - 1);
+    }
+    cells.sort_by_key(|cell| std::cmp::Reverse(ranks[*cell]));
+    cells.into_iter().zip(empty).for_each(|(cell, part)| part_of[cell] = part);
+    part_of
+}

@@ -1,0 +1,95 @@
+//! `--pty`: a job of one rank that has a terminal (`dcd/starter/src/pty.rs`). dcrun's own terminal is in raw mode only while
+//! that rank runs, so Ctrl-C still ends the wait for cores.
+
+use super::cli::Cli;
+use super::request::RequestError;
+use dc_starter::ROLE_WORD;
+use dc_starter::pty::{WORD, keys_frames, window_frame};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// How often the window's size is checked.
+const LOOK_MS: u8 = 200;
+
+/// The process's terminal; `None` without `--pty`.
+static TERMINAL: Mutex<Option<Terminal>> = Mutex::new(None);
+
+struct Terminal {
+    /// The mode to restore.
+    mode: Termios,
+    /// The size that the rank was sent last.
+    window: Option<(u16, u16)>,
+}
+
+fn terminal() -> MutexGuard<'static, Option<Terminal>> {
+    TERMINAL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Replaces `--pty` by the options and the kernel that it stands for.
+pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
+    if !cli.pty || cli.kernel.is_empty() {
+        return Ok(cli);
+    }
+    if [&cli.ntasks, &cli.nodes].into_iter().flatten().any(|count| count != "1") {
+        return Err(RequestError::Pty("runs one rank: ask for its cores with -c"));
+    }
+    wrap(&mut cli.kernel, "")?;
+    cli.job_name.get_or_insert_with(|| "interactive".to_owned());
+    (cli.ntasks, cli.restarts) = (Some("1".to_owned()), Some("0".to_owned()));
+    (cli.input, cli.mpi) = (Some("0".into()), Some("none".to_owned()));
+    (cli.unbuffered, cli.after_dashes) = (true, true);
+    // Progress would be drawn into the program's screen.
+    cli.quiet |= !cli.verbose && io::stderr().is_terminal();
+    Ok(cli)
+}
+
+/// Makes a command run on a terminal that stands for this process's. `before`: shell commands that run first.
+pub fn wrap(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
+    let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
+    *terminal() = Some(Terminal { mode, window: None });
+    // The rank's parent is the starter, wherever the node has its program.
+    let line = format!("{before}exec /proc/$PPID/exe {ROLE_WORD} {WORD} \"$@\"");
+    command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
+    Ok(())
+}
+
+pub fn is_on() -> bool {
+    terminal().is_some()
+}
+
+/// Waits for typed keys or a new size of the window, and returns their frames; nothing at the end of the input.
+pub fn frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
+    let stdin = io::stdin();
+    let mut has_keys = false;
+    loop {
+        let size =
+            terminal_size::terminal_size_of(&stdin).map_or((0, 0), |(width, height)| (height.0, width.0));
+        match terminal().as_mut() {
+            None => return Ok(Vec::new()),
+            Some(terminal) if terminal.window != Some(size) => {
+                let mut raw = terminal.mode.clone();
+                cfmakeraw(&mut raw);
+                tcsetattr(&stdin, SetArg::TCSANOW, &raw)?;
+                terminal.window = Some(size);
+                return Ok(window_frame(size.0, size.1));
+            }
+            Some(_) => {}
+        }
+        if has_keys {
+            return Ok(keys_frames(&keys()?));
+        }
+        has_keys = poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], LOOK_MS) == Ok(1);
+    }
+}
+
+/// Gives the terminal its mode back.
+pub fn restore() {
+    if let Some(terminal) = terminal().take() {
+        // It fails if the terminal is gone.
+        let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &terminal.mode);
+    }
+}

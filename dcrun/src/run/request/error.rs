@@ -1,0 +1,268 @@
+//! What can be wrong with a command line beyond its grammar: one line each, with what to do about it.
+
+use dc_domain::SelectionError;
+use std::path::PathBuf;
+use thiserror::Error;
+
+/// Why a command line is refused. The status is always 125.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum RequestError {
+    #[error("{0}")]
+    Resources(String),
+    #[error("{0}")]
+    Cost(String),
+    #[error("{0}")]
+    Map(String),
+    #[error("{option} {}: wanted a factor from 1.1 to 100 without a unit, such as 1.5; or 1 for none", given.escape_debug())]
+    Factor { option: &'static str, given: String },
+    #[error("--retry-mem needs an amount to begin with: add --mem")]
+    RetryWithoutMemory,
+    #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
+    NoKernel,
+    #[error("--pty {0}")]
+    Pty(&'static str),
+    #[error(
+        "`:` begins another program of the MPI job, and none follows: as in dcrun -n 2 ./a : -n 1 ./b; after -- before the \
+         kernel, `:` is its argument"
+    )]
+    NoProgram,
+    /// An option after `:` that is no program's own.
+    #[error(
+        "{option} holds for the whole job, not for one program: give it before the first; after `:` there are -n, -c and --domain"
+    )]
+    OfWholeJob { option: String },
+    #[error(
+        "{option} and several programs (`:`) exclude each other: each rank has one subtask, whose cost comes from --domain or --weights"
+    )]
+    WithParts { option: &'static str },
+    #[error("-n 0 asks for no ranks at all; give 1 or more")]
+    ZeroRanks,
+    /// `-n` with a range that is none.
+    #[error("-n {}: not a range of ranks, the fewest first, as in 32-64", given.escape_debug())]
+    RankRange { given: String },
+    #[error("-c 0 asks for subtasks without a core; give 1 or more")]
+    ZeroCores,
+    #[error("--split 0 asks for no blocks at all; give 1 or more, or auto")]
+    ZeroBlocks,
+    /// `--split WxH` in another form.
+    #[error("--split {}: tiles are WxH, columns and rows, each from 1 to {}", given.escape_debug(), dc_domain::SIDE_MAX)]
+    NotTiles { given: String },
+    /// `--domain mask:` without a file.
+    #[error("--domain {prefix} names no file; give {prefix}FILE")]
+    NoDomainFile { prefix: &'static str },
+    /// What follows the name of the domain's file.
+    #[error("--domain {}: {why}", dc_sys::files::shown(given))]
+    Selection { given: PathBuf, why: SelectionError },
+    /// A value that is not a number in the valid range.
+    #[error("{option} {}: not a whole number from 1 to {max}", given.escape_debug())]
+    NotCount { option: &'static str, given: String, max: u32 },
+    /// `--restarts` that is no number.
+    #[error("--restarts {}: not a whole number from 0 to {max}", given.escape_debug())]
+    NotRestarts { given: String, max: u32 },
+    /// `--bind` in no known form.
+    #[error("--bind {}: {why}", given.escape_debug())]
+    Bind {
+        given: String,
+        /// What is wrong with it, and what is right.
+        why: String,
+    },
+    /// `-m` in no known form.
+    #[error("-m {}: {why}", given.escape_debug())]
+    Distribution {
+        given: String,
+        /// What is wrong with it, and what is right.
+        why: String,
+    },
+    /// An amount of memory in no known form.
+    #[error("{option} {}: {why}", given.escape_debug())]
+    Memory {
+        option: &'static str,
+        given: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A time in no known form.
+    #[error("{option} {}: {why}", given.escape_debug())]
+    Time {
+        option: &'static str,
+        given: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// `--mpi` in no known form.
+    #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, none or list", given.escape_debug())]
+    Mpi { given: String },
+    #[error("--gather {}: give auto, direct or mpi", given.escape_debug())]
+    Gather { given: String },
+    /// `--merge` of an unknown kind, or without a file.
+    #[error(
+        "--merge {}: give concat:FILE, table:FILE.csv, grid:FILE.npy, grid:FILE.nc, grid:FILE.raw, grid:FILE.pgm, \
+         sum:FILE.npy, mean:FILE.npy, min:FILE.npy, max:FILE.npy or exec:COMMAND",
+        given.escape_debug()
+    )]
+    MergeKind { given: String },
+    /// A format that dc does not write.
+    #[error("--merge {}: {what} is written as {formats}; merge into one of these and convert that", given.escape_debug())]
+    MergeFormat { given: String, what: &'static str, formats: &'static str },
+    #[error(
+        "--merge: '{}' is not a valid name for a variable, which has letters, digits and '_', and begins \
+         with a letter; several are given as u[m/s],v[m/s]",
+        name.escape_debug()
+    )]
+    MergeVariable { name: String },
+    /// `--partial` of a job that merges nothing.
+    #[error("--partial is for --merge; leave it out, or say what to merge into")]
+    PartialWithoutMerge,
+    #[error("{0}")]
+    Ticket(String),
+    #[error("--continue needs dcrun to keep running: leave out --detach")]
+    ContinueDetached,
+    #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
+    InputIsList,
+    /// Two merges into one file.
+    #[error("--merge is given twice with the file {}", dc_sys::files::shown(file))]
+    MergeTwice { file: std::path::PathBuf },
+    /// A grid without a domain to take its shape from.
+    #[error("--merge grid: needs --domain, whose shape the grid has")]
+    GridWithoutDomain,
+    /// A fill value that nothing would use.
+    #[error("--fill is for --merge grid: only; leave it out")]
+    FillWithoutGrid,
+    /// A fill value that is no number.
+    #[error("--fill {}: not a number", given.escape_debug())]
+    Fill { given: String },
+    /// A name that cannot be used.
+    #[error(
+        "-J {}: a job's name is 1 to {} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'",
+        given.escape_debug(), dc_lists::NAME_BYTES_MAX
+    )]
+    Name { given: String },
+    /// A file name's pattern that cannot be read.
+    #[error("{option} {}: {why}", given.escape_debug())]
+    Pattern {
+        option: &'static str,
+        given: String,
+        /// What is wrong with it.
+        why: dc_model::pattern::PatternError,
+    },
+    /// `-i` with the number of a rank that does not exist.
+    #[error("-i {}: there is no such rank; for a file of that name give ./{}", given.escape_debug(), given.escape_debug())]
+    InputRank { given: String },
+    /// Standard output as the result, and in a file.
+    #[error(
+        "--result stdout and -o exclude each other: standard output goes to one place; -e takes standard error"
+    )]
+    ResultIsNoFile,
+    /// Bytes onto a grid of numbers.
+    #[error("--result stdout gives bytes, and --merge grid: needs numbers; give --merge concat:FILE")]
+    ResultIsNoGrid,
+    /// An option that cannot be changed at a resume.
+    #[error("{option} cannot be given with --resume: the job goes on as it was started")]
+    FixedAtStart { option: &'static str },
+    #[error(
+        "the latest job here, {id}, has its files on a cluster's nodes: --resume with --hostfile needs a directory"
+    )]
+    ResumeOnHosts { id: u64 },
+    #[error("--resume takes no kernel: the job goes on with the one it was started with")]
+    KernelWithResume,
+    /// A plan of a run that has begun.
+    #[error("--plan and --resume exclude each other; dcspool ls shows where a job stands")]
+    PlanWithResume,
+    /// An option that has no effect on a plan.
+    #[error("{option} has no meaning with --plan, which runs nothing")]
+    MeaninglessWithPlan { option: &'static str },
+    #[error("--json and --plan=FORMAT exclude each other: --plan --json is the plan as JSON")]
+    JsonWithFormat,
+    /// `--restart-on` with an unknown word.
+    #[error(
+        "--restart-on {}: {} is none of signal, node, progress and exit; give some of them with commas between, or none",
+        given.escape_debug(), if word.is_empty() { "an empty word" } else { word }
+    )]
+    RestartOn {
+        given: String,
+        /// What is wrong in it.
+        word: String,
+    },
+    /// `-K` with something else than 0 or 1.
+    #[error("-K{}: give -K1 (the others are stopped, which is the default) or -K0 (they go on)", given.escape_debug())]
+    Kill { given: String },
+    /// `-K 1`, which srun does not take for `-K1` either.
+    #[error("-K {word}: write -K{word} without a space, or {word} is taken as the kernel")]
+    KillApart {
+        /// What looks like the value.
+        word: String,
+    },
+    #[error("-K1 excludes --keep-going and --partial")]
+    KillAndKeepGoing,
+    /// `--signal` in no known form.
+    #[error(
+        "--signal {}: give [B:]SIG[@SECONDS], as in USR1@60: a signal's name or number from 1 to {}, and 0 to {} seconds",
+        given.escape_debug(), super::failure::SIGNAL_MAX, super::failure::WARNING_S_MAX
+    )]
+    Signal { given: String },
+    /// `--signal` without a time limit.
+    #[error("--signal needs a time limit: give one with -t")]
+    SignalWithoutLimit,
+    /// `--signal` that would be due before the start.
+    #[error(
+        "--signal is due {seconds} s before the time limit, but the limit is too short for that: give a longer -t, or fewer seconds, as in USR1@5"
+    )]
+    SignalBeforeStart { seconds: u64 },
+    /// `DC_EXIT_ERROR` that is no status.
+    #[error("DC_EXIT_ERROR={}: not a number from 1 to 255", given.escape_debug())]
+    ExitError { given: String },
+    /// `-N` in no known form.
+    #[error("-N {}: give a number of nodes, or at least and at most, as in 2-4; ranks a node are --ntasks-per-node", given.escape_debug())]
+    Nodes { given: String },
+    /// An invalid list of hosts, or of other jobs.
+    #[error("{option} {}: {why}", given.escape_debug())]
+    Hosts {
+        option: &'static str,
+        given: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
+    ExportForExclude { given: String },
+    /// A job that is neither a number nor a uuid.
+    #[error("--attach {}: give a job's number, as dcqueue shows it, or its uuid", given.escape_debug())]
+    WhichJob { given: String },
+    #[error(
+        "{option} has no meaning with --attach: the job goes on as it was submitted; give --json, -l, -q or -v only"
+    )]
+    MeaninglessWithAttach { option: &'static str },
+    /// An option that needs a scheduler, where there is none.
+    #[error("{option} needs a scheduler, and none is named: set DC_SCHED, give --sched, or write a dc.toml")]
+    NeedsScheduler { option: &'static str },
+    #[error("-N {min}: there is one node here, this machine; ranks are -n, ranks a node --ntasks-per-node")]
+    OneNode { min: u32 },
+    /// A list of hosts that leaves this machine out.
+    #[error(
+        "{option}: this job runs on this machine alone, {host}, which the list leaves out; name a scheduler to run elsewhere"
+    )]
+    NotThisHost { option: &'static str, host: String },
+    /// More ranks than may be on the one node.
+    #[error(
+        "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not fit on one node; leave one of the two out"
+    )]
+    PerNode {
+        /// The most ranks on a node.
+        per_node: u32,
+        ranks: u32,
+    },
+    /// Unknown columns, or columns without a name.
+    #[error("--columns {}: wanted pairs such as cells=ncells,name=id; name, cells, cores, mem and args can \
+             be renamed", given.escape_debug())]
+    Columns { given: String },
+    #[error("{option} does not work with --items: {why}")]
+    NotWithItems { option: &'static str, why: &'static str },
+    /// A program beside a list of commands.
+    #[error("--commands takes no KERNEL: each line of the list is a command of its own")]
+    KernelWithCommands,
+    /// An option that has no effect on a report or a list of jobs.
+    #[error("{option} has no meaning with {what}, which runs nothing; give --json, -q or -v only")]
+    MeaninglessWithReport { option: &'static str, what: &'static str },
+    /// `DC_GRACE` that is no number.
+    #[error("DC_GRACE={}: not a number of seconds from 0 to {}", given.escape_debug(), super::GRACE_S_MAX)]
+    Grace { given: String },
+}

@@ -1,0 +1,136 @@
+//! Options about failures: what is retried, what stops the other ranks, which signal precedes the time limit.
+
+use super::RequestError;
+use crate::run::cli::Cli;
+use dc_model::RestartOn;
+use dc_model::job::{Growth, Warning};
+use std::ffi::OsStr;
+use std::time::Duration;
+
+/// Default time between the warning and the time limit, as in Slurm.
+const WARNING_BEFORE: Duration = Duration::from_secs(60);
+/// The longest such time, in seconds; as in Slurm.
+pub const WARNING_S_MAX: u64 = 65_535;
+pub const SIGNAL_MAX: u8 = 64;
+
+pub fn restart_on(given: Option<&str>) -> Result<RestartOn, RequestError> {
+    let Some(given) = given else { return Ok(RestartOn::default()) };
+    RestartOn::parse(given)
+        .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
+}
+
+/// The values of `--retry-mem` and `--retry-time`.
+pub fn growth(cli: &Cli) -> Result<Growth, RequestError> {
+    let factor = |option, given: &Option<String>, default| {
+        let Some(given) = given.clone() else { return Ok(default) };
+        let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
+        Growth::is_factor(permille).then_some(permille).ok_or(RequestError::Factor { option, given })
+    };
+    let growth = Growth {
+        mem_permille: factor("--retry-mem", &cli.retry_mem, Growth::default().mem_permille)?,
+        time_permille: factor("--retry-time", &cli.retry_time, Growth::default().time_permille)?,
+    };
+    // A list may have the amounts.
+    if growth.of_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
+        return Err(RequestError::RetryWithoutMemory);
+    }
+    Ok(growth)
+}
+
+/// Whether the others go on after a final failure: `--keep-going`, `--partial`, or `-K0` as srun has it.
+pub fn keep_going(cli: &Cli) -> Result<bool, RequestError> {
+    let keep_going = cli.keep_going || cli.partial;
+    let given = cli.kill_on_bad_exit.as_ref();
+    // `-K 1 kernel` runs a kernel named 1: srun reads it so as well, and it is a common mistake.
+    let first = cli.kernel.first().and_then(|word| word.to_str());
+    if let (Some(None), Some(word @ ("0" | "1"))) = (given, first) {
+        return Err(RequestError::KillApart { word: word.to_owned() });
+    }
+    match given.map(|value| value.as_deref().unwrap_or("1")) {
+        None => Ok(keep_going),
+        Some("0") => Ok(true),
+        Some("1") if keep_going => Err(RequestError::KillAndKeepGoing),
+        Some("1") => Ok(false),
+        Some(other) => Err(RequestError::Kill { given: other.to_owned() }),
+    }
+}
+
+/// The value of `--signal`: `[B:]SIG[@SECONDS]`.
+pub fn warning(given: &str) -> Result<Warning, RequestError> {
+    let bad = || RequestError::Signal { given: given.to_owned() };
+    let (leaders_only, rest) = match given.strip_prefix("B:") {
+        Some(rest) => (true, rest),
+        None => (false, given),
+    };
+    let (name, seconds) = rest.split_once('@').map_or((rest, None), |(name, s)| (name, Some(s)));
+    let before = match seconds {
+        None => WARNING_BEFORE,
+        Some(text) => match super::digits(text) {
+            Some(seconds) if seconds <= WARNING_S_MAX => Duration::from_secs(seconds),
+            _ => return Err(bad()),
+        },
+    };
+    let signal = dc_client::signal::parse(name).ok_or_else(bad)?;
+    Ok(Warning { signal, leaders_only, before_ms: before.as_millis() as u64 })
+}
+
+/// A warning needs a time limit, and must come after the start.
+pub fn check_warning(warning: Option<Warning>, limit: Option<Duration>) -> Result<(), RequestError> {
+    let Some(warning) = warning else { return Ok(()) };
+    let before = Duration::from_millis(warning.before_ms);
+    match limit {
+        None => Err(RequestError::SignalWithoutLimit),
+        Some(limit) if limit <= before => Err(RequestError::SignalBeforeStart { seconds: before.as_secs() }),
+        Some(_) => Ok(()),
+    }
+}
+
+pub fn check_exit_error(given: Option<&OsStr>) -> Result<(), RequestError> {
+    match given {
+        Some(given) if crate::error::exit_error(given).is_none() => {
+            Err(RequestError::ExitError { given: given.to_string_lossy().into_owned() })
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_model::Cause;
+
+    #[test]
+    fn signals_are_read_as_people_write_them() {
+        for (text, signal, leaders_only, before_ms) in [
+            ("USR1@60", 10, false, 60_000),
+            ("SIGUSR1", 10, false, 60_000),
+            ("usr2@0", 12, false, 0),
+            ("10@5", 10, false, 5000),
+            ("B:TERM@65535", 15, true, 65_535_000),
+            ("34@1", 34, false, 1000),
+        ] {
+            let wanted = Warning { signal, leaders_only, before_ms };
+            assert_eq!(warning(text), Ok(wanted), "{text}");
+        }
+        for text in ["", "@60", "USR3@60", "0@1", "65@1", "USR1@", "USR1@1m", "USR1@65536", "R:USR1", "B:"] {
+            assert_eq!(warning(text), Err(RequestError::Signal { given: text.to_owned() }), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_warning_comes_between_start_and_limit() {
+        let warning = warning("USR1@60").unwrap();
+        let limit = |s| Some(Duration::from_secs(s));
+        assert_eq!(check_warning(Some(warning), limit(61)), Ok(()));
+        assert!(check_warning(Some(warning), limit(60)).is_err());
+        assert!(check_warning(Some(warning), None).is_err());
+        assert_eq!(check_warning(None, None), Ok(()));
+    }
+
+    #[test]
+    fn what_is_tried_again() {
+        assert!(restart_on(None).unwrap().has(Cause::Signal));
+        assert!(!restart_on(Some("exit")).unwrap().has(Cause::Signal));
+        assert!(restart_on(Some("oom")).is_err());
+    }
+}

@@ -1,0 +1,111 @@
+//! Options that a resume, a report or `--attach` refuses.
+
+use super::RequestError;
+use crate::run::cli::Cli;
+
+/// Refuses options about how to run a job: a report is about the past.
+pub(super) fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
+    let others = [
+        ("--list", cli.list && cli.report.is_some()),
+        ("--spool", cli.spool.is_some()),
+        ("--keep", cli.keep),
+        ("--reduce", cli.map_options.reduce.is_some()),
+        ("--partial", cli.partial),
+        ("-l", cli.label),
+    ];
+    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
+        Some((option, _)) => Err(RequestError::MeaninglessWithReport { option, what }),
+        None => Ok(()),
+    }
+}
+
+/// Refuses options about how a job runs: that was decided by the dcrun that submitted it.
+pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
+    let others =
+        [("--report", cli.report.is_some()), ("--local", cli.local), ("--signal", cli.signal.is_some())];
+    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
+        Some((option, _)) => Err(RequestError::MeaninglessWithAttach { option }),
+        None => Ok(()),
+    }
+}
+
+/// Refuses options that were fixed when the job was started.
+pub(super) fn check_resume(cli: &Cli) -> Result<(), RequestError> {
+    if !cli.kernel.is_empty() {
+        return Err(RequestError::KernelWithResume);
+    }
+    if cli.plan.is_some() {
+        return Err(RequestError::PlanWithResume);
+    }
+    match fixed(cli).find(|(_, given)| *given) {
+        Some((option, _)) => Err(RequestError::FixedAtStart { option }),
+        None => Ok(()),
+    }
+}
+
+/// Options that need a dcrun which runs the job, and whether they were given.
+fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
+    [
+        ("KERNEL", !cli.kernel.is_empty()),
+        ("--resume", cli.resume.is_some()),
+        ("--plan", cli.plan.is_some()),
+        ("--merge", !cli.merge.is_empty()),
+        ("--fill", cli.fill.is_some()),
+        ("-t", cli.time.is_some()),
+        ("-p", cli.queue.is_some()),
+        ("-A", cli.account.is_some()),
+        ("--constraint", cli.constraint.is_some()),
+        ("--qos", cli.qos.is_some()),
+        ("--reservation", cli.reservation.is_some()),
+        ("--licenses", cli.licenses.is_some()),
+        ("--subtask-time", cli.subtask_time.is_some()),
+    ]
+    .into_iter()
+}
+
+/// Options that are fixed at a job's start, and whether they were given.
+pub(super) fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
+    [
+        ("-n", cli.ntasks.is_some()),
+        ("-c", cli.cores.is_some()),
+        ("--domain", cli.domain.is_some()),
+        ("--split", cli.split.is_some()),
+        ("--halo", cli.halo.is_some()),
+        ("--subtasks", cli.subtasks.is_some()),
+        ("--weights", cli.weights.is_some()),
+        ("--columns", cli.columns.is_some()),
+        ("--commands", cli.commands.is_some()),
+        ("--map", cli.map_options.map.is_some()),
+        ("--items", cli.items.is_some()),
+        ("-o", cli.output.is_some()),
+        ("-e", cli.error.is_some()),
+        ("-i", cli.input.is_some()),
+        ("--result", cli.result.is_some()),
+        ("-J", cli.job_name.is_some()),
+        ("-D", cli.chdir.is_some()),
+        ("--restarts", cli.restarts.is_some()),
+        ("--restart-on", cli.restart_on.is_some()),
+        ("--retry-mem", cli.retry_mem.is_some()),
+        ("--retry-time", cli.retry_time.is_some()),
+        ("--keep-going", cli.keep_going),
+        ("-K", cli.kill_on_bad_exit.is_some()),
+        ("--bind", cli.bind.is_some()),
+        ("-m", cli.distribution.is_some()),
+        ("--mem", cli.mem.is_some()),
+        ("--mem-per-cpu", cli.mem_per_cpu.is_some()),
+        ("--gpus", cli.gpus.is_some()),
+        ("--gres", cli.gres.is_some()),
+        ("--oversubscribe", cli.oversubscribe),
+        ("--compat-env", cli.compat_env),
+        ("--mpi", cli.mpi.is_some()),
+        ("-N", cli.nodes.is_some()),
+        ("--ntasks-per-node", cli.ntasks_per_node.is_some()),
+        ("-w", cli.nodelist.is_some()),
+        ("-x", cli.exclude.is_some()),
+        ("--exclusive", cli.exclusive),
+        ("-d", cli.dependency.is_some()),
+        ("--bcast", !cli.bcast.is_empty()),
+        ("--detach", cli.detach),
+    ]
+    .into_iter()
+}

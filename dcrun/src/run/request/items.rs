@@ -1,0 +1,66 @@
+//! `--items`, `--frames`, `--unordered`.
+
+use super::{RequestError, View};
+use crate::run::cli::Cli;
+use dc_model::job::{InputFrom, Items, JobOptions, MergeKind};
+use std::path::{Path, PathBuf};
+
+const DEATHS: u32 = 3;
+/// A worker's death costs its rank no attempt; this many are for keepers that are killed with their workers.
+const RANK_RESTARTS: u32 = 1000;
+
+/// Reads the options. The ranks are plain ones, whatever the worker is.
+pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestError> {
+    let Some(input) = cli.items.take() else { return Ok(None) };
+    let refused = [
+        (
+            "-o",
+            cli.output.is_some(),
+            "redirect dcrun's output or give --merge concat:FILE; -e takes the workers' errors",
+        ),
+        ("-i", cli.input.is_some(), "a worker's standard input is its items"),
+        ("--result", cli.result.is_some(), "a worker's standard output is its answers"),
+        ("--partial", cli.partial, "the answers so far are on standard output unless --merge is given"),
+        (
+            "--detach",
+            cli.detach,
+            "dcrun itself reads the items and writes the answers; run it in a batch script",
+        ),
+        ("--subtask-time", cli.subtask_time.is_some(), "a worker runs as long as the job; give -t"),
+        ("--mpi", cli.mpi.as_ref().is_some_and(|how| how != "none"), "workers are no MPI job"),
+    ];
+    if let Some((option, _, why)) = refused.into_iter().find(|(_, is_given, _)| *is_given) {
+        return Err(RequestError::NotWithItems { option, why });
+    }
+    cli.mpi = Some("none".to_owned());
+    let deaths_max = match cli.restarts.take() {
+        Some(given) => super::job::restarts(Some(&given))? + 1,
+        None => DEATHS,
+    };
+    let output = match &super::merges(cli)?[..] {
+        [] => None,
+        [merge] if merge.kind == MergeKind::Concat => Some(absolute(&merge.path)),
+        _ => return Err(RequestError::NotWithItems { option: "this --merge", why: "give one concat:FILE" }),
+    };
+    cli.merge.clear();
+    Ok(Some(Items {
+        input: (input != Path::new("-")).then(|| absolute(&input)),
+        output: output.filter(|path| path != Path::new("/dev/stdout")),
+        is_framed: cli.frames,
+        is_unordered: cli.unordered,
+        is_logged: cli.spool.is_some() || view.continues,
+        deaths_max,
+    }))
+}
+
+pub(super) fn apply(items: Option<Items>, options: &mut JobOptions) {
+    if items.is_some() {
+        (options.items, options.node.has_items) = (items, true);
+        (options.streams.stdin, options.failure.restarts) = (InputFrom::Nowhere, RANK_RESTARTS);
+    }
+}
+
+/// An empty path stays as it is, and is refused when it is opened.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}

@@ -1,0 +1,200 @@
+//! A new job, as its command line describes it.
+
+use super::work::{Work, columns, domain, split};
+use super::{
+    Memory, Nodes, Part, RESTARTS_MAX, RequestError, Task, View, check_merges, cost, count, digits, failure,
+    items, merges, nodes, placement, streams,
+};
+use crate::run::cli::Cli;
+use dc_domain::Halo;
+use dc_model::job::{FailurePolicy, JobOptions};
+use dc_model::{MpiFamily, RestartOn};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// How a kernel that may be an MPI program is launched.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Mpi {
+    #[default]
+    Auto,
+    /// By dc itself.
+    Native,
+    /// By the launcher of its MPI, or of this one.
+    Exec(Option<MpiFamily>),
+    None,
+}
+
+/// A job as asked for.
+#[derive(Clone, PartialEq, Debug)]
+pub struct NewJob {
+    /// The kernel and its arguments; empty only for a plan.
+    pub kernel: Vec<OsString>,
+    /// Whether the kernel's arguments include `:`, and no `--` precedes the kernel: for mpirun, `:` begins
+    /// another program.
+    pub has_colon: bool,
+    /// The other programs of an MPI job.
+    pub parts: Vec<Part>,
+    /// `-c auto`, for the first program.
+    pub auto_cores: bool,
+    /// Ranks; `None`: as many as the work and the cores make useful.
+    pub ranks: Option<u32>,
+    /// The job record's options that the command line determines: without ranks, with files as typed.
+    pub options: JobOptions,
+    /// Where the subtasks come from.
+    pub work: Work,
+    pub cutting: cost::Cutting,
+    pub halo: Option<Halo>,
+    /// The job's name, when the user gives one.
+    pub name: Option<String>,
+    /// The ranks' directory, when it is not dcrun's.
+    pub chdir: Option<PathBuf>,
+    /// The memory of subtasks whose own line gives none.
+    pub memory: Memory,
+    /// How an MPI kernel is launched.
+    pub mpi: Mpi,
+    /// Whether an option asks for restarts.
+    pub wants_restarts: bool,
+    /// Options for a cluster.
+    pub nodes: Nodes,
+}
+
+fn mpi(given: Option<&str>) -> Result<Mpi, RequestError> {
+    match given {
+        None | Some("auto") => Ok(Mpi::Auto),
+        Some("exec") => Ok(Mpi::Exec(None)),
+        Some("none") => Ok(Mpi::None),
+        Some("native") => Ok(Mpi::Native),
+        Some(given) => {
+            let family = given
+                .strip_prefix("exec:")
+                .and_then(|word| MpiFamily::WITH_LAUNCHER.into_iter().find(|family| family.word() == word));
+            let family = family.ok_or_else(|| RequestError::Mpi { given: given.to_owned() })?;
+            Ok(Mpi::Exec(Some(family)))
+        }
+    }
+}
+
+/// The words before a command of a list.
+const SHELL: [&str; 2] = ["/bin/sh", "-c"];
+
+pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
+    if cli.commands.is_some() {
+        if !cli.kernel.is_empty() {
+            return Err(RequestError::KernelWithCommands);
+        }
+        cli.kernel = SHELL.map(OsString::from).to_vec();
+    }
+    let pieces = crate::run::map::expand(&mut cli)?;
+    let columns = cli.columns.as_deref().map(columns).transpose()?.unwrap_or_default();
+    if cli.mpi.as_deref() == Some("list") {
+        return Ok(Task::MpiList { kernel: cli.kernel.into_iter().next() });
+    }
+    if cli.kernel.is_empty() && cli.plan.is_none() {
+        return Err(RequestError::NoKernel);
+    }
+    let items = items::of(&mut cli, view)?;
+    let (ranks_min, ranks) = ranks(cli.ntasks.as_deref())?;
+    let (cores, auto_cores) = cores(cli.cores.as_deref())?;
+    let merges = merges(&cli)?;
+    let streams = streams::streams(&cli, &merges)?;
+    let keep_going = failure::keep_going(&cli)?;
+    let growth = failure::growth(&cli)?;
+    let nodes = nodes::nodes(&cli)?;
+    let cutting = cost::cutting(&mut cli)?;
+    let work = match (cli.domain, cli.subtasks) {
+        _ if cli.commands.is_some() => Work::Commands { file: cli.commands.unwrap_or_default() },
+        (Some(given), _) => {
+            let (meaning, file, selection) = domain(given)?;
+            Work::Domain { file, meaning, selection, split: split(cli.split.as_deref())? }
+        }
+        (None, Some(file)) => Work::List { file, columns },
+        (None, None) => pieces.or(cli.weights.map(|file| Work::Weights { file })).unwrap_or(Work::Plain),
+    };
+    check_merges(&merges, matches!(work, Work::Domain { .. }), cli.fill.is_some())?;
+    if cli.partial && merges.is_empty() {
+        return Err(RequestError::PartialWithoutMerge);
+    }
+    if let Some(name) = cli.job_name.as_ref().filter(|name| !dc_lists::is_name(name.as_bytes())) {
+        return Err(RequestError::Name { given: name.clone() });
+    }
+    let (bind, bind_verbose) = placement::bind(cli.bind.as_deref())?;
+    let mut options = JobOptions {
+        ranks_min,
+        cores,
+        bind,
+        bind_verbose,
+        distribution: placement::distribution(cli.distribution.as_deref())?,
+        oversubscribe: cli.oversubscribe,
+        resources: dc_model::Counts::of_options(cli.gpus.as_deref(), cli.gres.as_deref())
+            .map_err(RequestError::Resources)?,
+        merges,
+        streams,
+        failure: FailurePolicy {
+            restarts: restarts(cli.restarts.as_deref())?,
+            restart_on: failure::restart_on(cli.restart_on.as_deref())?,
+            growth,
+            keep_going,
+            ..FailurePolicy::default()
+        },
+        ..JobOptions::default()
+    };
+    items::apply(items, &mut options);
+    options.node.compat_env = cli.compat_env;
+    options.node.mpi_time = cli.cost.mpi_time || cutting.is_learned || view.save_cost.is_some();
+    view.apply(&mut options);
+    let has_option =
+        [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());
+    let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartOn::NONE;
+    let job = NewJob {
+        wants_restarts: has_option && allows_restarts || options.failure.growth.of_memory(),
+        nodes,
+        parts: Vec::new(),
+        auto_cores,
+        has_colon: !cli.after_dashes && cli.kernel.iter().any(|arg| arg == ":"),
+        kernel: cli.kernel,
+        ranks,
+        options,
+        work,
+        cutting,
+        halo: cli.halo.map(|width| Halo { width, periodic: cli.periodic.unwrap_or_default() }),
+        name: cli.job_name,
+        chdir: cli.chdir,
+        memory: placement::memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
+        mpi: mpi(cli.mpi.as_deref())?,
+    };
+    let Some(format) = cli.plan else {
+        return Ok(Task::Run { job, spool: cli.spool });
+    };
+    if format.is_some() && view.json.is_some() {
+        return Err(RequestError::JsonWithFormat);
+    }
+    match [("--spool", cli.spool.is_some()), ("--keep", cli.keep)].into_iter().find(|(_, given)| *given) {
+        Some((option, _)) => Err(RequestError::MeaninglessWithPlan { option }),
+        None => Ok(Task::Plan { job, format }),
+    }
+}
+
+/// The value of `-c`: the cores, and whether there may be more by cost.
+pub(super) fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
+    let is_auto = given == Some("auto");
+    Ok((count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
+}
+
+/// The value of `-n`: the fewest ranks, if there may be fewer, and their number.
+fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
+    match given.filter(|given| given.trim_start_matches('-').contains('-')) {
+        None => Ok((None, count("-n", given, RequestError::ZeroRanks)?)),
+        Some(given) => match nodes::least_and_most(given) {
+            Some((min, max)) => Ok((Some(min), Some(max))),
+            None => Err(RequestError::RankRange { given: given.to_owned() }),
+        },
+    }
+}
+
+pub(super) fn restarts(given: Option<&str>) -> Result<u32, RequestError> {
+    let Some(given) = given else { return Ok(FailurePolicy::default().restarts) };
+    match digits(given) {
+        Some(n) if n <= u64::from(RESTARTS_MAX) => Ok(n as u32),
+        _ => Err(RequestError::NotRestarts { given: given.to_owned(), max: RESTARTS_MAX }),
+    }
+}

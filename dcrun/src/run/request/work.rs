@@ -1,0 +1,98 @@
+//! The source of a job's subtasks: `--domain`, `--split` and `--columns`.
+
+use super::{RequestError, count, digits};
+use dc_domain::{Meaning, SIDE_MAX, Selection, file};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Where the subtasks come from.
+#[derive(Clone, PartialEq, Debug)]
+pub enum Work {
+    /// As many as ranks, of equal cost.
+    Plain,
+    Domain {
+        file: PathBuf,
+        /// What its values mean.
+        meaning: Meaning,
+        /// What of the file is the domain.
+        selection: Selection,
+        split: Split,
+    },
+    List {
+        file: PathBuf,
+        /// Renamed columns: dc's name, and the table's.
+        columns: Vec<(String, String)>,
+    },
+    /// A list of commands, each run by a shell.
+    Commands { file: PathBuf },
+    /// Pieces of files, for `--map`.
+    Pieces { files: Vec<PathBuf>, piece_bytes: Option<u64> },
+    /// A cost for each rank.
+    Weights { file: PathBuf },
+}
+
+impl Work {
+    /// Whether subtasks may cost differently.
+    #[must_use]
+    pub fn has_costs(&self) -> bool {
+        matches!(self, Self::Domain { .. } | Self::List { .. } | Self::Weights { .. } | Self::Pieces { .. })
+    }
+}
+
+/// Into how many blocks a domain is cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Split {
+    /// As many as there are ranks, if those are given, else as many as balance needs.
+    Default,
+    Auto,
+    Blocks(u32),
+    Tiles {
+        width: u32,
+        height: u32,
+    },
+}
+
+/// The value of `--columns`: OURS=THEIRS, with commas between.
+pub(super) fn columns(given: &str) -> Result<Vec<(String, String)>, RequestError> {
+    let pair = |pair: &str| {
+        let (ours, theirs) = pair.split_once('=').map(|(ours, theirs)| (ours.trim(), theirs.trim()))?;
+        let is_known = ["name", "cells", "cores", "mem", "args"].contains(&ours);
+        (is_known && !theirs.is_empty()).then(|| (ours.to_owned(), theirs.to_owned()))
+    };
+    let pairs = given.split(',').map(pair).collect::<Option<_>>();
+    pairs.ok_or_else(|| RequestError::Columns { given: given.to_owned() })
+}
+
+/// The value of `--domain`: `[mask:|weights:]FILE[:SELECTION]`.
+pub(super) fn domain(given: PathBuf) -> Result<(Meaning, PathBuf, Selection), RequestError> {
+    let bytes = given.as_os_str().as_bytes();
+    let prefixed = [("mask:", Meaning::Mask), ("weights:", Meaning::Weights)]
+        .into_iter()
+        .find_map(|(prefix, meaning)| Some((prefix, meaning, bytes.strip_prefix(prefix.as_bytes())?)));
+    let (meaning, file) = match prefixed {
+        Some((prefix, _, [])) => return Err(RequestError::NoDomainFile { prefix }),
+        Some((_, meaning, file)) => (meaning, file),
+        None => (Meaning::AsFound, bytes),
+    };
+    let (file, selection) = file::split(Path::new(OsStr::from_bytes(file)))
+        .map_err(|why| RequestError::Selection { given: given.clone(), why })?;
+    Ok((meaning, file, selection))
+}
+
+pub(super) fn split(given: Option<&str>) -> Result<Split, RequestError> {
+    match given {
+        None => Ok(Split::Default),
+        Some("auto") => Ok(Split::Auto),
+        Some(given) if given.contains('x') => tiles(given),
+        given => Ok(count("--split", given, RequestError::ZeroBlocks)?.map_or(Split::Default, Split::Blocks)),
+    }
+}
+
+fn tiles(given: &str) -> Result<Split, RequestError> {
+    let side = |text: &str| digits(text).filter(|n| (1..=u64::from(SIDE_MAX)).contains(n));
+    let sides = given.split_once('x').and_then(|(width, height)| Some((side(width)?, side(height)?)));
+    let (width, height) = sides.ok_or_else(|| RequestError::NotTiles { given: given.to_owned() })?;
+    // At most SIDE_MAX.
+    Ok(Split::Tiles { width: width as u32, height: height as u32 })
+}

@@ -1,0 +1,88 @@
+//! The Slurm job that dcrun runs in: its remaining time, its memory, and its requeue. A script of dc has Slurm's
+//! variables too, and is none.
+
+use crate::words;
+use dc_cli::slurm::{command, is_in_dc_job};
+use std::env;
+use std::process::Stdio;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+fn number(name: &str) -> Option<u64> {
+    env::var(name).ok().filter(|_| !is_in_dc_job())?.parse().ok()
+}
+
+/// The nodes of the allocation, unless this process belongs to a task of a step, which keeps to its own cores.
+/// The shell of `srun --pty` stands for the whole allocation.
+pub fn nodes() -> Option<u64> {
+    let is_in_shell = number("SLURM_PTY_PORT").is_some() && number("SLURM_PROCID") == Some(0) && !is_task();
+    let is_in_step = number("SLURM_STEP_NUM_TASKS").is_some() && !is_in_shell;
+    // A heterogeneous job has the variables once for each component.
+    let groups = 0..number("SLURM_HET_SIZE").unwrap_or(0);
+    let of_groups = groups.map_while(|group| number(&format!("SLURM_JOB_NUM_NODES_HET_GROUP_{group}")));
+    of_groups
+        .reduce(u64::saturating_add)
+        .or(number("SLURM_JOB_NUM_NODES"))
+        .filter(|nodes| *nodes > 0 && !is_in_step)
+}
+
+/// Whether Slurm has started this very process.
+pub fn is_task() -> bool {
+    number("SLURM_TASK_PID") == Some(u64::from(std::process::id()))
+}
+
+/// The job's memory on this node, in bytes.
+pub fn memory_bytes() -> Option<u64> {
+    let cpus = number("SLURM_CPUS_ON_NODE")?;
+    let mib = number("SLURM_MEM_PER_NODE").or_else(|| number("SLURM_MEM_PER_CPU")?.checked_mul(cpus))?;
+    mib.checked_mul(1 << 20).filter(|bytes| *bytes > 0)
+}
+
+/// The remaining time by the environment (Slurm 23.02 and later), which misses a later change of the limit.
+pub fn left_by_environment() -> Option<Duration> {
+    let end = Duration::from_secs(number("SLURM_JOB_END_TIME")?);
+    Some(end.saturating_sub(SystemTime::now().duration_since(UNIX_EPOCH).ok()?))
+}
+
+/// The remaining time, at the cost of a request to Slurm's controller; `None` without a limit.
+pub fn ask_left() -> Option<Duration> {
+    let ask = || {
+        let job = nodes().and(number("SLURM_JOB_ID"))?.to_string();
+        let mut squeue = command("squeue");
+        squeue.args(["--noheader", "--states=all", "--format=%A %L", "--jobs", &job]);
+        let mut child =
+            squeue.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+        let text = child.stdout.take().map(std::io::read_to_string);
+        // dcrun's loop may have reaped it.
+        let _ = child.wait();
+        // The number of an array lists all its members.
+        text?.ok()?.lines().find_map(|line| Some(line.strip_prefix(&format!("{job} "))?.to_owned()))
+    };
+    match ask() {
+        Some(left) => dc_model::timespec::left_of_squeue(&left),
+        None => left_by_environment(),
+    }
+}
+
+/// Has Slurm queue the batch job again, whose script then goes on with the job (`--continue`).
+/// Slurm ends this process soon after that. Outside of a Slurm job nothing is done.
+pub fn requeue() {
+    // One member of an array has the array's number, which stands for all members.
+    let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
+    let member = member.map(|(array, index)| format!("{array}_{index}").into());
+    let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID").filter(|_| !is_in_dc_job())) else {
+        return;
+    };
+    super::backend::cluster::leave_allocation();
+    // A job that was cancelled meanwhile ends here.
+    crate::signals::let_end(|| ());
+    let error = match command("scontrol").arg("requeue").arg(&job).output() {
+        Ok(done) if done.status.success() => return,
+        Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),
+        Err(error) => error.to_string(),
+    };
+    let job = job.to_string_lossy();
+    words::say(&format!(
+        "Slurm has not queued job {} again: scontrol: {error}; submit its script again to go on",
+        job.escape_debug()
+    ));
+}

@@ -1,0 +1,103 @@
+//! The file of `--json`. A named pipe with a slow reader or none blocks nothing: events are kept in memory,
+//! up to a limit.
+
+use super::streams::write_all;
+use crate::run::own_stream;
+use nix::errno::Errno;
+use nix::libc;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How much may be kept for a reader.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// How long dcrun waits for a reader after the job's end: one that was started together with it may be late.
+const LATE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Debug)]
+pub struct EventFile {
+    path: PathBuf,
+    /// A named pipe; it is not open as long as nobody reads it.
+    is_pipe: bool,
+    file: Option<File>,
+    bytes: Vec<u8>,
+}
+
+impl EventFile {
+    /// Creates or truncates the file, or opens the pipe.
+    pub fn create(path: PathBuf) -> io::Result<Self> {
+        let is_pipe = std::fs::metadata(&path).is_ok_and(|meta| meta.file_type().is_fifo())
+            && !matches!(own_stream::number(&path), Some(1 | 2));
+        let file = if is_pipe { open_pipe(&path)? } else { Some(own_stream::create(&path)?) };
+        Ok(Self { path, is_pipe, file, bytes: Vec::new() })
+    }
+
+    #[must_use]
+    pub fn name(&self) -> String {
+        dc_sys::files::shown(&self.path).to_string()
+    }
+
+    /// Queues an event.
+    pub fn push(&mut self, line: &[u8]) {
+        self.bytes.extend_from_slice(line);
+    }
+
+    /// The descriptor to poll until a slow reader has made room.
+    #[must_use]
+    pub fn waits(&self) -> Option<BorrowedFd<'_>> {
+        self.file.as_ref().filter(|_| !self.bytes.is_empty()).map(AsFd::as_fd)
+    }
+
+    /// Writes as much as possible without blocking; at the end everything, if there is a reader.
+    ///
+    /// # Errors
+    /// When it cannot be written, or has no reader.
+    pub fn flush(&mut self, is_end: bool) -> io::Result<()> {
+        if self.bytes.is_empty() {
+            return Ok(());
+        }
+        let late = Instant::now() + LATE;
+        while self.file.is_none() {
+            self.file = open_pipe(&self.path)?;
+            match &self.file {
+                None if is_end && Instant::now() < late => std::thread::park_timeout(PAUSE),
+                None if is_end || self.bytes.len() > WAITING_BYTES_MAX => {
+                    return Err(io::Error::other("this pipe has no reader"));
+                }
+                None => return Ok(()),
+                Some(_) => {}
+            }
+        }
+        let Some(file) = &self.file else { return Ok(()) };
+        if !self.is_pipe || is_end {
+            write_all(file.as_fd(), &self.bytes)?;
+            self.bytes.clear();
+            return Ok(());
+        }
+        while !self.bytes.is_empty() {
+            match nix::unistd::write(file, &self.bytes) {
+                Ok(count) => drop(self.bytes.drain(..count)),
+                Err(Errno::EINTR) => {}
+                Err(Errno::EAGAIN) if self.bytes.len() > WAITING_BYTES_MAX => {
+                    return Err(io::Error::other("its reader does not read"));
+                }
+                Err(Errno::EAGAIN) => return Ok(()),
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Opens a pipe, if it has a reader.
+fn open_pipe(path: &Path) -> io::Result<Option<File>> {
+    let opened = File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
+    match opened {
+        Err(error) if error.raw_os_error() == Some(libc::ENXIO) => Ok(None),
+        opened => opened.map(Some),
+    }
+}

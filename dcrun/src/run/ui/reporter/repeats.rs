@@ -1,0 +1,43 @@
+//! Messages that many ranks cause alike are printed once; the others are counted, and summed up in one line
+//! at the end.
+
+use std::collections::BTreeMap;
+
+use dc_host::draw::amount::counted;
+
+/// Lines that differ in nothing but numbers.
+#[derive(Debug, Default)]
+pub struct Repeats(BTreeMap<String, (String, u64)>);
+
+impl Repeats {
+    /// Whether this is the first line of its kind; later ones are counted.
+    pub fn is_first(&mut self, text: &str) -> bool {
+        let alike = text.chars().filter(|c| !c.is_ascii_digit()).collect();
+        let (_, count) = self.0.entry(alike).or_insert_with(|| (text.to_owned(), 0));
+        *count += 1;
+        *count == 1
+    }
+
+    /// Summaries of the lines that were only counted.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        let more = self.0.values().filter(|(_, count)| *count > 1);
+        more.map(|(first, count)| {
+            format!("{}: {first}", counted(count - 1, "similar message", "similar messages"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_alike_are_told_once_and_counted() {
+        let mut repeats = Repeats::default();
+        let said =
+            (0..2930).filter(|rank| repeats.is_first(&format!("rank {rank}: no file {rank}.out"))).count();
+        assert!(repeats.is_first("another") && said == 1);
+        let lines: Vec<_> = repeats.lines().collect();
+        assert_eq!(lines, ["2,929 similar messages: rank 0: no file 0.out"]);
+    }
+}

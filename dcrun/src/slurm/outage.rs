@@ -1,0 +1,70 @@
+//! How long Slurm's commands wait for a scheduler that is down, and Slurm's words for it. Tools tell an outage from the
+//! end of a job by these words. Times, words and statuses are those of Slurm 22.05 with its controller stopped.
+
+use dc_cli::Failed;
+use dc_client::ClusterError;
+use std::fmt;
+use std::time::Duration;
+
+/// How long Slurm tries one request.
+pub const WAIT: Duration = Duration::from_secs(9);
+/// The wait of commands for which Slurm makes two requests, such as `squeue -j`.
+pub const LONG_WAIT: Duration = WAIT.saturating_mul(2);
+
+const UNKNOWN_OUTCOME: &str = "the request was sent: check whether it took effect before repeating it";
+
+/// Why the scheduler has not answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SchedulerOutage {
+    /// It accepts connections.
+    is_silent: bool,
+    /// It may have carried out the request.
+    is_outcome_unknown: bool,
+}
+
+impl SchedulerOutage {
+    /// Nobody listens.
+    pub const DOWN: Self = Self { is_silent: false, is_outcome_unknown: false };
+
+    /// `None`: the failure is no outage.
+    pub fn of(failed: &Failed) -> Option<Self> {
+        let error = cluster_error(failed)?;
+        let is_outcome_unknown = matches!(error, ClusterError::Unknown(_));
+        error.is_transient().then(|| Self { is_silent: error.is_silence(), is_outcome_unknown })
+    }
+
+    /// The low byte of Slurm's number for the error, which is scancel's status.
+    pub fn code(self) -> u8 {
+        if self.is_silent { 140 } else { 8 }
+    }
+
+    /// dc's own line, which follows Slurm's.
+    pub fn caution(self) -> Option<&'static str> {
+        self.is_outcome_unknown.then_some(UNKNOWN_OUTCOME)
+    }
+}
+
+impl fmt::Display for SchedulerOutage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.is_silent {
+            true => "Socket timed out on send/recv operation",
+            false => "Unable to contact slurm controller (connect failure)",
+        })
+    }
+}
+
+pub fn cluster_error(failed: &Failed) -> Option<&ClusterError> {
+    let Failed::Own(error) = failed else { return None };
+    match error.downcast_ref() {
+        Some(crate::error::Error::Cluster(error)) => Some(error),
+        _ => error.downcast_ref(),
+    }
+}
+
+/// The text of a failure, in Slurm's words if it is an outage.
+pub fn reason(failed: &Failed) -> String {
+    match SchedulerOutage::of(failed) {
+        Some(outage) => outage.caution().map_or(outage.to_string(), |caution| format!("{outage}\n{caution}")),
+        None => failed.to_string(),
+    }
+}

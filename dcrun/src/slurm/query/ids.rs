@@ -1,0 +1,140 @@
+//! Job ids as Slurm writes them: `12`, `12_3`, `12_[3-7]`, a task's own number, and steps such as `12.0`.
+
+use crate::commands::filter;
+use dc_model::job::Array;
+use dc_model::slurm;
+use std::collections::BTreeMap;
+
+/// Slurm writes a list with a step only above this many tasks.
+const LISTED_MAX: u32 = 10;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Id {
+    pub job: u64,
+    pub tasks: Option<Array>,
+    /// The text behind the dot.
+    pub step: Option<String>,
+}
+
+impl Id {
+    pub fn parse(word: &str) -> Option<Self> {
+        let (rest, step) =
+            word.split_once('.').map_or((word, None), |(rest, step)| (rest, Some(step.to_owned())));
+        let (job, tasks) = match rest.split_once('_') {
+            Some((job, "*")) => (job.parse().ok()?, None),
+            Some((job, tasks)) => {
+                // squeue prints the limit of an array with its waiting tasks.
+                let tasks = tasks.trim_matches(['[', ']']).split('%').next()?;
+                (job.parse().ok()?, Some(Array::parse(tasks).ok()?))
+            }
+            None => {
+                let (job, task) = slurm::job_and_task(rest.parse().ok()?);
+                (job, task.and_then(|task| Array::of(vec![task]).ok()))
+            }
+        };
+        Some(Self { job, tasks, step })
+    }
+}
+
+/// The ids of a filter, by job; without any it accepts all jobs.
+#[derive(Default, Debug)]
+pub struct Ids(BTreeMap<u64, Vec<Id>>);
+
+impl Ids {
+    /// The error is the word that is no id.
+    pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
+        let mut ids = Self::default();
+        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::items) {
+            let id = Id::parse(word).ok_or(word)?;
+            ids.0.entry(id.job).or_default().push(id);
+        }
+        Ok(ids)
+    }
+
+    /// The ids of jobs and tasks, and those of steps.
+    pub fn split(&self) -> [Self; 2] {
+        let mut both = [Self::default(), Self::default()];
+        for id in self.all() {
+            both[usize::from(id.step.is_some())].0.entry(id.job).or_default().push(id.clone());
+        }
+        both
+    }
+
+    /// The ids of the jobs that these are, or are parts of.
+    pub fn whole_jobs(&self) -> Self {
+        Self(self.0.keys().map(|job| (*job, vec![Id { job: *job, tasks: None, step: None }])).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether only some tasks of this job are named.
+    pub fn names_tasks(&self, job: u64) -> bool {
+        self.narrow(job, None).is_none()
+    }
+
+    pub fn jobs(&self) -> Vec<u64> {
+        self.0.keys().copied().collect()
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Id> {
+        self.0.values().flatten()
+    }
+
+    /// The accepted part of a job's tasks; `None`: nothing of it is accepted.
+    pub fn narrow(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
+        let Some(ids) = self.0.get(&job) else { return self.0.is_empty().then_some(tasks) };
+        let Some(named) = ids.iter().map(|id| id.tasks.as_ref()).collect::<Option<Vec<_>>>() else {
+            return Some(tasks);
+        };
+        let (tasks, mut common) = (tasks?, Vec::new());
+        for named in named {
+            let (few, many) = if named.count() < tasks.count() { (named, &tasks) } else { (&tasks, named) };
+            common.extend(few.indices().filter(|index| many.subtask(*index).is_some()));
+        }
+        Array::of(common).ok().map(Some)
+    }
+
+    pub fn has_step(&self, job: u64, task: Option<u32>, step: &str) -> bool {
+        let has_task =
+            |id: &Id| id.tasks.as_ref().is_none_or(|all| task.is_some_and(|it| all.subtask(it).is_some()));
+        let ids = self.0.get(&job).into_iter().flatten();
+        self.0.is_empty()
+            || ids.filter(|id| has_task(id)).any(|id| id.step.as_deref().is_none_or(|it| it == step))
+    }
+}
+
+/// The only index of a set.
+pub fn single(tasks: Option<&Array>) -> Option<u32> {
+    tasks.filter(|tasks| tasks.count() == 1)?.indices().next()
+}
+
+/// `3,5,7-9`. Only a long list with equal steps is written `1-99:2`.
+pub fn task_list(tasks: &Array) -> String {
+    if tasks.step() > 1 && tasks.count() > LISTED_MAX {
+        return tasks.items().map(|(_, text)| text).collect();
+    }
+    crate::commands::cancel::ranges(tasks.indices().map(u64::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_select_tasks() {
+        let given = [format!("5,7_[1-3,9%2] 7_20,{},9.batch", slurm::job_id(8, Some(4)))];
+        let ids = Ids::parse(&given).unwrap();
+        let narrow = |job, tasks| Some(task_list(&ids.narrow(job, Array::parse(tasks).ok())??));
+        assert_eq!(narrow(5, "1-9:2").unwrap(), "1,3,5,7,9");
+        assert_eq!(narrow(5, "1-99:2").unwrap(), "1-99:2");
+        assert_eq!(narrow(7, "2-30").unwrap(), "2-3,9,20");
+        assert_eq!(narrow(8, "2-30").unwrap(), "4");
+        assert_eq!((narrow(7, "4"), narrow(6, "4"), ids.narrow(7, None)), (None, None, None));
+        assert!(ids.has_step(9, None, "batch") && !ids.has_step(9, None, "0") && ids.has_step(5, None, "0"));
+        for bad in ["x", "1_", "_1", "1_[2-1]", "-1", "1+0"] {
+            assert_eq!(Id::parse(bad), None, "{bad}");
+        }
+    }
+}

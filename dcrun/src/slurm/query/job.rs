@@ -1,0 +1,330 @@
+//! Jobs as Slurm lists them: a row for each job, each task of an array that has started, and the waiting tasks.
+
+use super::ids::{self, Ids};
+use super::state::{PENDING, State};
+use super::values::{self, Unit};
+use dc_cli::Failed;
+use dc_client::Connection;
+use dc_model::cluster::books::{Entry, NOT_ENDED, Query, VALUES_MAX};
+use dc_model::cluster::detail::{Detail, Files, NEVER_SATISFIED, Run, Selection, Setup};
+use dc_model::cluster::{Hold, NodeWants};
+use dc_model::job::Array;
+use dc_model::pattern::{Names, Pattern};
+use dc_model::{Rank, SubtaskId, slurm};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+#[derive(Clone)]
+pub struct Job {
+    pub detail: Rc<Detail>,
+    pub run: Run,
+    pub state: State,
+    pub setup: Rc<Setup>,
+    pub unit: Unit,
+    /// Its tasks were named singly.
+    is_narrowed: bool,
+}
+
+/// The selected jobs, without steps.
+pub fn list(
+    connection: &mut Connection,
+    setup: Setup,
+    selection: Selection,
+    ids: &Ids,
+) -> Result<Vec<Job>, Failed> {
+    let has_ended_jobs = selection.ended;
+    let mut details = connection.details(Selection { ids: ids.jobs(), ..selection })?;
+    if has_ended_jobs {
+        add_ends(connection, &mut details)?;
+    }
+    let (setup, mut jobs) = (Rc::new(setup), Vec::with_capacity(details.len()));
+    for mut detail in details {
+        let runs = std::mem::take(&mut detail.runs);
+        let detail = Rc::new(detail);
+        for mut run in runs {
+            let Some(tasks) = ids.narrow(detail.id, run.tasks.take()) else { continue };
+            let (state, run) = (State::of(&run.state, &run.cause), Run { tasks, ..run });
+            jobs.push(Job {
+                detail: detail.clone(),
+                run,
+                state,
+                setup: setup.clone(),
+                unit: Unit::Fitting,
+                is_narrowed: ids.names_tasks(detail.id),
+            });
+        }
+    }
+    Ok(jobs)
+}
+
+/// As [`list`], without jobs and tasks that ended before Slurm's MinJobAge.
+pub fn list_recent(
+    connection: &mut Connection,
+    setup: Setup,
+    selection: Selection,
+    ids: &Ids,
+) -> Result<Vec<Job>, Failed> {
+    let now_ms = if setup.now_ms > 0 { setup.now_ms } else { jiff::Timestamp::now().as_millisecond() as u64 };
+    let oldest_ms = now_ms.saturating_sub(setup.keep_ms);
+    let mut jobs = list(connection, setup, selection, ids)?;
+    jobs.retain(|job| !job.state.has_ended() || job.run.ended_ms == 0 || job.run.ended_ms >= oldest_ms);
+    Ok(jobs)
+}
+
+/// Whether Slurm would still know one of these jobs, or any task of one of these arrays.
+pub fn is_known(connection: &mut Connection, setup: Setup, ids: &Ids) -> Result<bool, Failed> {
+    let rows = connection.jobs(ids.jobs(), true, &())?;
+    if rows.is_empty() || rows.iter().any(|row| row.status.is_none()) {
+        return Ok(!rows.is_empty());
+    }
+    let selection = Selection { ended: true, ..Selection::default() };
+    Ok(!list_recent(connection, setup, selection, &ids.whole_jobs())?.is_empty())
+}
+
+/// The books' entries for any number of jobs.
+pub fn entries(connection: &mut Connection, query: &Query) -> Result<Vec<Entry>, Failed> {
+    if query.ids.is_empty() {
+        return Ok(connection.entries(query.clone())?);
+    }
+    let mut all = Vec::new();
+    for ids in query.ids.chunks(VALUES_MAX) {
+        all.extend(connection.entries(Query { ids: ids.to_vec(), ..query.clone() })?);
+    }
+    Ok(all)
+}
+
+/// Adds from the books the nodes of ended jobs and the ended tasks of arrays.
+fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), Failed> {
+    let has_ends = |job: &&mut Detail| job.is_array || job.runs.iter().any(|run| run.ended_ms > 0);
+    let mut jobs: BTreeMap<_, _> = details.iter_mut().filter(has_ends).map(|job| (job.id, job)).collect();
+    if jobs.is_empty() {
+        return Ok(());
+    }
+    let ids = jobs.keys().copied().collect();
+    let query = Query { ids, without_steps: true, until_ms: NOT_ENDED, ..Query::default() };
+    // A task that has changed its state between the two answers is listed in its earlier state.
+    let open: BTreeMap<u64, BTreeSet<u32>> = jobs
+        .iter()
+        .map(|(id, job)| (*id, job.runs.iter().flat_map(|run| &run.tasks).flat_map(Array::indices).collect()))
+        .collect();
+    for entry in entries(connection, &query)? {
+        let Some(job) = jobs.get_mut(&entry.id).filter(|_| State::of(&entry.state, "").has_ended()) else {
+            continue;
+        };
+        let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
+        if let (false, [run]) = (job.is_array, &mut job.runs[..]) {
+            run.signal = entry.signal as u8;
+            (run.nodes, run.cores) = (nodes, run.cores.max(entry.cores as u32));
+        } else if let Ok(tasks) = Array::parse(&entry.tasks)
+            && let Ok(tasks) = Array::of(tasks.indices().filter(|it| !open[&entry.id].contains(it)).collect())
+        {
+            job.runs.push(Run {
+                tasks: Some(tasks),
+                status: entry.status as u8,
+                signal: entry.signal as u8,
+                nodes,
+                cores: entry.cores.max(1) as u32,
+                started_ms: entry.started_ms,
+                ended_ms: if entry.ended_ms == NOT_ENDED { 0 } else { entry.ended_ms },
+                elapsed_ms: entry.elapsed_ms,
+                restarts: entry.restarts as u32,
+                state: entry.state,
+                ..Run::default()
+            });
+        }
+    }
+    Ok(())
+}
+
+/// A step: a job in a script's allocation.
+pub struct Step {
+    pub detail: Detail,
+    pub job: u64,
+    pub task: Option<u32>,
+    /// The text behind the dot.
+    pub label: String,
+}
+
+/// The number of an srun. A dcrun has none, and is named after its job.
+pub fn step_label(number: Option<u32>, id: u64) -> String {
+    number.map_or_else(|| format!("dcrun{id}"), |number| number.to_string())
+}
+
+/// The steps that have not ended, of these jobs or of all.
+pub fn steps(connection: &mut Connection, ids: Vec<u64>) -> Result<Vec<Step>, Failed> {
+    let all = connection.details(Selection { ids, steps: true, ..Selection::default() })?;
+    let steps = all.into_iter().filter_map(|detail| {
+        let number = detail.wants.step.as_ref().map(|step| step.number);
+        let (task, label) = (detail.wants.parent_task(), step_label(number, detail.id));
+        Some(Step { job: detail.wants.allocation?, task, label, detail })
+    });
+    Ok(steps.collect())
+}
+
+pub fn node_wants(job: &Detail) -> &NodeWants {
+    job.wants.holds.as_ref().map_or(&job.wants.nodes, |holds| &holds.nodes)
+}
+
+/// The nodes that a job, or each task of an array, asks for.
+pub fn nodes_asked(job: &Detail) -> u32 {
+    let lanes = if job.is_array { job.wants.policy().lanes_or(job.ranks) } else { 1 };
+    (node_wants(job).nodes_min / lanes).max(1)
+}
+
+/// A file's name; placeholders stay where their values are not known yet.
+pub fn file(job: &Detail, task: Option<u32>, node: &str, pattern: fn(&Files) -> &String) -> String {
+    let Some(files) = &job.files else { return String::new() };
+    let Ok(parsed) = Pattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
+    let names = Names {
+        task,
+        job: job.id,
+        name: job.name.clone().into(),
+        user: values::owner(job.uid).name.into(),
+        host: values::or(node, "%N").into(),
+        ..Names::default()
+    };
+    let filled = parsed.fill(&names, Rank(0), SubtaskId(task.unwrap_or(0))).ok();
+    let filled = filled.filter(|_| task.is_some() || !job.is_array);
+    let name =
+        filled.map_or_else(|| parsed.of_job(job.id), |name| String::from_utf8_lossy(&name).into_owned());
+    std::path::Path::new(&files.cwd).join(name).to_string_lossy().into_owned()
+}
+
+impl Job {
+    /// A row for each of its tasks.
+    pub fn unfold(mut self) -> Vec<Self> {
+        let Some(tasks) = self.run.tasks.take() else { return vec![self] };
+        let task = |index| Self {
+            run: Run { tasks: Array::of(vec![index]).ok(), ..self.run.clone() },
+            ..self.clone()
+        };
+        tasks.indices().map(task).collect()
+    }
+
+    pub fn task(&self) -> Option<u32> {
+        ids::single(self.run.tasks.as_ref())
+    }
+
+    pub fn raw_id(&self) -> u64 {
+        slurm::job_id(self.detail.id, self.task())
+    }
+
+    /// The most tasks at a time, if that is fewer than all.
+    pub fn throttle(&self) -> Option<u32> {
+        Some(self.detail.ranks)
+            .filter(|ranks| self.detail.is_array && *ranks < self.detail.wants.ticket.subtasks)
+    }
+
+    /// `3`, or `3-9%2`.
+    pub fn tasks(&self) -> Option<String> {
+        let list = ids::task_list(self.run.tasks.as_ref()?);
+        let limit = self.throttle().filter(|_| self.task().is_none() && !self.is_narrowed);
+        Some(limit.map_or_else(|| list.clone(), |limit| format!("{list}%{limit}")))
+    }
+
+    /// `12`, `12_3` or `12_[3-9%2]`.
+    pub fn id(&self) -> String {
+        match self.tasks() {
+            None => self.detail.id.to_string(),
+            Some(task) if self.task().is_some() => format!("{}_{task}", self.detail.id),
+            Some(tasks) => format!("{}_[{tasks}]", self.detail.id),
+        }
+    }
+
+    pub fn partition(&self) -> &str {
+        super::partition(&self.detail.wants.ticket.queue)
+    }
+
+    /// A waiting job may have several.
+    pub fn partitions(&self) -> String {
+        let all =
+            if self.state == PENDING { self.detail.wants.policy().queues.join(",") } else { String::new() };
+        values::or(&all, self.partition())
+    }
+
+    pub fn reason(&self) -> &str {
+        self.state.reason(&self.run.cause)
+    }
+
+    pub fn priority(&self) -> u64 {
+        if self.state == PENDING && self.detail.wants.waits.held != Hold::No {
+            0
+        } else {
+            self.detail.priority.max(1)
+        }
+    }
+
+    pub fn node_list(&self) -> String {
+        values::hosts(self.run.nodes.iter().map(String::as_str))
+    }
+
+    pub fn node_count(&self) -> u32 {
+        let has = if self.detail.is_array { 0 } else { self.run.nodes.len() as u32 };
+        if has > 0 { has } else { nodes_asked(&self.detail) }
+    }
+
+    /// Its tasks, and the cores of each.
+    pub fn task_counts(&self) -> Option<(u32, u32)> {
+        let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
+        let usual = if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
+        Some((if tasks == 0 { usual } else { tasks }, cores.max(1)))
+    }
+
+    pub fn first_node(&self) -> &str {
+        self.run.nodes.iter().min_by_key(|name| dc_model::hostlist::order(name)).map_or("", String::as_str)
+    }
+
+    /// When it started, or may start; 0: unknown.
+    pub fn start_ms(&self) -> u64 {
+        match self.run.started_ms {
+            0 if self.state.has_ended() => self.run.ended_ms,
+            0 if self.reason() == "BeginTime" => self.detail.begin_ms,
+            started => started,
+        }
+    }
+
+    /// When it ended, or reaches its limit; 0: unknown.
+    pub fn end_ms(&self) -> u64 {
+        match (self.run.ended_ms, self.start_ms(), self.detail.limit_ms) {
+            (0, 0, _) | (0, _, 0) => 0,
+            (0, start, limit) => start.saturating_add(limit),
+            (ended, ..) => ended,
+        }
+    }
+
+    /// Since when it waits only for cores; 0: it waits for more.
+    pub fn eligible_ms(&self) -> u64 {
+        let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED, "JobArrayTaskLimit"]
+            .contains(&self.reason());
+        if is_blocked { 0 } else { self.detail.submitted_ms.max(self.detail.begin_ms) }
+    }
+
+    pub fn left_ms(&self) -> u64 {
+        self.detail.limit_ms.saturating_sub(self.run.elapsed_ms / 1000 * 1000)
+    }
+
+    pub fn dependency(&self) -> String {
+        let waits = &self.detail.wants.waits;
+        let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
+        let outlook = if self.reason() == NEVER_SATISFIED { "(failed)" } else { "(unfulfilled)" };
+        let all = waits.after.iter().map(ToString::to_string).chain(singleton);
+        values::or(
+            &all.map(|item| item + outlook).collect::<Vec<_>>().join(if waits.is_any { "?" } else { "," }),
+            values::NULL,
+        )
+    }
+
+    pub fn memory(&self) -> String {
+        values::size(self.detail.wants.ticket.mem_bytes, 'M', self.unit)
+    }
+
+    pub fn tres(&self) -> String {
+        let nodes = u64::from(self.node_count());
+        let mem_bytes = self.detail.wants.ticket.mem_bytes.saturating_mul(nodes);
+        values::tres(self.run.cores.into(), mem_bytes, nodes, &self.detail.resources, self.unit)
+    }
+
+    pub fn file(&self, pattern: fn(&Files) -> &String) -> String {
+        values::or(&file(&self.detail, self.task(), self.first_node(), pattern), values::NULL)
+    }
+}

@@ -1,0 +1,252 @@
+//! The fields of sinfo, in the order of `%all`. A row is a group of nodes of one partition.
+
+use super::format::{Field, field};
+use super::values::{NULL, hosts, or, span};
+use dc_cli::Failed;
+use dc_client::Connection;
+use dc_model::Counts;
+use dc_model::cluster::detail::Setup;
+use dc_model::cluster::{NodeRow, NodeState, QueueRow};
+use dc_model::hostlist::order;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Nodes that differ in one of these fields get lines of their own.
+pub const SPLITTING: &[&str] = &[
+    "Available",
+    "DefaultTime",
+    "Features",
+    "features_act",
+    "Gres",
+    "GresUsed",
+    "NodeAddr",
+    "NodeHost",
+    "Partition",
+    "PartitionName",
+    "PriorityJobFactor",
+    "Reason",
+    "StateCompact",
+    "StateComplete",
+    "StateLong",
+    "Time",
+];
+/// The same with `--exact`; else a line shows their range.
+pub const RANGED: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
+
+pub struct Node {
+    pub row: NodeRow,
+    pub features: String,
+}
+
+#[derive(Clone)]
+pub struct Group {
+    pub queue: Rc<QueueRow>,
+    /// The queue's place in dc.toml.
+    pub position: usize,
+    pub setup: Rc<Setup>,
+    pub nodes: Vec<Rc<Node>>,
+}
+
+/// Each partition with all its nodes, and all nodes.
+pub fn partitions(connection: &mut Connection, setup: Setup) -> Result<(Vec<Group>, Vec<Rc<Node>>), Failed> {
+    let mut rows = connection.all_nodes(&())?;
+    rows.sort_by(|a, b| order(&a.name).cmp(&order(&b.name)));
+    let site = connection.site()?;
+    let node = |row: NodeRow| Rc::new(Node { features: site.features_of(&row.name).join(","), row });
+    let nodes: Vec<_> = rows.into_iter().map(node).collect();
+    let places: BTreeMap<&str, usize> =
+        nodes.iter().zip(0..).map(|(node, at)| (&*node.row.name, at)).collect();
+    let (setup, queues) = (Rc::new(setup), connection.standing()?.0);
+    let group = |(position, queue): (usize, QueueRow)| {
+        let mut own: Vec<usize> =
+            queue.nodes.iter().filter_map(|name| places.get(&**name).copied()).collect();
+        // The nodes of providers belong to the queues that have all nodes.
+        if own.len() == nodes.iter().filter(|node| !node.row.state.is_future()).count() {
+            own = (0..nodes.len()).collect();
+        }
+        own.sort_unstable();
+        let nodes = own.into_iter().map(|at| nodes[at].clone()).collect();
+        Group { queue: Rc::new(queue), position, setup: setup.clone(), nodes }
+    };
+    Ok((queues.into_iter().enumerate().map(group).collect(), nodes))
+}
+
+/// Slurm's states, short and long, in the order of sinfo's lines.
+pub const STATES: [(&str, &str); 6] = [
+    ("down", "down"),
+    ("drng", "draining"),
+    ("drain", "drained"),
+    ("mix", "mixed"),
+    ("alloc", "allocated"),
+    ("idle", "idle"),
+];
+
+impl Node {
+    /// Its state apart from a drain.
+    pub fn base(&self) -> &'static str {
+        match self.row.cores_used {
+            _ if self.row.state == NodeState::Lost => "down",
+            0 => "idle",
+            used if used < self.row.cores => "mixed",
+            _ => "allocated",
+        }
+    }
+
+    /// Its index in [`STATES`].
+    pub fn state(&self) -> usize {
+        let long = match self.row.state {
+            NodeState::Draining => "draining",
+            NodeState::Drained => "drained",
+            _ => self.base(),
+        };
+        STATES.iter().position(|state| state.1 == long).unwrap_or(0)
+    }
+
+    /// The mark behind its state, and the name of that flag.
+    pub fn flag(&self) -> (&'static str, Option<&'static str>) {
+        match self.row.state {
+            NodeState::Up => ("", None),
+            NodeState::Draining | NodeState::Drained => ("", Some("drain")),
+            NodeState::Suspect | NodeState::Lost => ("*", Some("not_responding")),
+            NodeState::Requested => ("#", Some("powering_up")),
+            NodeState::OnDemand => ("~", Some("powered_down")),
+        }
+    }
+
+    /// `mixed+drain`.
+    pub fn complete_state(&self) -> String {
+        self.flag().1.iter().fold(self.base().to_owned(), |base, flag| format!("{base}+{flag}"))
+    }
+
+    pub fn is_out_of_service(&self) -> bool {
+        matches!(self.row.state, NodeState::Draining | NodeState::Drained | NodeState::Lost)
+    }
+
+    pub fn reason(&self) -> String {
+        or(&self.row.reason, if self.row.state == NodeState::Lost { "Not responding" } else { "none" })
+    }
+
+    pub fn address(&self) -> String {
+        or(
+            self.row.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']'])),
+            &self.row.name,
+        )
+    }
+
+    pub fn gres_used(&self) -> String {
+        let used = |name| self.row.resources_used.iter().find(|it| it.0 == name).map_or(0, |it| it.1);
+        let all = self.row.resources.iter().map(|(name, _)| format!("{name}:{}", used(name)));
+        or(&all.collect::<Vec<_>>().join(","), NULL)
+    }
+}
+
+pub fn gres(counts: &Counts) -> String {
+    or(&counts.iter().map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(","), NULL)
+}
+
+pub fn load(centi: u64) -> String {
+    format!("{}.{:02}", centi / 100, centi % 100)
+}
+
+impl Group {
+    pub fn name(&self) -> &str {
+        super::partition(&self.queue.name)
+    }
+
+    pub fn is_default(&self) -> bool {
+        self.setup.queue.as_ref() == Some(&self.queue.name)
+    }
+
+    pub fn node_list(&self) -> String {
+        hosts(self.nodes.iter().map(|node| &*node.row.name))
+    }
+
+    /// A value that its nodes share.
+    fn shared(&self, text: fn(&Node) -> String) -> String {
+        self.nodes.first().map_or_else(|| "n/a".to_owned(), |node| text(node))
+    }
+
+    pub fn bounds(&self, value: fn(&NodeRow) -> u64) -> (u64, u64) {
+        let values = || self.nodes.iter().map(|node| value(&node.row));
+        (values().min().unwrap_or(0), values().max().unwrap_or(0))
+    }
+
+    /// `4`, or `4+` if some nodes have more.
+    fn least(&self, value: fn(&NodeRow) -> u64) -> String {
+        let (min, max) = self.bounds(value);
+        format!("{min}{}", if min < max { "+" } else { "" })
+    }
+
+    fn cores(&self) -> String {
+        self.least(|row| row.cores.into())
+    }
+
+    /// Allocated, idle, other and all: of cores, or of nodes.
+    fn counts(&self, of_cores: bool) -> [String; 4] {
+        let mut counts = [0u64; 4];
+        for node in &self.nodes {
+            let NodeRow { cores, cores_used, .. } = node.row;
+            let (all, used) = if of_cores { (cores, cores_used) } else { (1, cores_used.min(1)) };
+            counts[0] += u64::from(used);
+            counts[if node.is_out_of_service() { 2 } else { 1 }] += u64::from(all.saturating_sub(used));
+            counts[3] += u64::from(all);
+        }
+        counts.map(|count| count.to_string())
+    }
+}
+
+fn loads(group: &Group) -> String {
+    let (min, max) = group.bounds(|row| row.load_centi.into());
+    if min == max { load(min) } else { format!("{}-{}", load(min), load(max)) }
+}
+
+fn features(group: &Group) -> String {
+    group.shared(|node| or(&node.features, NULL))
+}
+
+pub const FIELDS: &[Field<Group>] = &[
+    field('a', "Available", "AVAIL", |it| if it.queue.opens_ms == 0 { "up" } else { "down" }.to_owned()),
+    field('b', "features_act", "ACTIVE_FEATURES", features),
+    field('c', "CPUs", "CPUS", Group::cores),
+    field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
+    field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
+    field('f', "Features", "AVAIL_FEATURES", features),
+    field('g', "Groups", "GROUPS", |_| "all".to_owned()),
+    field('h', "OverSubscribe", "OVERSUBSCRIBE", |_| "NO".to_owned()),
+    field('l', "Time", "TIMELIMIT", |it| it.queue.time_max_ms.map_or("infinite".to_owned(), span)),
+    field('m', "Memory", "MEMORY", |it| it.least(|row| row.memory_bytes >> 20)),
+    field('n', "NodeHost", "HOSTNAMES", |it| it.shared(|node| node.row.name.clone())),
+    field('o', "NodeAddr", "NODE_ADDR", |it| it.shared(Node::address)),
+    field('p', "PriorityTier", "PRIO_TIER", |_| "1".to_owned()),
+    field('r', "Root", "ROOT", |_| "no".to_owned()),
+    field('s', "Size", "JOB_SIZE", |_| "1-infinite".to_owned()),
+    field('t', "StateCompact", "STATE", |it| {
+        it.shared(|node| [STATES[node.state()].0, node.flag().0].concat())
+    }),
+    field('u', "User", "USER", |_| "Unknown".to_owned()),
+    field('w', "Weight", "WEIGHT", |_| "1".to_owned()),
+    field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:1", it.cores())),
+    field('A', "NodeAI", "NODES(A/I)", |it| it.counts(false)[..2].join("/")),
+    field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
+    field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts(true).join("/")),
+    field('D', "Nodes", "NODES", |it| it.nodes.len().to_string()),
+    field('E', "Reason", "REASON", |it| it.shared(Node::reason)),
+    field('F', "NodeAIOT", "NODES(A/I/O/T)", |it| it.counts(false).join("/")),
+    field('G', "Gres", "GRES", |it| it.shared(|node| gres(&node.row.resources))),
+    field('H', "TimeStamp", "TIMESTAMP", |_| "Unknown".to_owned()),
+    field('I', "PriorityJobFactor", "PRIO_JOB_FACTOR", |it| it.queue.priority.to_string()),
+    field('L', "DefaultTime", "DEFAULTTIME", |it| it.queue.time_default_ms.map_or("n/a".to_owned(), span)),
+    field('N', "NodeList", "NODELIST", Group::node_list),
+    field('O', "CPUsLoad", "CPU_LOAD", loads),
+    field('P', "Partition", "PARTITION", |it| [it.name(), if it.is_default() { "*" } else { "" }].concat()),
+    field('R', "PartitionName", "PARTITION", |it| it.name().to_owned()),
+    field('S', "AllocNodes", "ALLOCNODES", |_| "all".to_owned()),
+    field('T', "StateLong", "STATE", |it| it.shared(|node| [STATES[node.state()].1, node.flag().0].concat())),
+    field('U', "UserLong", "USER", |_| "Unknown".to_owned()),
+    field('V', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
+    field('X', "Sockets", "SOCKETS", |_| "1".to_owned()),
+    field('Y', "Cores", "CORES", Group::cores),
+    field('Z', "Threads", "THREADS", |_| "1".to_owned()),
+    field(' ', "GresUsed", "GRES_USED", |it| it.shared(Node::gres_used)),
+    field(' ', "StateComplete", "STATECOMPLETE", |it| it.shared(Node::complete_state)),
+];

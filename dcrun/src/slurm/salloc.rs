@@ -1,0 +1,173 @@
+//! `salloc`: holds cores while a command or a shell runs on this host. See dc-srun(1).
+
+use super::command_line::{self, unsupported};
+use super::holder::{self, Holder, Pending};
+use super::sbatch::{error, variables};
+use crate::commands::batch::options::Options;
+use crate::run::prepare::Surroundings;
+use crate::signals::Signals;
+use clap::{CommandFactory, FromArgMatches, Parser};
+use dc_cli::Failed;
+use dc_cli::say;
+use dc_client::ALLOCATION_VARIABLE;
+use dc_client::mailbox::look_again;
+use dc_host::process::calls::{PidFd, signal_text};
+use dc_model::exit;
+use dc_sys::files::shown;
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
+use nix::unistd::Pid;
+use std::ffi::OsString;
+use std::os::fd::AsFd;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Command, ExitCode, ExitStatus};
+
+const NAME: &str = "salloc";
+
+#[derive(Parser, Debug)]
+#[command(name = NAME, about = "Holds cores while a command or a shell runs", after_help = "See dc-srun(1).")]
+struct Cli {
+    #[command(flatten)]
+    options: Options,
+    /// Fail unless the cores are free within this time
+    #[arg(short = 'I', long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "1")]
+    immediate: Option<u32>,
+    /// Send the command this signal when the job ends
+    #[arg(short = 'K', long, value_name = "SIGNAL", num_args = 0..=1, require_equals = true, default_missing_value = "TERM")]
+    kill_command: Option<String>,
+    /// Run nothing: the job stays until it is cancelled
+    #[arg(long, conflicts_with = "command")]
+    no_shell: bool,
+    #[arg(long, hide = true)]
+    bell: bool,
+    #[arg(long, hide = true)]
+    no_bell: bool,
+    /// The program, and its arguments [default: $SHELL]
+    #[arg(value_name = "COMMAND", trailing_var_arg = true)]
+    command: Vec<OsString>,
+}
+
+pub fn main() -> ExitCode {
+    command_line::end(NAME, "Job submit/allocate failed", run())
+}
+
+fn run() -> Result<u8, Failed> {
+    let words = variables::words(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
+    let Some(matches) =
+        command_line::parse(Cli::command(), words.into_iter().chain(std::env::args_os().skip(1)))?
+    else {
+        return Ok(0);
+    };
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let tell = |text: String| (!matches.contains_id("quiet")).then(|| say(NAME, &text));
+    command_line::check(&matches, &mut cli.options)?
+        .iter()
+        .for_each(|text| _ = tell(format!("Warning: {text}")));
+    let options = &mut cli.options;
+    if [&options.output, &options.error, &options.input, &options.export].into_iter().any(Option::is_some) {
+        return Err(unsupported("-o, -e, -i or --export for salloc"));
+    }
+    let on_end =
+        cli.kill_command.as_deref().map(|given| crate::run::request::warning(given).map(|it| it.signal));
+    let on_end = on_end.transpose().map_err(|_| error("--kill-command: wanted a signal, such as TERM"))?;
+    let program = cli.command.first().and_then(|program| Path::new(program).file_name());
+    options
+        .job_name
+        .get_or_insert_with(|| program.map_or("interactive".into(), |it| it.to_string_lossy().into_owned()));
+    let (signals, mut at) = (Signals::take_over()?, Surroundings::now()?);
+    let (mut pending, tasks) = Pending::submit(options, &at, NAME, cli.no_shell)?;
+    let (id, mut has_waited) = (pending.id, false);
+    let mut variables = pending.wait(cli.immediate, &signals, || {
+        tell(format!("Pending job allocation {id}"));
+        has_waited = tell(format!("job {id} queued and waiting for resources")).is_some();
+    })?;
+    if has_waited {
+        tell(format!("job {id} has been allocated resources"));
+    }
+    tell(format!("Granted job allocation {id}"));
+    if cli.no_shell {
+        return Ok(0);
+    }
+    variables.extend(
+        [(ALLOCATION_VARIABLE, id), ("DC_NTASKS", tasks.into())]
+            .map(|(name, it)| (name.into(), it.to_string().into())),
+    );
+    variables.extend(path(&at).map(|path| ("PATH".into(), path)));
+    let holder = pending.keep(variables)?;
+    holder::enter(&mut at, &holder.variables);
+    if cli.command.is_empty() {
+        cli.command.push(at.var("SHELL").unwrap_or("/bin/sh".as_ref()).to_owned());
+    }
+    let mut command = Command::new(&cli.command[0]);
+    command
+        .args(&cli.command[1..])
+        .env_clear()
+        .envs(at.vars)
+        .current_dir(at.cwd.join(cli.options.chdir.unwrap_or_default()));
+    let ended = supervise(command, &holder, on_end, &signals);
+    tell(format!("Relinquishing job allocation {id}"));
+    holder.release(ended.as_ref().is_ok_and(ExitStatus::success));
+    let status = ended
+        .map_err(|why| error(format!("Unable to exec command \"{}\": {why}", shown(&cli.command[0]))))?;
+    status
+        .signal()
+        .iter()
+        .for_each(|signal| _ = tell(format!("Command terminated: {}", signal_text(*signal as u8))));
+    Ok(status.code().or(status.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal)).unwrap_or(1)
+        as u8)
+}
+
+/// PATH with salloc's own directory first, if it was called by a path: srun is there.
+fn path(at: &Surroundings) -> Option<OsString> {
+    let called = std::env::args_os().next()?;
+    let directory =
+        Path::new(&called).parent().filter(|it| it.join("srun").exists() && *it != Path::new(""))?;
+    std::env::join_paths([at.cwd.join(directory)].into_iter().chain(std::env::split_paths(at.var("PATH")?)))
+        .ok()
+}
+
+/// Runs the command to its end, and passes signals on. The keys of a terminal reach it without that.
+fn supervise(
+    mut command: Command,
+    holder: &Holder,
+    on_end: Option<u8>,
+    signals: &Signals,
+) -> std::io::Result<ExitStatus> {
+    // The command would inherit the blocked signals.
+    let blocked = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+    let child = command.spawn();
+    blocked.thread_set_mask()?;
+    let mut child = child?;
+    let pid = Pid::from_raw(child.id().cast_signed());
+    let end = PidFd::open(pid).ok();
+    let send = |signal: u8| Signal::try_from(i32::from(signal)).and_then(|signal| kill(pid, signal));
+    let is_key =
+        |signal: u8| [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTSTP].iter().any(|it| *it as u8 == signal);
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        let bells = [signals.as_fd(), holder.ended.as_fd()].into_iter().chain(end.as_ref().map(AsFd::as_fd));
+        let _ = poll(
+            &mut bells.map(|bell| PollFd::new(bell, PollFlags::POLLIN)).collect::<Vec<_>>(),
+            look_again(),
+        );
+        while let Some(signal) = signals.next() {
+            if !is_key(signal) || !crate::signals::has_terminal() {
+                let _ = send(signal);
+            }
+        }
+        let mut ended = Vec::new();
+        holder.ended.drain(&mut ended);
+        for status in ended {
+            let what = if status == exit::TIME_LIMIT {
+                "has exceeded its time limit and its allocation "
+            } else {
+                "allocation "
+            };
+            say(NAME, &format!("Job {} {what}has been revoked.", holder.id));
+            on_end.into_iter().for_each(|signal| _ = send(signal));
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! `--export` as Slurm has it: without ALL a script starts from the environment of a login.
+
+use crate::commands::batch::KEPT;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::process::{Command, Stdio};
+
+type Vars = BTreeMap<OsString, OsString>;
+
+/// The script's environment, from this process's.
+pub fn environment(given: Option<&str>, own: Vec<(OsString, OsString)>) -> Vec<(OsString, OsString)> {
+    let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case("all")) else { return own };
+    let (items, own) = (items(given), Vars::from_iter(own));
+    let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
+    let mut vars = own.clone();
+    if !has("all") {
+        vars.retain(|name, _| name.as_bytes().starts_with(b"SLURM_") || KEPT.iter().any(|kept| name == kept));
+        let login = if has("nil") { Vars::new() } else { of_login(&own) };
+        vars.extend(login);
+    }
+    for item in &items {
+        let (name, value) =
+            item.split_once('=').map_or((*item, None), |(name, value)| (name, Some(value.into())));
+        let value = value.or_else(|| own.get(OsStr::new(name)).cloned()).filter(|_| !name.is_empty());
+        vars.extend(value.map(|value| (name.into(), value)));
+    }
+    vars.insert("SLURM_EXPORT_ENV".into(), given.into());
+    vars.into_iter().collect()
+}
+
+/// Splits at the commas outside of quotes, which stay.
+pub fn items(list: &str) -> Vec<&str> {
+    let mut quote = None;
+    let separates = |c| {
+        if matches!(c, '"' | '\'') && quote.take_if(|open| *open == c).is_none() {
+            quote.get_or_insert(c);
+        }
+        c == ',' && quote.is_none()
+    };
+    list.split(separates).collect()
+}
+
+/// The variables of the user's login shell on this host; none if it fails.
+fn of_login(own: &Vars) -> Vars {
+    const MARK: &[u8] = b"login";
+    let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
+    let shell = user.map_or("/bin/sh".into(), |user| user.shell);
+    let kept = own.iter().filter(|(name, _)| ["HOME", "USER", "LOGNAME"].iter().any(|kept| name == kept));
+    let mut command = Command::new(&shell);
+    std::os::unix::process::CommandExt::arg0(&mut command, "-sh");
+    command.env_clear().envs(kept).env("SHELL", &shell).env("PATH", "/usr/local/bin:/usr/bin:/bin");
+    let printed = command.stdin(Stdio::null()).args(["-c", r"printf '\0login\0'; env -0"]).output();
+    let printed = printed.map(|done| done.stdout).unwrap_or_default();
+    let entries = printed.split(|byte| *byte == 0).skip_while(|entry| *entry != MARK);
+    let split = |entry: &[u8]| {
+        let (name, value) = entry.split_at(entry.iter().position(|byte| *byte == b'=')?);
+        Some((OsStr::from_bytes(name).to_owned(), OsStr::from_bytes(&value[1..]).to_owned()))
+    };
+    let mut vars: Vars = entries.filter_map(split).collect();
+    let dcrun = std::env::current_exe().unwrap_or_default();
+    if let (Some(path), Some(dir)) = (vars.get_mut(OsStr::new("PATH")), dcrun.parent()) {
+        path.extend([":".as_ref(), dir.as_os_str()]);
+    }
+    vars
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_variables_are_passed_or_set() {
+        let exported = |given: &str| {
+            let own = ["A", "B", "SLURM_X"].map(|name| (name.into(), "old".into()));
+            let mut vars = environment(Some(given), own.into());
+            vars.retain(|(name, _)| name != "SLURM_EXPORT_ENV");
+            vars.iter()
+                .map(|(name, value)| format!("{}={} ", name.display(), value.display()))
+                .collect::<String>()
+        };
+        assert_eq!(exported("all,A=\"x,'y\",C=1,2,=3"), "A=\"x,'y\" B=old C=1 SLURM_X=old ");
+        assert_eq!(exported("NIL,B,C"), "B=old SLURM_X=old ");
+    }
+}

@@ -1,0 +1,229 @@
+//! `sbatch`: dcbatch with Slurm's defaults, variables, messages and statuses.
+
+pub(super) mod export;
+pub(super) mod meaning;
+pub(super) mod others;
+pub(super) mod variables;
+
+use super::VERSION;
+use super::outage::{self, SchedulerOutage};
+use crate::commands::batch::script::{Mark, Script};
+use crate::commands::batch::{Cli, options, script};
+use crate::commands::{Said, batch};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
+use dc_cli::Failed;
+use dc_sys::files::shown;
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const NAME: &str = "sbatch";
+/// Slurm's status for an option that it cannot read; its other errors have 1.
+const WRONG_OPTION: u8 = 255;
+
+pub fn main() -> ExitCode {
+    let mut out = io::stdout();
+    let ended = run(&mut Said { name: NAME, out: &mut out }).map_err(|failed| match failed {
+        Failed::Own(_) => error(format!("Batch job submission failed: {}", outage::reason(&failed))),
+        other => other,
+    });
+    dc_cli::end(NAME, &mut out, ended)
+}
+
+pub(super) fn error(text: impl AsRef<str>) -> Failed {
+    Failed::Status(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
+}
+
+pub(super) fn wrong_option(text: impl std::fmt::Display) -> Failed {
+    Failed::Status(WRONG_OPTION, format!("error: {text}"))
+}
+
+fn command() -> Command {
+    with_others(Cli::command().name(NAME))
+}
+
+/// Adds the options that dcbatch lacks.
+pub(super) fn with_others(command: Command) -> Command {
+    // As with getopt, the word after an option is its value, whatever it begins with.
+    let any_value = |arg: clap::Arg| {
+        let has_value = !arg.is_positional() && arg.get_action().takes_values();
+        if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
+    };
+    command.disable_version_flag(true).mut_args(any_value).args(others::args())
+}
+
+fn parse(
+    command: &mut Command,
+    words: impl IntoIterator<Item = OsString>,
+) -> Result<ArgMatches, clap::Error> {
+    command.try_get_matches_from_mut(std::iter::once(NAME.into()).chain(words))
+}
+
+fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
+    let command = &mut command();
+    let typed: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let first = match parse(command, typed.clone()) {
+        Err(help) if !help.use_stderr() => return said.text(&help.render().to_string()).map(|()| 0),
+        parsed => parsed.map_err(|error| wrong_option(options::one_line(&error)))?,
+    };
+    if first.contains_id("version") || first.contains_id("usage") {
+        let text =
+            if first.contains_id("usage") { command.render_usage().to_string() } else { VERSION.into() };
+        return said.line(&text).map(|()| 0);
+    }
+    let script = read_script(&Cli::from_arg_matches(&first)?)?;
+    let header = header(command, &script)?;
+    let words = header.iter().map(Into::into).chain(variables::words(std::env::var_os)).chain(typed);
+    let matches = parse(command, words).map_err(|error| wrong_option(options::one_line(&error)))?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let mut warnings = others::check(&matches, &mut cli.options)?;
+    if !matches.contains_id("ignore-pbs") {
+        warnings.extend(other_systems(&script, header.is_empty())?);
+    }
+    warnings.extend(meaning::apply(&mut cli.options, &script.name)?);
+    cli.sched.outage_wait = Some(if cli.test_only { outage::LONG_WAIT } else { outage::WAIT });
+    let cluster = cluster(&matches, &cli)?;
+    let vars = export::environment(cli.options.export.take().as_deref(), batch::login_environment());
+    let submitted = batch::submit(&cli, &script, vars);
+    if let Some(outage) = submitted.as_ref().err().and_then(SchedulerOutage::of).filter(|_| cli.test_only) {
+        return super::query::bare_error(said, &format!("allocation failure: {outage}"));
+    }
+    let submitted = submitted?;
+    match submitted.id {
+        Some(_) if matches.contains_id("quiet") => {}
+        Some(id) if cli.parsable => {
+            said.line(&cluster.map_or(id.to_string(), |name| format!("{id};{name}")))?
+        }
+        Some(id) => {
+            let on = cluster.map(|name| format!(" on cluster {name}")).unwrap_or_default();
+            said.line(&format!("Submitted batch job {id}{on}"))?;
+        }
+        None => said.complain(&submitted.shown)?,
+    }
+    // Some tools read the first line of both streams.
+    said.out.flush()?;
+    warnings
+        .iter()
+        .chain(&submitted.warnings)
+        .try_for_each(|text| said.complain(&format!("Warning: {text}")))?;
+    match submitted.id.filter(|_| cli.wait) {
+        Some(id) => {
+            let retrying = "error: Currently unable to load job state information, retrying";
+            let tell = || dc_cli::say(NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
+            Ok(batch::until_ended(submitted.target, id, tell)
+                .map_err(|why| error(why.to_string()))?
+                .own_status)
+        }
+        None => Ok(0),
+    }
+}
+
+fn read_script(cli: &Cli) -> Result<Script, Failed> {
+    if let Some(command) = &cli.wrap {
+        return Ok(Script::wrap(command));
+    }
+    let file = cli.script.first().map(find);
+    let text = script::read(file.as_deref()).map_err(|failed| match cli.script.first() {
+        Some(given) => error(format!("Unable to open file {}", shown(given))),
+        None => error(failed.to_string()),
+    })?;
+    if text.trim_ascii().is_empty() {
+        return Err(error("Batch script is empty!"));
+    }
+    if !text.starts_with(b"#!") {
+        return Err(error(
+            "This does not look like a batch script.  The first\n\
+             line must start with #! followed by the path to an interpreter.\nFor instance: #!/bin/sh",
+        ));
+    }
+    let script = Script::of_file(file.as_deref(), text).map_err(|why| error(why.to_string()))?;
+    Ok(if file.is_some() { script } else { Script { name: NAME.to_owned(), ..script } })
+}
+
+/// A script without a directory is looked for in PATH too.
+fn find(given: &OsString) -> PathBuf {
+    let here = PathBuf::from(given);
+    let path = std::env::var_os("PATH").filter(|_| !here.exists() && here.components().count() == 1);
+    let mut elsewhere = path.iter().flat_map(std::env::split_paths).map(|dir| dir.join(&here));
+    elsewhere.find(|file| file.is_file()).unwrap_or_else(|| here.clone())
+}
+
+/// The words of the script's option lines.
+fn header(command: &mut Command, script: &Script) -> Result<Vec<String>, Failed> {
+    let checked = script.header(true, |_: Mark, words| {
+        let matches =
+            parse(command, words.iter().map(Into::into)).map_err(|error| options::one_line(&error))?;
+        match matches.get_raw("script").and_then(|mut words| words.next()) {
+            Some(word) => Err(format!("Invalid directive found in batch script: {}", shown(word))),
+            None => Ok(words),
+        }
+    });
+    checked.map_err(wrong_option)
+}
+
+/// Slurm obeys the option lines of PBS and LSF; dc does not.
+fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Failed> {
+    let has = |mark: &&str| script.comments(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
+    match ["#PBS ", "#BSUB "].into_iter().find(has) {
+        Some(mark) if is_alone => {
+            Err(error(format!("{mark}lines are not read: write #SBATCH lines, or give --ignore-pbs")))
+        }
+        mark => Ok(mark.map(|mark| format!("only the #SBATCH lines count, not the {mark}lines"))),
+    }
+}
+
+/// The cluster's name, if `--clusters` was given.
+fn cluster(matches: &ArgMatches, cli: &Cli) -> Result<Option<String>, Failed> {
+    let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
+        return Ok(None);
+    };
+    let own = cli.sched.dial()?.setup(nix::unistd::getuid().as_raw())?.name;
+    if given.split(',').any(|name| name == own || name == "all") {
+        return Ok(Some(own));
+    }
+    let given = shown(given);
+    Err(error(format!(
+        "'{given}' is an invalid entry for --clusters: this is cluster {own}; DC_SCHED names another"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(text: &str) -> Result<options::Options, String> {
+        let command = &mut command();
+        let script = Script::of("job".to_owned(), format!("#!/bin/sh\n{text}").into()).unwrap();
+        let words = header(command, &script).map_err(|failed| failed.to_string())?;
+        let matches = parse(command, words.into_iter().map(Into::into)).unwrap();
+        let mut options = Cli::from_arg_matches(&matches).unwrap().options;
+        others::check(&matches, &mut options).map_err(|failed| failed.to_string())?;
+        Ok(options)
+    }
+
+    #[test]
+    fn headers_are_read_as_slurm_does() {
+        let text = "  # indented\n#SBATCH --out o --depend=afterok:1 -t -1#never\n  #SBATCH -n 9\n#SBATCH--tasks 2\n\
+                    #SBATCH --exclusive=user --nice -J 'a #b' --parsable -k\ntrue\n#SBATCH -c 2\n";
+        let it = options(text).unwrap();
+        let given =
+            [&it.output, &it.dependency, &it.time, &it.ntasks_per_node, &it.job_name].map(Option::as_deref);
+        assert_eq!(given, ["o", "afterok:1", "-1", "2", "a #b"].map(Some));
+        assert_eq!((it.exclusive, it.ntasks, it.cpus_per_task), (true, None, None));
+    }
+
+    #[test]
+    fn unknown_ambiguous_and_unsupported_options_are_refused() {
+        for (line, why) in [
+            ("--nonsense", "line 2: unexpected argument '--nonsense'"),
+            ("--no 1", "'--no'"),
+            ("-J a b", "Invalid directive found in batch script: b"),
+            ("--mail-type=x", "--mail-type"),
+            ("--container /c", "--container is not supported"),
+        ] {
+            let said = options(&format!("#SBATCH {line}\n")).unwrap_err();
+            assert!(said.contains(why), "{line}: {said}");
+        }
+    }
+}

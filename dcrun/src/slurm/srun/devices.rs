@@ -1,0 +1,168 @@
+//! The GPUs, other devices and memory of a step: from its options and its job, without I/O.
+
+use super::job::Job;
+use super::options::Cli;
+use super::plan::Plan;
+use crate::commands::batch::layout::{bytes, resources};
+use dc_model::Counts;
+use dc_model::cluster::StepWants;
+use dc_model::resources::GPU;
+
+/// Masks repeat for further tasks of a node.
+const TASKS_BOUND_MAX: u32 = 4096;
+
+/// Turns `--ntasks-per-gpu` into `-n` and `--cpus-per-gpu` into `-c`, where the step names its GPUs but not these.
+pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
+    let options = &cli.options;
+    if options.ntasks_per_gpu.or(options.cpus_per_gpu).is_none() {
+        return Ok(());
+    }
+    let gpus = |cli: &Cli| {
+        let plan = Plan::of(&Cli { overcommit: true, ..cli.clone() }, job)?;
+        let on_node = resources(&cli.options, plan.nodes.nodes_min, plan.most_on_a_node())?.get(GPU);
+        Ok::<_, String>((on_node, plan))
+    };
+    if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
+        && let (Some(on_node), plan) = gpus(cli)?
+    {
+        let tasks = u64::from(on_node) * u64::from(plan.nodes.nodes_min);
+        cli.options.ntasks = Some(tasks.saturating_mul(each.into()).to_string());
+    }
+    if let (Some(each), None) = (cli.options.cpus_per_gpu, &cli.options.cpus_per_task) {
+        let (on_node, plan) = gpus(cli)?;
+        let on_node = on_node.or(job.gpus_on_node).ok_or("--cpus-per-gpu needs GPUs")?;
+        cli.options.cpus_per_task =
+            Some(on_node.saturating_mul(each).div_ceil(plan.most_on_a_node()).to_string());
+    }
+    Ok(())
+}
+
+/// Completes a step's request; gives the devices that each task has to itself. An error is one line.
+pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Result<Counts, String> {
+    let (mut options, tasks) = (cli.options.clone(), plan.most_on_a_node());
+    let names_gpus = [&options.gres, &options.gpus, &options.gpus_per_node].into_iter().any(Option::is_some);
+    if !names_gpus && !cli.external_launcher {
+        options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
+    }
+    let all = resources(&options, plan.nodes.nodes_min, tasks)?;
+    let gpus = if names_gpus || options.gpus_per_task.is_some() { all.get(GPU) } else { job.gpus_on_node };
+    wants.mem_bytes = memory(cli, job, u64::from(tasks) * u64::from(plan.cores), gpus.unwrap_or(0))?;
+    let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));
+    let per_task = options.gpus_per_task.as_ref().and_then(|given| given.rsplit(':').next());
+    let binding = match options.gpu_bind.clone().or(by_count) {
+        _ if cli.external_launcher => None,
+        // The scheduler picks each task's cores near its own GPUs.
+        None if !names_gpus && per_task.is_some() => {
+            return Counts::of_options(options.gpus_per_task.as_deref(), None);
+        }
+        given => given.or(per_task.map(|count| format!("per_task:{count}"))),
+    };
+    wants.resources = (names_gpus || per_task.is_some()).then_some(all);
+    if let Some((given, gpus)) = binding.zip(gpus) {
+        let wrong =
+            || format!("--gpu-bind {}: not a binding of {tasks} tasks to {gpus} GPUs", given.escape_debug());
+        wants.gpu_masks = masks(&given, tasks.min(TASKS_BOUND_MAX), gpus).ok_or_else(wrong)?;
+    }
+    Ok(Counts::NONE)
+}
+
+/// The limit on each node; 0: the job's.
+fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
+    let options = &cli.options;
+    let times = |each: Option<u64>, count: u64| each.map(|each| each.saturating_mul(count));
+    let asked = bytes("--mem", options.mem.as_deref())?
+        .or(times(bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?, cores))
+        .or(times(bytes("--mem-per-gpu", options.mem_per_gpu.as_deref())?, gpus.into()))
+        .unwrap_or(0);
+    match job.mem_bytes.is_some_and(|most| asked > most) {
+        true => Err("Memory specification can not be satisfied".to_owned()),
+        false => Ok(asked),
+    }
+}
+
+/// The GPUs of each task of a node, by `--gpu-bind`.
+fn masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
+    let given = given.strip_prefix("verbose").map_or(given, |rest| rest.trim_start_matches(','));
+    let (kind, list) = given.split_once(':').unwrap_or((given, ""));
+    let bits = |first: u32, count: u32| {
+        (first..first.checked_add(count)?).try_fold(0, |all, bit| Some(all | 1u64.checked_shl(bit)?))
+    };
+    let number = |text: &str, radix| u64::from_str_radix(text.trim_start_matches("0x"), radix).ok();
+    let each = || list.parse::<u32>().ok().filter(|each| (1..=TASKS_BOUND_MAX).contains(each));
+    let listed = |mask: &dyn Fn(&str) -> Option<u64>| {
+        let run = |item: &str| {
+            let (item, times) = item.split_once('*').unwrap_or((item, "1"));
+            Some(std::iter::repeat_n(mask(item)?, times.parse().ok()?))
+        };
+        Some(
+            list.split(',')
+                .map(run)
+                .collect::<Option<Vec<_>>>()?
+                .into_iter()
+                .flatten()
+                .take(tasks as usize)
+                .collect(),
+        )
+    };
+    let masks: Option<Vec<u64>> = match kind {
+        "" | "none" => Some(Vec::new()),
+        "closest" => (0..tasks).map(|task| bits(task * gpus / tasks, (gpus / tasks).max(1))).collect(),
+        "single" => (0..tasks).map(|task| bits(task / each()? % gpus, 1)).collect(),
+        "per_task" => (0..tasks).map(|task| bits(task * each()? % gpus, each()?)).collect(),
+        "map_gpu" => listed(&|item| {
+            bits(number(item, if item.starts_with("0x") { 16 } else { 10 })?.try_into().ok()?, 1)
+        }),
+        "mask_gpu" => listed(&|item| number(item, 16)),
+        _ => None,
+    };
+    masks.filter(|masks| masks.iter().all(|mask| *mask != 0 && mask.checked_shr(gpus).unwrap_or(0) == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plan::tests::{cli, job};
+    use super::*;
+
+    /// Each task's own devices, those that the tasks share, and their masks.
+    fn asked(line: &str, gpus_per_task: Option<&str>) -> Result<String, String> {
+        let job = Job {
+            gpus_on_node: Some(4),
+            gpus_per_task: gpus_per_task.map(Into::into),
+            mem_bytes: Some(1 << 30),
+            ..job()
+        };
+        let (cli, mut wants) = (cli(line), StepWants::default());
+        let own = request(&cli, &job, &Plan::of(&cli, &job)?, &mut wants)?;
+        let shared = wants.resources.map(|all| all.get(GPU).unwrap_or(0));
+        Ok(format!("{:?} {shared:?} {:?}", own.get(GPU), wants.gpu_masks))
+    }
+
+    #[test]
+    fn tasks_and_cores_follow_the_gpus() {
+        let mut cli = cli("-N1 --gres gpu:2 --ntasks-per-gpu 1 --cpus-per-gpu 2");
+        count_by_gpus(&mut cli, &job()).unwrap();
+        assert_eq!([cli.options.ntasks.unwrap(), cli.options.cpus_per_task.unwrap()], ["2", "2"]);
+    }
+
+    #[test]
+    fn tasks_share_gpus_unless_they_are_bound() {
+        for (line, of_job, wanted) in [
+            ("", None, "None None []"),
+            ("", Some("2"), "Some(2) None []"),
+            ("--external-launcher", Some("2"), "None None []"),
+            ("--gpu-bind none", Some("2"), "None Some(4) []"),
+            ("--gres gpu:2", Some("2"), "None Some(2) []"),
+            ("--gres none", None, "None Some(0) []"),
+            ("-G 3", None, "None Some(1) []"),
+            ("--gres gpu:2 --gpus-per-task 1", None, "error"),
+            ("--gpu-bind closest", None, "None None [3, 12]"),
+            ("-n12 --ntasks-per-gpu 2", None, "None None [1, 1, 2, 2]"),
+            ("--gpu-bind verbose,map_gpu:3,0", None, "None None [8, 1]"),
+            ("--gpu-bind mask_gpu:0x5*2", None, "None None [5, 5]"),
+            ("--gpu-bind map_gpu:4", None, "error"),
+            ("--mem 2G", None, "error"),
+        ] {
+            assert_eq!(asked(line, of_job).unwrap_or("error".to_owned()), wanted, "{line}");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The job that a step runs in, as its variables describe it. A script may have changed them.
+
+use crate::run::prepare::Surroundings;
+use dc_model::cluster::NodeRow;
+use dc_model::{hostlist, slurm};
+
+const NODES_MAX: usize = 1 << 16;
+/// The variables with the job's nodes and their cores.
+pub const NEEDED: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
+
+#[derive(Clone, Default, Debug)]
+pub struct Job {
+    /// Its nodes, with the cores that it holds on each.
+    pub nodes: Vec<(String, u32)>,
+    /// The cores that it has asked for, on all nodes together.
+    pub cores: u64,
+    pub nodes_count: Option<u32>,
+    pub tasks: Option<u32>,
+    pub tasks_per_node: Option<u32>,
+    pub cpus_per_task: Option<u32>,
+    pub gpus_per_task: Option<String>,
+    pub gpus_on_node: Option<u32>,
+    pub mem_bytes: Option<u64>,
+}
+
+impl Job {
+    /// An error is one line.
+    pub fn read(at: &Surroundings, rows: &[NodeRow]) -> Result<Self, String> {
+        let text = |name: &str| at.var(name).and_then(|it| it.to_str());
+        let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
+        let [names, cpus] = NEEDED.map(text);
+        let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
+        let cpus = cpus.and_then(|list| slurm::parse_counts(list, NODES_MAX));
+        let (mut names, mut cpus) =
+            names.zip(cpus).ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
+        // A job holds whole nodes, or equally many cores on each.
+        let most = cpus.iter().copied().max().unwrap_or(1);
+        let sizes: std::collections::BTreeMap<_, _> = rows.iter().map(|row| (&row.name, row.cores)).collect();
+        if text(slurm::NO_KILL).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
+            // As in Slurm, such a job has shrunk by the nodes that it has lost.
+            (names, cpus) = names.into_iter().zip(cpus).filter(|(name, _)| sizes.contains_key(name)).unzip();
+        }
+        // A node that has not registered since the scheduler's restart is listed without cores.
+        let held = |name: &String| {
+            sizes.get(name).filter(|cores| **cores > 0).map_or(most, |cores| most.min(*cores))
+        };
+        Ok(Self {
+            nodes: names.iter().map(|name| (name.clone(), held(name))).collect(),
+            cores: cpus.iter().copied().map(u64::from).sum(),
+            nodes_count: number("SLURM_JOB_NUM_NODES"),
+            tasks: number("SLURM_NTASKS").or(number("SLURM_NPROCS")),
+            tasks_per_node: number("SLURM_NTASKS_PER_NODE"),
+            cpus_per_task: number("SLURM_CPUS_PER_TASK"),
+            gpus_per_task: text("SLURM_GPUS_PER_TASK").map(str::to_owned),
+            gpus_on_node: number("SLURM_GPUS_ON_NODE"),
+            mem_bytes: number("SLURM_MEM_PER_NODE").map(|megabytes| u64::from(megabytes) << 20),
+        })
+    }
+}

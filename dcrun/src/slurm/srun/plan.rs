@@ -1,0 +1,252 @@
+//! How many tasks a step has, on which nodes, and with how many cores: from its options and its job, without I/O.
+
+use super::job::Job;
+use super::options::Cli;
+use crate::commands::batch::layout::{count, range};
+use crate::commands::filter;
+use dc_model::cluster::NodeWants;
+use dc_model::{Bind, Distribution, bind, slurm};
+
+const TOO_MANY: &str = "More processors requested than permitted";
+const NOT_THERE: &str = "Requested node configuration is not available";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub tasks: u32,
+    /// Of each task.
+    pub cores: u32,
+    pub nodes: NodeWants,
+    /// As in `StepWants`.
+    pub plane: u32,
+    /// Over the NUMA domains of a node.
+    pub distribution: Distribution,
+    pub shares_cores: bool,
+    pub warning: Option<String>,
+}
+
+impl Plan {
+    /// An error is one line.
+    pub fn of(cli: &Cli, job: &Job) -> Result<Self, String> {
+        let options = &cli.options;
+        let (tasks, asked_nodes, warning) = counts(cli, job)?;
+        let (plane, distribution) = distribution(options.distribution.as_deref().unwrap_or("block"))?;
+        let runs = slurm::runs(tasks, asked_nodes, plane);
+        let each = slurm::tasks_of_nodes(&runs);
+        let (nodes, most) = (each.len() as u32, each.iter().copied().max().unwrap_or(1));
+        let only = candidates(cli, job, nodes as usize)?;
+        let held = only.iter().map(|(_, cores)| *cores);
+        let (smallest, largest) = (held.clone().min().unwrap_or(1), held.max().unwrap_or(1));
+        let fits = |cores: u32| {
+            u64::from(tasks) * u64::from(cores) <= job.cores
+                && u64::from(most) * u64::from(cores) <= largest.into()
+        };
+        let asked = count("-c", options.cpus_per_task.as_deref())?;
+        let least = asked.or(job.cpus_per_task.filter(|cores| fits(*cores))).unwrap_or(1);
+        let shares_cores = !fits(least);
+        if shares_cores && (!cli.overcommit || least > largest) {
+            return Err(TOO_MANY.to_owned());
+        }
+        if shares_cores && runs.len() > each.len() {
+            return Err("--overcommit needs a block distribution".to_owned());
+        }
+        let is_exact = !cli.whole && (cli.exact || options.exclusive || asked.is_some());
+        let only = only.into_iter().map(|(name, _)| name.clone()).collect();
+        Ok(Self {
+            tasks,
+            cores: if is_exact { least } else { least.max(smallest / most) },
+            nodes: NodeWants { nodes_min: nodes, only, ..NodeWants::default() },
+            plane,
+            distribution,
+            shares_cores,
+            warning,
+        })
+    }
+
+    /// The tasks of each node.
+    pub fn tasks_of_nodes(&self) -> Vec<u32> {
+        slurm::tasks_of_nodes(&slurm::runs(self.tasks, self.nodes.nodes_min, self.plane))
+    }
+
+    pub fn most_on_a_node(&self) -> u32 {
+        self.tasks_of_nodes().into_iter().max().unwrap_or(1)
+    }
+
+    /// Reads `--cpu-bind`. Slurm's CPUs are cores here, and its lists begin anew on each node.
+    pub fn binding(&self, given: Option<&str>) -> Result<bind::Binding, String> {
+        let Some(given) = given else { return Ok(bind::Binding::default()) };
+        let known = given.replace("rank_ldom", "ldoms").replace("rank", "cores");
+        let mut binding =
+            bind::parse(&known).map_err(|why| format!("--cpu-bind {}: {why}", given.escape_debug()))?;
+        binding.bind = match binding.bind {
+            Bind::Thread => Bind::Core,
+            Bind::Fixed(_) if self.plane > 0 && self.nodes.nodes_min > 1 => {
+                return Err("a list of --cpu-bind needs a block distribution".to_owned());
+            }
+            Bind::Fixed(list) => {
+                let of_node = |tasks: u32| list.iter().cycle().take(tasks as usize).cloned();
+                Bind::Fixed(self.tasks_of_nodes().into_iter().flat_map(of_node).collect())
+            }
+            other => other,
+        };
+        Ok(binding)
+    }
+}
+
+fn named(list: &Option<String>) -> Result<Vec<String>, String> {
+    filter::hosts(list).map_err(|why| why.to_string())
+}
+
+/// The numbers of tasks and of nodes, and a warning.
+fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
+    let options = &cli.options;
+    let tasks = count("-n", options.ntasks.as_deref())?;
+    let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
+    let excluded = named(&options.exclude)?;
+    let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|(name, _)| !excluded.contains(name));
+    let left = left.count() as u32;
+    let asked = options.nodes.as_deref().map(range).transpose()?;
+    if let Some((min, _)) = asked.filter(|(min, _)| *min as usize > job.nodes.len()) {
+        return Err(format!("Only allocated {} nodes asked for {min}", job.nodes.len()));
+    }
+    let (min, nodes) = match (asked, tasks.zip(per_node)) {
+        (Some((min, max)), _) => (min, max.min(left).max(min)),
+        (None, Some((tasks, each))) => (tasks.div_ceil(each), tasks.div_ceil(each)),
+        (None, None) => {
+            (job.nodes_count.unwrap_or(left).min(left), job.nodes_count.unwrap_or(left).min(left))
+        }
+    };
+    if nodes == 0 {
+        return Err(NOT_THERE.to_owned());
+    }
+    let on_all = |each: Option<u32>| each.map(|each| each.saturating_mul(nodes));
+    let tasks = tasks.or(on_all(per_node)).or(job.tasks).or(on_all(job.tasks_per_node)).unwrap_or(nodes);
+    if on_all(per_node).is_some_and(|most| tasks > most) || tasks > crate::run::request::COUNT_MAX {
+        return Err(TOO_MANY.to_owned());
+    }
+    let warning = || format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}");
+    Ok((tasks, nodes.min(tasks), (tasks < min).then(warning)))
+}
+
+/// The nodes from which the scheduler picks `count`, in the job's order. Those of `-w` are all used, if there are so few.
+fn candidates<'a>(cli: &Cli, job: &'a Job, count: usize) -> Result<Vec<&'a (String, u32)>, String> {
+    let (wanted, excluded) = (named(&cli.options.nodelist)?, named(&cli.options.exclude)?);
+    let mut nodes: Vec<_> = job.nodes.iter().skip(cli.relative.unwrap_or(0)).collect();
+    nodes.retain(|(name, _)| !excluded.contains(name));
+    if nodes.len() < count || wanted.iter().any(|name| nodes.iter().all(|node| node.0 != *name)) {
+        return Err(NOT_THERE.to_owned());
+    }
+    if !wanted.is_empty() || cli.relative.is_some() {
+        let mut others = count.saturating_sub(nodes.iter().filter(|(name, _)| wanted.contains(name)).count());
+        nodes.retain(|(name, _)| {
+            wanted.contains(name) || others.checked_sub(1).map(|left| others = left).is_some()
+        });
+    }
+    Ok(nodes)
+}
+
+/// Reads `-m`: the plane, and the order within a node.
+fn distribution(given: &str) -> Result<(u32, Distribution), String> {
+    let wrong =
+        || format!("-m {}: wanted block, cyclic or plane=SIZE, then :block or :cyclic", given.escape_debug());
+    let lower = given.to_ascii_lowercase();
+    let mut levels = lower.strip_suffix(",nopack").unwrap_or(&lower).split(':');
+    let plane = match levels.next().unwrap_or_default() {
+        "block" | "*" => 0,
+        "cyclic" => 1,
+        other => other.strip_prefix("plane=").and_then(|size| size.parse().ok()).ok_or_else(wrong)?,
+    };
+    let within = match levels.next().unwrap_or("*") {
+        "block" | "*" => Distribution::Block,
+        "cyclic" | "fcyclic" => Distribution::Cyclic,
+        _ => return Err(wrong()),
+    };
+    levels
+        .all(|level| ["block", "cyclic", "fcyclic", "*"].contains(&level))
+        .then_some((plane, within))
+        .ok_or_else(wrong)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub fn cli(line: &str) -> Cli {
+        super::super::options::read(line.split_whitespace().map(Into::into), |_| None).unwrap().unwrap().0
+    }
+
+    /// Three nodes with two tasks of two cores each.
+    pub fn job() -> Job {
+        let nodes = ["a", "b", "c"].map(|name| (name.to_owned(), 4)).into();
+        Job {
+            nodes,
+            cores: 12,
+            tasks: Some(6),
+            tasks_per_node: Some(2),
+            cpus_per_task: Some(2),
+            ..Job::default()
+        }
+    }
+
+    fn plan(line: &str) -> Result<String, String> {
+        let plan = Plan::of(&cli(line), &job())?;
+        Ok(format!(
+            "{} x{} of {}",
+            slurm::counts(plan.tasks_of_nodes()),
+            plan.cores,
+            plan.nodes.only.concat()
+        ))
+    }
+
+    #[test]
+    fn a_step_inherits_what_it_does_not_name() {
+        for (line, wanted) in [
+            ("", "2(x3) x2 of abc"),
+            ("-n1", "1 x4 of abc"),
+            ("-n1 --exclusive", "1 x2 of abc"),
+            ("-n1 -c1", "1 x1 of abc"),
+            ("-n4", "2,1(x2) x2 of abc"),
+            ("-n12", "4(x3) x1 of abc"),
+            ("-N2", "3(x2) x1 of abc"),
+            ("-N1-2 -n2", "1(x2) x4 of abc"),
+            ("--ntasks-per-node 1", "1(x3) x4 of abc"),
+            ("-n2 --tasks-per-node 2", "2 x2 of abc"),
+            ("-n1 -w c", "1 x4 of c"),
+            ("-n2 -w c", "1(x2) x4 of ac"),
+            ("-N1 -n1 -w b,c", "1 x4 of bc"),
+            ("-n2 -x a", "1(x2) x4 of bc"),
+            ("-N1 -n1 -r1", "1 x4 of b"),
+            ("-n5 -m plane=4", "4,1 x1 of abc"),
+            ("-O -n13", "5,4(x2) x1 of abc"),
+        ] {
+            assert_eq!(plan(line).as_deref(), Ok(wanted), "{line}");
+        }
+    }
+
+    #[test]
+    fn what_the_job_has_no_room_for_is_refused() {
+        for (line, why) in [
+            ("-n13", TOO_MANY),
+            ("-N1", TOO_MANY),
+            ("-c3", TOO_MANY),
+            ("-N1 -n3 --ntasks-per-node 2", TOO_MANY),
+            ("-N4", "Only allocated 3 nodes asked for 4"),
+            ("-w d", NOT_THERE),
+            ("-r3", NOT_THERE),
+            ("-N3 -x a", NOT_THERE),
+            ("-m arbitrary", "-m arbitrary"),
+            ("-n0", "-n 0"),
+        ] {
+            assert!(plan(line).unwrap_err().contains(why), "{line}");
+        }
+    }
+
+    #[test]
+    fn options_are_read_as_slurm_does() {
+        let kills =
+            ["x", "-K x", "-K0 x", "-K1 x", "--kill-on-bad=0 x"].map(|line| cli(line).kill_on_bad_exit);
+        assert_eq!(kills, [None, Some(1), Some(0), Some(1), Some(0)]);
+        assert_eq!(cli("-ul --cpu_bind=q prog -l -n 2").command, ["prog", "-l", "-n", "2"]);
+        let masks = Plan::of(&cli("-n5"), &job()).unwrap().binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
+        assert_eq!(masks, bind::parse("map_cpu:3,1,3,1,3").unwrap().bind);
+    }
+}
