@@ -416,7 +416,7 @@ def _by_cell(name: str, values: Any, dims: List[str]) -> Tuple[Any, List[str], s
 
 
 def _described(fields: Mapping[Optional[str], Any], units: Units) -> bytes:
-    """Variables with their description, as docs/spool-format.md has it."""
+    """Variables with their description, as docs/formats/spool-format.md has it."""
     numpy = _numpy()
     unknown = set(units) - set(fields) if isinstance(units, Mapping) else set()
     if unknown:

@@ -1,4 +1,4 @@
-"""The bytes between caller and workers: dcrun's frames (docs/item-frames.md), and what this package puts into them.
+"""The bytes between caller and workers: dcrun's frames (docs/formats/item-frames.md), and what this package puts into them.
 
 An item is a call: `CALL` with the length of the packed function, that function, and the packed arguments. With a length
 of 0 it is a ticket, and the number of a nested call follows. An answer is `OUTCOME` and a packed value or error.

@@ -1,6 +1,6 @@
-//! Bytes and tables as docs/spool-format.md draws them: each follows a comment that names it.
+//! Bytes and tables as docs/formats/spool-format.md draws them: each follows a comment that names it.
 
-const PAGE: &str = include_str!("../../docs/spool-format.md");
+const PAGE: &str = include_str!("../../docs/formats/spool-format.md");
 
 /// The bytes of the drawing called `name`.
 pub(crate) fn drawn(name: &str) -> Vec<u8> {

@@ -1,5 +1,5 @@
 //! The spool: the only code that knows how dc's durable files are written, read and named.
-//! Their formats are described byte by byte in `docs/spool-format.md`.
+//! Their formats are described byte by byte in `docs/formats/spool-format.md`.
 
 pub mod checkpoint;
 pub mod cost;

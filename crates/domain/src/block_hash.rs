@@ -4,7 +4,7 @@ use super::Domain;
 use dc_model::Block;
 use xxhash_rust::xxh3::Xxh3;
 
-/// XXH3-64 of the places and weights of a block's effective cells, as docs/spool-format.md defines it.
+/// XXH3-64 of the places and weights of a block's effective cells, as docs/formats/spool-format.md defines it.
 #[must_use]
 pub fn block_hash(domain: &Domain, block: Block) -> u64 {
     let mut hasher = Xxh3::new();

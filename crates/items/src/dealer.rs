@@ -1,5 +1,5 @@
 //! The dealer of one node: asks the hub for items, divides them among the node's workers by measured time, and finds
-//! the items that kill a worker (docs/item-states.md).
+//! the items that kill a worker (docs/design/item-states.md).
 
 use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};

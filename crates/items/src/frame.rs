@@ -1,4 +1,4 @@
-//! Frames: length u32, kind u8, number u64, bytes (docs/item-frames.md).
+//! Frames: length u32, kind u8, number u64, bytes (docs/formats/item-frames.md).
 
 use crate::ITEM_BYTES_MAX;
 use thiserror::Error;

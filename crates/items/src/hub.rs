@@ -1,5 +1,5 @@
 //! dcrun's side: holds each item until it is answered, sends nodes as many as they ask for, and puts the answers in
-//! order (docs/item-states.md).
+//! order (docs/design/item-states.md).
 
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
 use crate::input::Piece;

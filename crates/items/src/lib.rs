@@ -1,6 +1,6 @@
 //! `dcrun --items` without its I/O. The [`hub`] in dcrun hands runs of items to nodes as they ask for them, and puts
 //! the answers in order. The [`dealer`] on each node divides them among its workers. Both are state machines
-//! (docs/item-states.md) that work on whole buffers: nothing is allocated for a single item.
+//! (docs/design/item-states.md) that work on whole buffers: nothing is allocated for a single item.
 
 mod answers;
 pub mod dealer;

@@ -1,4 +1,4 @@
-//! The bytes of the answer log (docs/item-log.md), and which items its segments answer.
+//! The bytes of the answer log (docs/formats/item-log.md), and which items its segments answer.
 
 use crate::run::Run;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Finds the scheduler that leads, for nodes, commands and services alike. Only the leader greets a connection; another
-//! member refuses it, turns it away, or is silent. The states are in docs/cluster-states.md.
+//! member refuses it, turns it away, or is silent. The states are in docs/design/cluster-states.md.
 //!
 //! The addresses of a single scheduler are tried once, one after the other. Those of several are all dialled at the same
 //! time, and again after each failure, until one greets or the time is over.

@@ -1,5 +1,5 @@
 //! The decisions of the core, one record each. The journal keeps them; replaying them rebuilds the state.
-//! dc-spool encodes them (docs/spool-format.md).
+//! dc-spool encodes them (docs/formats/spool-format.md).
 
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 

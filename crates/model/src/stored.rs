@@ -1,4 +1,4 @@
-//! The layouts of what a scheduler and a node keep on disk (docs/journal-format.md). They are described apart from the
+//! The layouts of what a scheduler and a node keep on disk (docs/formats/journal-format.md). They are described apart from the
 //! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 

@@ -13,7 +13,7 @@
 //! - [`Gate`], [`Acceptor`]: limits on the number of connections, in all and from one address.
 //! - [`private`]: what the processes of a private cluster tell each other when it starts.
 //!
-//! The threat model and the format of every file are in `docs/cluster-security.md`.
+//! The threat model and the format of every file are in `docs/security.md`.
 //!
 //! A loop asks each [`Conn`] for `want_read`, `want_write` and `deadline_ns`, polls, calls `on_readable`, `on_writable`
 //! or `on_tick`, and takes `next_event` until there is none. On an error it drops the connection.

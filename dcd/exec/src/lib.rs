@@ -3,7 +3,7 @@
 //!
 //! It trusts nothing in a request: the kernel identifies the caller, a file of root's says what is allowed,
 //! the system's accounts identify the user, and the user's files are only touched as the user. Formats,
-//! checks and what is not protected are in `docs/dc-exec.md`.
+//! checks and what is not protected are in `docs/design/dc-exec.md`.
 
 mod account;
 mod ask;

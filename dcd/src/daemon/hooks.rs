@@ -1,5 +1,5 @@
 //! When the prolog, the epilog and the health check run, and how a failure reaches dcsched, which drains the
-//! node. docs/node-states.md has the table.
+//! node. docs/design/node-states.md has the table.
 
 use super::hook::Hook;
 use super::{Answer, Daemon, System};

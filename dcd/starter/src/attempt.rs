@@ -1,5 +1,5 @@
 //! The state machine of an attempt: states, events, and the acts that follow. The table is in
-//! docs/starter-states.md, and a test compares the two. Nothing here acts: the starter carries out the acts
+//! docs/design/starter-states.md, and a test compares the two. Nothing here acts: the starter carries out the acts
 //! returned.
 
 use super::named_enum::named_enum;

@@ -1,9 +1,9 @@
-//! Compares the code with the table in docs/starter-states.md: each line is what the code does, and the code
+//! Compares the code with the table in docs/design/starter-states.md: each line is what the code does, and the code
 //! does no more.
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../docs/starter-states.md");
+const PAGE: &str = include_str!("../../../docs/design/starter-states.md");
 
 /// The lines of the table, generated from the code.
 fn written() -> Vec<String> {

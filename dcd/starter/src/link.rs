@@ -1,4 +1,4 @@
-//! The control connection: one at a time. The table is in docs/starter-states.md, and a test compares the two.
+//! The control connection: one at a time. The table is in docs/design/starter-states.md, and a test compares the two.
 
 use super::Starter;
 use super::control::Gone;

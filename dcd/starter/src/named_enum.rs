@@ -1,4 +1,4 @@
-//! Enums with the names that docs/starter-states.md uses for their variants.
+//! Enums with the names that docs/design/starter-states.md uses for their variants.
 
 /// Defines an enum with the names its variants have in the tables.
 macro_rules! named_enum {

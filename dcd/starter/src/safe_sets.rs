@@ -1,5 +1,5 @@
 //! How the nodes of a gang agree on a *safe* set of checkpoints: one that every node has, and has copied. A node keeps
-//! it until a newer one is safe, however far its ranks run ahead. No I/O; docs/starter-states.md has the states.
+//! it until a newer one is safe, however far its ranks run ahead. No I/O; docs/design/starter-states.md has the states.
 
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
 use dc_model::{Attempt, Restart, SubtaskId};

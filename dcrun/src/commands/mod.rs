@@ -36,7 +36,7 @@ pub struct SchedArgs {
     sched: Option<String>,
     /// [`Target::outage_wait`].
     #[arg(skip)]
-    outage_wait: Option<std::time::Duration>,
+    pub outage_wait: Option<std::time::Duration>,
 }
 
 impl SchedArgs {

@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn the_page_has_every_column() {
-        let page = include_str!("../../../docs/books.md");
+        let page = include_str!("../../../docs/design/accounting.md");
         for name in Entry::NUMBERS.iter().chain(Entry::TEXTS) {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }

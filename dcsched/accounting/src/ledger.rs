@@ -1,5 +1,5 @@
 //! Adds up the usage of jobs from the journal's records. Pure: a replay ends in the same state, wherever the
-//! journal was cut. docs/books.md has the table.
+//! journal was cut. docs/design/accounting.md has the table.
 
 use crate::note::{Clock, Note, Used};
 use dc_model::cluster::books::{Entry, NOT_ENDED};

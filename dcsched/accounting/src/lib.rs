@@ -1,4 +1,4 @@
-//! Accounting (docs/books.md). The [`ledger`] adds up usage from the scheduler's journal and keeps each ended
+//! Accounting (docs/design/accounting.md). The [`ledger`] adds up usage from the scheduler's journal and keeps each ended
 //! job until the [`database`] has it.
 
 pub mod backup;

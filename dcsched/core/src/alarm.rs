@@ -1,4 +1,4 @@
-//! When alarms begin and end, and in which order they are reported. docs/alarm-states.md has the state table.
+//! When alarms begin and end, and in which order they are reported. docs/design/alarm-states.md has the state table.
 
 use dc_model::Tick;
 use dc_model::stored::Stored;

@@ -56,7 +56,7 @@ impl World {
 
 #[test]
 fn alarms_change_as_the_document_says() {
-    let page = include_str!("../../../docs/alarm-states.md");
+    let page = include_str!("../../../docs/design/alarm-states.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| phase |"));
     let rows: Vec<Vec<&str>> = table
         .take_while(|line| line.starts_with('|'))

@@ -1,5 +1,5 @@
 //! How a run uses the last of its time, where a next run goes on with the job. The rules are in
-//! docs/job-states.md. All times are in ns.
+//! docs/design/job-states.md. All times are in ns.
 
 use dc_model::{Rank, Tick};
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Whose time of day is right. A clock is given as its offset from the scheduler's axis, which nobody can set, so a
-//! clock that is set shows as a changed offset. docs/time-states.md has the table.
+//! clock that is set shows as a changed offset. docs/design/time-states.md has the table.
 
 /// Clocks that differ by no more than this agree.
 pub const TOLERANCE_NS: u64 = 30_000_000_000;

@@ -1,4 +1,4 @@
-//! The backup archive (docs/backup-format.md): a tar file that begins with a manifest and ends with a checksum
+//! The backup archive (docs/formats/backup-format.md): a tar file that begins with a manifest and ends with a checksum
 //! of all bytes before it.
 
 use dc_sys::files::{FileError, Op, shown};

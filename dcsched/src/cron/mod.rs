@@ -1,4 +1,4 @@
-//! Recurring jobs: when an entry is due, and the users' tables. No clock is read here (docs/books.md).
+//! Recurring jobs: when an entry is due, and the users' tables. No clock is read here (docs/design/accounting.md).
 
 pub mod schedule;
 pub mod tables;

@@ -1,5 +1,5 @@
 //! Compares the clocks of this host and the nodes: keeps the cluster's date, gives the core the nodes' boot times, and
-//! notes the time in the journal while jobs run. The core's `date` decides; docs/time-states.md has the tables.
+//! notes the time in the journal while jobs run. The core's `date` decides; docs/design/time-states.md has the tables.
 
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::NodeState;

@@ -2,7 +2,7 @@
 //! when all have, each gets the parts of all.
 //!
 //! Nothing here is durable. A node without an answer repeats its part; the other nodes are then asked for theirs,
-//! and the exchange is completed again (docs/starter-states.md). Long answers are sent by `long_answers.rs`.
+//! and the exchange is completed again (docs/design/starter-states.md). Long answers are sent by `long_answers.rs`.
 
 use super::long_answers::{LongAnswers, PIECE_BYTES};
 use super::{Daemon, clock};

@@ -1,4 +1,4 @@
-//! The scheduler's decisions as journal records: a type and a payload each, drawn in docs/journal-format.md.
+//! The scheduler's decisions as journal records: a type and a payload each, drawn in docs/formats/journal-format.md.
 //! A submission too long for one record is cut into pieces, which count once the last one is there.
 
 use dc_model::cluster::{ClusterRecord, StopNote};

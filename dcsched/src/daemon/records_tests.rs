@@ -128,9 +128,9 @@ fn spaced(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// What docs/journal-format.md shows: `TYPE: bytes`.
+/// What docs/formats/journal-format.md shows: `TYPE: bytes`.
 fn drawn() -> Vec<String> {
-    let page = include_str!("../../../docs/journal-format.md");
+    let page = include_str!("../../../docs/formats/journal-format.md");
     let from = page.split("<!-- scheduler's records, held to the code by a test -->").nth(1).unwrap();
     let lines =
         from.lines().skip_while(|line| !line.starts_with("    ")).take_while(|line| line.starts_with("    "));
@@ -169,7 +169,7 @@ fn bytes_stay_as_they_are_and_the_page_shows_them() {
             made.push(format!("{kind} {}", spaced(line)).trim().to_owned());
         }
     }
-    assert_eq!(made, drawn(), "docs/journal-format.md should have\n{}", made.join("\n"));
+    assert_eq!(made, drawn(), "docs/formats/journal-format.md should have\n{}", made.join("\n"));
 }
 
 #[test]

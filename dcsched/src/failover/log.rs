@@ -1,4 +1,4 @@
-//! The log in etcd: its keys, the bytes of their values (docs/journal-format.md), and the transactions on them.
+//! The log in etcd: its keys, the bytes of their values (docs/formats/journal-format.md), and the transactions on them.
 
 use dc_model::cluster::members::HostFacts;
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Text, Writer};

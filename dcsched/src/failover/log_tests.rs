@@ -1,9 +1,9 @@
-//! The values in etcd have the bytes that docs/journal-format.md shows, and damaged ones cause no panic.
+//! The values in etcd have the bytes that docs/formats/journal-format.md shows, and damaged ones cause no panic.
 
 use super::*;
 use std::fmt::Debug;
 
-const PAGE: &str = include_str!("../../../docs/journal-format.md");
+const PAGE: &str = include_str!("../../../docs/formats/journal-format.md");
 
 fn check<T: PartialEq + Debug>(name: &str, value: &T)
 where

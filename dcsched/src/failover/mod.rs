@@ -1,6 +1,6 @@
 //! Fail-over: several dcscheds share their journal through etcd. Each begins as a standby, and becomes the daemon
 //! when it takes over. A leader that steps down executes itself again, since its memory holds decisions that were
-//! never committed. The rules are in `dcsched_core::failover` and docs/failover-states.md.
+//! never committed. The rules are in `dcsched_core::failover` and docs/design/failover-states.md.
 
 mod compaction;
 mod copy;

@@ -1,5 +1,5 @@
 //! The scheduler's durable store: each decision is a record, which counts once it is on disk. A state
-//! directory holds a journal in segments, and snapshots of the state; `docs/journal-format.md` shows every
+//! directory holds a journal in segments, and snapshots of the state; `docs/formats/journal-format.md` shows every
 //! byte. Records and state are opaque bytes in this crate.
 
 mod backup;

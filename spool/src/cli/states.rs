@@ -1,4 +1,4 @@
-//! The state of each subtask and of the job by the journal, as in `docs/job-states.md`; for display only.
+//! The state of each subtask and of the job by the journal, as in `docs/design/job-states.md`; for display only.
 
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, ResultMeta, SubtaskId};

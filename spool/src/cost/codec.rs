@@ -1,4 +1,4 @@
-//! The encoding of a cost file, as `docs/cost-format.md` describes it.
+//! The encoding of a cost file, as `docs/formats/cost-format.md` describes it.
 
 use super::{CostEntry, CostKey, KernelCost};
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};

@@ -5,7 +5,7 @@ use super::*;
 use dc_model::cost::WEIGHT_ONE;
 use std::fs;
 
-const PAGE: &str = include_str!("../../../docs/cost-format.md");
+const PAGE: &str = include_str!("../../../docs/formats/cost-format.md");
 const KERNEL: ContentHash = ContentHash(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
 
 fn sums(cells: u64, ns: u64) -> CostSums {

@@ -1,4 +1,4 @@
-//! The encoding of a file of measured times, as `docs/cost-format.md` describes it.
+//! The encoding of a file of measured times, as `docs/formats/cost-format.md` describes it.
 
 use super::codec::Refused;
 use dc_model::codec::{Format, Layout, List, Reader, Writer};

@@ -7,7 +7,7 @@ use dc_model::{
     Attempt, GiveUp, LaunchStage, Outcome, Record, Restart, ResultMeta, StopReason, layout, layouts,
 };
 
-/// The type numbers of records and their names, as `docs/spool-format.md` lists them.
+/// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
 pub const TYPES: [(u16, &str); 18] = [
     (EPOCH, "Epoch"),
     (GRANTED, "Granted"),

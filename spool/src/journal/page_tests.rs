@@ -1,4 +1,4 @@
-//! Compares the tables of docs/spool-format.md with the journal's code.
+//! Compares the tables of docs/formats/spool-format.md with the journal's code.
 
 use super::samples::records;
 use super::{Before, FRAME_BYTES, SEGMENT_HEADER_BYTES, TYPES, codec, frame, segment};

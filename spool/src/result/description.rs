@@ -1,5 +1,5 @@
 //! What a result for a grid says of its values: variables with names, attributes, further axes and a missing value.
-//! Such a result has the layout `bytes`, and begins with its description; docs/spool-format.md has the format.
+//! Such a result has the layout `bytes`, and begins with its description; docs/formats/spool-format.md has the format.
 
 use super::{Dtype, Head, Layout};
 use dc_domain::netcdf::Attribute;

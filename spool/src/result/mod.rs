@@ -1,4 +1,4 @@
-//! Results: what an attempt hands over, one file per attempt, in `result/`; docs/spool-format.md has the
+//! Results: what an attempt hands over, one file per attempt, in `result/`; docs/formats/spool-format.md has the
 //! format. The journal alone decides which of them count.
 
 mod description;

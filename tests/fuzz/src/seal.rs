@@ -1,5 +1,5 @@
 //! Writes correct checksums over invalid content, to reach the decoders behind the checks. Written from
-//! docs/spool-format.md and not from the spool's code, so that the document is tested too.
+//! docs/formats/spool-format.md and not from the spool's code, so that the document is tested too.
 
 /// Offset of a header's length, and the smallest length.
 const HEADER_LENGTH_AT: usize = 10;

@@ -11,7 +11,7 @@ use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::Random;
 use dcsched_core::job::Need;
 
-/// As in docs/cluster-states.md.
+/// As in docs/design/cluster-states.md.
 const RERUNS_MAX: u32 = 8;
 
 /// A step for this run of a script, whose variables name `nodes`.

@@ -1,5 +1,5 @@
 //! A partitioned mesh as a domain of one row, in which each part is a block. The job keeps it as a NetCDF file
-//! (docs/spool-format.md), so that neither a resume nor a node partitions again.
+//! (docs/formats/spool-format.md), so that neither a resume nor a node partitions again.
 
 use super::Mesh;
 use super::connectivity::numbers;

@@ -1,4 +1,4 @@
-//! Accounting: what a job used, sums over jobs, and queries for both (docs/books.md).
+//! Accounting: what a job used, sums over jobs, and queries for both (docs/design/accounting.md).
 
 use crate::codec::{CutText, DecodeError, Layout, Reader, Writer};
 
@@ -106,7 +106,7 @@ macro_rules! row {
 pub(super) use row;
 
 row! {
-    /// One job, or tasks of an array; docs/books.md describes the fields.
+    /// One job, or tasks of an array; docs/design/accounting.md describes the fields.
     Entry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,

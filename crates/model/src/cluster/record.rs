@@ -1,5 +1,5 @@
 //! The decisions of a cluster's scheduler, one record each. dcsched's journal keeps them
-//! (docs/journal-format.md); replaying them rebuilds allocations, jobs and nodes. Which cores a job has is
+//! (docs/formats/journal-format.md); replaying them rebuilds allocations, jobs and nodes. Which cores a job has is
 //! not recorded: nodes report what they run.
 
 use super::{After, AllocationWants, Change, Wants};

@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-/// The tags of all sections and their names, in rising order, as `docs/spool-format.md` lists them.
+/// The tags of all sections and their names, in rising order, as `docs/formats/spool-format.md` lists them.
 pub static SECTIONS: LazyLock<Vec<(u16, &str)>> = LazyLock::new(|| {
     let mut all = [OWN_SECTIONS, JobOptions::SECTIONS, FailurePolicy::SECTIONS].concat();
     all.sort_unstable();

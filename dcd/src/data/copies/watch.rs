@@ -1,5 +1,5 @@
 //! The thread that copies this node's checkpoints and results. No rank and no other thread waits for it. Checkpoints
-//! go at once; results go in rounds, so that many share one connection. docs/node-states.md has the rules.
+//! go at once; results go in rounds, so that many share one connection. docs/design/node-states.md has the rules.
 
 use super::backlog::{CopyItem, JobBacklog};
 use super::held::HeldSets;

@@ -1,5 +1,5 @@
 //! The file in which a starter saves the unacknowledged ends of scripts, so that they outlive it and a reboot.
-//! docs/node-states.md has the format.
+//! docs/design/node-states.md has the format.
 
 use super::JobDir;
 use dc_model::wire::{FrameBuffer, FromStarter};

@@ -1,4 +1,4 @@
-//! Finds out whether the attempts of a job that protects its files have written any (docs/starter-states.md). While
+//! Finds out whether the attempts of a job that protects its files have written any (docs/design/starter-states.md). While
 //! they run nothing is done. After a failure the system's count of their writes is read, and then `search` looks for
 //! what that count misses.
 

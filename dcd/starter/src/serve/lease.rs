@@ -1,5 +1,5 @@
 //! The lease: until when ranks may run, whether or not a client is connected. Measured by CLOCK_BOOTTIME,
-//! which also runs while the machine sleeps and which nobody can set. The table is in docs/starter-states.md,
+//! which also runs while the machine sleeps and which nobody can set. The table is in docs/design/starter-states.md,
 //! and a test compares the two.
 
 use super::freezer::Freezer;

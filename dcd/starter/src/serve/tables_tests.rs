@@ -1,8 +1,8 @@
-//! Compares the code with the tables of docs/starter-states.md about a serving starter.
+//! Compares the code with the tables of docs/design/starter-states.md about a serving starter.
 
 use super::{lease, link};
 
-const PAGE: &str = include_str!("../../../../docs/starter-states.md");
+const PAGE: &str = include_str!("../../../../docs/design/starter-states.md");
 
 fn page(head: &str) -> Vec<&'static str> {
     let (_, after) =

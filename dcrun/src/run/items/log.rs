@@ -1,4 +1,4 @@
-//! The files of the answer log (docs/item-log.md): a segment for each run. A resume reads them twice: to learn which
+//! The files of the answer log (docs/formats/item-log.md): a segment for each run. A resume reads them twice: to learn which
 //! items are answered, and then beside the input, to give the answers in the order of the items.
 
 use dc_items::log::{HEAD_BYTES, HEADER_BYTES, Head, Index, Place, header};

@@ -1,4 +1,4 @@
-//! dcrun's events as JSON, one object a line. The only list of events and fields; see docs/json-events.md.
+//! dcrun's events as JSON, one object a line. The only list of events and fields; see docs/formats/json-events.md.
 
 use dc_model::{Block, CpuSet, Outcome, Restart};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Allocations that users ask for: a number of cores on each of several nodes, held until they are released
 //! or their time limit ends, whether anything runs there or not. An allocation gets all its nodes at once, or
 //! nothing. Jobs that are submitted into it take their cores from it, one after another or at the same time;
-//! every other job takes them from the cluster. docs/cluster-states.md has the table.
+//! every other job takes them from the cluster. docs/design/cluster-states.md has the table.
 
 use super::amount::Amount;
 use super::cores::Cores;

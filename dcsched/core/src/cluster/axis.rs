@@ -1,5 +1,5 @@
 //! The time axis over a reboot or a fail-over. The new host's time of day only guesses how long no scheduler ran;
-//! the uptime of a node that stayed up tells it. docs/time-states.md has the table.
+//! the uptime of a node that stayed up tells it. docs/design/time-states.md has the table.
 
 use super::durable::Durable;
 use super::{Action, Cluster, NodeId, Registration};

@@ -1,4 +1,4 @@
-//! Hold, release, update and requeue: docs/cluster-states.md is checked against the code.
+//! Hold, release, update and requeue: docs/design/cluster-states.md is checked against the code.
 
 use super::super::tests::{SECOND, World, table};
 use crate::cluster::{Event, JobId};

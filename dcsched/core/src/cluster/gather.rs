@@ -1,6 +1,6 @@
 //! The gather of a job: an MPI job that brings its results to one node while it waits for its merge. The gather names
 //! that job as its allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so
-//! waits for no other job. docs/cluster-states.md has the rules.
+//! waits for no other job. docs/design/cluster-states.md has the rules.
 
 use super::allocation::STOPPED;
 use super::cores::Cores;

@@ -1,5 +1,5 @@
 //! Interactive jobs: those of salloc, and of an srun outside of a job. The command runs on another host, and the job's
-//! script is a placeholder that only waits. docs/cluster-states.md has the table.
+//! script is a placeholder that only waits. docs/design/cluster-states.md has the table.
 
 use super::{Cluster, JobId};
 use dc_model::SubtaskId;

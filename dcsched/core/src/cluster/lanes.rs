@@ -1,5 +1,5 @@
 //! Arrays whose tasks have several nodes. The nodes of such an array's allocation are divided into lanes, each of which
-//! runs one task at a time and the jobs that this task submits. docs/cluster-states.md has the rules.
+//! runs one task at a time and the jobs that this task submits. docs/design/cluster-states.md has the rules.
 
 use super::several::edit;
 use super::step::subtask_of;

@@ -1,6 +1,6 @@
 //! Licenses: counted for the whole cluster. Their use is derived from the runs of jobs ([`super::limits::Load`]), so
 //! every kind of end gives them back. A job that waits claims them from the jobs after it in the same pass.
-//! docs/cluster-states.md has the table.
+//! docs/design/cluster-states.md has the table.
 
 use super::gate::{Barred, Gate};
 use super::limits::Held;

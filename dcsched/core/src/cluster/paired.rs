@@ -1,5 +1,5 @@
 //! `aftercorr`: each task of an array waits for the task with the same index in another array. Which tasks are blocked
-//! follows from the states of both jobs, so only the end of the whole wait is a record. docs/cluster-states.md has the table.
+//! follows from the states of both jobs, so only the end of the whole wait is a record. docs/design/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId};
 use crate::job::{Durable, Entry, Event as JobEvent, Phase};

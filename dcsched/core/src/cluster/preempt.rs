@@ -1,5 +1,5 @@
 //! Preemption in progress. A waiting job has a *claim* on cores of some nodes; its *victims* are asked to save, and
-//! then stopped. `victims.rs` chooses them. docs/preemption-states.md has the table.
+//! then stopped. `victims.rs` chooses them. docs/design/preemption-states.md has the table.
 //!
 //! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
 

@@ -1,5 +1,5 @@
 //! How far a waiting job may preempt. A job must show that it can start before it stops more than one start needs, and
-//! one that fails to start after a preemption stops nothing more. docs/preemption-states.md has the table.
+//! one that fails to start after a preemption stops nothing more. docs/design/preemption-states.md has the table.
 
 use super::policy::SECOND_NS;
 use super::{Action, Cluster, JobId};

@@ -1,5 +1,5 @@
 //! Jobs that end early and can be resumed (`dcrun --resume JOB`): the scheduler keeps their whole records, and nodes
-//! their checkpoints and results, until they are forgotten. docs/cluster-states.md has the rules.
+//! their checkpoints and results, until they are forgotten. docs/design/cluster-states.md has the rules.
 
 use super::durable::Kept;
 use super::{Action, Cluster, JobId, NodeId};

@@ -1,4 +1,4 @@
-//! Batch scripts whose nodes fail: late ends, reruns, and moves to other nodes. docs/cluster-states.md has the table.
+//! Batch scripts whose nodes fail: late ends, reruns, and moves to other nodes. docs/design/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::{Event as JobEvent, JobPhase};

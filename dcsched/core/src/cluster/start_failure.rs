@@ -1,5 +1,5 @@
 //! Jobs that fail to start on a node are tried on others. If they start there, the first node is to blame, and it is
-//! drained once that has happened to several users. docs/cluster-states.md has the table.
+//! drained once that has happened to several users. docs/design/cluster-states.md has the table.
 
 use super::job::Faults;
 use super::{Action, Cluster, JobId, NodeId};

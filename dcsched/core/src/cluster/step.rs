@@ -1,6 +1,6 @@
 //! Steps: jobs in a running script whose tasks start together, on nodes that the step names in order. A step takes cores
 //! from the script's allocation. One that overlaps has a copy of that pool, and the steps of an array's task without an
-//! allocation share a copy of the task's cores. docs/cluster-states.md has the rules.
+//! allocation share a copy of the task's cores. docs/design/cluster-states.md has the rules.
 
 use super::allocate::Served;
 use super::cores::Cores;

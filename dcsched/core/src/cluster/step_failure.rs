@@ -1,5 +1,5 @@
 //! Scripts whose srun steps lose tasks with a node. Such a run of the script is stopped, and counts as interrupted
-//! whatever its status. docs/cluster-states.md has the table.
+//! whatever its status. docs/design/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId, NodeId};
 use crate::job::{Action as JobAction, JobPhase};

@@ -1,6 +1,6 @@
 //! Which ends count as stops. A node says whether it had signalled an attempt before it ended; if it had not, the
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
-//! learned of its stop from the scheduler. docs/preemption-states.md has the table.
+//! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
 use super::{Action, Cluster, JobId};
 use crate::job::{Event as JobEvent, JobPhase, Phase};

@@ -1,4 +1,4 @@
-//! Tests of single events in small clusters without a network; docs/cluster-states.md is checked against the
+//! Tests of single events in small clusters without a network; docs/design/cluster-states.md is checked against the
 //! code.
 
 use super::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
@@ -624,9 +624,9 @@ fn a_node_of_an_older_state_has_no_home_yet() {
     assert!(!world.register_as("a", 1, Incarnation { boot: [1; 16], start: 8, home: [8; 16] }, 0));
 }
 
-/// A table of docs/cluster-states.md by its first column; `first_event` is the head of its second.
+/// A table of docs/design/cluster-states.md by its first column; `first_event` is the head of its second.
 pub(super) fn table(first_event: &str) -> BTreeMap<String, BTreeMap<String, String>> {
-    let page = include_str!("../../../../docs/cluster-states.md");
+    let page = include_str!("../../../../docs/design/cluster-states.md");
     let lines = page.lines().skip_while(|line| !line.starts_with(&format!("| | {first_event}")));
     let cells = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()

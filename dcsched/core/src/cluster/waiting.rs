@@ -1,6 +1,6 @@
 //! Jobs that may not have cores yet, because they wait for other jobs, for a time, or for their release. They
 //! are kept out of the queue until all that they wait for is so; one that waits for what can never be ends,
-//! with the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/cluster-states.md has the table.
+//! with the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md has the table.
 
 use super::{Action, Cluster, JobId};
 use crate::job::Phase;

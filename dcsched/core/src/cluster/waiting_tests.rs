@@ -1,4 +1,4 @@
-//! Jobs that wait for others: docs/cluster-states.md is checked against the code.
+//! Jobs that wait for others: docs/design/cluster-states.md is checked against the code.
 
 use super::super::tests::{SECOND, World, spec, table};
 use crate::cluster::{Config, Event, JobId};

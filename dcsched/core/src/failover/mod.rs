@@ -1,5 +1,5 @@
 //! Fail-over: the rules by which several schedulers share one log, and one of them leads. The log's store only
-//! has to replace a value if it is unchanged. States and rules are in docs/failover-states.md.
+//! has to replace a value if it is unchanged. States and rules are in docs/design/failover-states.md.
 
 mod leader;
 mod retention;

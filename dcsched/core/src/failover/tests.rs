@@ -1,4 +1,4 @@
-//! The rows of the tables in docs/failover-states.md.
+//! The rows of the tables in docs/design/failover-states.md.
 
 use super::*;
 

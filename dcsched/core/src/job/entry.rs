@@ -1,4 +1,4 @@
-//! One subtask's durable state, and the only place where a record changes it (docs/job-states.md).
+//! One subtask's durable state, and the only place where a record changes it (docs/design/job-states.md).
 
 use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta};
 

@@ -1,5 +1,5 @@
 //! An MPI program that knows nothing of dc starts from its beginning, over the files that it has written. Its job
-//! fails instead, unless the attempt is known to have written none. docs/job-states.md has the table.
+//! fails instead, unless the attempt is known to have written none. docs/design/job-states.md has the table.
 
 use super::on::{End, SIGTERM};
 use super::{Action, Job, JobPhase, Phase};

@@ -1,5 +1,5 @@
 //! More memory or time for a subtask that had too little, and requests of later subtasks that follow what
-//! earlier ones took. docs/job-states.md has the table.
+//! earlier ones took. docs/design/job-states.md has the table.
 
 use super::sizes::{scaled, scaled_bytes};
 use super::{Action, Job, gang_lists, restart};

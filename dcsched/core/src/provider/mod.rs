@@ -1,5 +1,5 @@
 //! Nodes on demand: when to ask another batch system for nodes, and when to give them back. A *loan* is one job of
-//! that system. States and rules are in docs/provider-states.md. Nothing here is durable: after a restart the
+//! that system. States and rules are in docs/design/provider-states.md. Nothing here is durable: after a restart the
 //! loans are those that the other system lists.
 
 mod demand;

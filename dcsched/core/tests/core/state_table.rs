@@ -1,11 +1,11 @@
-//! Checks docs/job-states.md against the code: every cell of its two tables is tried.
+//! Checks docs/design/job-states.md against the code: every cell of its two tables is tried.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, StopReason, SubtaskId};
 use dcsched_core::job::{Entry, JobPhase, Phase};
 
-const DOCUMENT: &str = include_str!("../../../../docs/job-states.md");
+const DOCUMENT: &str = include_str!("../../../../docs/design/job-states.md");
 
 /// The rows of the table whose first heading cell is empty and whose second is `first_column`.
 fn table(heading: &str) -> (Vec<String>, Vec<(String, Vec<String>)>) {

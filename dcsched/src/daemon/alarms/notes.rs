@@ -1,4 +1,4 @@
-//! The durable state of alarms, as notes and in a snapshot (docs/alarm-states.md).
+//! The durable state of alarms, as notes and in a snapshot (docs/design/alarm-states.md).
 
 use dc_model::codec::{DecodeError, Layout, Reader, Writer};
 use dc_model::stored::Stored;

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn states_are_those_of_the_page() {
-        let page = include_str!("../../../../docs/provider-states.md");
+        let page = include_str!("../../../../docs/design/provider-states.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | `"));
         let states =
             rows.flat_map(|(word, states)| states.split('`').step_by(2).map(move |state| (word, state)));

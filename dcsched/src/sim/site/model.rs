@@ -1,4 +1,4 @@
-//! A synthetic month of a site with 200 users, in the Standard Workload Format. docs/figures.md describes the
+//! A synthetic month of a site with 200 users, in the Standard Workload Format. docs/benchmarks.md describes the
 //! model.
 
 use crate::sim::random::Random;

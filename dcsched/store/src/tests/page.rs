@@ -1,4 +1,4 @@
-//! Checks docs/journal-format.md against the code: its bytes and its tables.
+//! Checks docs/formats/journal-format.md against the code: its bytes and its tables.
 
 use super::*;
 use crate::queue::Batch;
@@ -7,7 +7,7 @@ use crate::snapshot::{self, Stands};
 use crate::writer::Writer;
 use dc_spool::journal::Before;
 
-const PAGE: &str = include_str!("../../../../docs/journal-format.md");
+const PAGE: &str = include_str!("../../../../docs/formats/journal-format.md");
 const CLUSTER: ClusterUuid = ClusterUuid(*b"0123456789abcdef");
 
 /// The bytes of the drawing called `name`.

@@ -550,14 +550,12 @@ fn files_that_are_named() {
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|word| {
             let tree = [
-                "model/",
+                "crates/",
                 "dcsched/",
-                "host/",
-                "link/",
+                "python/",
                 "dcd/",
                 "dcrun/",
                 "spool/",
-                "gather/",
                 "docs/",
                 "man/",
                 "tests/",
@@ -627,18 +625,18 @@ fn events() {
     assert_same(
         "events",
         ("dcrun/src/run/ui/events.rs", &names(&code)),
-        ("docs/json-events.md", &names(&described)),
+        ("docs/formats/json-events.md", &names(&described)),
     );
     for (name, fields) in &code {
         assert_same(&format!("fields of {name}"), ("the code", fields), ("dc-output(7)", &listed[name]));
         let what = format!("fields of {name}");
-        assert_same(&what, ("the code", fields), ("docs/json-events.md", &described[name]));
+        assert_same(&what, ("the code", fields), ("docs/formats/json-events.md", &described[name]));
     }
 }
 
-/// Each event with its fields, from the headings of docs/json-events.md and the tables below them.
+/// Each event with its fields, from the headings of docs/formats/json-events.md and the tables below them.
 fn events_described() -> BTreeMap<String, Words> {
-    let text = read("docs/json-events.md");
+    let text = read("docs/formats/json-events.md");
     let sections = text.split("\n## ").skip(1).filter(|section| section.contains("| field |"));
     sections
         .map(|section| {

@@ -1,4 +1,4 @@
-//! Estimates the core time that placement by cost saves, for the books (docs/books.md).
+//! Estimates the core time that placement by cost saves, for the books (docs/design/accounting.md).
 
 use crate::run::prepare::Offer;
 use crate::run::prepare::cluster::ClusterJob;

@@ -1,4 +1,4 @@
-//! What a dcrun is to its job, and so which of its own ends are the job's too (docs/cluster-states.md).
+//! What a dcrun is to its job, and so which of its own ends are the job's too (docs/design/cluster-states.md).
 
 use crate::signals::Wish;
 use nix::libc::{SIGCONT, SIGHUP, SIGTERM};
