@@ -1,4 +1,4 @@
-//! Commands that ask for allocations, submit jobs into them, and free them when those jobs have ended.
+//! Simulated clients that request allocations, submit jobs into them, and free them when those jobs have ended.
 
 use crate::any::Wanted;
 use crate::run::{SECOND, What, World};
@@ -11,16 +11,17 @@ use dcsched_core::cluster::{AllocationRequest, Event};
 /// Requests of allocations are numbered from here.
 pub const FIRST_REQUEST: u64 = 1000;
 
-/// An allocation as its command has it.
+/// An allocation as its simulated client sees it.
 pub struct Allocation {
     pub wants: AllocationWants,
     /// Set once the allocation is acknowledged.
     pub number: Option<u64>,
-    /// Its jobs, as indices into the world's jobs.
+    /// The allocation's jobs, as indices into the simulation's jobs.
     pub jobs: Vec<usize>,
 }
 
-/// In some worlds an allocation that fits on the nodes, with some of the jobs in it. `cores`: of each node, the largest first.
+/// In some runs, returns an allocation that fits on the nodes, with some of the jobs in it. `cores`: of each node, the
+/// largest first.
 pub fn any_allocations(random: &mut Random, cores: &[u64], jobs: &mut [Wanted]) -> Vec<Allocation> {
     if !random.chance(500) {
         return Vec::new();
@@ -68,7 +69,7 @@ impl World {
 
     pub fn on_allocated(&mut self, request: u64, number: u64) {
         let at = (request - FIRST_REQUEST) as usize;
-        // Now and then the answer is lost, and the command asks again.
+        // Sometimes the answer is lost, and the client asks again.
         if self.allocations[at].number.is_some() || self.random.chance(100) {
             return;
         }

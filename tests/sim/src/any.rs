@@ -7,18 +7,18 @@ use dc_model::{Attempt, JobUuid, Tick};
 use dcsched::sim::Random;
 use dcsched_core::job::Need;
 
-/// A job as its user has it.
+/// A job as its simulated user sees it.
 pub struct Wanted {
     pub uid: u32,
     pub work: Work,
     pub wants: Wants,
-    /// The job that it depends on.
+    /// The job's dependency: its kind, and the index of the other job.
     pub after: Option<(When, usize)>,
-    /// Each run of this script submits so many steps, one after another.
+    /// Each run of this script submits this many steps, one after another.
     pub steps: u32,
     /// The run of a script that has submitted this step.
     pub step_of: Option<(usize, Attempt)>,
-    /// The status with which its first subtask exits.
+    /// The exit status of the job's first subtask.
     pub exits: u8,
     pub submitted: Option<Tick>,
     /// Set once the submission is acknowledged.
@@ -50,7 +50,7 @@ impl Wanted {
     }
 }
 
-/// The UUID of the world's job with this index.
+/// The UUID of the simulated job with this index.
 pub fn uuid(job: usize) -> JobUuid {
     JobUuid((job as u128 + 1).to_le_bytes())
 }
@@ -68,7 +68,7 @@ pub fn any_work(random: &mut Random, kind: Kind, subtasks_max: u64) -> Work {
     Work { kind, launcher: SubmitCommand::Dc, ranks: ranks as u32, ranks_min: ranks_min as u32, needs }
 }
 
-/// `has_limits`: scripts get a time limit that is enough if pauses do not count.
+/// Creates a random job. With `has_limits`, scripts get a time limit that is enough if pauses do not count.
 pub fn any_job(random: &mut Random, at: usize, cores: &[u64], has_limits: bool) -> Wanted {
     let (kind, subtasks_max) = match random.below(10) {
         0..3 => (Kind::Plain, 20),

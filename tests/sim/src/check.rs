@@ -1,4 +1,5 @@
-//! The checkers of attempts. They see what happens in the world and what the journal says, never the core's state.
+//! Invariant checks on attempts. The checks see what happens in the simulation and what the journal says, never the
+//! core's state.
 //!
 //! Work may be repeated only with an *excuse*: a fault that has hit that very attempt, or another rank of its gang.
 
@@ -11,19 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default, Debug)]
 pub struct Run {
-    /// Its node's index in the world, and its number in the journal.
+    /// Index of the attempt's node in the simulation; `node_id` is its number in the journal.
     pub node: usize,
     pub number: u32,
     cpus: CpuSet,
-    /// When its launch was first ordered.
+    /// When the attempt's launch was first ordered.
     pub ordered: Tick,
     pub has_begun: bool,
     pub has_failed_to_start: bool,
-    /// Its exit status, if it has run to its end.
+    /// The attempt's exit status, if it has run to its end.
     pub exit: Option<u8>,
     pub is_excused: bool,
     has_lost_cores: bool,
-    /// A user has requeued its job.
+    /// A user has requeued the attempt's job.
     pub is_requeued: bool,
     pub is_preempted: bool,
     /// The nodes that a script's variables name.
@@ -31,11 +32,11 @@ pub struct Run {
     pub has_lost_node: bool,
     /// The scheduler has stopped the script for the loss of a step.
     pub is_stopped_for_step: bool,
-    /// A script that went on to its end although its step had failed.
+    /// The script ran to its end although its step had failed.
     pub has_lost_step: bool,
-    /// Its starter has dropped the report of its end: no fault can lose that any more.
+    /// The starter has dropped the acknowledged end report, so no fault can lose the end any more.
     pub is_acknowledged: bool,
-    /// The journal's length once the scheduler had received its end in time.
+    /// The journal's length when the scheduler received the attempt's end in time.
     pub reported: Option<usize>,
 }
 
@@ -49,7 +50,7 @@ pub struct Checker {
     placed: BTreeMap<Key, u32>,
     pub committed: BTreeSet<(usize, SubtaskId)>,
     indices: BTreeMap<u64, usize>,
-    /// A forgotten node comes back under a new number.
+    /// Node names by node number. A forgotten node comes back under a new number.
     names: BTreeMap<u32, String>,
     pub counts: BTreeMap<&'static str, u32>,
     pub violation: Option<Violation>,
@@ -78,7 +79,7 @@ impl Checker {
         self.runs.range((job, SubtaskId(0), Attempt(0))..(job + 1, SubtaskId(0), Attempt(0)))
     }
 
-    /// A fault has hit these attempts.
+    /// Marks the attempts that a fault has hit, which may therefore be repeated.
     pub fn excuse(&mut self, is_hit: impl Fn(Key, &Run) -> bool) {
         for (key, run) in &mut self.runs {
             run.is_excused |= !run.is_acknowledged && is_hit(*key, run);
@@ -122,7 +123,7 @@ impl Checker {
         self.count(if job.work.kind.is_script() { "scripts rerun" } else { "ranks restarted" });
     }
 
-    /// An attempt begins, or resumes after a pause.
+    /// Checks an attempt that starts, or resumes after a pause, for conflicts with running ones.
     pub fn on_running(&mut self, key: Key, jobs: &[Wanted]) {
         self.running.remove(&key);
         let conflict = self.running.iter().find_map(|other| self.conflict(key, *other, jobs));
@@ -147,12 +148,12 @@ impl Checker {
             .then_some(Violation::Overbooked(key, other))
     }
 
-    /// An attempt is paused, has ended, or was killed.
+    /// Records that an attempt is paused, has ended, or was killed.
     pub fn on_halted(&mut self, key: Key) {
         self.running.remove(&key);
     }
 
-    /// Whether the scheduler must accept this end now. That of a script counts until another run is launched.
+    /// Whether the scheduler must accept this end now. A script's end counts until another run is launched.
     pub fn is_in_time(&self, key: Key, kind: Kind) -> bool {
         let is_latest = || !self.of_job(key.0).any(|(other, _)| other.1 == key.1 && other.2 > key.2);
         self.runs
@@ -160,7 +161,7 @@ impl Checker {
             .is_some_and(|run| run.exit.is_some() && (!run.is_excused || kind.is_script() && is_latest()))
     }
 
-    /// The scheduler has crashed, and so many records are left.
+    /// Records a scheduler crash that leaves this many journal records.
     pub fn on_crash(&mut self, records: usize) {
         for run in self.runs.values_mut() {
             run.reported.take_if(|needed| *needed > records);
@@ -182,7 +183,7 @@ impl Checker {
         }
     }
 
-    /// The scheduler has decided this.
+    /// Checks a record when the scheduler appends it.
     pub fn on_decided(&mut self, record: &ClusterRecord, jobs: &[Wanted]) {
         if let ClusterRecord::Job { job, record } = record
             && let Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost } = *record
@@ -194,7 +195,7 @@ impl Checker {
         }
     }
 
-    /// A record is on disk.
+    /// Checks a record when it becomes durable.
     pub fn on_durable(&mut self, record: &ClusterRecord) {
         match record {
             ClusterRecord::Submitted { job, uuid, .. } => _ = self.indices.insert(*job, index(*uuid)),

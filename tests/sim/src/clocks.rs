@@ -1,5 +1,5 @@
 //! Wrong clocks: the scheduler starts on another boot, whose time of day is hours ahead or behind. The core gets the
-//! axis that the daemon would guess from it.
+//! time axis that the daemon would estimate from that clock.
 
 use crate::faults::Plant;
 use crate::run::{SECOND, World};
@@ -10,7 +10,7 @@ use dcsched_core::cluster::Event;
 use std::collections::BTreeMap;
 
 const HOUR: Tick = 3600 * SECOND;
-/// The axis at the world's beginning, so that it can be behind.
+/// Offset of the time axis at the start of a run, large enough for the clock to go back.
 const FIRST_OFFSET: Tick = 1000 * HOUR;
 /// The core leaves an error below 2 s uncorrected, and a run has several restarts.
 const EARLY_MAX: Tick = 5 * SECOND;
@@ -18,7 +18,7 @@ const EARLY_MAX: Tick = 5 * SECOND;
 #[derive(Default, Debug)]
 pub struct HeadClock {
     boot: u128,
-    /// The axis minus the true time.
+    /// The scheduler's time axis minus the true time.
     offset: Tick,
     /// The time on the axis of each record.
     times: Vec<Tick>,
@@ -39,7 +39,7 @@ impl World {
         self.queue.now + self.clock.offset
     }
 
-    /// Continues the axis of the journal, before the core begins.
+    /// Continues the journal's time axis, before the core starts.
     pub fn set_head_clock(&mut self) {
         self.clock.times.truncate(self.disk.records.len());
         let last = self.clock.times.last().copied().unwrap_or(0);
@@ -63,14 +63,14 @@ impl World {
         self.step(Event::Axis { boot, offset_ns: self.clock.offset });
     }
 
-    /// What the daemon makes of the uptime in a heartbeat.
+    /// Sends the core a node's boot time, as the daemon does from the uptime in a heartbeat.
     pub fn tell_boot_time(&mut self, node: u32) {
         if let Some(&at) = self.numbers.get(&node).filter(|_| self.faults.wrong_clocks > 0) {
             self.step(Event::Booted { node, at: self.nodes[at].booted + self.clock.offset });
         }
     }
 
-    /// No job is timed out before it has had its cores for its limit. Call before the record is appended.
+    /// Checks that no job is timed out before it has had its cores for its limit. Call before the record is appended.
     pub fn check_time_limit(&mut self, record: &ClusterRecord) {
         let now = self.queue.now;
         self.clock.times.push(self.axis_now());

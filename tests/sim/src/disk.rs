@@ -1,4 +1,4 @@
-//! The scheduler's journal: a crash keeps all synced records and perhaps some more.
+//! A model of the scheduler's journal: a crash keeps all synced records and perhaps some more.
 
 use crate::check::Checker;
 use crate::faults::Plant;
@@ -14,7 +14,7 @@ use dcsched_core::job::JobSpec;
 pub struct Disk {
     /// Records, the first with number 1.
     pub records: Vec<ClusterRecord>,
-    /// How many of them are durable.
+    /// Number of durable records.
     pub durable: usize,
     /// Records that a planted bug hides.
     pub hidden: Vec<ClusterRecord>,
@@ -33,7 +33,7 @@ pub fn replayed(disk: &Disk, config: Config) -> Result<Cluster, Violation> {
 }
 
 impl Disk {
-    /// A crash: unsynced records are lost, except for those that happened to reach the disk.
+    /// Simulates a crash: unsynced records are lost, except for those that happened to reach the disk.
     pub fn crash(&mut self, random: &mut Random, plant: Plant, checker: &mut Checker) {
         let unsynced = (self.records.len() - self.durable) as u64;
         let mut left = self.durable + random.below(unsynced + 1) as usize;
@@ -46,7 +46,7 @@ impl Disk {
         checker.on_crash(left);
     }
 
-    /// All up to this one is on disk.
+    /// Makes the first `upto` records durable.
     pub fn make_durable(&mut self, upto: usize, checker: &mut Checker) {
         while self.durable < upto {
             checker.on_durable(&self.records[self.durable]);
@@ -54,7 +54,7 @@ impl Disk {
         }
     }
 
-    /// What an allocation holds of a node, by the records.
+    /// The CPUs that an allocation holds on a node, according to the records.
     pub fn held(&self, allocation: u64, node: u32) -> CpuSet {
         let mut held = CpuSet::new();
         for record in &self.records {

@@ -1,4 +1,4 @@
-//! The checkers of a run's end: every job ends, with a status that the world explains, and no starter remains.
+//! Checks at the end of a run: every job ends, with a status that the simulated faults explain, and no starter remains.
 
 use crate::any::{Wanted, index};
 use crate::check::Run;
@@ -13,7 +13,7 @@ use dcd::starter::rules::STORY_LEASES;
 const ENOUGH: Tick = FAULTS_END + 3600 * SECOND;
 
 impl World {
-    /// Whether the run is over.
+    /// Runs the final checks if all jobs have ended. Returns whether the run is over.
     pub fn check_end(&mut self) -> bool {
         let now = self.queue.now;
         if !self.jobs.iter().all(Wanted::is_over) {
@@ -77,8 +77,8 @@ impl World {
         let is_orphan = job
             .step_of
             .is_some_and(|(script, attempt)| self.checker.runs[&(script, SubtaskId(0), attempt)].is_excused);
-        // The journal has no time for a launch. A lost one may have preceded any reboot since the job began, or since
-        // its submission if a pause has moved that beginning.
+        // The journal has no time for a launch. A lost launch may have preceded any reboot since the job started, or
+        // since its submission if a pause has shifted that start.
         let was_paused = self
             .disk
             .records

@@ -13,7 +13,7 @@ pub const BY_OPERATOR: &str = "maintenance";
 #[derive(Clone, Copy, Debug)]
 pub struct Faults {
     pub scheduler_killed: u32,
-    /// The scheduler stops cleanly, and another one goes on at once.
+    /// The scheduler stops cleanly, and another one takes over at once.
     pub handed_over: u32,
     /// A dcd is killed; its starters survive.
     pub dcd_killed: u32,
@@ -29,9 +29,9 @@ pub struct Faults {
     pub disk_full: u32,
     /// An operator drains a node, resumes one, or forgets one.
     pub drained: u32,
-    /// Another node has the name of the first one, in a thousand worlds.
+    /// Another node has the name of the first one; per thousand runs.
     pub twin: u32,
-    /// A rank dies, in a thousand launches.
+    /// A rank dies; per thousand launches.
     pub rank_killed: u32,
     /// The scheduler is cut off from all nodes.
     pub isolated: u32,
@@ -39,13 +39,13 @@ pub struct Faults {
     pub socket_broken: u32,
     /// A user holds or requeues a job.
     pub changed: u32,
-    /// Something crashes a moment later, in a thousand launches, ends and closes.
+    /// Something crashes a moment after a launch, an end or a close; per thousand of these.
     pub aimed: u32,
-    /// Jobs fail to start on one node, in a thousand worlds.
+    /// Jobs fail to start on one node; per thousand runs.
     pub bad_node: u32,
-    /// Ranks are killed at the end of the lease, in a thousand worlds; as often, after a short pause.
+    /// Ranks are killed at the end of the lease; per thousand runs. As often, they are killed after a short pause.
     pub harsh_terms: u32,
-    /// The scheduler's host has rebooted with a wrong clock, in a thousand starts.
+    /// The scheduler's host has rebooted with a wrong clock; per thousand starts.
     pub wrong_clocks: u32,
     /// Some jobs are in a queue that preempts the others.
     pub preempts: bool,
@@ -81,7 +81,7 @@ impl Faults {
     pub const RESTARTS: Self =
         Self { scheduler_killed: 30, handed_over: 60, dcd_killed: 30, aimed: 60, ..Self::NONE };
 
-    /// Only starts on one node fail.
+    /// The only fault is that jobs fail to start on one node.
     pub const BAD_NODE: Self = Self { bad_node: 1000, ..Self::NONE };
 
     /// Everything fails now and then.
@@ -107,13 +107,13 @@ impl Faults {
         preempts: false,
     };
 
-    /// Whether the scheduler can have a reason to give up a node.
+    /// Whether the scheduler can have a reason to declare a node lost.
     pub(crate) fn loses_nodes(self) -> bool {
         self.dcd_killed + self.node_killed + self.node_paused + self.link_cut > 0
     }
 }
 
-/// A bug planted in the core's surroundings.
+/// A bug planted in the models around the core, which the checkers must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plant {
     Nothing,
@@ -139,7 +139,7 @@ pub enum Plant {
     LostHold,
     /// After a reboot the scheduler believes its host's time of day.
     ClockTrusted,
-    /// All nodes have one state directory: a twin takes the place of the node whose name it has.
+    /// All nodes have one state directory, so a duplicate takes the place of the node whose name it has.
     TwinTaken,
     /// A new lease alone resumes paused ranks.
     ResumeByLease,
@@ -151,7 +151,7 @@ pub enum Plant {
     NoRequeueDropped,
 }
 
-/// A fault at a node.
+/// A function that injects a fault at the node with this index.
 type Fault = fn(&mut World, usize);
 
 impl World {
@@ -196,7 +196,8 @@ impl World {
         self.trace(&(what, detail));
     }
 
-    /// Launches, ends and closes take milliseconds, which faults at random times would hardly hit.
+    /// Sometimes schedules a crash within milliseconds. Faults at random times would hardly hit a launch, an end or a
+    /// close.
     pub fn maybe_crash_soon(&mut self, at: usize) {
         if self.queue.now < self.faults_end && self.random.chance(self.faults.aimed) {
             self.within(10 * MS, What::Crash(at));
@@ -213,7 +214,7 @@ impl World {
         }
     }
 
-    /// After the last fault, an operator repairs and resumes all nodes.
+    /// Repairs and resumes all nodes after the last fault, as an operator would.
     pub fn repair(&mut self) {
         if self.queue.now < self.faults_end {
             return;
@@ -246,7 +247,7 @@ impl World {
         }
         self.disk.crash(&mut self.random, self.plant, &mut self.checker);
         self.note("schedulers killed", self.disk.durable);
-        // If its host dies too, no connection is closed.
+        // If the scheduler's host dies too, no connection is closed.
         let is_silent = self.random.chance(300);
         self.close_links(is_silent);
         // A reboot or a fail-over takes seconds.
@@ -254,7 +255,7 @@ impl World {
         self.queue.after(length, What::StartScheduler);
     }
 
-    /// All records reach the disk, and messages on their way are lost.
+    /// Stops the scheduler cleanly: all records reach the disk, and messages in transit are lost.
     fn hand_over(&mut self) {
         if self.scheduler.take().is_none() {
             return;
@@ -265,7 +266,7 @@ impl World {
         self.within(500 * MS, What::StartScheduler);
     }
 
-    /// `is_silent`: the nodes do not learn of it.
+    /// Closes all connections to nodes. With `is_silent` the nodes do not notice.
     fn close_links(&mut self, is_silent: bool) {
         for at in 0..self.nodes.len() {
             self.links[at] = None;
@@ -305,7 +306,7 @@ impl World {
         self.step(Event::Forget { node });
     }
 
-    /// Now and then dcd dies between making a job's directory and starting its starter. Returns whether it has.
+    /// Sometimes kills dcd between creating a job's directory and starting its starter. Returns whether it did.
     pub fn maybe_kill_opening_dcd(&mut self, at: usize, job: JobUuid) -> bool {
         let is_due = self.faults.dcd_killed > 0
             && self.queue.now < self.faults_end
@@ -334,7 +335,7 @@ impl World {
         jobs.get(self.random.below(jobs.len() as u64) as usize).copied()
     }
 
-    /// Its connection closes first, its listener and its lock a moment later.
+    /// Kills a starter. Its connection closes first, its listener and its lock a moment later.
     fn kill_starter(&mut self, at: usize) {
         let Some(job) = self.any_starter(at) else { return };
         self.note("starters killed", (at, job));
@@ -389,7 +390,7 @@ impl World {
         self.within(3 * LEASE, What::WakeUp(at));
     }
 
-    /// Expired leases take effect before anything else runs.
+    /// Resumes a suspended node. Expired leases take effect before anything else runs.
     pub fn wake_up(&mut self, at: usize) {
         for job in self.starters(at) {
             self.with_starter(at, job, |starter, cx| {

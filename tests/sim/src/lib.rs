@@ -1,4 +1,5 @@
-//! A whole cluster in virtual time. Each seed is one run, watched by the checkers of `check` and `end`.
+//! Simulates a whole cluster in virtual time. Each seed is one run, watched by the checkers in `checker` and
+//! `end_checks`.
 //!
 //! The product's own code: the scheduler's core, dcd's agent, and the starter's lease table and ledger of reports.
 //! Models: the daemon around the core and its disk, the rest of the starter, ranks, links, clocks and users.

@@ -9,7 +9,7 @@ use dc_model::cluster::{FromNode, ToNode};
 use dcsched::sim::Random;
 use dcsched_core::cluster::{Event, Registration};
 
-/// A node to the scheduler.
+/// A message from a node to the scheduler.
 #[derive(Clone, Debug)]
 pub enum Up {
     Register(Box<Registration>),
@@ -24,9 +24,9 @@ pub struct Link {
     pub number: u64,
     pub epoch: u32,
     pub since: Tick,
-    /// A fault has hit it, so dcd may give it up.
+    /// A fault has hit the connection, so dcd may drop it.
     pub is_troubled: bool,
-    /// No more messages get through: to the scheduler, to the node.
+    /// Whether messages are blocked: to the scheduler, and to the node.
     pub stalled: (bool, bool),
     /// When the last message in each direction arrives.
     arrives: (Tick, Tick),
@@ -82,13 +82,13 @@ impl World {
         }
     }
 
-    /// The node closes its connection.
+    /// Closes a connection from the node's side.
     pub fn hang_up(&mut self, at: usize) {
         self.send_up(at, Up::Closed);
         self.nodes[at].link = None;
     }
 
-    /// The scheduler closes its connection to a node.
+    /// Closes a connection from the scheduler's side.
     pub fn disconnect(&mut self, at: usize) {
         let Some(number) = self.links[at].take() else { return };
         self.deliver(at, number, None);
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// No more messages get through: to the scheduler, to the node. The scheduler may notice by itself.
+    /// Blocks messages to the scheduler (`up`) or to the node (`down`). The scheduler may notice by itself.
     pub fn stall(&mut self, at: usize, up: bool, down: bool) {
         let Some(link) = &mut self.nodes[at].link else { return };
         (link.stalled, link.is_troubled) = ((link.stalled.0 || up, link.stalled.1 || down), true);

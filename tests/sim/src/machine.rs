@@ -46,14 +46,14 @@ impl Channel for Socket {
     }
 }
 
-/// A job's directory.
+/// A model of a job's directory on a node.
 #[derive(Default, Debug)]
 pub struct Directory {
-    /// The number of its last starter.
+    /// The number of the directory's last starter.
     pub number: u64,
     /// A killed starter has left its socket and lock files.
     pub has_remains: bool,
-    /// The saved ends, and when they were written.
+    /// The saved end reports; `saved_at` is when they were written.
     pub ends: Vec<FromStarter>,
     pub saved: u64,
 }
@@ -64,7 +64,7 @@ impl Directory {
     }
 }
 
-/// Work of dcd's threads.
+/// Background work of dcd's threads.
 #[derive(Clone, Debug)]
 pub enum Task {
     Open(JobUuid, u64),
@@ -91,7 +91,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Only a name: nothing is opened or executed.
+    /// Returns a job directory that is only a name: nothing is opened or executed.
     pub fn site_of(&self, job: JobUuid) -> JobDir {
         let exec = Privileged::new(Path::new(""));
         JobDir::new(job, PathBuf::new(), self.has_exec.then_some((&exec, 1000)))

@@ -1,4 +1,4 @@
-//! A node's events: they drive dcd's real agent and the starters.
+//! A simulated node's events, which drive dcd's real agent and the starter models.
 
 use crate::any::index;
 use crate::faults::Plant;
@@ -33,9 +33,9 @@ pub enum OnNode {
     Wake(Wake),
     /// A message on this connection; `None`: the scheduler's side is closed.
     Message(u64, Option<ToNode>),
-    /// The link layer gives up this connection if nothing has come yet.
+    /// The network layer drops this connection if nothing has arrived yet.
     Timeout(u64),
-    /// A thread of this start of dcd does its work.
+    /// A thread of the dcd with this start number does its work.
     Work(u64, Task),
 }
 
@@ -49,18 +49,18 @@ pub enum Defect {
 
 #[derive(Debug)]
 pub struct Node {
-    /// A twin has the name of another node.
+    /// The node's name. A duplicate node has the name of another.
     pub name: String,
-    /// The ID of its state directory.
+    /// The ID of the node's state directory.
     pub home: u64,
     pub topology: Topology,
-    /// How fast its clock is, in millionths; negative if it is slow.
+    /// How fast the node's clock is, in millionths; negative if it is slow.
     drift_ppm: i64,
-    /// Duration of its attempts, in thousandths of a normal node's.
+    /// Duration of attempts on this node, in thousandths of a normal node's.
     slowness_permille: u64,
     pub defect: Option<Defect>,
     pub boot: u8,
-    /// When it booted, in true time.
+    /// When the node booted, in true time.
     pub booted: Tick,
     start: u64,
     pub has_power: bool,
@@ -68,7 +68,7 @@ pub struct Node {
     pub missed: Option<Vec<OnNode>>,
     pub agent: Option<Agent<Machine>>,
     pub machine: Machine,
-    /// Its connection, from its side.
+    /// The connection to the scheduler, as the node sees it.
     pub link: Option<Link>,
     links: u64,
     /// The last connection on which something was received.
@@ -77,7 +77,7 @@ pub struct Node {
     backoff: Tick,
     /// Connections to living starters that were broken: each justifies one new registration.
     pub sockets_broken: u32,
-    /// Until when it is unreachable, in true time.
+    /// Until when the node is unreachable, in true time.
     pub cut_until: Tick,
     planned: BTreeMap<Wake, Tick>,
 }
@@ -114,7 +114,7 @@ impl Node {
         u64::try_from(i128::from(now) + more).unwrap_or(0)
     }
 
-    /// The true time until its clock shows `clock`.
+    /// The true time that passes until the node's clock shows `clock`.
     pub fn until(&self, now: Tick, clock: Tick) -> Tick {
         let left = i128::from(clock) - i128::from(self.clock(now));
         let scaled = left.max(0) * 1_000_000 / i128::from(1_000_000 + self.drift_ppm);
@@ -358,7 +358,7 @@ impl World {
         starter.iter().flat_map(Starter::begun).for_each(|key| self.checker.on_halted(key));
     }
 
-    /// A starter is lost with all its attempts, except those whose ends are on disk.
+    /// Excuses the attempts of a lost starter, except those whose ends are on disk.
     pub fn excuse_unsaved(&mut self, at: usize, job: JobUuid) {
         let ends = &self.nodes[at].machine.directories[&job].ends;
         self.checker.excuse(|key, run| {

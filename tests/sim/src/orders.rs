@@ -41,7 +41,7 @@ impl World {
         self.send_down(node, ToNode::Open { job, id, uid, record: Vec::new(), hello });
     }
 
-    /// Checks a launch that the core has decided on, and makes its order.
+    /// Checks a launch that the core has decided on, and builds its order.
     pub fn launch(&mut self, node: u32, id: u64, key: Key, rank: Rank, cpus: &CpuSet) -> Launch {
         let (job, subtask, attempt) = key;
         self.check_holds(node, id, cpus);

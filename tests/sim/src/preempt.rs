@@ -1,4 +1,4 @@
-//! Worlds with a queue that preempts: their rules, and the checkers of the scheduler's victims.
+//! Runs with a queue that preempts: their policy, and the checks of the scheduler's victims.
 
 use crate::any::{Wanted, uuid};
 use crate::check::Run;
@@ -51,8 +51,8 @@ impl Starter {
 }
 
 impl World {
-    /// A script whose own end the scheduler has received never runs again, which [`Violation::Recomputed`] checks. It also
-    /// keeps its status, unless the stop has taken its step from it.
+    /// Checks that a script that ended by itself keeps its status, unless the stop has taken its step from it.
+    /// [`ClusterViolation::Recomputed`] checks that it never runs again.
     pub fn check_own_ends(&mut self, at: usize, status: u8) {
         let (job, mut counts, mut violations) = (&self.jobs[at], Vec::new(), Vec::new());
         let stopped = self
@@ -98,7 +98,8 @@ impl World {
         violations.into_iter().for_each(|violation| self.checker.fail(violation));
     }
 
-    /// A preemption excuses the loss of its attempts. Their stops wait for the disk, as those of dcsched do.
+    /// Checks a preemption, and excuses the loss of its attempts. Their stops wait for the disk, as those of dcsched
+    /// do.
     pub fn check_preemption(&mut self, record: &ClusterRecord) {
         let (ClusterRecord::Preempted { job, .. }
         | ClusterRecord::Changed { job, .. }

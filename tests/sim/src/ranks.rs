@@ -15,9 +15,9 @@ const SAVE_AFTER: Tick = 20 * MS;
 #[derive(Debug)]
 pub struct Process {
     pub launch: Launch,
-    /// `None` while it waits for the end of another attempt.
+    /// When the process ends; `None` while it waits for the end of another attempt.
     pub ends: Option<Tick>,
-    /// The signal by which dc stops it.
+    /// The signal by which dc stops the process.
     signal: Option<u8>,
     /// The step that this script waits for.
     pub step: Option<usize>,

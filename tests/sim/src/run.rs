@@ -1,4 +1,4 @@
-//! One run: the world's events in order, until all is over or a checker has found a violation.
+//! One simulation run: events in order, until all jobs have ended or a checker has found a violation.
 
 use crate::allocations::{Allocation, any_allocations};
 use crate::any::{Wanted, any_job};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 pub const MS: Tick = 1_000_000;
 pub const SECOND: Tick = 1000 * MS;
-/// Faults stop then, so that all jobs can end.
+/// Faults stop at this time, so that all jobs can end.
 pub const FAULTS_END: Tick = 600 * SECOND;
 pub const LEASE: Tick = 20 * SECOND;
 pub const SIGKILL: u8 = 9;
@@ -43,7 +43,7 @@ pub enum What {
 
 #[derive(Clone, Debug)]
 pub enum OnScheduler {
-    /// From a node, on this connection.
+    /// A message from a node, on this connection.
     Up(usize, u64, Up),
     Synced(u64),
     /// A deadline of the core.
@@ -78,7 +78,7 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// The connection of each node, as the scheduler has it.
     pub links: Vec<Option<u64>>,
-    /// The node of each number in the journal.
+    /// The node index for each node number in the journal.
     pub numbers: BTreeMap<u32, usize>,
     /// The node whose registration is being decided on.
     pub registering: usize,
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    /// Plans an event after a random delay.
+    /// Schedules an event after a random delay of less than `most`.
     pub fn within(&mut self, most: Tick, what: What) {
         self.queue.after(self.random.below(most), what);
     }

@@ -21,7 +21,7 @@ pub struct Scheduler {
     pub due: Tick,
     /// Unsent frames for each starter.
     pub orders: BTreeMap<(u32, JobUuid), Vec<u8>>,
-    /// The orders of a rerun, a requeued job or a job with `--no-requeue` wait until so many records are durable.
+    /// The orders of a rerun, a requeued job or a job with `--no-requeue` wait until this many records are durable.
     pub marks: BTreeMap<JobUuid, usize>,
 }
 
@@ -51,7 +51,7 @@ impl World {
             self.step(crate::preempt::rules());
         }
         self.step(Event::Begin);
-        // Commands attach again, and learn of jobs that have ended.
+        // Clients attach again, and learn of jobs that have ended.
         let Some(Scheduler { cluster, .. }) = &self.scheduler else { return };
         for id in cluster.jobs() {
             if let Some(view) = cluster.job(id).filter(|view| view.ended().is_some()) {
@@ -106,7 +106,7 @@ impl World {
             Action::Accepted { job, uuid, .. } => {
                 let at = index(uuid);
                 self.checker.require(self.checker.is_submitted(at), Violation::JobLost(at));
-                // Sometimes the answer is lost, and the command asks again.
+                // Sometimes the answer is lost, and the client asks again.
                 if !self.random.chance(100) {
                     self.jobs[at].id = Some(job);
                 }
@@ -175,7 +175,7 @@ impl World {
                 }
             }
             Action::Refused { request, .. } => self.on_refused(request),
-            // No job has a merge.
+            // No simulated job has a merge.
             Action::Merge { .. }
             | Action::Sync
             | Action::DeferredEnd { .. }
@@ -217,7 +217,7 @@ impl World {
         self.disk.records.push(record);
     }
 
-    /// All ranks of a gang are launched together, on whatever nodes. A launch that was lost may be repeated alone.
+    /// Checks that all ranks of a gang are launched together, on whatever nodes. A lost launch may be repeated alone.
     fn check_gangs(&mut self, actions: &[Action]) {
         let mut launched = BTreeMap::new();
         for action in actions {

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 const FIRST_LEASE: Tick = 30 * SECOND;
 
-/// A starter's surroundings during one turn.
+/// What a simulated starter can access during one turn.
 pub struct Context<'a> {
     /// The node's time.
     pub clock: Tick,
@@ -37,10 +37,10 @@ pub struct Starter {
     pub socket: Option<Socket>,
     /// A connection that is not accepted yet.
     pub backlog: Option<Socket>,
-    /// It was killed, and has its lock and its listener until then.
+    /// When a killed starter disappears. Until then it keeps its lock and its listener.
     pub dies: Option<Tick>,
     pub processes: BTreeMap<SubtaskId, Process>,
-    /// The newest attempt that it was told of.
+    /// The newest attempt of each subtask that the starter was sent.
     pub fences: BTreeMap<SubtaskId, Attempt>,
     pub ledger: Ledger,
     /// When attempts ended: the ledger's own clock is not virtual.
@@ -91,7 +91,7 @@ impl Starter {
         self.dies.is_none() && (self.backlog.is_some() || self.socket.as_ref().is_some_and(is_readable))
     }
 
-    /// The time of its next turn, if no input comes.
+    /// The time of the starter's next turn, if no input comes.
     pub fn due(&self) -> Tick {
         let ends = self.processes.values().filter_map(|it| it.ends).filter(|_| self.paused_since().is_none());
         self.dies.unwrap_or(ends.chain(self.save_due).fold(self.timer, Tick::min))
@@ -192,7 +192,7 @@ impl Starter {
             }
             ToStarter::Stop { subtask, attempt, signal } if self.outruns(subtask, attempt, signal, cx) => {}
             ToStarter::Stop { subtask, attempt, signal } => self.stop(subtask, attempt, signal, cx),
-            // Some kernels save at once, and the others never answer.
+            // Some kernels checkpoint at once, and the others never answer.
             ToStarter::Save { subtask, attempt, .. } if cx.random.chance(700) => {
                 self.send(Event::Said(FromStarter::Saved { subtask, attempt, has_checkpoint: true }));
             }

@@ -1,5 +1,5 @@
-//! The steps of scripts: of dcrun, srun and mpirun. A script goes on whatever its steps' statuses are, as most scripts do,
-//! so only the scheduler can keep it from completing without its work.
+//! The steps of scripts: of dcrun, srun and mpirun. A script continues whatever its steps' statuses are, as most
+//! scripts do, so only the scheduler can keep it from completing without its work.
 
 use crate::any::{Wanted, any_work};
 use crate::check::{Checker, Run};
@@ -11,10 +11,10 @@ use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::Random;
 use dcsched_core::job::Need;
 
-/// As in docs/cluster-states.md.
+/// The limit on reruns of a script, as in docs/cluster-states.md.
 const RERUNS_MAX: u32 = 8;
 
-/// A step for this run of a script, whose variables name `nodes`.
+/// Creates a random step for this run of a script, whose variables name `nodes`.
 pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), mut nodes: &[String]) -> Wanted {
     let cores = script.wants.holds.as_ref().map_or(1, |holds| holds.cores);
     let all = nodes.len() as u32;
@@ -50,7 +50,7 @@ pub fn any_step(random: &mut Random, script: &Wanted, run: (usize, Attempt), mut
     step
 }
 
-/// Whether mpirun has seen one of its daemons die. It exits then, without waiting for its step.
+/// Whether mpirun has seen one of its daemons die. mpirun then exits without waiting for its step.
 pub fn has_mpirun_aborted(checker: &Checker, jobs: &[Wanted], step: usize) -> bool {
     jobs[step].work.launcher == SubmitCommand::Mpirun
         && checker.of_job(step).any(|(_, run)| run.has_begun && run.is_excused && run.exit.is_none())
@@ -67,7 +67,7 @@ impl World {
         self.slurm_steps(run).any(|(_, step)| !step.is_over())
     }
 
-    /// Notes the nodes that a script's variables name. They must be all that it has asked for.
+    /// Records the nodes that a script's variables name, and checks that they are as many as it requested.
     pub fn check_script_nodes(&mut self, node: u32, id: u64, key: Key) {
         let (Some(scheduler), Some(holds)) = (&self.scheduler, &self.jobs[key.0].wants.holds) else { return };
         let cluster = &scheduler.cluster;
@@ -132,7 +132,7 @@ impl World {
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))
     }
 
-    /// A completed script has had every task of its steps run to its end, unless a task has failed by itself.
+    /// Checks that every task of a completed script's steps ran to its end, unless a task failed by itself.
     fn check_work_done(&mut self, script: Key) {
         if self.jobs[script.0].wants.no_kill && self.has_fault_hit_steps(script) {
             return self.checker.count("faults under --no-kill");

@@ -1,4 +1,5 @@
-//! Users: they submit jobs and steps, hold, release and requeue them, and expect their waits to be obeyed.
+//! Simulated users: they submit jobs and steps, hold, release and requeue them, and expect holds and dependencies to be
+//! obeyed.
 
 use crate::any::uuid;
 use crate::faults::Plant;
@@ -92,7 +93,7 @@ impl World {
         is_allowed
     }
 
-    /// A launch needs a job that is not held and whose dependency is met, by the journal.
+    /// Checks by the journal that a launched job is not held and that its dependency is met.
     pub fn check_waits(&mut self, id: u64, key: Key) {
         let job = &self.jobs[key.0];
         let held = self.disk.records.iter().rev().find_map(|record| match record {

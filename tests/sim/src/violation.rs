@@ -1,4 +1,4 @@
-//! Broken promises. Jobs and nodes are named by their index in the world.
+//! Violated invariants. Jobs and nodes are named by their index in the simulation.
 
 use dc_model::{Attempt, CpuSet, SubtaskId};
 
@@ -7,12 +7,12 @@ pub type Key = (usize, SubtaskId, Attempt);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Violation {
-    /// It began or resumed while another attempt of its subtask ran unpaused.
+    /// The attempt started or resumed while another attempt of its subtask ran unpaused.
     TwoAttempts(Key),
-    /// It was given up as lost while it ran.
+    /// The attempt was abandoned as lost while it ran.
     NotLost(Key),
     StartedTwice(Key),
-    /// The two ran on one CPU at once.
+    /// The two attempts ran on one CPU at once.
     Overbooked(Key, Key),
     /// A rank has CPUs that another allocation holds, or not those of its own.
     NotItsCores(u64, CpuSet),
@@ -26,20 +26,21 @@ pub enum Violation {
     OwnEndIgnored(Key),
     /// A script counts as done although its stop had taken its step from it.
     StepNotDone(Key),
-    /// It began before its grant was on disk.
+    /// The attempt started before its grant was on disk.
     LaunchedBeforeDurable(Key),
-    /// It began after its subtask's commit was on disk.
+    /// The attempt started after its subtask's commit was on disk.
     RanAfterCommit(Key),
     CommittedTwice(Key),
-    /// It was committed without having succeeded.
+    /// The attempt was committed without having succeeded.
     WrongResult(Key),
-    /// The journal names another node than the one with its result, so a merge would have it computed again.
+    /// The journal names another node than the one with the attempt's result, so a merge would have it computed again.
     ResultMisplaced(Key),
-    /// It had finished and its subtask began again, although its end was reported or no fault had lost that report.
+    /// The attempt had finished and its subtask started again, although its end was reported or no fault had lost that
+    /// report.
     Recomputed(Key),
-    /// It was running and was replaced, although no fault had hit it.
+    /// The attempt was running and was replaced, although no fault had hit it.
     AttemptLost(Key),
-    /// A script with `--no-requeue` began again without a user's request.
+    /// A script with `--no-requeue` started again without a user's request.
     RerunForbidden(Key),
     /// A rank of a step ran beside a later run of its script.
     StepOutlived(Key),
@@ -49,7 +50,7 @@ pub enum Violation {
     WorkMissing(Key, usize),
     /// A script was stopped for a lost step, although no fault had hit one.
     StoppedInVain(Key),
-    /// It was launched while its job was held, or before its dependency was met.
+    /// The attempt was launched while its job was held, or before its dependency was met.
     TooEarly(Key),
     /// dcd closed a working connection to the scheduler, with this reason.
     NeedlessHangUp(usize, String),
@@ -57,9 +58,9 @@ pub enum Violation {
     WronglyDrained(u32),
     /// A job was acknowledged before it was on disk.
     JobLost(usize),
-    /// A job ended well without this subtask committed.
+    /// A job succeeded although this subtask was not committed.
     SubtaskLost(usize, SubtaskId),
-    /// A job ended with a status that nothing in the world explains.
+    /// A job ended with a status that nothing in the simulation explains.
     Failed(usize, u8),
     /// The job of this number was stopped at a time limit that it had not reached.
     TimedOutEarly(u64),

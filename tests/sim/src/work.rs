@@ -1,4 +1,4 @@
-//! A job's subtasks, and the bytes that stand for its job record.
+//! A simulated job's subtasks, and the bytes that stand for its job record.
 
 use dc_model::codec::{Reader, Writer};
 use dc_model::job::Array;
@@ -37,7 +37,7 @@ pub struct Work {
     pub ranks: u32,
     /// The fewest ranks of a gang.
     pub ranks_min: u32,
-    /// A cell takes a millisecond on a normal node.
+    /// The subtasks' needs. A cell takes a millisecond on a normal node.
     pub needs: Vec<Need>,
 }
 
@@ -91,7 +91,7 @@ impl Work {
         spec
     }
 
-    /// Cores that it needs at once.
+    /// Cores that the job needs at once.
     pub fn most_cores(&self) -> u32 {
         let cores = self.needs.iter().map(|need| need.cores);
         if self.kind == Kind::Gang { cores.sum() } else { cores.max().unwrap_or(1) }

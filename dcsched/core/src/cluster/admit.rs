@@ -19,7 +19,7 @@ impl Policy {
         self.queues[queue].time_max_ns.into_iter().chain(qos.and_then(|at| self.qos[at].time_max_ns)).min()
     }
 
-    /// The account that a user names, or the first that has the user. Without accounts a name is only a label.
+    /// Returns the named account, or the user's first one. At a site without accounts a name is only a label.
     fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
         let own = || (1..self.accounts.len()).filter(|at| self.accounts[*at].users.has(&uid));
         match own().find(|at| name.is_empty() || self.accounts[*at].name == name) {
@@ -34,7 +34,7 @@ impl Policy {
         }
     }
 
-    /// The same for queues.
+    /// Returns the named queue, or the first one that admits the user and account.
     fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
         let admits =
             |at: &usize| self.admits(&self.queues[*at].users, &self.queues[*at].accounts, uid, account);
@@ -45,7 +45,8 @@ impl Policy {
         })
     }
 
-    /// Why the site cannot give a job its reservation, licenses or features, and the key of `dcctl update` for that.
+    /// Why the site cannot provide a job's reservation, licenses or features, and the `dcctl update` key that changes
+    /// the request.
     fn unmet(&self, uid: u32, account: usize, wants: &PolicyWants) -> Option<(String, &'static str)> {
         let feature =
             || self.features.unknown(&wants.constraint).map(|name| format!("no node has the feature {name}"));
@@ -78,14 +79,14 @@ impl Queue {
 }
 
 impl Cluster {
-    /// The queue that a user's job with these names would get. An error is one line.
+    /// The queue that a user's job with this queue and account name would get. An error is one line.
     pub(super) fn queue_for(&self, uid: u32, named: &Ticket) -> Result<&Queue, String> {
         let policy = &self.order.policy;
         let queue = policy.choose_queue(uid, policy.choose_account(uid, &named.account)?, &named.queue)?;
         Ok(&policy.queues[queue])
     }
 
-    /// Those of a job's queues that admit it; at least one.
+    /// The requested queues that admit a job; at least one.
     fn queues_for(&self, uid: u32, named: &Ticket, wants: &PolicyWants) -> Result<Vec<usize>, String> {
         let policy = &self.order.policy;
         let account = policy.choose_account(uid, &named.account)?;
@@ -94,7 +95,7 @@ impl Cluster {
         Ok(if open.is_empty() { vec![policy.choose_queue(uid, account, &named.queue)?] } else { open })
     }
 
-    /// Tells by its name whether a node is among those that a user's job could get.
+    /// Returns a predicate on node names: whether a user's job could get that node.
     pub fn nodes_for<'a>(
         &'a self,
         uid: u32,
@@ -117,13 +118,13 @@ impl Cluster {
         policy.default_time_ns(queue, policy.choose_qos((uid, account, queue), wants.policy()).ok().flatten())
     }
 
-    /// Why the site's rules do not admit a job any more. It is held for as long as that lasts.
+    /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
     #[must_use]
     pub fn lost_admission(&self, id: JobId) -> Option<String> {
         self.hold_by_rules(id).map(|(why, _)| why)
     }
 
-    /// [`Cluster::lost_admission`], and the keys of `dcctl update` that help.
+    /// [`Cluster::policy_hold_reason`], with the `dcctl update` keys that would lift the hold.
     #[must_use]
     pub fn hold_by_rules(&self, id: JobId) -> Option<(String, &'static str)> {
         let kept = self
@@ -150,7 +151,7 @@ impl Cluster {
             Err(_) if name.is_empty() => return Some(("its user has access to no account".to_owned(), MOVE)),
             Err(_) => return Some((closed("account", name, policy.account(name).is_some()), MOVE)),
         };
-        // A job from a time without queues is in the first.
+        // A job that was submitted before queues were configured belongs to the first queue.
         let name = if queue.is_empty() { &policy.queues[0].name } else { queue };
         let Ok(queue) = policy.choose_queue(uid, account, name) else {
             return Some((closed("queue", name, policy.queue(name).is_some()), MOVE));
@@ -165,16 +166,16 @@ impl Cluster {
         self.durable.nodes.keys().copied().filter(move |node| self.queue_has(queue, *node))
     }
 
-    /// Checks a job as its submission would, and stores nothing. Gives the warning that it would get.
+    /// Checks a job as a submission would, without storing it. Returns the warning that the job would get.
     pub fn try_out(&mut self, mut job: Submission) -> Result<Option<String>, String> {
         self.admit(&mut job)?;
         self.check_fits(&job)?;
         Ok(self.time_warning(&job.wants))
     }
 
-    /// Completes the job's ticket and time limit, or refuses the job.
+    /// Completes the job's scheduling info and time limit, or refuses the job.
     pub(super) fn admit(&mut self, job: &mut Submission) -> Result<(), String> {
-        // Only a change sets these, after its own checks.
+        // Only a job change sets priority and task time, after its own checks.
         (job.wants.priority, job.wants.task_time_s) = (0, None);
         let options = &job.told.spec().options;
         let has_lanes = options.array.is_some() && options.ranks > 1 && job.wants.holds.is_some();
@@ -209,7 +210,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// What a job needs at its start, for its limits.
+    /// The load that a job needs at its start, to check against limits.
     pub(super) fn load_at_start(&self, job: &Submission, queue: usize) -> Load {
         Load {
             cores: job.wants.ticket.cores_min.into(),
@@ -219,7 +220,7 @@ impl Cluster {
         }
     }
 
-    /// Admits a job to the queue that its ticket names.
+    /// Admits a job to the one queue that its scheduling info names.
     fn admit_once(&mut self, job: &mut Submission) -> Result<(), String> {
         let outer = job.wants.allocation.filter(|_| job.wants.holds.is_none());
         match outer {
@@ -246,7 +247,7 @@ impl Cluster {
         wants.time_limit_ns = wants.time_limit_ns.into_iter().chain(max).min();
     }
 
-    /// Gives the index of the queue.
+    /// Fills in a job's account, queue, QOS and default time limit, and checks them. Returns the queue's index.
     pub(super) fn enter_queue(
         &self,
         uid: u32,
@@ -308,7 +309,7 @@ impl Cluster {
         }
     }
 
-    /// Writes the job's size into its ticket.
+    /// Writes the job's size into its scheduling info.
     pub(super) fn stamp(&self, job: &mut Submission, queue: usize) {
         let lanes = job.wants.policy().lanes_or(job.told.spec().options.ranks);
         let (spec, Wants { ticket, nodes, holds, .. }) = (job.told.spec(), &mut *job.wants);

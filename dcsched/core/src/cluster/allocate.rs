@@ -1,5 +1,5 @@
-//! Places one job on the free cores that it may take: it gets those that it can use and leaves the rest to
-//! the next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
+//! Places one job on the free cores that it may take. The job gets the cores that it can use and leaves the rest to the
+//! next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
 
 use super::amount::Amount;
 use super::holding::gpus_among;
@@ -12,14 +12,14 @@ use crate::seats::PartSpec;
 use dc_model::cluster::NodeWants;
 use dc_model::{Distribution, Tick};
 
-/// Result of serving a job that could use more cores.
+/// Result of offering free cores to a pending job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Served {
-    /// It got cores, or needs none.
+    /// The job got cores, or needs none.
     Some,
-    /// It can use none of the free cores.
+    /// The job can use none of the free cores.
     Nothing,
-    /// It needs more at once than is free: nodes may be reserved for it.
+    /// The job needs more at once than is free. Backfill may reserve nodes for it.
     Waits,
 }
 
@@ -59,7 +59,7 @@ impl Cluster {
         is_shared && !is_kept && (!wants.exclusive || gets_all())
     }
 
-    /// Whether the node has said that it cannot run this job, in this run of its dcd.
+    /// Whether the node's current dcd has reported that it cannot run this job.
     pub(super) fn cannot_run(&self, node: NodeId, id: JobId) -> bool {
         let refused = self.jobs.get(&id).and_then(|live| live.faults().refused_by.get(&node));
         refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
@@ -111,7 +111,7 @@ impl Cluster {
             self.decide_queue(now, &gate, out);
         }
         if served == Served::Some {
-            // Nodes and licenses may have been kept for another of its queues or choices.
+            // Nodes and licenses may have been reserved for another of the job's queues or constraint choices.
             self.order.reservations.retain(|it| it.by != id);
             self.drop_claims(id);
         } else {
@@ -125,7 +125,7 @@ impl Cluster {
             if !self.is_moving_placeholder(id) && !self.serve_allocation(now, id, looks, out) {
                 return Served::Waits;
             }
-            // A script runs on the cores of its allocation, which has passed the gate.
+            // A script runs on the cores of its allocation, whose eligibility was already checked.
             self.order.gate = None;
             if !self.jobs.contains_key(&id) {
                 return Served::Some;
@@ -162,7 +162,7 @@ impl Cluster {
             return Served::Waits;
         }
         if wants.nodes_max > 0 {
-            // At most `nodes_max` nodes; those where it has cores already come first.
+            // At most `nodes_max` nodes, preferring those where the job already has cores.
             let has = |node: &NodeId| live.parts.cores_on(*node) > 0;
             nodes.sort_by_key(|node| !has(node));
             let more = wants.nodes_max.saturating_sub(live.parts.nodes()) as usize;
@@ -250,8 +250,7 @@ impl Cluster {
         if wants.exclusive { room.max(1) } else { cores.len() as u32 }
     }
 
-    /// Assigns these cores of a node to a job. `more`: further events that the job takes in before it
-    /// decides.
+    /// Assigns these cores of a node to a job. `more` returns further events that the job handles in the same step.
     #[expect(clippy::too_many_arguments, reason = "all of it is one decision")]
     pub(super) fn join(
         &mut self,
@@ -270,7 +269,7 @@ impl Cluster {
         self.step_job_all(now, id, events, out);
     }
 
-    /// Takes cores of a node for a job; returns the part's number and the events for the job.
+    /// Takes cores of a node for a job. Returns the node share's number and the events for the job.
     pub(super) fn take_part(
         &mut self,
         now: Tick,

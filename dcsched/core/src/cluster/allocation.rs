@@ -11,23 +11,22 @@ use dc_model::cluster::{AllocationWants, ClusterRecord};
 use dc_model::{StopReason, Tick, exit};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why jobs are stopped whose allocation is released: as by SIGTERM.
+/// Stop reason for the jobs of a released allocation: as by SIGTERM.
 pub(super) const STOPPED: StopReason = StopReason::Signal(15);
 
 /// Live state of an allocation.
 #[derive(Clone, Default, Debug)]
 pub(super) struct LiveAllocation {
-    /// Its cores on each node, and which of them its jobs have; lost nodes have no entry.
+    /// The allocation's core pool on each node. Lost nodes have no entry.
     pub cores: BTreeMap<NodeId, Cores>,
-    /// The same cores for the job that the allocation begins and ends with: what that job has stays free for
-    /// the others.
+    /// A second pool of the same cores for the allocation's script, so that the script's cores stay free for its steps.
     own: BTreeMap<NodeId, Cores>,
-    /// Jobs in it that have not ended.
+    /// Unfinished jobs in the allocation.
     pub jobs: BTreeSet<JobId>,
 }
 
 impl LiveAllocation {
-    /// Returns its cores to a node; false if it had none there.
+    /// Returns the allocation's cores to a node; false if it had none there.
     fn give_back(&mut self, id: JobId, node_id: NodeId, node: &mut super::node::LiveNode) -> bool {
         self.own.remove(&node_id);
         let Some(cores) = self.cores.remove(&node_id) else { return false };
@@ -83,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// The allocation that a job is in; one that begins and ends with a job has that job's number.
+    /// The allocation that a job runs in. A script's allocation has the script's job number.
     pub(super) fn allocation_of(&self, id: JobId) -> Option<JobId> {
         let wants = &self.durable.jobs.get(&id)?.wants;
         if wants.holds.is_some() { Some(id) } else { wants.allocation }
@@ -94,20 +93,19 @@ impl Cluster {
         self.allocation_of(id).is_some_and(|outer| outer != id && self.durable.jobs.contains_key(&outer))
     }
 
-    /// Whether cores are looked for within an allocation. For the number of an allocation that still waits for
-    /// nodes they are not, though a job of that number is in it.
+    /// Whether a job takes its cores from an allocation. False for a script whose own allocation still waits for nodes.
     pub(super) fn is_inside(&self, id: JobId) -> bool {
         self.allocation_of(id).is_some_and(|allocation| {
             allocation != id || !self.lacks_nodes(id) || self.is_moving_placeholder(id)
         })
     }
 
-    /// Whether it is an allocation that waits for nodes.
+    /// Whether `id` is an allocation that waits for nodes.
     pub(super) fn lacks_nodes(&self, id: JobId) -> bool {
         self.durable.allocations.get(&id).is_some_and(|allocation| allocation.missing() > 0)
     }
 
-    /// Whether it is an allocation that has begun, and lacks nodes since some were lost.
+    /// Whether `id` is a running allocation that has lost nodes.
     pub(super) fn needs_replacement(&self, id: JobId) -> bool {
         self.durable.allocations.get(&id).is_some_and(|it| it.began.is_some() && it.missing() > 0)
     }
@@ -158,8 +156,8 @@ impl Cluster {
         });
     }
 
-    /// Gives an allocation all its nodes if they are free at once, else reserves nodes for it; returns
-    /// whether it was served.
+    /// Gives an allocation all its nodes if they are free at once, else reserves nodes for it. Returns whether it got
+    /// them.
     pub(super) fn serve_allocation(
         &mut self,
         now: Tick,
@@ -198,7 +196,7 @@ impl Cluster {
         self.note_served(id);
         self.ask_sync(out);
         if has_begun {
-            // It only replaces a node that has failed, which the jobs in it may wait for.
+            // The allocation has only replaced a failed node, which its jobs may be waiting for.
             self.is_dirty = true;
             return true;
         }
@@ -244,7 +242,7 @@ impl Cluster {
         awake.map_or_else(submitted, |live| live.mem_bytes_max)
     }
 
-    /// An allocation waits for no node; a job of the same number may still want cores.
+    /// Takes an allocation out of the pending jobs, unless its script still needs cores.
     fn note_served(&mut self, id: JobId) {
         if self.jobs.get(&id).is_none_or(|live| !live.is_hungry) {
             self.hungry.remove(&id);
@@ -289,7 +287,8 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// A node is lost, or its cores have changed. Its jobs there have lost their parts already.
+    /// Drops allocations' cores on a node that is lost or whose cores have changed. Jobs have already lost their shares
+    /// there.
     pub(super) fn lose_holds(&mut self, node_id: NodeId) {
         let Some(node) = self.nodes.get_mut(&node_id) else { return };
         for (id, live) in &mut self.allocations {
@@ -300,7 +299,8 @@ impl Cluster {
         self.note_room(node_id);
     }
 
-    /// Has a script's allocation wait for another node in place of a failed one, unless something of it runs there.
+    /// Makes a script's allocation wait for another node in place of a failed one, unless one of its jobs still runs
+    /// there.
     pub(super) fn replace_node(&mut self, id: JobId, node: NodeId, out: &mut Vec<Action>) {
         let is_held = self.holds(id).is_some_and(|holds| holds.contains_key(&node));
         let is_there = |job: &JobId| self.jobs.get(job).is_some_and(|live| live.parts.cores_on(node) > 0);
@@ -335,7 +335,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// The limit may have been extended since this deadline was set.
+    /// Ends an allocation at its time limit. The limit may have been extended since this deadline was set.
     pub(super) fn on_allocation_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         if !self.is_overdue(now, id) || self.is_requeued(id) {
             return;
@@ -405,7 +405,7 @@ impl Cluster {
         }
     }
 
-    /// A job in an allocation has ended. The allocation ends with the job of its own number.
+    /// Removes an ended job from its allocation. The end of a script also frees the script's allocation.
     pub(super) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<Action>) {
         self.leave_script(now, job, out);
         let Some(id) = self.allocation_of(job) else { return };
@@ -430,7 +430,7 @@ impl Cluster {
         out.push(Action::AllocationEnded { allocation: id });
     }
 
-    /// Gives the cores of an allocation back to their nodes, and ends its time.
+    /// Returns an allocation's cores to their nodes, and removes its deadline.
     pub(super) fn give_back_held(&mut self, id: JobId) {
         if let Some(due) = self.durable.allocations.get(&id).and_then(super::durable::Allocation::due) {
             self.due_jobs.remove(&(due, id));
@@ -448,7 +448,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// A job has no cores of a node any more.
+    /// Removes a job from a node on which it has no cores left.
     pub(super) fn leave_node(&mut self, id: JobId, node: NodeId) {
         let holds = self.allocations.get(&id).is_some_and(|live| live.cores.contains_key(&node));
         let Some(node) = self.nodes.get_mut(&node) else { return };
@@ -459,9 +459,9 @@ impl Cluster {
     }
 
     /// Checks that the allocation exists, belongs to this user and is not being freed. A script that awaits its rerun
-    /// takes no job either: a late one of its last run would run beside the next.
+    /// accepts no job either: a late job of its last run would run beside the next.
     pub(super) fn check_allocation(&self, id: JobId, uid: u32) -> Result<(), String> {
-        // After a crash of the scheduler, a rerun may have begun without a record of its launch.
+        // After a crash of the scheduler, a rerun may have started without a record of its launch.
         let is_between_runs = || {
             self.awaits_rerun(id) && self.job(id).and_then(|view| view.job()).is_none_or(|job| job.is_idle())
         };

@@ -1,4 +1,4 @@
-//! Allocations from their request to their end, and nodes that are kept for what needs several cores at once.
+//! Tests of allocations from request to end, and of backfill reservations for jobs that need several cores at once.
 
 use super::super::tests::{SECOND, World, held, spec, table};
 use super::*;
@@ -33,7 +33,7 @@ fn submit_into(world: &mut World, key: u8, cores: &[u8], allocation: JobId) -> J
     world.submit_with(key, cores, Wants { allocation: Some(allocation), detached: true, ..Wants::default() })
 }
 
-/// Everything that a job runs on a node succeeds.
+/// Ends all attempts of a job on a node successfully.
 fn ends_on(world: &mut World, job: JobId, node: NodeId) {
     let there = world.launched.iter().filter(|((id, _), (on, ..))| (*id, *on) == (job, node));
     let there: Vec<u32> = there.map(|((_, subtask), _)| subtask.0).collect();
@@ -71,7 +71,7 @@ fn it_gets_all_or_nothing_and_small_jobs_do_not_starve_it() {
     let before = world.submit(1, &[1; 3]);
     assert_eq!(world.nodes_of(before), [a, a, b]);
     let allocation = allocate(&mut world, 2, 1, 2, None);
-    // One core is free, on the reserved node, and no job gets it.
+    // One core is free, on the node reserved for backfill, and no job gets it.
     let small = world.submit(3, &[1; 2]);
     assert_eq!(world.nodes_of(small), []);
     ends_on(&mut world, before, a);
@@ -128,7 +128,7 @@ fn it_survives_a_restart_of_the_scheduler_and_the_loss_of_a_node() {
         (world.nodes_of(job), world.nodes_of(inside), world.nodes_of(outside)),
         (vec![a], vec![a], vec![])
     );
-    // Its time counts from when it had its cores.
+    // The allocation's time limit counts from when it first had its cores.
     world.step(Event::Heard { node: a, number: 1 });
     world.wait(30 * SECOND);
     for id in [job, inside] {
@@ -138,7 +138,7 @@ fn it_survives_a_restart_of_the_scheduler_and_the_loss_of_a_node() {
     assert_eq!(world.nodes_of(outside), [a]);
 }
 
-/// Submits a job of one core that begins and ends with an allocation.
+/// Submits a one-core script with an allocation of its own.
 fn submit_script(world: &mut World, key: u8, count: u32, cores: u32, time_limit_s: Option<u64>) -> JobId {
     let time_limit_ns = time_limit_s.map(|s| s * SECOND);
     let holds = Some(std::sync::Arc::new(AllocationWants {
@@ -354,7 +354,7 @@ fn state(world: &World, id: JobId) -> &'static str {
     }
 }
 
-/// `node` is lost and forgotten, while `other` stays.
+/// Loses and forgets `node`, while `other` stays up.
 fn forget(world: &mut World, node: NodeId, other: NodeId) {
     world.step(Event::Gone { node });
     for number in 1..4 {

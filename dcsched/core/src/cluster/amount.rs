@@ -1,4 +1,4 @@
-//! Cores, memory and counted resources of one node, as reservations count them.
+//! Cores, memory and counted resources of one node, as backfill and preemption count them.
 
 use super::cores::Cores;
 use dc_model::resources::{GPU, accepts, split};
@@ -8,7 +8,7 @@ use dc_model::{Counts, Device};
 pub(super) struct Amount {
     pub cores: u32,
     pub mem_bytes: u64,
-    /// Names and counts, as in [`Counts`].
+    /// Device names and counts.
     devices: Vec<(String, u32)>,
 }
 
@@ -25,7 +25,7 @@ impl Amount {
         Self::new(cores, mem_bytes, &Counts::of(devices))
     }
 
-    /// All that an allocation holds in a pool.
+    /// All resources of an allocation's pool.
     pub fn carved(pool: &Cores) -> Self {
         Self::of(pool.all_carved(), pool.memory_bytes(), &pool.stock.all)
     }
@@ -38,12 +38,12 @@ impl Amount {
         !self.devices.is_empty()
     }
 
-    /// The count of each type that a request accepts.
+    /// The count of each device type that a request accepts.
     fn counts(&self, request: &str) -> impl Iterator<Item = u32> {
         self.devices.iter().filter(move |it| accepts(request, split(&it.0))).map(|it| it.1)
     }
 
-    /// Stops at zero.
+    /// Subtracts `other`, saturating at zero.
     pub fn subtract(&mut self, other: &Self) {
         self.cores = self.cores.saturating_sub(other.cores);
         self.mem_bytes = self.mem_bytes.saturating_sub(other.mem_bytes);
@@ -67,18 +67,18 @@ impl Amount {
         rest
     }
 
-    /// These cores, with its memory and devices once for each rank.
+    /// An amount with `cores` cores, and this amount's memory and devices once for each rank.
     pub fn for_ranks(&self, ranks: u32, cores: u32) -> Self {
         let devices = self.devices.iter().map(|(kind, count)| (kind.clone(), count.saturating_mul(ranks)));
         Self { cores, mem_bytes: self.mem_bytes.saturating_mul(ranks.into()), devices: devices.collect() }
     }
 
-    /// How many times its memory and devices fit into `room`.
+    /// How many times this amount's memory and devices fit into `available`.
     pub fn times_in(&self, room: &Self) -> u32 {
         self.times(room, |name| room.counts(name).sum())
     }
 
-    /// The same whichever type of device it is given, on a node with several.
+    /// Like [`Self::fit_count`], but holds whichever device type is picked on a node with several types.
     pub fn times_surely_in(&self, room: &Self) -> u32 {
         self.times(room, |name| room.counts(name).min().unwrap_or(0))
     }

@@ -1,6 +1,5 @@
-//! Jobs that have not begun are kept as the submitted bytes; a job's state machine is created when it is
-//! close to being scheduled. So a hundred thousand queued jobs take little memory, no records, and no time at
-//! a scheduler restart.
+//! Queued jobs are stored as their submitted bytes; a job's state machine is created when it is close to being
+//! scheduled. So a hundred thousand queued jobs take little memory, no records, and no time at a scheduler restart.
 
 use super::job::LiveJob;
 use super::{Action, Cluster, JobId};
@@ -11,11 +10,11 @@ use dc_model::cluster::Wants;
 /// Decodes a submitted job into its spec. Must be deterministic.
 pub type SpecOf = fn(&Wants, &[u8]) -> Option<JobSpec>;
 
-/// One pass begins jobs ahead until they have this many subtasks; the others wait for the next pass.
+/// One pass decodes jobs ahead until they have this many subtasks. The others wait for the next pass.
 const WOKEN_MAX: usize = 10_000;
 
 impl Cluster {
-    /// Keeps queued jobs as bytes, to be decoded by `spec_of`. Call before replay.
+    /// Stores queued jobs as bytes, to be decoded later by this function. Call before replay.
     #[must_use]
     pub fn with_specs(mut self, spec_of: SpecOf) -> Self {
         self.spec_of = Some(spec_of);
@@ -23,20 +22,19 @@ impl Cluster {
         self
     }
 
-    /// Whether a small submitted job may stay undecoded. One without anything to compute may not: it ends at
-    /// once, unless it waits for other jobs.
+    /// Whether a small submitted job may stay undecoded. A job with nothing to compute may not: it ends at once, unless
+    /// it waits for other jobs.
     pub(super) fn may_sleep(&self, spec: &JobSpec, waits: bool) -> bool {
         self.spec_of.is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
     }
 
-    /// Gives an undecoded job its place in the queue.
     pub(super) fn fall_asleep(&mut self, id: JobId) {
         self.jobs.entry(id).and_modify(|live| live.is_hungry = true);
         self.asleep.insert(id);
         self.hungry.insert(id);
     }
 
-    /// Begins jobs before there are cores for them, so that cores do not wait for the disk.
+    /// Decodes and starts jobs before there are cores for them, so that free cores do not wait for the disk.
     pub(super) fn begin_ahead(&mut self, now: Tick, out: &mut Vec<Action>) {
         let mut subtasks = 0;
         while self.hungry.len() - self.asleep.len() < self.config.begun_ahead
@@ -49,7 +47,7 @@ impl Cluster {
         }
     }
 
-    /// Decodes and begins a queued job: its turn is near, or an event came for it.
+    /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
     pub(super) fn wake(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended.is_none();
         if !self.asleep.remove(&id) && !self.jobs.get(&id).is_some_and(|live| waits(live)) {

@@ -1,5 +1,5 @@
-//! The time axis over a reboot or a fail-over. The new host's time of day only guesses how long no scheduler ran;
-//! the uptime of a node that stayed up tells it. docs/time-states.md has the table.
+//! Keeps the journal's time axis continuous over a reboot or a fail-over. The new host's time of day only estimates how
+//! long no scheduler ran; the uptime of a node that stayed up measures it. docs/time-states.md has the table.
 
 use super::durable::Durable;
 use super::{Action, Cluster, NodeId, Registration};
@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 
 /// A node's boot time is journalled again once it has drifted this far.
 const DRIFT_NS_MAX: u64 = 1_000_000_000;
-/// A smaller error of a gap may be that drift, and a message's time in transit.
+/// A smaller error in an estimated outage is ignored: it may be clock drift plus a message's time in transit.
 const ERROR_NS_MIN: u64 = 2 * DRIFT_NS_MAX;
 
-/// The durable facts by which the axis is checked.
+/// Durable data for checking the time axis against the uptimes of nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct AxisCheck {
-    /// The boot of each node that is up, and when it began.
+    /// Boot ID and boot time of each node that is up.
     pub boots: BTreeMap<NodeId, ([u8; 16], Tick)>,
-    /// The two ends of a gap whose length no node has told yet.
+    /// Start and end of a scheduler outage whose length no node has confirmed yet.
     pub gap: Option<(Tick, Tick)>,
 }
 
@@ -41,7 +41,7 @@ impl Durable {
             }
         }
         for kept in self.jobs.values_mut() {
-            // A job that was credited with the gap has lost the error with it.
+            // A job that was credited with the outage has had the error removed with it.
             if kept.incidents().paused_until < until {
                 kept.began.iter_mut().for_each(correct);
             }
@@ -60,18 +60,20 @@ impl Durable {
 }
 
 impl Cluster {
-    /// Whether the length of the last outage is still a guess. No time limit, begin time or age counts meanwhile.
+    /// Whether the length of the last outage is still an estimate. Time limits, start times and ages do not count
+    /// meanwhile.
     #[must_use]
     pub fn is_time_guessed(&self) -> bool {
         self.durable.axis_check.gap.is_some()
     }
 
-    /// The latest time that has surely come.
+    /// The latest time that has certainly passed, even if the last outage's length is an estimate.
     pub(super) fn sure_time(&self, now: Tick) -> Tick {
         self.durable.axis_check.gap.map_or(now, |(from, _)| from)
     }
 
-    /// Whether [`super::Event::Booted`] is wanted for a node, although its clock has not drifted.
+    /// Whether [`ClusterEvent::Booted`](crate::cluster::ClusterEvent::Booted) is needed for a node although its clock
+    /// has not drifted.
     #[must_use]
     pub fn lacks_boot_time(&self, node: NodeId) -> bool {
         let noted = self.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
@@ -95,7 +97,7 @@ impl Cluster {
         }
     }
 
-    /// Measures the gap by the uptime of a registering node, before anything that it reports is counted.
+    /// Measures the scheduler's outage by the uptime of a registering node, before any of its reports is handled.
     pub(super) fn measure_gap(
         &mut self,
         now: Tick,
@@ -108,13 +110,13 @@ impl Cluster {
             return;
         };
         let error_ns = now.wrapping_sub(booted.saturating_add(told.up_ns)).cast_signed();
-        // No gap is shorter than nothing: the clock of such a node has stood still, as in a stopped virtual machine.
+        // An outage cannot be negative: the clock of such a node has stood still, as in a stopped virtual machine.
         if error_ns <= until.saturating_sub(*from).saturating_add(ERROR_NS_MIN).cast_signed() {
             self.close_axis_gap(now, if error_ns.unsigned_abs() < ERROR_NS_MIN { 0 } else { error_ns }, out);
         }
     }
 
-    /// The guess stands once no node is left that could tell better.
+    /// Accepts the estimated length of the outage once no node is left that could measure it.
     pub(super) fn maybe_accept_guess(&mut self, now: Tick, out: &mut Vec<Action>) {
         let boots = &self.durable.axis_check.boots;
         if self.is_time_guessed() && !self.expected.iter().any(|node| boots.contains_key(node)) {

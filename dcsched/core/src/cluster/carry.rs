@@ -1,5 +1,5 @@
-//! Passes events to a job and carries out its actions: decisions go to the journal, launches to nodes,
-//! released cores to other jobs.
+//! Passes events to a job and applies its actions: decisions go to the journal, launches to nodes, released cores to
+//! other jobs.
 
 use super::durable::Replayed;
 use super::job::LiveJob;
@@ -10,12 +10,12 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
 
 impl Cluster {
-    /// Lets a job decide on an event.
+    /// Passes one event to a job's state machine and applies the resulting actions.
     pub(super) fn step_job(&mut self, now: Tick, id: JobId, event: JobEvent, out: &mut Vec<Action>) {
         self.step_job_all(now, id, [event], out);
     }
 
-    /// Lets a job decide on several events at once.
+    /// Passes several events to a job's state machine in one step, and applies the resulting actions.
     pub(super) fn step_job_all(
         &mut self,
         now: Tick,
@@ -64,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Updates whether the job is among those that could use more cores.
+    /// Updates whether the job is among the pending jobs, which could use more cores.
     pub(super) fn note_appetite(&mut self, id: JobId) {
         self.hungry.touch(id);
         let Some(live) = self.jobs.get_mut(&id) else { return };
@@ -84,7 +84,7 @@ impl Cluster {
         match action {
             JobAction::Append { seq: job_seq, record } => {
                 if let dc_model::Record::Ended { status } = &record {
-                    // Before the end, so that the charge is durable when the end is told.
+                    // Journal the usage before the end, so that the charge is durable when the end is reported.
                     if let Some(line) = self.order.line_of(id) {
                         self.save_usage(line.payer, out);
                     }
@@ -146,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// The node of a part; asks it for a starter of the job if it has none.
+    /// Records a launch in a node share and returns its node. Requests a starter there if the job has none.
     fn on_launching(&mut self, now: Tick, id: JobId, part: u32, out: &mut Vec<Action>) -> Option<NodeId> {
         let live = self.jobs.get_mut(&id)?;
         let node = live.parts.node_of(part)?;
@@ -178,7 +178,8 @@ impl Cluster {
         }
     }
 
-    /// Sets the deadline of a job that has begun. Time without a running scheduler counts, unless the job was paused.
+    /// Sets the time limit deadline of a started job. Time without a running scheduler counts, unless the job was
+    /// paused.
     pub(super) fn limit_time(&mut self, now: Tick, id: JobId) {
         let Some(kept) = self.durable.jobs.get(&id) else { return };
         let (began, limit_ns) = (kept.began, kept.wants.time_limit_ns);
@@ -195,12 +196,12 @@ impl Cluster {
         if before != after {
             before.map(|due| self.due_jobs.remove(&(due, id)));
             after.map(|due| self.due_jobs.insert((due, id)));
-            // The time limit of its allocation may have had the same entry.
+            // The time limit of the job's allocation may have shared the removed entry.
             self.limit_allocation(id);
         }
     }
 
-    /// Returns cores of a part to their pool.
+    /// Returns cores of a node share to their pool.
     fn release(&mut self, id: JobId, number: u32, released: &[u32]) {
         let released = self.jobs.get_mut(&id).and_then(|live| live.parts.release(number, released));
         let Some(released) = released else { return };
@@ -214,7 +215,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// A job has lost its cores on a node, with all it ran there.
+    /// Removes a job's cores on a node, and abandons all attempts that it ran there.
     pub(super) fn lose_parts(
         &mut self,
         now: Tick,
@@ -231,11 +232,11 @@ impl Cluster {
                 pool.give_back(&part.has(), part.memory_bytes);
             }
             events.push(JobEvent::PartLost { part: number, why });
-            // A starter is lost once, however many parts it had.
+            // A starter is lost only once, however many node shares it had.
             why = GiveUp::NodeLost;
         }
         self.note_room(node);
-        // All events at once: the job must not launch in one lost part because another is gone.
+        // All events at once: the job must not launch in one lost node share because another is gone.
         self.step_job_all(now, id, events, out);
         self.leave_node(id, node);
         if let Some(node) = self.nodes.get_mut(&node) {
@@ -244,7 +245,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// If a node has become usable or unusable for new work, tells the jobs that have cores there.
+    /// If a node has become usable or unusable for new work, notifies the jobs that have cores there.
     pub(super) fn tell_withdrawn(&mut self, now: Tick, node: NodeId, out: &mut Vec<Action>) {
         self.note_room(node);
         let usable = (self.is_ready(node), self.is_usable(node));
@@ -261,7 +262,7 @@ impl Cluster {
         JobEvent::Withdrawn { node, is_withdrawn: !self.is_usable_for(id, node) || self.cannot_run(node, id) }
     }
 
-    /// A job has ended, and that is on disk.
+    /// Releases the resources of a job whose end is durable, and archives the job.
     fn on_finished(&mut self, now: Tick, id: JobId, status: u8, out: &mut Vec<Action>) {
         self.set_due(id, |live| (live.orphan_due, live.time_due) = (None, None));
         self.hungry.remove(&id);
@@ -297,7 +298,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// A job's starter on a node is gone.
+    /// Handles the end of a job's starter on a node.
     pub(super) fn on_starter_closed(
         &mut self,
         now: Tick,
@@ -319,7 +320,8 @@ impl Cluster {
         }
     }
 
-    /// The directory is removed with the job. Launches that were on their way are repeated once the node has settled.
+    /// Notes a job directory in which no starter has run, to be removed with the job. Launches that were in transit are
+    /// repeated once the node has reported its attempts.
     pub(super) fn on_unused_directory(
         &mut self,
         node: NodeId,
@@ -346,8 +348,8 @@ impl Cluster {
         self.give_up_unknown(now, id, Some(node), out);
     }
 
-    /// Takes up a job after replay: one without decisions is queued, an unfinished one goes on, an ended one
-    /// is archived.
+    /// Recovers a job after replay: a job without decisions is queued, an unfinished one continues, an ended one is
+    /// archived.
     pub(super) fn take_up(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let replayed = self.durable.jobs.get_mut(&id).and_then(|kept| kept.replayed.take());
         let Some(replayed) = replayed else {
@@ -402,7 +404,7 @@ impl Cluster {
         }
     }
 
-    /// Sets until when the command of a job that is not detached must follow it.
+    /// Sets the deadline by which a client must subscribe to a job that is not detached.
     fn wait_for_followers(&mut self, now: Tick, id: JobId) {
         let detached = self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.detached);
         let lost = self.config.client_lost_ns;

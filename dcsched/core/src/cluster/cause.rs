@@ -1,11 +1,12 @@
-//! Why a job waits, in Slurm's word. Unlike [`Cluster::reason`] it is cheap enough for every job of a long queue.
+//! Why a job waits, as one of Slurm's reason codes. Unlike [`Cluster::pending_reason_text`] this is cheap enough for
+//! every job of a long queue.
 
 use super::{Cluster, JobId};
 use dc_model::cluster::detail::NEVER_SATISFIED;
 use dc_model::cluster::{Hold, Ticket};
 
 impl Cluster {
-    /// Why a job, or the next task of an array, does not start.
+    /// Slurm's reason code for why a job, or the next task of an array, does not start.
     #[must_use]
     pub fn cause(&self, id: JobId) -> &'static str {
         let (Some(live), Some(kept)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
@@ -64,7 +65,7 @@ impl Cluster {
         self.queue_for(uid, &Ticket::default()).ok().map(|queue| queue.name.clone())
     }
 
-    /// The nodes that a job has cores of.
+    /// The nodes on which a job has cores, with the number of cores on each.
     #[must_use]
     pub fn nodes_in_use(&self, id: JobId) -> Vec<(super::NodeId, u32)> {
         let mut nodes: Vec<_> = self.held(id).collect();

@@ -1,4 +1,4 @@
-//! Changes of single jobs: one that waits waits for something else, one that runs is stopped and waits again.
+//! Changes of single jobs: hold, release, update and requeue.
 
 use super::allocation::STOPPED;
 use super::{Action, Cluster, JobId};
@@ -7,11 +7,11 @@ use dc_model::cluster::{Change, ClusterRecord};
 use dc_model::job::Array;
 use dc_model::{SubtaskId, Tick};
 
-/// Gives a job record another name. Must be deterministic.
+/// Returns a job record with another job name. Must be deterministic.
 pub type Rename = fn(&[u8], &str) -> Option<Vec<u8>>;
 
 impl Cluster {
-    /// Lets names of jobs be changed. Call before replay.
+    /// Enables renaming of jobs. Call before replay.
     #[must_use]
     pub fn with_rename(mut self, rename: Rename) -> Self {
         self.durable.rename = Some(rename);
@@ -42,7 +42,7 @@ impl Cluster {
             return self.check_tasks(id, change, tasks);
         }
         let runs = self.runs(id);
-        // A restore holds running jobs of any kind.
+        // A restore from backup holds running jobs of any kind.
         let may_hold = self.is_script(id) || live.is_held_back;
         let needs_waiting = change.held.is_some() && !may_hold
             || change.ticket.is_some() && self.lost_admission(id).is_none()
@@ -73,7 +73,7 @@ impl Cluster {
         }
     }
 
-    /// The tasks with these indices that run, and so can be requeued.
+    /// The running tasks among these array indices. Only they can be requeued.
     #[must_use]
     pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };
@@ -103,14 +103,14 @@ impl Cluster {
         }
     }
 
-    /// Lets a job that has begun act on its changed rules.
+    /// Lets a decoded job act on its changed rules, such as a hold.
     pub(super) fn apply_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
             self.step_job_all(now, id, [], out);
         }
     }
 
-    /// Whether a job is being stopped, to wait again.
+    /// Whether a job is being stopped in order to be requeued.
     pub(super) fn is_requeued(&self, id: JobId) -> bool {
         self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.waits.is_requeued)
     }
@@ -137,7 +137,8 @@ impl Cluster {
             return false;
         }
         if self.has_lanes(id) && self.pending.iter().any(|(_, job, _)| *job == id) {
-            // The books look up a task's nodes when its end is written, so the lanes last until that is on disk.
+            // Accounting looks up a task's nodes when its end is written, so the array lanes must last until that
+            // record is durable.
             self.ask_sync(out);
             return false;
         }

@@ -1,4 +1,4 @@
-//! Hold, release, update and requeue: docs/cluster-states.md is checked against the code.
+//! Tests of hold, release, update and requeue, checked against docs/cluster-states.md.
 
 use super::super::tests::{SECOND, World, table};
 use crate::cluster::{Event, JobId};
@@ -157,7 +157,7 @@ fn cancelled_tasks_never_run_again() {
         if then == "restart before" {
             world = World::after(world.records, SECOND);
         }
-        // The first runs, the next are granted, the last wait.
+        // The first task runs, the next ones are granted, the last ones wait.
         world.step(Event::CancelTasks {
             job,
             subtasks: (0..200).filter(|n| *n != 7).map(SubtaskId).collect(),

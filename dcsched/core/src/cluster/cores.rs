@@ -1,4 +1,4 @@
-//! The cores and the memory of a node, and which of them are free to be given to jobs.
+//! The cores and memory of a node or an allocation, and which of them are free.
 
 use super::stock::Stock;
 use dc_model::{CpuSet, Device, Topology};
@@ -10,18 +10,17 @@ pub(super) struct Cores {
     is_free: Vec<bool>,
     free: u32,
     domains: Vec<u32>,
-    /// Free cores of each domain.
+    /// Number of free cores in each NUMA domain.
     free_of_domains: Vec<u32>,
     memory_bytes: u64,
     memory_free_bytes: u64,
-    /// For a pool made by `carve`: its cores.
+    /// The cores of a pool made by [`NodeCorePool::carve`]; empty for a node's own pool.
     carved: Vec<u32>,
     pub stock: Stock,
 }
 
 impl Cores {
-    /// Sets the topology that the node reports. If its cores have changed all are free: jobs have lost
-    /// theirs.
+    /// Sets the topology that the node reports. If the cores have changed, all become free: jobs have lost theirs.
     pub fn set_topology(&mut self, topology: &Topology, memory_max_bytes: u64) {
         let all: u64 = topology.numa.iter().fold(0, |sum, numa| sum.saturating_add(numa.memory_bytes));
         let memory_bytes = if memory_max_bytes > 0 { memory_max_bytes.min(all) } else { all };
@@ -51,7 +50,7 @@ impl Cores {
         self.is_free.len() as u32
     }
 
-    /// The number of cores of a pool made by `carve`.
+    /// The number of cores of a pool made by [`NodeCorePool::carve`].
     pub fn all_carved(&self) -> u32 {
         self.carved.len() as u32
     }
@@ -85,7 +84,7 @@ impl Cores {
         Some(Topology { host: String::new(), cores, numa: topology.numa.clone() })
     }
 
-    /// Free cores that have one of these CPUs.
+    /// The cores that have one of these CPUs.
     pub fn with_cpus(&self, cpus: &CpuSet) -> Vec<u32> {
         let Some(topology) = &self.topology else { return Vec::new() };
         let has = |core: &CpuSet| !core.and(cpus).is_empty();
@@ -97,7 +96,7 @@ impl Cores {
         Some(self.topology.as_ref()?.numa.get(*self.domains.get(core as usize)? as usize)?.os_index)
     }
 
-    /// The same pool with this much memory, all of it free.
+    /// A copy of the pool with this much memory, all of it free.
     pub fn with_memory(&self, memory_bytes: u64) -> Self {
         Self { memory_bytes, memory_free_bytes: memory_bytes, ..self.clone() }
     }
@@ -111,7 +110,7 @@ impl Cores {
             .fold(CpuSet::new(), |set, core| set.or(&core.cpus))
     }
 
-    /// The memory that [`Cores::carve`] would give to so many cores.
+    /// The memory that [`NodeCorePool::carve`] would give to this many cores.
     pub fn memory_share(&self, cores: u32) -> u64 {
         let share = super::history::scaled(self.memory_bytes, cores.into(), self.all().into());
         share.min(self.memory_free_bytes)
@@ -135,7 +134,7 @@ impl Cores {
         carved
     }
 
-    /// A pool of one core that is not taken from this one: the last free core, else the last of all.
+    /// A pool of one core that stays available in this pool: the last free core, else the last of all.
     pub fn one_shared(&self) -> Option<Self> {
         let free = self.is_free.iter().rposition(|is_free| *is_free).map(|core| core as u32);
         let core = free.or(self.carved.last().copied()).or(self.all().checked_sub(1))?;
@@ -146,7 +145,7 @@ impl Cores {
         Some(all.carve(&[core]))
     }
 
-    /// A pool of the cores with these CPUs, or of all without any, that is not taken from this one.
+    /// A pool of the cores with these CPUs, or of all cores if `cpus` is empty. The cores stay available in this pool.
     pub fn shared(&self, cpus: &CpuSet, devices: &[Device]) -> Self {
         let mut all = Self::default();
         self.topology.iter().for_each(|topology| all.set_topology(topology, self.memory_bytes));
@@ -154,18 +153,17 @@ impl Cores {
         Self { stock: Stock::new(devices.to_vec()), ..all.carve(&cores) }
     }
 
-    /// Takes back a pool made by `carve`. All its cores become free: jobs that had some have lost them.
+    /// Takes back a pool made by [`NodeCorePool::carve`]. All its cores become free: jobs that had some have lost them.
     pub fn join_again(&mut self, carved: &Self) {
         self.give_back(&carved.carved, carved.memory_bytes);
     }
 
-    /// Whether all of these are free.
     pub fn are_free(&self, cores: &[u32]) -> bool {
         cores.iter().all(|core| self.is_free.get(*core as usize).copied().unwrap_or(false))
     }
 
-    /// Picks `count` free cores close together: in the domain with the fewest free ones that has enough, else
-    /// in those with the most.
+    /// Picks `count` free cores close together: in the NUMA domain with the fewest free cores that has enough, else in
+    /// the domains with the most.
     pub fn pick(&self, count: u32) -> Vec<u32> {
         let enough = (0..).zip(&self.free_of_domains).filter(|(_, free)| **free >= count);
         let mut picked: Vec<u32> = match enough.min_by_key(|(_, free)| **free) {

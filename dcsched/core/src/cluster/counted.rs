@@ -1,5 +1,5 @@
-//! How jobs and allocations get counted resources, such as GPUs. A plain job gets a part for each rank, so that
-//! a rank's devices are free again as soon as its cores are.
+//! How jobs and allocations get counted resources (GRES), such as GPUs. A plain job gets a node share for each rank, so
+//! that a rank's devices are free again as soon as its cores are.
 
 use super::cores::Cores;
 use super::{Action, Cluster, JobId, NodeId, Submission};
@@ -8,7 +8,7 @@ use crate::place::Placement;
 use dc_model::{Counts, CpuSet, Device, Tick};
 
 impl Cores {
-    /// Picks `count` free cores, and devices for so many ranks, each rank's cores near its devices.
+    /// Picks `count` free cores, and devices for this many ranks, each rank's cores near its devices.
     pub fn pick_with(&self, count: u32, each: &Counts, ranks: u32) -> (Vec<u32>, Vec<Device>) {
         if each.is_empty() {
             return (self.pick(count), Vec::new());
@@ -38,7 +38,7 @@ impl Cluster {
         self.jobs.get(&id)?.job.as_deref().filter(|job| !job.spec().options.resources.is_empty())
     }
 
-    /// What must be free on a node for one rank of a job, or for an allocation.
+    /// The counted resources that must be free on a node for one rank of a job, or for an allocation.
     pub(super) fn request(&self, id: JobId) -> Option<&Counts> {
         match self.durable.allocations.get(&id) {
             Some(allocation) => {
@@ -48,7 +48,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a node has the resources at all, free or not.
+    /// Whether a node has the counted resources that a job requests, free or not.
     pub(super) fn is_equipped(&self, id: JobId, node: NodeId) -> bool {
         let has = |each: &Counts| {
             self.nodes.get(&node).is_some_and(|node| each.times_in(&node.cores.stock.all) > 0)
@@ -61,7 +61,7 @@ impl Cluster {
         self.request(id).map_or(u32::MAX, |each| each.times_in(&pool.stock.free))
     }
 
-    /// How many ranks with devices a piece of an appetite stands for: all, if it is a whole gang's.
+    /// How many ranks with devices one piece of a core demand stands for: all ranks, if the demand is a whole gang's.
     pub(super) fn ranks_of_piece(&self, id: JobId, appetite: Appetite) -> u32 {
         self.counting(id)
             .filter(|job| job.appetite() == appetite)
@@ -70,7 +70,7 @@ impl Cluster {
             .max(1)
     }
 
-    /// Picks cores for a part, and takes the devices for so many ranks. The caller takes the cores.
+    /// Picks cores for a node share, and takes the devices for this many ranks. The caller takes the cores.
     pub(super) fn pick_part(&mut self, id: JobId, node: NodeId, count: u32, ranks: u32) -> Vec<u32> {
         let each = self.request(id).cloned().unwrap_or_default();
         let Some(pool) = self.pool_mut(id, node) else { return Vec::new() };
@@ -79,7 +79,7 @@ impl Cluster {
         cores
     }
 
-    /// Gives a job with counted resources `count` cores of a node, as one part for each piece.
+    /// Gives a job with counted resources `count` cores of a node, as one node share for each piece of its demand.
     pub(super) fn give_pieces(
         &mut self,
         now: Tick,
@@ -114,7 +114,7 @@ impl Cluster {
         }
     }
 
-    /// The reason of a job for which none of these nodes has the resources free.
+    /// The pending reason of a job if none of these nodes has its counted resources free.
     pub(super) fn lacks_resources(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
         let each = self.request(id)?;
         let pool = |node: &&NodeId| {

@@ -1,5 +1,5 @@
-//! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time is
-//! neither limited nor charged. docs/time-states.md has the tables.
+//! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time counts
+//! neither against the time limit nor as usage. docs/time-states.md has the tables.
 
 use super::limits::Load;
 use super::outage::DEFERRAL_NS;
@@ -10,28 +10,28 @@ use dc_model::cluster::ClusterRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A shorter standstill is the usual time between two attempts.
+/// A shorter stall is just the usual time between two attempts.
 const STANDSTILL_NS_MIN: u64 = 1_000_000_000;
-/// The credits of a job that are remembered; each is at most one outage of a node.
+/// Number of time credits that are remembered for a job. Each is at most one outage of a node.
 const CREDITS_MAX: usize = 8;
 
-/// A time in which no attempt of a job is known to have run.
+/// A period in which no attempt of a job is known to have run.
 #[derive(Clone, Copy, Debug)]
 struct JobStandstill {
     since: Tick,
-    /// The first launch after it.
+    /// Time of the first launch after the stall.
     until: Option<Tick>,
-    /// The number of the job's last decision before it.
+    /// Sequence number of the job's last decision before the stall.
     seq: u64,
-    /// What the job was charged for meanwhile.
+    /// The load that the job was charged for during the stall.
     load: Load,
 }
 
-/// The clock of a job that has lost a node or its scheduler.
+/// Stall and time credits of a job that has lost a node or its scheduler.
 #[derive(Default, Debug)]
 struct FaultedJob {
     standstill: Option<JobStandstill>,
-    /// The latest times that were taken off its clock.
+    /// The latest periods that were taken off the job's run time.
     credits: Vec<Range<Tick>>,
 }
 
@@ -39,12 +39,12 @@ struct FaultedJob {
 pub(super) struct JobDowntimes {
     /// The last time at which the previous scheduler is known to have run.
     pub last_run: Option<Tick>,
-    /// Pauses that nodes have reported while the time was guessed.
+    /// Pauses that nodes reported while the outage's length was still an estimate.
     pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
     jobs: BTreeMap<JobId, FaultedJob>,
     /// Faulted jobs whose state has changed in this step.
     touched: BTreeSet<JobId>,
-    /// When standstills are next looked at.
+    /// When stalls are next checked.
     pub due: Option<Tick>,
 }
 
@@ -55,7 +55,7 @@ impl JobDowntimes {
         }
     }
 
-    /// Whether a job's clock may be due for a credit.
+    /// Whether a job has a stall that may still be credited.
     pub fn has_standstill(&self, id: JobId) -> bool {
         self.jobs.get(&id).is_some_and(|hit| hit.standstill.is_some())
     }
@@ -68,7 +68,8 @@ impl JobDowntimes {
         self.standstill(id).map(|it| it.until.get_or_insert(now));
     }
 
-    /// A node lists an attempt that has lived through its absence. If that was paused, its starter says so.
+    /// Ends a job's stall without credit: a node reported an attempt that survived its absence. A starter reports
+    /// pauses itself.
     pub fn on_survivor(&mut self, id: JobId) {
         self.jobs.entry(id).and_modify(|hit| hit.standstill = None);
     }
@@ -88,7 +89,7 @@ impl JobDowntimes {
         credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
     }
 
-    /// Moves its times with a corrected axis.
+    /// Shifts the stored times after a correction of the time axis.
     pub fn correct(&mut self, correct: impl Fn(Tick) -> Tick) {
         self.last_run = self.last_run.map(&correct);
         for standstill in self.jobs.values_mut().filter_map(|hit| hit.standstill.as_mut()) {
@@ -104,7 +105,7 @@ impl Cluster {
         heard.or(self.downtime.last_run).unwrap_or(now)
     }
 
-    /// Whether a job's clock may stand still: no warning of its limit is given then.
+    /// Whether a job's run time may be standing still. No time limit warning is sent then.
     #[must_use]
     pub fn may_stand_still(&self, now: Tick, id: JobId) -> bool {
         let opened = self.jobs.get(&id).map(|live| &live.opened).filter(|opened| !opened.is_empty());
@@ -124,7 +125,7 @@ impl Cluster {
         self.downtime.touched.insert(id);
     }
 
-    /// A node registers again. Jobs that had only silent nodes may have run out of work meanwhile.
+    /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
     pub(super) fn on_node_back(&mut self, now: Tick, node: NodeId, since: Tick) {
         for id in self.nodes.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
             let is_away = |other: NodeId| other == node || self.is_silent(now, other);
@@ -134,11 +135,11 @@ impl Cluster {
         }
     }
 
-    /// When an attempt whose end is reported has last run. Only an end that dc did not bring about has an age.
+    /// Returns when an attempt whose end is reported last ran. Only an end that dc did not cause has an age.
     pub(super) fn note_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
         let Some(kept) = self.durable.jobs.get(&id) else { return now };
         let began = kept.began.unwrap_or(now);
-        // The age of an end that a node has saved rests on its time of day, which may have been set.
+        // The age of an end that a node has saved depends on its time of day, which may have been changed.
         let earliest = kept.wants.ticket.submitted.saturating_add(ran_ns).min(now);
         let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
         let Some(standstill) = self.downtime.standstill(id) else { return reported };
@@ -149,7 +150,7 @@ impl Cluster {
         end
     }
 
-    /// Nothing of a job has run on a node since this time. Call before its attempts there are given up.
+    /// Credits a job for running nothing on a node since this time. Call before its attempts there are abandoned.
     pub(super) fn credit_downtime(
         &mut self,
         now: Tick,
@@ -182,7 +183,7 @@ impl Cluster {
             Load { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
         let still_since =
             self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
-        // Pauses have moved the job's begin, and are subtracted below.
+        // Pauses have shifted the job's start time, and are subtracted below.
         let since = if kept.incidents().paused_until == 0 { since.max(began) } else { since };
         if let Some(standstill) = self.downtime.standstill(id) {
             standstill.since = standstill.since.max(since);
@@ -201,7 +202,7 @@ impl Cluster {
         }
     }
 
-    /// Since when a job has only waited for a node that is down `since`; `None` if it has gone on without that node.
+    /// Since when a job has only waited for a node that is down `since`; `None` if the job continued without that node.
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
@@ -215,7 +216,7 @@ impl Cluster {
         }
     }
 
-    /// The same for a script that waits for its steps: it has some, and all of them are stalled.
+    /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
     fn steps_stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let jobs = &self.allocations.get(&id).filter(|_| !self.is_array(id))?.jobs;
         let mut steps = jobs.iter().filter(|step| **step != id).peekable();
@@ -223,7 +224,7 @@ impl Cluster {
         steps.try_fold(since, |latest, step| Some(latest.max(self.stalled_since(*step, node, since)?)))
     }
 
-    /// A node that is back lists no attempt of a job. It may only have held idle cores for it.
+    /// Credits a job of which a returning node reports no attempt. The node may only have held idle cores for it.
     pub(super) fn credit_lost_attempts(
         &mut self,
         now: Tick,
@@ -239,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// Credits a job's standstill, which ends at `end` unless a launch has ended it.
+    /// Credits a job's stall, which ends at `end` unless a launch has ended it.
     pub(super) fn end_standstill(&mut self, end: Tick, id: JobId, out: &mut Vec<Action>) {
         let Some(standstill) = self.downtime.jobs.get_mut(&id).and_then(|hit| hit.standstill.take()) else {
             return;
@@ -249,7 +250,7 @@ impl Cluster {
         else {
             return;
         };
-        // A gather's limit is all that ends the wait for a lost node.
+        // Only a gather's time limit ends its wait for a lost node.
         let is_gather = view.wants().allocation.is_some_and(|of| self.gathers.contains_key(&of));
         let has_survivor =
             view.job().is_some_and(|job| job.all_running().iter().any(|it| it.number <= standstill.seq));
@@ -258,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// Begins and ends the standstills of the jobs that faults have hit.
+    /// Starts and ends the stalls of jobs that were hit by faults.
     pub(super) fn settle_standstills(&mut self, now: Tick, out: &mut Vec<Action>) {
         if self.downtime.due.take_if(|due| *due <= now).is_some() {
             let JobDowntimes { jobs, touched, .. } = &mut self.downtime;
@@ -285,7 +286,7 @@ impl Cluster {
             return;
         };
         let is_idle = job.is_idle();
-        // A script is about to be requeued, and a merge is no standstill.
+        // An idle script is about to be requeued, and a merge is not a stall.
         let waits =
             is_idle && view.phase() == JobPhase::Running && view.wants().holds.is_none() && !job.is_paused();
         match self.downtime.standstill(id).copied() {

@@ -1,4 +1,5 @@
-//! What the journal keeps of a cluster beyond its jobs' own decisions, and the only place where a record changes it.
+//! The journalled state of a cluster apart from its jobs' own decisions, and the only place where a record changes that
+//! state.
 
 use super::incidents::{Incidents, Preemptions};
 use super::lanes::{NodePositions, set_lanes};
@@ -17,7 +18,7 @@ use std::sync::Arc;
 /// A record that contradicts the state before it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplayError {
-    /// What is wrong with it.
+    /// What is wrong with the record.
     pub why: &'static str,
 }
 
@@ -31,20 +32,20 @@ impl std::error::Error for ReplayError {}
 
 const NO_JOB: ReplayError = ReplayError { why: "no job has that number" };
 
-/// A job as the journal tells it.
+/// The journalled state of a job.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     pub uuid: JobUuid,
     pub key: [u8; 16],
     pub uid: u32,
     pub wants: Box<Wants>,
-    /// As it was submitted; without its lists once the job has ended.
+    /// The job record as submitted; without its lists once the job has ended.
     pub record: Stored,
     pub incidents: Option<Box<Incidents>>,
-    /// When its first attempt ran, plus the time for which it was paused.
+    /// When the job's first attempt ran, plus the time for which the job was paused.
     pub began: Option<Tick>,
     pub over: Option<Over>,
-    /// Its state after replay, until the live job takes it over.
+    /// The job's state after replay, until the live job takes it over.
     pub replayed: Option<Replayed>,
 }
 
@@ -80,23 +81,23 @@ impl Kept {
     }
 }
 
-/// An allocation as the journal tells it.
+/// The journalled state of an allocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Allocation {
     pub key: [u8; 16],
     pub uid: u32,
     pub wants: Arc<AllocationWants>,
-    /// When it had all its cores.
+    /// When the allocation got all its cores.
     pub began: Option<Tick>,
-    /// Nothing new starts in it.
+    /// The allocation was released: nothing new starts in it.
     pub is_freed: bool,
-    /// It has given up a node since it began.
+    /// The allocation has dropped a node since it started.
     pub has_lost_node: bool,
-    /// The CPUs that it holds, by node.
+    /// The allocation's CPUs, by node.
     pub holds: BTreeMap<NodeId, CpuSet>,
-    /// The devices that it holds, on those nodes where it has any.
+    /// The allocation's devices, on the nodes where it has any.
     pub devices: BTreeMap<NodeId, Vec<dc_model::Device>>,
-    /// The places of an array's nodes in its lanes; empty for other allocations, and until it has begun.
+    /// Positions of an array's nodes in its array lanes; empty for other allocations, and before the start.
     pub positions: NodePositions,
 }
 
@@ -121,44 +122,44 @@ impl Allocation {
         self.positions.remove(node);
     }
 
-    /// When its time limit ends.
+    /// When the allocation's time limit ends.
     pub fn due(&self) -> Option<Tick> {
         self.began.zip(self.wants.time_limit_ns).map(|(began, ns)| began.saturating_add(ns))
     }
 
-    /// How many nodes it still wants.
+    /// How many nodes the allocation still needs.
     pub fn missing(&self) -> usize {
         let wanted = if self.is_freed { 0 } else { self.wants.nodes.nodes_min.max(1) as usize };
         wanted.saturating_sub(self.holds.len())
     }
 }
 
-/// The end of a job.
+/// When and why a job ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Over {
     pub at: Tick,
-    /// What a node said of its failure; empty where its subtasks' ends say enough.
+    /// The failure as a node reported it; empty where the subtasks' outcomes say enough.
     pub reason: String,
-    /// `None`: it follows from the status.
+    /// `None` if the state follows from the exit status.
     pub state: Option<EndState>,
 }
 
-/// A job's state before it is taken up.
+/// A job's state between replay and recovery.
 #[derive(Clone, Debug)]
 pub(super) enum Replayed {
     Open(Box<(JobSpec, job::Durable)>),
-    /// A snapshot says that it has ended.
+    /// The job has ended, according to a snapshot.
     Past(job::Past),
 }
 
-/// A node as the journal tells it.
+/// The journalled state of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Seen {
     pub name: String,
     pub up: bool,
-    /// Why it is drained: nothing new starts there.
+    /// Why the node is drained, if it is. Nothing new starts there.
     pub drained: Option<String>,
-    /// The state directory of the dcd that is registered under this name.
+    /// ID of the state directory of the dcd that is registered under this name.
     pub home: Option<[u8; 16]>,
 }
 
@@ -171,10 +172,10 @@ pub(super) struct Durable {
     pub nodes: BTreeMap<NodeId, Seen>,
     pub by_name: BTreeMap<String, NodeId>,
     pub history: super::history::History,
-    /// The highest numbers given so far.
+    /// The highest job number assigned so far.
     pub last_job: JobId,
     pub last_node: NodeId,
-    /// `last_job` after the latest restore; 0: there was none.
+    /// `last_job` after the latest restore from backup; 0 if there was none.
     pub restored: JobId,
     pub bases: Bases,
     /// The longest lease that nodes may hold, in ns.
@@ -193,7 +194,7 @@ fn before(spec: JobSpec) -> Replayed {
 }
 
 impl Durable {
-    /// Applies one record. Decisions within a job are applied here only until the job is taken up.
+    /// Applies one record. Decisions within a job are applied here only until the job is recovered.
     pub fn update(
         &mut self,
         record: &ClusterRecord,
@@ -299,7 +300,7 @@ impl Durable {
                     *state = PreemptorState::HasPreempted;
                 }
                 if subtask.is_some() {
-                    // A job that goes on with fewer cores gets its whole time limit again, as a requeued one does.
+                    // A job that continues with fewer cores gets its whole time limit again, as a requeued one does.
                     let kept = self.job(*job)?;
                     kept.began = kept.began.map(|began| kept.wants.time_limit_ns.map_or(began, |_| *at));
                 }
@@ -412,7 +413,7 @@ impl Durable {
         Ok(())
     }
 
-    /// Gives a position to each node that lacks one, if the allocation is an array's and has begun.
+    /// Assigns an array lane position to each node without one, if the allocation is a started array's.
     pub fn position_nodes(&mut self, id: JobId) {
         let Some(held) = self.allocations.get_mut(&id).filter(|held| held.began.is_some()) else { return };
         if self.jobs.get(&id).is_some_and(|kept| kept.wants.ticket.subtasks > 1) {
@@ -422,7 +423,7 @@ impl Durable {
     }
 
     pub fn insert_job(&mut self, id: JobId, mut kept: Kept) {
-        // Scripts that are submitted in a row mostly want the same.
+        // Scripts that are submitted in a row mostly have equal requests, which can share memory.
         if let Some(last) = self.jobs.values().next_back().filter(|last| last.wants.holds == kept.wants.holds)
         {
             kept.wants.holds.clone_from(&last.wants.holds);
@@ -438,7 +439,7 @@ impl Durable {
         self.jobs.insert(id, Box::new(kept));
     }
 
-    /// Creates the allocation that a submitted job wants for itself.
+    /// Creates the allocation that a submitted script requests for itself. Returns whether it requests one.
     pub fn begin_allocation(&mut self, job: JobId) -> bool {
         let Some(kept) = self.jobs.get(&job) else { return false };
         let Some(holds) = &kept.wants.holds else { return false };

@@ -1,4 +1,4 @@
-//! Jobs that have ended: why, how much is kept of them, and for how long.
+//! Ended jobs: the reason for the end, what is archived, and for how long.
 
 use super::durable::Replayed;
 use super::{Action, Cluster, JobId, NodeId};
@@ -21,8 +21,7 @@ impl Cluster {
         self
     }
 
-    /// Notes why an attempt failed. If its streams could not be connected, the node's last notice names the
-    /// file.
+    /// Records why an attempt failed. If its streams could not be connected, the node's last notice names the file.
     pub(super) fn note_trouble(&mut self, node: NodeId, id: JobId, outcome: Outcome) {
         use LaunchStage::{Files, Input, Launcher, Output, Result};
         let name = self.name_of(node).to_owned();
@@ -90,8 +89,8 @@ impl Cluster {
         self.ended_bytes += self.bytes_of(id);
     }
 
-    /// Shrinks a replayed job that has ended to what a snapshot has of it, so that a standby needs no more memory
-    /// than its leader.
+    /// Shrinks a replayed job that has ended to its archived form, so that a standby needs no more memory than its
+    /// leader.
     pub fn shrink_replayed(&mut self, id: JobId) {
         let Some(kept) = self.durable.jobs.get_mut(&id) else { return };
         let Some(Replayed::Open(open)) = &kept.replayed else { return };
@@ -125,7 +124,7 @@ impl Cluster {
         while let Some((since, id)) = self.ended.first().copied() {
             let is_old = since.saturating_add(self.config.ended_ns) <= now;
             let are_many = self.ended.len() > self.config.ended_max;
-            // The newest is always kept.
+            // The most recently ended job is always kept.
             let are_large = self.ended_bytes > self.config.ended_bytes_max && self.ended.len() > 1;
             if !is_old && !are_many && !are_large {
                 return;
@@ -142,7 +141,7 @@ impl Cluster {
         self.commit(ClusterRecord::Forgotten { job: id }, out);
     }
 
-    /// Forgets the last run of a job that its user submits again, to go on with it.
+    /// Forgets the previous run of a job that its user resubmits to resume it.
     ///
     /// # Errors
     /// The number of the job with this UUID, if it has not ended or is another user's.

@@ -1,4 +1,4 @@
-//! How jobs end: cancelled together, by their time limit over a restart, with a reason; and what is kept of them.
+//! Tests of how jobs end (cancelled together, by a time limit over a restart, with a reason) and of what is archived.
 
 use super::*;
 use dc_model::LaunchStage;

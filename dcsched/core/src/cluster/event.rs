@@ -1,4 +1,4 @@
-//! Events and actions of the cluster's core.
+//! Events and actions of the cluster's state machine.
 
 use super::{JobId, NodeId};
 use crate::job::{Job, JobSpec};
@@ -9,21 +9,21 @@ use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Rank, Restart, StopReason, SubtaskId, Topology};
 use std::sync::Arc;
 
-/// The shell's number for a command's request; it comes back in the answer.
+/// The daemon's number for a client's request, repeated in the answer.
 pub type Request = u64;
 
 /// What a node reports when it registers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
     pub name: String,
-    /// This run of its dcd.
+    /// Identifies this run of the node's dcd.
     pub incarnation: Incarnation,
-    /// Time since its boot, in ns.
+    /// Time since the node's boot, in ns.
     pub up_ns: u64,
     pub topology: Topology,
-    /// Its speed as configured, in thousandths of a usual node's; 0: to be measured.
+    /// Configured speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
-    /// The most memory that all ranks together may have, in bytes; 0: all memory of its domains.
+    /// The most memory that all ranks together may have, in bytes; 0 means all memory of the node's NUMA domains.
     pub memory_max_bytes: u64,
     pub devices: Vec<dc_model::Device>,
 }
@@ -31,30 +31,27 @@ pub struct Registration {
 /// A job as it is submitted.
 #[derive(Clone, Debug)]
 pub struct Submission {
-    /// Its name in every file.
+    /// Identifies the job in all its files.
     pub uuid: JobUuid,
     pub key: [u8; 16],
     pub uid: u32,
-    /// What it asks of the cluster.
     pub wants: Box<Wants>,
-    /// Its job record, as spool has it.
+    /// The encoded job record, as stored in the spool.
     pub record: Arc<[u8]>,
-    /// Its decoded spec.
     pub told: Told,
 }
 
 /// The decoded spec of a submitted job, made from its record without a topology.
 #[derive(Clone, Debug)]
 pub enum Told {
-    /// A small job: its state machine is created when its turn is near.
+    /// A small job, whose state machine is created when its turn is near.
     Small(Box<JobSpec>),
-    /// A large job with its state machine: that takes long to create, so it is done where it blocks nothing
-    /// else.
+    /// A large job with its state machine. Creating that is slow, so it is done where it blocks nothing else.
     Large(Box<Job>),
 }
 
 impl Told {
-    /// Takes long where there are many subtasks.
+    /// Slow for a job with many subtasks.
     #[must_use]
     pub fn of(spec: JobSpec) -> Self {
         if is_large(spec.needs.len()) {
@@ -73,17 +70,17 @@ impl Told {
     }
 }
 
-/// Whether a job of so many subtasks is a large one.
+/// Whether a job with this many subtasks is a [`DecodedSubmission::Large`].
 #[must_use]
 pub fn is_large(subtasks: usize) -> bool {
     const SUBTASKS_MAX: usize = 10_000;
     subtasks > SUBTASKS_MAX
 }
 
-/// An allocation as it is asked for.
+/// A client's request for an allocation.
 #[derive(Clone, Debug)]
 pub struct AllocationRequest {
-    /// The command's key: a repeated request with the same key gets the same allocation.
+    /// Idempotency key: a repeated request with the same key gets the same allocation.
     pub key: [u8; 16],
     pub uid: u32,
     pub wants: Arc<AllocationWants>,
@@ -91,44 +88,43 @@ pub struct AllocationRequest {
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The scheduler runs, after replay: comes once, first.
+    /// The scheduler starts after replay. Comes once, before other events.
     Begin,
-    /// Precedes [`Event::Begin`]: the previous scheduler is known to have run until `last`.
+    /// Precedes [`ClusterEvent::Start`]: the previous scheduler is known to have run until `last`.
     Resumed {
         last: dc_model::Tick,
-        /// The time since then is taken from this host's time of day.
+        /// The time since `last` is estimated from this host's time of day.
         is_guessed: bool,
     },
-    /// A connected node's boot began at this time.
+    /// A connected node booted at this time.
     Booted {
         node: NodeId,
         at: dc_model::Tick,
     },
-    /// A point in time that [`super::Cluster::due`] named has come.
+    /// The time returned by [`super::Cluster::next_deadline`] has come.
     Due,
     /// The scheduler's process has not run for a large part of a lease, so silence says nothing about the nodes.
     Stalled,
-    /// The rules of the order; may come before [`Event::Begin`].
+    /// Sets the site's scheduling policy and calendar. May come before [`ClusterEvent::Start`].
     Policy(Box<(super::Policy, super::Calendar)>),
-    /// The journal holds every record up to this number, durably.
+    /// All journal records up to this sequence number are durable.
     Durable {
-        /// The last durable record.
         seq: u64,
     },
-    /// Whether the disk has space for more than ends and cancels.
+    /// The disk has become full, or has space again. A full disk only takes job ends and cancels.
     Space {
         there_is: bool,
     },
-    /// A node registered. One that [`super::Cluster::twin`] names changes nothing.
+    /// A node registered. Ignored if [`super::Cluster::duplicate_node`] rejects it.
     Registered(Box<Registration>),
-    /// Attempts of one job that a registering node has.
+    /// A registering node lists its attempts of one job.
     Held {
         node: NodeId,
         job: JobUuid,
         starter: u64,
         held: Vec<Held>,
     },
-    /// A registering node has reported all it has.
+    /// A registering node has listed all its attempts.
     Settled {
         node: NodeId,
     },
@@ -148,11 +144,11 @@ pub enum Event {
         seq: u64,
         report: Box<FromStarter>,
     },
-    /// A job's starter on a node is gone, and all it ran.
+    /// A job's starter on a node is gone, with all its ranks.
     StarterClosed {
         node: NodeId,
         job: JobUuid,
-        /// It was asked to end.
+        /// The starter was asked to exit.
         asked: bool,
     },
     /// A node has a directory of this job in which no starter has run.
@@ -166,21 +162,21 @@ pub enum Event {
         job: JobUuid,
         why: String,
     },
-    /// A job is submitted, or again because its command did not see the answer.
+    /// A job is submitted, possibly again because its client missed the answer.
     Submit {
         request: Request,
         job: Box<Submission>,
     },
-    /// An allocation is requested, or again because its command did not see the answer.
+    /// An allocation is requested, possibly again because its client missed the answer.
     Allocate {
         request: Request,
         allocation: Box<AllocationRequest>,
     },
-    /// An allocation is released: what runs there is stopped.
+    /// An allocation is released, and its jobs are stopped.
     Free {
         allocation: JobId,
     },
-    /// How many commands follow a job now.
+    /// The number of clients subscribed to a job has changed.
     Followers {
         job: JobId,
         count: u32,
@@ -189,7 +185,7 @@ pub enum Event {
         job: JobId,
         reason: StopReason,
     },
-    /// Cancel jobs, all in one decision: none of them begins because another ends.
+    /// Cancel jobs in one step, so that none of them starts on the cores of another.
     Cancel {
         jobs: Vec<JobId>,
     },
@@ -198,17 +194,17 @@ pub enum Event {
         job: JobId,
         subtasks: Vec<SubtaskId>,
     },
-    /// A script, or this task of an array, has asked for its own stop: its exit does not come before that.
+    /// A script, or this task of an array, has asked for its own stop, so its exit counts as stopped.
     StopKnown {
         job: JobId,
         subtask: Option<SubtaskId>,
     },
-    /// Change or requeue a job. One that [`super::Cluster::check_change`] refuses stays.
+    /// Change or requeue a job. Ignored if [`super::Cluster::check_change`] refuses the change.
     Change {
         job: JobId,
         change: Box<Change>,
     },
-    /// Counts of checkpoints that ranks have written, for the choice of victims.
+    /// Counts of checkpoints that ranks have written, for the choice of preemption victims.
     Checkpoints {
         job: JobId,
         said: Vec<dc_model::cluster::RankProgress>,
@@ -218,7 +214,6 @@ pub enum Event {
     /// The journal's times are CLOCK_BOOTTIME of this boot plus an offset.
     Axis {
         boot: [u8; 16],
-        /// The offset, in ns.
         offset_ns: u64,
     },
     /// A job's run ends after this time: subtasks that are predicted to take longer do not start.
@@ -236,7 +231,7 @@ pub enum Event {
         job: JobId,
         subtasks: Vec<SubtaskId>,
     },
-    /// The merge that a follower was asked for has ended.
+    /// The merge that a subscriber was asked to do has ended.
     MergeEnded {
         job: JobId,
         /// 0 when all merged files are in place.
@@ -254,7 +249,7 @@ pub enum Event {
     },
 }
 
-/// What the core asks the shell to do, in this order.
+/// What the cluster's state machine asks the daemon to do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// The end of a script that an earlier event has reported. Its records follow.
@@ -263,32 +258,32 @@ pub enum Action {
         outcome: dc_model::Outcome,
         ran_ns: u64,
     },
-    /// Append this to the journal; the shell tells a job's decisions to its followers too.
+    /// Append this record to the journal. The daemon also sends a job's decisions to its subscribers.
     Append {
-        /// Its number in the journal; each is one more than the last.
+        /// Sequence number in the journal; each is one more than the last.
         seq: u64,
-        /// Its number within its job if it is a job's decision; else 0.
+        /// Sequence number within the job if the record is a job's decision; else 0.
         job_seq: u64,
         record: ClusterRecord,
     },
     /// Make the journal durable now: something waits for it.
     Sync,
-    /// A submission is on disk.
+    /// A submission is durable, and can be acknowledged to its client.
     Accepted {
         request: Request,
         job: JobId,
-        /// The job's name in every file; for a repeated key, that of the existing job.
+        /// The job's UUID; for a repeated key, that of the existing job.
         uuid: JobUuid,
     },
     /// A job or an allocation is refused.
     Refused {
         request: Request,
-        /// Exit status of a command that asked only for this.
+        /// Exit status for a client that made only this request.
         status: u8,
-        /// One line: what is wrong, and what to do.
+        /// The error message, in one line: what is wrong, and what to do.
         text: String,
     },
-    /// An allocation that was asked for is on disk; it may have to wait for its cores.
+    /// A requested allocation is durable. It may still have to wait for its cores.
     Allocated {
         request: Request,
         allocation: JobId,
@@ -300,7 +295,7 @@ pub enum Action {
     AllocationEnded {
         allocation: JobId,
     },
-    /// Tell a registered node its number.
+    /// Send a registered node its number.
     Welcome {
         name: String,
         node: NodeId,
@@ -310,7 +305,7 @@ pub enum Action {
     Disconnect {
         node: NodeId,
     },
-    /// The lease of a node counts from the sending of this heartbeat.
+    /// Renew a node's lease, counted from when the node sent this heartbeat.
     Lease {
         node: NodeId,
         number: u64,
@@ -329,16 +324,16 @@ pub enum Action {
         placement: Placement,
         /// Restart only from checkpoints older than this.
         before: Option<Restart>,
-        /// It takes over the lane and cores of this attempt, once that has ended.
+        /// The new attempt takes over the rank slot and cores of this attempt, once that has ended.
         after: Option<(SubtaskId, Attempt)>,
     },
     /// Launch a gang on a node.
     LaunchGang {
         node: NodeId,
         job: JobId,
-        /// The attempt of each of its subtasks.
+        /// The attempt number of all the gang's subtasks.
         attempt: Attempt,
-        /// Its ranks on one node, in their order.
+        /// The gang's ranks on this node, in rank order.
         members: Vec<crate::job::Member>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
@@ -381,13 +376,13 @@ pub enum Action {
         job: JobUuid,
         remove: bool,
     },
-    /// A job's decisions up to this one are on disk: for its followers.
+    /// A job's decisions up to this one are durable: notify its subscribers.
     JobDurable {
         job: JobId,
-        /// The decision's number in the job.
+        /// The decision's sequence number within the job.
         seq: u64,
     },
-    /// All of a job is computed and on disk: have a follower merge.
+    /// All subtasks of a job are computed and durable: ask a subscriber to merge the results.
     Merge {
         job: JobId,
     },

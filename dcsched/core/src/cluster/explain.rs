@@ -1,4 +1,4 @@
-//! Why a job waits, and why a node is as it is, in words.
+//! Explanations for users: why a job waits, and why a node is in its state.
 
 use super::{Cluster, JobId, NodeId};
 use crate::job::JobPhase;
@@ -101,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// The reason of a job for which none of these nodes has the memory free.
+    /// The pending reason of a job if none of these nodes has enough free memory.
     fn lacks_memory(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
         let most = nodes
             .iter()
@@ -113,7 +113,7 @@ impl Cluster {
             .then(|| format!("waits for {} of memory on a node", dc_model::size::shown(bytes)))
     }
 
-    /// A job, in some lines.
+    /// Describes a job's state, cores and pending reason in several lines.
     #[must_use]
     pub fn explain_job(&self, id: JobId) -> String {
         let Some(live) = self.jobs.get(&id) else { return format!("no job has the number {id}\n") };
@@ -145,7 +145,7 @@ impl Cluster {
         text
     }
 
-    /// A node, in some lines.
+    /// Describes a node's state, reservations and jobs in several lines.
     #[must_use]
     pub fn explain_node(&self, id: NodeId) -> String {
         let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };

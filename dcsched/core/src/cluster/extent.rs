@@ -4,9 +4,9 @@ use super::Cluster;
 
 #[derive(Debug)]
 pub(super) struct Extent {
-    /// Including nodes that have not registered since the scheduler's start.
+    /// Number of nodes, including those that have not registered since the scheduler's start.
     pub nodes: usize,
-    /// Cores and memory in bytes of each node that has.
+    /// Cores and memory in bytes of each registered node.
     pub sizes: Vec<(u32, u64)>,
     pub cores: u64,
     /// Cores of the smallest node; at least 1.

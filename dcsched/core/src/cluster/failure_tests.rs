@@ -1,4 +1,4 @@
-//! Outages, lost scripts and bad nodes.
+//! Tests of outages, lost scripts and bad nodes.
 
 use super::{SECOND, World, spec};
 use crate::cluster::{Action, Calendar, Config, Event, JobId, NodeId, Policy, Submission, Told};
@@ -76,7 +76,7 @@ impl World {
         self.sync();
     }
 
-    /// Time passes, in which only these nodes are heard.
+    /// Advances time, with heartbeats from these nodes only.
     fn pass(&mut self, seconds: u64, nodes: &[NodeId]) {
         for _ in 0..seconds {
             nodes.iter().for_each(|node| self.step(Event::Heard { node: *node, number: 1 }));

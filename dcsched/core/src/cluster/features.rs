@@ -1,4 +1,4 @@
-//! Features of nodes, and the nodes that a job's constraint and reservation leave it.
+//! Features of nodes, and the nodes that a job's constraint and reservation allow.
 
 use super::gate::Gate;
 use super::policy::Policy;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Features {
     by_node: BTreeMap<String, Arc<[String]>>,
-    /// Of all other nodes.
+    /// Features of the nodes that are not in `by_node`.
     usual: Vec<String>,
     all: BTreeSet<String>,
 }
@@ -42,13 +42,13 @@ impl Features {
 }
 
 impl Policy {
-    /// Whether a job's reservation, and its constraint in this way, allow a node.
+    /// Whether a job's reservation, and this choice of its constraint, allow a node.
     pub(super) fn allows(&self, wants: &PolicyWants, choice: usize, node: &str) -> bool {
         self.reservation_of(wants).is_none_or(|at| self.reserved[at].nodes.has(&node.to_owned()))
             && wants.constraint.is_met(choice, self.features.of(node))
     }
 
-    /// Whether they allow the nodes that providers add.
+    /// Whether a job's reservation and constraint allow the nodes that providers add.
     pub(super) fn allows_new_nodes(&self, wants: &PolicyWants) -> bool {
         wants.reservation.is_empty() && wants.constraint.is_met_somehow(&self.features.usual)
     }
@@ -81,7 +81,7 @@ impl Cluster {
         self.order.policy.features.of(self.name_of(node))
     }
 
-    /// The terms of a job's `[a|b]` that agree with the nodes that it has. Empty: its nodes need not agree.
+    /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
     pub(super) fn choices(&self, id: JobId) -> Vec<usize> {
         let Some(constraint) = self.constraint(id).filter(|it| it.choices() > 1 && !self.runs_by_task(id))
         else {
@@ -98,8 +98,8 @@ impl Cluster {
         (0..constraint.choices()).filter(agrees).collect()
     }
 
-    /// Spares the job being served the search for nodes if constraints and reservations leave it no free core. A
-    /// backlog for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
+    /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
+    /// for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
     pub(super) fn close_gate_without_room(&mut self, wants: Option<&PolicyWants>) {
         let Some(gate) = self.order.gate else { return };
         let none = Constraint::NONE;

@@ -1,4 +1,4 @@
-//! Refuses a job that can never run on the nodes that its queue, constraint and reservation leave it.
+//! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
 use super::{Among, Cluster, NodeId, Submission, Told};
 use crate::job::Most;
@@ -11,12 +11,12 @@ fn node_wants(job: &Submission) -> &NodeWants {
 
 /// The nodes that a job is checked against.
 struct Ground {
-    /// `None`: all of its queue or allocation.
+    /// The nodes' IDs; `None` for all nodes of the job's queue or allocation.
     only: Option<BTreeSet<NodeId>>,
-    /// Cores and memory in bytes of those that have registered.
+    /// Cores and memory in bytes of each registered node.
     sizes: Vec<(u32, u64)>,
     nodes: usize,
-    /// Whose nodes they are, for messages.
+    /// Phrase for error messages, such as " of its queue".
     of: &'static str,
 }
 
@@ -66,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// The nodes that meet a job's constraint in this way and its reservation. `None`: their sizes are not known.
+    /// The nodes that meet this choice of a job's constraint, and its reservation. `None` if their sizes are unknown.
     fn narrow_ground(&self, job: &Submission, queue: usize, choice: usize) -> Option<Ground> {
         let (asked, policy) = (job.wants.policy(), &self.order.policy);
         let outer = job.wants.allocation.filter(|_| job.wants.holds.is_none());

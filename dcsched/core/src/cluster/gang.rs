@@ -10,8 +10,8 @@ use crate::job::{Appetite, Event as JobEvent, JobSpec, Spread, gang_spread};
 use dc_model::Tick;
 use dc_model::cluster::NodeWants;
 
-/// Refuses a gang that would wait for ever, and keep nodes from other jobs. `sizes`: cores and memory of each node;
-/// `of` says whose nodes they are.
+/// Refuses a gang that would wait for ever and reserve nodes meanwhile. `sizes`: cores and memory of each node;
+/// `scope_text` names the nodes in the error.
 pub(super) fn check_layout(
     spec: &JobSpec,
     wants: &NodeWants,
@@ -63,7 +63,8 @@ pub(super) fn check_layout(
 }
 
 impl Cluster {
-    /// Cores and memory of the nodes that `-w` and `-x` leave; `unheard` for those that have not registered since a restart.
+    /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those that have not registered since
+    /// a restart.
     pub(super) fn sizes_for(&self, queue: usize, wants: &NodeWants, unheard: (u32, u64)) -> Vec<(u32, u64)> {
         let size = |id| match self.nodes.get(&id).map(|node| &node.cores) {
             Some(cores) if cores.all() > 0 => (cores.all(), cores.memory_bytes()),
@@ -144,7 +145,7 @@ impl Cluster {
         Served::Some
     }
 
-    /// The ranks and nodes of a gang that may share cores, if the nodes that it may use have too few for it.
+    /// The ranks and node request of a gang that may share cores, if its eligible nodes have too few cores for it.
     pub(super) fn oversubscribed(&self, id: JobId, wants: &NodeWants) -> Option<(Spread, NodeWants)> {
         let job = self.jobs.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
         let nodes_max = if job.spec().may_spread() { wants.nodes_max } else { 1 };
@@ -157,8 +158,8 @@ impl Cluster {
         (spread.sharers > 0).then(|| (spread, NodeWants { nodes_max, ..wants.clone() }))
     }
 
-    /// How many ranks to place on each node, and their cores; fewer than all if there is no room for more, none if
-    /// these are on too few nodes.
+    /// How many ranks and cores to place on each node. Fewer than all ranks if no more fit; empty if they fit on too
+    /// few nodes.
     pub(super) fn seats_over_nodes(
         &self,
         id: JobId,

@@ -1,11 +1,12 @@
-//! The plan of a gang on idle nodes that are all like one machine.
+//! Plans the placement of a gang on idle nodes that all have one machine's topology.
 
 use super::cores::Cores;
 use crate::auto_cores::ranks_on_node;
 use crate::job::{JobSpec, Member, PartSpec, gang_members, gang_spread};
 use dc_model::cluster::NodeWants;
 
-/// Where the scheduler would put the most ranks of this gang on the fewest nodes that it wants; `None` if they do not fit.
+/// Where the scheduler would put the gang's maximum number of ranks on its minimum number of nodes; `None` if they do
+/// not fit.
 #[must_use]
 pub fn plan_gang(spec: &JobSpec, wants: &NodeWants) -> Option<Vec<Member>> {
     let mut idle = Cores::default();
@@ -25,7 +26,7 @@ pub fn plan_gang(spec: &JobSpec, wants: &NodeWants) -> Option<Vec<Member>> {
         picked.push(cores);
     }
     let mut members = gang_members(&spec, &parts)?;
-    // From the part's numbers of cores, or of hardware threads, to the machine's of cores.
+    // Convert the node share's indices of cores, or of hardware threads, to the machine's core indices.
     for Member { placement, .. } in &mut members {
         let picked = picked[placement.node as usize].iter().copied();
         let is_by_thread = matches!(spec.bind(), dc_model::Bind::Thread | dc_model::Bind::Fixed(_));

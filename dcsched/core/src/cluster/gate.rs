@@ -1,6 +1,6 @@
-//! Which free cores a job may take: the rules of its queue, limits, maintenance, and reservations of jobs
-//! before it. The code that places a job sees all of them through [`Cluster::free_for`] and
-//! [`Cluster::ranks_spared`].
+//! Which free cores a job may take, given the rules of its queue, limits, maintenance, and the backfill reservations of
+//! jobs before it. The placement code sees all these rules through [`Cluster::free_cores_for`] and
+//! [`Cluster::ranks_fitting_spare`].
 
 use super::amount::Amount;
 use super::limits::Held;
@@ -12,32 +12,32 @@ use super::{Cluster, JobId, NodeId};
 use dc_model::{Counts, Tick};
 use std::collections::BTreeSet;
 
-/// The job that a pass is serving.
+/// What the rules allow the job that a scheduling pass is placing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gate {
     pub rank: Rank,
     pub uid: u32,
     pub queue: usize,
-    /// The operator's reservation that it names.
+    /// The operator's reservation that the job names.
     pub reservation: Option<usize>,
-    /// Whether it may take cores now. If not, nodes can still be kept for it.
+    /// Whether the job may take cores now. If not, backfill can still reserve nodes for it.
     pub is_open: bool,
-    /// What its limits and licenses leave.
+    /// Cores that the job's limits still allow.
     pub cores_left: u64,
     pub gpus_left: u64,
     pub runs_left: u64,
-    /// How long it would hold the cores that it gets.
+    /// How long the job would hold the cores that it gets.
     pub length: Length,
 }
 
 impl Gate {
-    /// The length that must fit before a maintenance.
+    /// The duration that must fit before a maintenance.
     pub fn bound_ns(&self) -> Option<u64> {
         self.length.limit.or(self.length.predicted)
     }
 }
 
-/// The reach of a rule that keeps a job from getting cores.
+/// Whether a rule blocks one job, or its whole subqueue.
 pub(super) enum Barred {
     Job,
     Line,
@@ -60,8 +60,8 @@ impl Cluster {
         u64::from(live.appetite().piece.max(1)) * u64::from(self.nodes_needed(id))
     }
 
-    /// Applies the rules that hold on all nodes. `awaited`: limits under which an earlier job of this pass
-    /// waits; later jobs must not use up the cores that it needs.
+    /// Applies the rules that do not depend on the node. `awaited`: limits at which an earlier job of this pass waits;
+    /// later jobs must not use up the cores that it needs.
     pub(super) fn gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<Gate, Barred> {
         let (order, line) = (&self.order, &self.order.lines[rank.line]);
         let is_open = order.calendar.opens(line.queue, order.now) == order.now;
@@ -84,7 +84,7 @@ impl Cluster {
             *left = max.saturating_sub(used).min(*left);
             if least > *left || least > 0 && awaited.contains(&(at, kind)) {
                 awaited.insert((at, kind));
-                // Later jobs of the line may need no GPUs.
+                // Later jobs of the subqueue may need no GPUs.
                 return Err(if kind == Held::Gpus { Barred::Job } else { Barred::Line });
             }
         }
@@ -103,7 +103,7 @@ impl Cluster {
         Ok(Gate { runs_left: runs_left.min(self.gate_licenses(&gate)?), ..gate })
     }
 
-    /// [`Cluster::holding_length`] in the queue of a line. `None`: the job has started in another of its queues
+    /// [`Cluster::holding_duration`] in the queue of a subqueue. `None` if the job has started in another of its queues
     /// during this pass, or its time limit is too long for this one.
     fn length_in(&self, id: JobId, line: &Line) -> Option<Length> {
         let (mut length, policy) = (self.holding_length(id), &self.order.policy);
@@ -168,7 +168,7 @@ impl Cluster {
         self.is_among(&self.order.policy.queues[queue].nodes, node)
     }
 
-    /// Nodes of providers belong to the queues that have all nodes.
+    /// Sizes of the nodes that providers can add to a queue. Such nodes belong to the queues that have all nodes.
     pub(super) fn sizes_on_demand(&self, queue: usize) -> &[(u32, u64)] {
         if self.order.policy.queues[queue].nodes == Among::All { &self.on_demand.sizes } else { &[] }
     }
@@ -182,7 +182,7 @@ impl Cluster {
             && self.rule_met(id).is_none()
     }
 
-    /// Whether a node is in the queue and the reservation of a line.
+    /// Whether a node is in the queue and the reservation of a subqueue.
     pub(super) fn line_has(&self, line: &Line, node: NodeId) -> bool {
         self.queue_has(line.queue, node)
             && line
@@ -216,7 +216,7 @@ impl Cluster {
         barring.map(|it| it.during.end).max()
     }
 
-    /// The free cores of a node that the job being served may take.
+    /// The free cores of a node that the job being scheduled may take.
     pub(super) fn free_for(&self, id: JobId, node: NodeId) -> u32 {
         let Some(gate) = &self.order.gate else { return self.pool(id, node).map_or(0, |pool| pool.free()) };
         if !gate.is_open || self.barred_until(gate, node, self.order.now).is_some() {
@@ -228,7 +228,7 @@ impl Cluster {
         u64::from(spare).min(gate.cores_left) as u32
     }
 
-    /// The part of a node that is left over by each reservation which the job being served could delay.
+    /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
     fn spares(&self, node: NodeId) -> impl Iterator<Item = &Amount> {
         let order = &self.order;
         let delayed = order
@@ -238,14 +238,14 @@ impl Cluster {
         delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
     }
 
-    /// This much memory, and a job's devices for so many ranks.
+    /// An amount of this much memory, and of a job's devices for this many ranks.
     pub(super) fn need(&self, id: JobId, mem_bytes: u64, ranks: u32) -> Amount {
         let mut need = Amount::new(0, 0, self.request(id).unwrap_or(&Counts::NONE)).for_ranks(ranks, 0);
         need.mem_bytes = mem_bytes;
         need
     }
 
-    /// How many times the reservations of a node and the limits on GPUs leave room for [`Cluster::need`].
+    /// How many times [`Cluster::needed_amount`] fits beside a node's backfill reservations and within the GPU limits.
     pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         let unclaimed = self.order.gate.and_then(|_| self.unclaimed(id, node));
         self.spares(node)
@@ -254,7 +254,7 @@ impl Cluster {
             .fold(self.times_within_gpu_limit(id, ranks), u32::min)
     }
 
-    /// Counts resources that the job being served has taken.
+    /// Counts resources that the job being scheduled has taken.
     pub(super) fn note_taken(&mut self, node: NodeId, taken: &Amount) {
         self.override_claims(node);
         let Some(gate) = &mut self.order.gate else { return };

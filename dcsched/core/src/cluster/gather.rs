@@ -9,11 +9,11 @@ use super::{Action, Cluster, JobId, NodeId, Submission};
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A gather may take this long, and a second for every [`RATE_MIN`] bytes of results.
+/// A gather may take this long, plus a second for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
 const TIME_NS: u64 = 60 * SECOND_NS;
 const RATE_MIN: u64 = 10 << 20;
 
-/// Kept until the merging job ends, so that it has only one.
+/// A job's gather. Stored until the merging job ends, so that each job has only one.
 #[derive(Debug)]
 pub(super) struct Gather {
     pub id: JobId,
@@ -21,12 +21,12 @@ pub(super) struct Gather {
 }
 
 impl Cluster {
-    /// Whether a job that is submitted into this number is a gather.
+    /// Whether job `id` waits for its merge, so that a job submitted into it is a gather.
     pub(super) fn is_merging(&self, id: JobId) -> bool {
         !self.durable.allocations.contains_key(&id) && self.job(id).is_some_and(|job| job.waits_for_merge())
     }
 
-    /// The cores for the gather of job `of`, or why it cannot start at once. Sets its time limit.
+    /// Returns the cores for the gather of job `of`, or why it cannot start at once. Sets the gather's time limit.
     pub(super) fn admit_gather(
         &self,
         of: JobId,
@@ -63,7 +63,7 @@ impl Cluster {
             let pool = self.pool(of, node).filter(|_| self.is_in_queue(of, node)).and_then(Cores::one_shared);
             pools.insert(node, pool.ok_or_else(|| refused("is not open to the job"))?);
         }
-        // One further node may be the receiver.
+        // One node without results is allowed: the one that receives them.
         if pools.len() < spec.needs.len()
             || pools.keys().filter(|node| !with_results.contains(node)).count() > 1
         {
@@ -74,7 +74,7 @@ impl Cluster {
         Ok(pools)
     }
 
-    /// Whether another job, or another allocation than this job's, has the node to itself.
+    /// Whether another job, or another allocation than this job's, has the node exclusively.
     fn is_kept_from(&self, id: JobId, node: NodeId) -> bool {
         let is_alone = |other: &JobId| match self.durable.allocations.get(other) {
             Some(allocation) => allocation.wants.nodes.exclusive,
@@ -84,7 +84,7 @@ impl Cluster {
         self.nodes.get(&node).is_some_and(|node| node.jobs.iter().filter(is_other).any(is_alone))
     }
 
-    /// A job has ended: its gather does not outlast it.
+    /// Stops the gather of a job that has ended.
     pub(super) fn end_gather(&mut self, now: Tick, of: JobId, out: &mut Vec<Action>) {
         let gather = self.gathers.remove(&of).map(|gather| gather.id);
         if let Some(id) = gather.filter(|id| self.job(*id).is_some_and(|job| job.ended().is_none())) {
@@ -92,7 +92,7 @@ impl Cluster {
         }
     }
 
-    /// After a restart gathers have no cores. Their dcruns fetch the results directly.
+    /// Stops all gathers after a restart, when they have no cores. Their dcruns fetch the results directly.
     pub(super) fn stop_gathers(&mut self, now: Tick, out: &mut Vec<Action>) {
         let gathers = self.durable.jobs.iter().filter(|(_, kept)| {
             kept.over.is_none()

@@ -1,4 +1,4 @@
-//! A gather starts at once on a full cluster, and gives its user nothing else.
+//! Tests that a gather starts at once on a full cluster, and gives its user nothing else.
 
 use super::super::tests::{SECOND, World, spec};
 use super::*;
@@ -22,7 +22,8 @@ fn submit(world: &mut World, key: u8, uid: u32, spec: JobSpec, wants: Wants) -> 
     refusal.map_or_else(|| Ok(world.cluster.job_by_uuid(uuid).unwrap()), Err)
 }
 
-/// Nodes a to d of one core; a job with results on a and b that waits for its merge; a job with these wants on all nodes.
+/// Sets up nodes a to d of one core, a job with results on a and b that waits for its merge, and a job with this
+/// request on all nodes.
 fn merging(behind: NodeWants) -> (World, JobId) {
     let mut world = World::new();
     ["a", "b"].iter().for_each(|name| _ = world.node(name, 1));

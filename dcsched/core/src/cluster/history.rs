@@ -1,4 +1,4 @@
-//! The durable part of the order: usage of each user in each account, and the last run times of each kernel.
+//! The durable inputs of priorities: usage of each user in each account, and the last run times of each kernel.
 
 use dc_model::cluster::Consumed;
 use dc_model::layout;
@@ -13,11 +13,11 @@ type Run = (u64, u64);
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct History {
-    /// By account and user.
+    /// Usage by account and user.
     pub consumed: BTreeMap<(String, u32), Consumed>,
-    /// GPU-milliseconds of those who have used any. A snapshot has them at its end.
+    /// GPU-milliseconds by account and user, where not zero. Stored at the end of a snapshot.
     pub gpu_ms: BTreeMap<(String, u32), u64>,
-    /// By kernel: its key in `by_age`, and its last two runs.
+    /// For each kernel, its key in `by_age` and its last two runs.
     runs: BTreeMap<u64, (u64, [Run; 2])>,
     by_age: BTreeMap<u64, u64>,
 }
@@ -51,7 +51,7 @@ impl History {
     }
 }
 
-// Kernels stand in the order of their age, each with its two runs.
+// Kernels are stored oldest first, each with its two runs.
 layout!(Stored: History, 8,
 |history, w| {
     Stored::put(&history.consumed, w);

@@ -20,7 +20,8 @@ impl Cluster {
         self.is_array(id) && !self.allocations.contains_key(&id)
     }
 
-    /// The runs of a job with cores of the cluster. Those of an allocation count while its nodes are away, too.
+    /// How many runs a job counts as against limits on running jobs. An allocation's runs count while its nodes are
+    /// disconnected, too.
     pub(super) fn runs_held(&self, id: JobId) -> u64 {
         if let Some(holds) = self.holds(id) {
             return if holds.is_empty() { 0 } else { self.lanes(id).into() };
@@ -48,7 +49,7 @@ impl Cluster {
         self.nodes.get(&node).map_or(0, |node| gpus_among(&node.cores.stock.all))
     }
 
-    /// The GPUs of the smallest of these whole nodes, which is not below the request.
+    /// The smallest GPU count among these nodes that is not below the request.
     fn fewest_gpus(&self, nodes: impl Iterator<Item = NodeId>, asked: u64) -> u64 {
         let mut fewest = None;
         for gpus in nodes.map(|node| self.gpus_of_node(node)).filter(|gpus| *gpus >= asked) {
@@ -60,7 +61,7 @@ impl Cluster {
         fewest.unwrap_or(asked)
     }
 
-    /// The least that a job can add now.
+    /// The smallest amount of this resource that a job can add now.
     pub(super) fn least(&self, id: JobId, kind: Held) -> u64 {
         match kind {
             Held::Cores => self.least_cores(id),
@@ -96,14 +97,14 @@ impl Cluster {
             * if holds.cores == 0 { self.fewest_gpus(nodes, asked) } else { asked }
     }
 
-    /// How many times the GPUs of this many ranks fit into the limits of the job being served.
+    /// How many times the GPUs of this many ranks fit into the limits of the job being scheduled.
     pub(super) fn times_within_gpu_limit(&self, id: JobId, ranks: u32) -> u32 {
         let left = self.order.gate.map(|gate| gate.gpus_left).filter(|left| *left < u64::MAX);
         let times = left.and_then(|left| left.checked_div(gpus_in(self.request(id)?) * u64::from(ranks)));
         times.and_then(|times| u32::try_from(times).ok()).unwrap_or(u32::MAX)
     }
 
-    /// A whole node comes with all its GPUs: whether the limits of the job being served allow that.
+    /// Whether the limits of the job being scheduled allow all GPUs of a node, which come with a whole node.
     pub(super) fn is_within_gpu_limit(&self, id: JobId, node: NodeId) -> bool {
         self.order.gate.filter(|gate| gate.gpus_left < u64::MAX).is_none_or(|gate| {
             let whole = self.durable.allocations.get(&id).filter(|held| held.wants.cores == 0);

@@ -24,27 +24,27 @@ pub(super) struct Incidents {
     pub preemptor: PreemptorState,
 }
 
-/// The stops of a job, or of its subtasks, for other jobs.
+/// How often a job or its subtasks were preempted, and at what cost.
 #[derive(Clone, Default, Debug)]
 pub struct Preemptions {
     pub count: u64,
-    /// The job that the latest one was for, and its time.
+    /// The job that caused the latest preemption; `at` is its time.
     pub by: JobId,
     pub at: Tick,
-    /// Estimated core time that was not saved, in all.
+    /// Estimated total core time that was lost because it was not checkpointed.
     pub lost_ms: u64,
-    /// Counts of the subtasks that were stopped singly.
+    /// Preemption counts of the subtasks that were stopped singly.
     pub subtasks: BTreeMap<SubtaskId, u32>,
-    /// By subtask; `None`: of the whole job.
+    /// The latest preemption of each subtask; key `None` is the whole job.
     latest: BTreeMap<Option<SubtaskId>, LatestPreemption>,
 }
 
-/// Enough of a preemption to take it back, should its victim turn out to have ended before.
+/// Enough of a preemption to undo its count, should the victim turn out to have ended first.
 #[derive(Clone, Copy, Default, Debug)]
 struct LatestPreemption {
-    /// Its time, and the job that it was for.
+    /// Time of the preemption, and the preempting job.
     when: (Tick, JobId),
-    /// The same for the preemption before it.
+    /// Time and preempting job of the preemption before this one.
     earlier: (Tick, JobId),
     lost_ms: u64,
     attempt: Option<Attempt>,

@@ -5,18 +5,19 @@ use super::{Cluster, JobId};
 use dc_model::SubtaskId;
 use dc_model::cluster::Wants;
 
-/// Batch scripts are always detached.
+/// Whether a request is an interactive job's. Batch scripts are always detached.
 pub(super) fn is_interactive(wants: &Wants) -> bool {
     !wants.detached && wants.no_requeue && wants.holds.is_some()
 }
 
 impl Cluster {
-    /// Whether no command is connected to an interactive job. It gets no nodes then, and preempts nobody.
+    /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.
     pub(super) fn lacks_command(&self, id: JobId) -> bool {
         self.job(id).is_some_and(|view| is_interactive(view.wants()) && view.followers() == 0)
     }
 
-    /// Whether such a job's command was connected before. After a restart of the scheduler it may just be late.
+    /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
+    /// late.
     pub(super) fn has_lost_command(&self, id: JobId) -> bool {
         self.lacks_command(id) && self.jobs.get(&id).is_some_and(|live| live.was_followed)
     }
@@ -27,7 +28,7 @@ impl Cluster {
         self.has_movable_placeholder(id) && self.holds(id).is_some_and(|holds| holds.keys().any(is_left))
     }
 
-    /// Whether such a job's placeholder was lost, and is not launched again yet.
+    /// Whether the placeholder of an interactive job with `--no-kill` was lost, and is not launched again yet.
     pub(super) fn has_lost_placeholder(&self, id: JobId) -> bool {
         let interruption = || self.job(id)?.interruption(SubtaskId(0))?.attempt;
         self.has_movable_placeholder(id) && interruption().is_some() && !self.is_leaving(id)
@@ -38,7 +39,7 @@ impl Cluster {
         self.has_lost_placeholder(id) && self.can_move_placeholder(id)
     }
 
-    /// Whether a job's latest launch is that of a moved placeholder, and so not the job's beginning.
+    /// Whether a job's latest launch is that of a moved placeholder, and so not the job's start.
     pub(super) fn has_moved_placeholder(&self, id: JobId) -> bool {
         self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.reruns() > 0)
     }

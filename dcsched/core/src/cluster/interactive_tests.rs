@@ -1,4 +1,4 @@
-//! Jobs of salloc and srun that lose their command or a node.
+//! Tests of salloc and srun jobs that lose their client or a node.
 
 use super::{FIRST, SECOND, World, script};
 use crate::cluster::{Event, JobId};

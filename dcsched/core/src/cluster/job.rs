@@ -1,4 +1,4 @@
-//! A job's live state: its state machine, its cores, and how many commands follow it.
+//! A job's live state: its state machine, its cores, and how many clients subscribe to it.
 
 use super::NodeId;
 use super::parts::Parts;
@@ -31,16 +31,16 @@ impl State<'_> {
     }
 }
 
-/// What has gone wrong with a job on its nodes. Most jobs have none.
+/// What has gone wrong with a job on its nodes. Most jobs have no faults.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Faults {
-    /// Nodes where its starter has died and has left a directory.
+    /// Nodes where the job's starter has died and left a directory.
     pub left_on: BTreeSet<NodeId>,
-    /// Nodes that cannot run it, as long as this run of their dcd lasts, and why.
+    /// Nodes that cannot run the job until their dcd restarts, and why.
     pub refused_by: BTreeMap<NodeId, (Incarnation, String)>,
-    /// Those of them that are not proven bad, with the subtask that has failed there; `None`: the whole job.
+    /// Refusing nodes that are not proven bad, with the subtask that failed there; `None` for the whole job.
     pub suspects: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
-    /// The last notice from a node about it, for people.
+    /// The last notice from a node about the job, for users.
     pub notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
     pub trouble: String,
@@ -48,23 +48,23 @@ pub(super) struct Faults {
 
 #[derive(Clone, Debug)]
 pub(super) struct LiveJob {
-    /// Its state machine, once it has begun and until it has ended.
+    /// The job's state machine, from decoding until the job's end.
     pub job: Option<Box<Job>>,
-    /// Its archived state, once it has ended.
+    /// The job's archived state, once it has ended.
     pub past: Option<Past>,
     pub parts: Parts,
-    /// Nodes that were asked for a starter for it.
+    /// Nodes that were asked to run a starter for the job.
     pub opened: BTreeSet<NodeId>,
     pub faults: Option<Box<Faults>>,
-    /// It has failed to start wherever it was tried.
+    /// The job has failed to start on every node that was tried.
     pub is_at_fault: bool,
     /// The running attempts of a script or gang that are known to have reached their nodes.
     pub started: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
-    /// The latest reported end of an attempt.
+    /// Time of the latest reported end of an attempt.
     pub last_end: Tick,
-    /// It is in the set of jobs that could use more cores.
+    /// The job is in the set of pending jobs, which could use more cores.
     pub is_hungry: bool,
-    /// It waits for more than cores, and gets none.
+    /// The job waits for a dependency, a start time or a release, and gets no cores.
     pub is_held_back: bool,
     /// The end of an attempt was reported with a checkpoint.
     pub has_checkpoints: bool,
@@ -72,21 +72,21 @@ pub(super) struct LiveJob {
     pub was_followed: bool,
     /// From this time on the job is known to be able to start.
     pub proven_from: Option<Tick>,
-    /// A follower was asked to merge.
+    /// A subscriber was asked to merge the results.
     pub merge_asked: bool,
-    /// When it is stopped because no command follows it.
+    /// When the job is stopped because no client subscribes to it.
     pub orphan_due: Option<Tick>,
-    /// When it first got cores from this scheduler process: the zero of its own time.
+    /// When the job first got cores from this scheduler process: the zero of the job's own clock.
     pub began: Option<Tick>,
-    /// The most cores that it has had at once.
+    /// The most cores that the job has had at once.
     pub cores_told: u32,
-    /// How many grants to keep ahead.
+    /// How many attempts to grant ahead of their launch.
     pub window: Window,
-    /// When its time limit ends.
+    /// When the job's time limit ends.
     pub time_due: Option<Tick>,
     pub status: Option<u8>,
     pub ended: Option<Tick>,
-    /// The most memory that one of its subtasks asks for, in bytes.
+    /// The most memory that one of the job's subtasks requests, in bytes.
     pub mem_bytes_max: u64,
 }
 
@@ -106,7 +106,7 @@ impl LiveJob {
         self.faults.get_or_insert_default()
     }
 
-    /// A job that has not begun.
+    /// A job without a state machine yet.
     pub fn asleep() -> Box<Self> {
         Box::new(Self {
             job: None,
@@ -127,7 +127,7 @@ impl LiveJob {
             orphan_due: None,
             began: None,
             cores_told: 0,
-            // No delay for grouping: the shell syncs the records of a turn at its end.
+            // No delay for grouping: the daemon syncs the records of a loop turn at its end.
             window: Window::new(0, 0),
             time_due: None,
             status: None,
@@ -153,18 +153,18 @@ impl LiveJob {
         (self.ended, self.job, self.past) = (Some(now), None, past);
     }
 
-    /// Its state, once it has begun.
+    /// The job's durable state; `None` while it is undecoded.
     pub fn state(&self) -> Option<State<'_>> {
         let open = self.job.as_ref().map(|job| State::Open(job.durable()));
         open.or_else(|| self.past.as_ref().map(State::Past))
     }
 
-    /// How many more cores it could use, where it has begun.
+    /// How many more cores the job could use; none while it is undecoded.
     pub fn appetite(&self) -> Appetite {
         self.job.as_ref().map_or_else(Appetite::default, |job| job.appetite())
     }
 
-    /// Its next deadline.
+    /// The earlier of the job's time limit and its orphan deadline.
     pub fn due(&self) -> Option<Tick> {
         [self.orphan_due, self.time_due].into_iter().flatten().min()
     }

@@ -1,7 +1,7 @@
-//! Reservations for the first jobs of each queue that need more cores, memory or devices at once than are free.
-//! A reservation names nodes and the time at which they are expected to have room. Later jobs may use that room
-//! if they end before that time (backfill). Each pass makes reservations anew, in the order of ranks, and each
-//! one respects those before it, so no two jobs block each other.
+//! Backfill reservations for the first jobs of each queue that need more cores, memory or devices at once than are
+//! free. A reservation names nodes and the time at which they are expected to be free. Later jobs may use those nodes
+//! if they end before that time. Each pass makes reservations anew, in priority order, and each one respects those
+//! before it, so no two jobs block each other.
 
 use super::amount::Amount;
 use super::gate::Gate;
@@ -13,8 +13,8 @@ use dc_model::cluster::NodeWants;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A reservation is reused for [`REUSE_NS`] for each this many nodes and parts that it was computed from.
-/// That bounds the share of the scheduler's time that reservations take.
+/// A reservation is reused for [`RESERVATION_REUSE_NS`] per this many nodes and node shares that it was computed from.
+/// That bounds the share of the scheduler's time that backfill takes.
 const REUSE_ITEMS: usize = 256;
 const REUSE_NS: u64 = 20_000_000;
 
@@ -24,7 +24,7 @@ pub(super) struct Reservation {
     /// The queue, whether the job needs devices, and the operator's reservation that it names. A backlog for GPUs
     /// must not use up the reservations of other jobs.
     class: (usize, bool, Option<usize>),
-    /// `Tick::MAX`: unknown, as is the end of a job that it waits for.
+    /// Expected start of the job; `Tick::MAX` if the end of a job that it waits for is unknown.
     pub start: Tick,
     end: Tick,
     is_overdue: bool,
@@ -35,12 +35,13 @@ pub(super) struct Reservation {
 #[derive(Clone, Debug)]
 pub(super) struct Seat {
     takes: Amount,
-    /// The part of the node that other jobs may take and hold beyond the start.
+    /// The resources of the node that other jobs may take and hold beyond the reserved start.
     pub spare: Amount,
 }
 
 impl Reservation {
-    /// Whether the job being served must leave room for it. An operator's reservation goes before all other jobs.
+    /// Whether the job being scheduled must leave room for this reservation. An operator's reservation goes before all
+    /// other jobs.
     pub fn binds(&self, now: Tick, gate: &Gate) -> bool {
         self.by != gate.rank.id
             && (gate.reservation.is_none() || gate.reservation == self.class.2)
@@ -55,20 +56,20 @@ impl Reservation {
     }
 }
 
-/// What a job needs at once.
+/// The nodes and cores that a job needs at once in order to start.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Whole {
-    /// Number of nodes, at least.
+    /// Minimum number of nodes.
     pub nodes: usize,
-    /// The fewest cores on each.
+    /// Minimum number of cores on each node.
     pub cores: u32,
-    /// The ranks that must have their cores on all of them together.
+    /// The ranks that must fit on all the nodes together.
     pub ranks: Spread,
-    /// No other job may have cores there.
+    /// No other job may have cores on the nodes.
     pub is_alone: bool,
 }
 
-/// A node that could hold a part of the job.
+/// A node that could be reserved for the job.
 struct Candidate {
     node: NodeId,
     all: Amount,
@@ -90,12 +91,12 @@ impl Candidate {
 struct Claim<'a> {
     wants: &'a NodeWants,
     whole: Whole,
-    /// Memory and devices for each of [`Whole::ranks`]; without these, on each node.
+    /// Memory and devices for each of [`WholeJobRequest::ranks`]; without ranks, for each node.
     each: Amount,
 }
 
 impl Claim<'_> {
-    /// The job's part of the first candidates that have room at this time, if these are enough.
+    /// What the job would take of the first candidates that have capacity at this time, if these are enough.
     fn seats<'a>(&self, candidates: &'a [Candidate], at: Tick) -> Option<Vec<(&'a Candidate, Amount)>> {
         let Self { wants, whole, each } = self;
         let (mut left, mut seats) = (whole.ranks.clone(), Vec::new());
@@ -123,7 +124,7 @@ impl Claim<'_> {
 }
 
 impl Cluster {
-    /// Reserves nodes for the job being served, unless its queue has enough reservations.
+    /// Reserves nodes for the job being scheduled, unless its queue has enough reservations.
     pub(super) fn keep_nodes(&mut self, id: JobId, wants: &NodeWants, whole: Whole) {
         let (order, Some(gate)) = (&self.order, self.order.gate) else { return };
         if order.reservations.iter().any(|it| it.by == id) {
@@ -197,7 +198,7 @@ impl Cluster {
             }
         });
         let mut start = self.earliest_start(gate, claim, &mut candidates)?;
-        // There is room, but not in a shape that the job can use. Only emptying nodes helps.
+        // There is capacity, but not in a shape that the job can use. Only emptying nodes helps.
         let is_misshapen = start == now && is_overdue;
         if is_misshapen {
             start = Tick::MAX;
@@ -227,7 +228,7 @@ impl Cluster {
         })
     }
 
-    /// The first time at which the job has room, its queue is open and no maintenance is in the way.
+    /// The first time at which the job fits, its queue is open and no maintenance is in the way.
     fn earliest_start(&self, gate: &Gate, claim: &Claim<'_>, candidates: &mut [Candidate]) -> Option<Tick> {
         loop {
             let ends = candidates.iter().flat_map(|it| &it.busy).map(|(end, _)| *end);

@@ -43,7 +43,7 @@ impl NodePositions {
     }
 }
 
-/// Makes an array ask for the nodes of this many lanes. Other jobs stay as they are.
+/// Makes an array request the nodes of this many array lanes. Other jobs are not changed.
 pub(super) fn set_lanes(wants: &mut Wants, lanes: u32) {
     let before = wants.policy().array_lanes;
     if let Some(holds) = wants.holds.as_mut().filter(|_| before > 0 && lanes > 0 && lanes != before) {
@@ -58,7 +58,7 @@ impl Cluster {
         self.jobs.get(&id)?.job.as_deref()
     }
 
-    /// How many runs of its script an allocation is for.
+    /// How many runs of its script an allocation holds nodes for: 1, or an array's number of lanes.
     pub(super) fn lanes(&self, id: JobId) -> u32 {
         let options = self.awake_job(id).map(|job| &job.spec().options);
         let ranks = options.filter(|it| it.array.is_some()).map_or(1, |it| it.ranks);
@@ -82,7 +82,8 @@ impl Cluster {
         })
     }
 
-    /// Whether a node of an allocation is for the task with this index. Without a task all of them are.
+    /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
+    /// `None`.
     #[must_use]
     pub fn task_has_node(&self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
         let first = task.and_then(|_| {
@@ -122,8 +123,8 @@ impl Cluster {
         }
     }
 
-    /// The lanes that an array has nodes in service and waiting tasks for, from 1 to its limit. `None`: it is no array
-    /// of several lanes, or the sizes of the nodes are not known since a restart.
+    /// How many lanes an array has nodes in service and pending tasks for, from 1 to its limit. `None` if the job is no
+    /// array of several lanes, or node sizes are unknown since a restart.
     fn possible_lanes(&self, id: JobId, looks: &mut u32) -> Option<u32> {
         let (wants, job) = (&self.durable.jobs.get(&id)?.wants, self.awake_job(id)?);
         let (holds, asked) = (wants.holds.as_ref().filter(|_| self.expected.is_empty())?, wants.policy());
@@ -154,7 +155,7 @@ impl Cluster {
         Some((nodes / each).max(1) as u32)
     }
 
-    /// Has an array that waits for all its nodes ask for as many lanes as are possible.
+    /// Makes an array that waits for all its nodes request as many lanes as are possible.
     pub(super) fn fit_lanes(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) {
         let before = self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.policy().array_lanes);
         let waits = |held: &super::durable::Allocation| held.began.is_none() && held.holds.is_empty();
@@ -171,7 +172,7 @@ impl Cluster {
             ..Change::default()
         };
         self.commit(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
-        // A reservation is for the old number of nodes.
+        // The job's backfill reservation is for the old number of nodes.
         self.order.reserved_before.retain(|it| it.by != id);
         self.hungry.touch(id);
     }

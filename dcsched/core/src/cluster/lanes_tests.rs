@@ -1,4 +1,4 @@
-//! Arrays whose tasks have two nodes of one core each.
+//! Tests of arrays whose tasks have two nodes of one core each.
 
 use crate::cluster::tests::{ARRAY, SECOND, World, held, spec};
 use crate::cluster::{Action, Cluster, Event, JobId, NodeId};
@@ -14,7 +14,7 @@ fn with_nodes(count: usize) -> World {
     world
 }
 
-/// The tasks have the indices from 0, and two run at a time.
+/// Submits an array with indices from 0, of which two tasks run at a time.
 fn submit_array(world: &mut World, tasks: u8, no_requeue: bool) -> JobId {
     let nodes = NodeWants { nodes_min: 4, ..NodeWants::default() };
     let wants = Wants {
@@ -31,7 +31,7 @@ fn in_task(array: JobId, task: u32) -> Wants {
     Wants { allocation: Some(array), array_task: Some(task), detached: true, ..Wants::default() }
 }
 
-/// The lease of one node ends.
+/// Disconnects a node and lets its lease end.
 fn lose(world: &mut World, lost: NodeId) {
     world.launched.retain(|_, (node, ..)| *node != lost);
     world.step(Event::Gone { node: lost });
@@ -47,7 +47,7 @@ fn drain(world: &mut World, node: NodeId, drain: bool) {
     world.sync();
 }
 
-/// The scheduler starts again, and the nodes that were up report what they run.
+/// Restarts the scheduler. The nodes that were up report what they run.
 fn restart(before: &World) -> World {
     let bytes = before.cluster.state().to_vec();
     let read = Cluster::state_from_bytes(before.cluster.config, &bytes, &mut |_, job| Some(spec(job)));

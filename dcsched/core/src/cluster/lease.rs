@@ -9,7 +9,7 @@ use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// When each node's work is reassigned, if the node is not heard before.
+/// When each node's work is reassigned, unless a heartbeat comes first.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Leases {
     order: BTreeSet<(Tick, NodeId)>,
@@ -25,7 +25,7 @@ impl Leases {
         self.order.first().map(|(due, _)| *due)
     }
 
-    /// Takes out a node whose lease has surely ended.
+    /// Removes and returns a node whose lease has certainly ended.
     pub fn take_due(&mut self, now: Tick) -> Option<NodeId> {
         let (due, node) = self.order.first().copied().filter(|(due, _)| *due <= now)?;
         self.order.remove(&(due, node));
@@ -45,10 +45,10 @@ impl Leases {
         self.of.insert(node, due);
     }
 
-    /// Renews all leases if no node was heard for a third of one, where that means a suspension.
+    /// Renews all leases if the nodes can be suspended together and none was heard for a third of a lease.
     pub fn outlast_suspension(&mut self, now: Tick, config: &Config) {
         if config.is_suspendable && now.saturating_sub(self.granted) > config.lease_ns / 3 {
-            // Starters that wake up take a whole lease, up to that third later.
+            // Starters that wake up take a whole lease, up to a third of a lease later.
             self.renew_all(now, config.lease_ns + config.lease_ns / 3, config);
         }
     }
@@ -74,7 +74,7 @@ impl Leases {
         }
     }
 
-    /// When the node's lease has surely ended.
+    /// When the node's lease has certainly ended.
     pub fn of(&self, node: NodeId) -> Option<Tick> {
         self.of.get(&node).copied()
     }
@@ -93,7 +93,7 @@ impl Cluster {
         out.push(Action::Lease { node: id, number });
     }
 
-    /// A node's connection is lost: nothing new starts there. What runs there goes on until the lease ends.
+    /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
     pub(super) fn on_gone(&mut self, now: Tick, id: NodeId, out: &mut Vec<Action>) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.link = None;
@@ -101,7 +101,7 @@ impl Cluster {
         }
     }
 
-    /// A node's lease has ended: nothing runs there any more, and its work is reassigned.
+    /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(super) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<Action>) {
         if self.durable.nodes.get(&id).is_some_and(|seen| seen.up) {
             self.commit(ClusterRecord::NodeLost { node: id }, out);

@@ -1,6 +1,6 @@
-//! Licenses: counted for the whole cluster. Their use is derived from the runs of jobs ([`super::limits::Load`]), so
-//! every kind of end gives them back. A job that waits claims them from the jobs after it in the same pass.
-//! docs/cluster-states.md has the table.
+//! Licenses, counted for the whole cluster. Their use is derived from the runs of jobs (`JobLoad`), so every kind of
+//! end releases them. A pending job claims them against the jobs after it in the same pass. docs/cluster-states.md has
+//! the table.
 
 use super::gate::{Barred, Gate};
 use super::limits::Held;
@@ -17,13 +17,13 @@ pub struct License {
     pub count: u64,
 }
 
-/// Licenses are indices in the policy.
+/// Licenses in use and claimed, by their index in the policy.
 #[derive(Default, Debug)]
 pub(super) struct Licensing {
     used: BTreeMap<usize, u64>,
-    /// By job and license.
+    /// Licenses in use, by job and license.
     held: BTreeMap<(JobId, usize), u64>,
-    /// Licenses that the latest pass kept for waiting jobs.
+    /// Licenses that the latest pass reserved for pending jobs.
     pub claims: Vec<Claim>,
 }
 
@@ -75,7 +75,7 @@ impl Cluster {
         self.order.policy.licenses[license].count.saturating_sub(self.licenses_used(license))
     }
 
-    /// Whether more of a license are in use than a reload has left.
+    /// Whether more of a license are in use than exist after a configuration reload.
     pub(super) fn is_overdrawn(&self, license: usize) -> bool {
         self.licenses_used(license) > self.order.policy.licenses[license].count
     }
@@ -140,7 +140,7 @@ impl Cluster {
         Err(if is_exhausted { Barred::Line } else { Barred::Job })
     }
 
-    /// Keeps the licenses of a job that has found no cores, if nodes are kept for it.
+    /// Reserves the licenses of a job that found no cores, if it has a backfill reservation.
     pub(super) fn keep_licenses(&mut self, gate: &Gate) {
         let id = gate.rank.id;
         let kept = self.order.reservations.iter().find(|it| it.by == id);
@@ -180,7 +180,7 @@ impl Cluster {
         self.order.licensing.claims.extend(claims);
     }
 
-    /// When time limits will have freed a job's licenses; 0 if they do not tell.
+    /// When time limits will have freed a job's licenses; 0 if that is unknown.
     fn licenses_expected(&self, id: JobId) -> Tick {
         let end = |holder: JobId| {
             let limit_ns = self.durable.jobs.get(&holder).and_then(|kept| time_limit_ns(&kept.wants))?;

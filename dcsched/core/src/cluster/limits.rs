@@ -19,7 +19,7 @@ pub(super) struct Load {
     pub runs: u64,
 }
 
-/// What a job holds only while it runs. At a limit on these it waits.
+/// A resource that a job holds only while it runs. At such a limit the job waits instead of being refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Held {
     Cores,
@@ -30,14 +30,14 @@ pub(super) enum Held {
 impl Held {
     pub const ALL: [Self; 3] = [Self::Cores, Self::Gpus, Self::Runs];
 
-    /// Its name in messages, and in keys of dc.toml.
+    /// The resource's name in messages, and in keys of dc.toml.
     fn words(self) -> (&'static str, &'static str) {
         [("cores", "cores"), ("GPUs", "gpus"), ("running jobs", "running")][self as usize]
     }
 }
 
 impl Load {
-    /// Of a job without cores.
+    /// The load of a job that has no cores.
     pub fn of(wants: &Wants, record_bytes: usize) -> Self {
         let bytes = (record_bytes + wants.inputs.len() + wants.state.len()) as u64;
         Self { jobs: 1, subtasks: wants.ticket.subtasks.into(), bytes, ..Self::default() }
@@ -58,14 +58,14 @@ impl Load {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Scope {
     User(u32),
-    /// A user's jobs in allocations. They count apart, so that waiting jobs do not make a running script fail.
+    /// A user's jobs in allocations. They count separately, so that pending jobs do not make a running script fail.
     Steps(u32),
     UserIn(usize, u32),
     AccountIn(usize, usize),
     Account(usize),
     UserInQos(usize, u32),
     Qos(usize),
-    /// It has no limits.
+    /// The jobs in an operator's reservation. This scope has no limits.
     Reservation(usize),
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Its limit, if it has one, and the amount in use.
+    /// The limit on this resource, if there is one, and the amount in use.
     pub fn limit(&self, kind: Held) -> Option<(u64, u64)> {
         match kind {
             Held::Cores => self.limits.cores.map(|max| (max, self.load.cores)),
@@ -105,7 +105,7 @@ impl Tally {
 }
 
 impl Order {
-    /// Finds or creates a tally.
+    /// Finds or creates the counter of a scope, and returns its index.
     pub(super) fn tally(&mut self, scope: Scope) -> usize {
         let (policy, half) = (&self.policy, |max: Option<u64>| max.map(|max| max.div_ceil(2)));
         *self.tally_index.entry(scope).or_insert_with(|| {
@@ -141,7 +141,7 @@ impl Order {
         sum
     }
 
-    /// A limit in words, with its key.
+    /// Describes a limit for users, with its key in dc.toml.
     fn limit_text(&self, scope: Scope, (unit, what): (&str, &str), max: u64) -> String {
         let queue = |at: usize| &self.policy.queues[at].name;
         let (whose, key) = match scope {
@@ -165,8 +165,8 @@ impl Order {
         format!("{whose} may have {max} {unit} ({key} in dc.toml)")
     }
 
-    /// Refuses a job that would exceed a limit. Its cores, GPUs and runs only need to fit while nothing else runs.
-    /// `uncounted`: other jobs that arrive with it.
+    /// Refuses a job that would exceed a limit. The job's cores, GPUs and runs only need to fit while nothing else
+    /// runs. `uncounted`: other jobs that arrive with it.
     pub(super) fn check_limits(&self, tallies: &[usize], uncounted: Load, job: Load) -> Result<(), String> {
         for Tally { scope, limits, load } in tallies.iter().map(|at| &self.tallies[*at]) {
             for (what, max, has, more) in [

@@ -1,10 +1,10 @@
-//! The cluster's state machine: which job gets which cores of which node, and what follows when nodes come,
-//! fall silent and are lost. Decisions within a job are made by [`crate::job::Job`]. `(now, event)` in,
-//! actions out; this file only dispatches.
+//! The cluster's state machine: which job gets which cores of which node, and what follows when nodes join, fall silent
+//! or are lost. Decisions within a job are made by [`crate::job::Job`]. `(now, event)` in, actions out; this file only
+//! dispatches.
 //!
-//! Some decisions between jobs are journalled ([`durable::Durable`]): that a job exists, that a node was
-//! seen, is up, lost or drained, and what an allocation holds. Which cores a job has is not: it follows from
-//! what runs, which nodes report when they register, and is decided anew after a restart.
+//! Some decisions between jobs are journalled (`DurableClusterState`): that a job exists, that a node was seen, is up,
+//! lost or drained, and what an allocation holds. A job's cores are not journalled: nodes report what runs when they
+//! register, and cores are assigned anew after a restart.
 
 mod admit;
 mod allocate;
@@ -115,10 +115,10 @@ use room::Room;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use waiting::Waiting;
 
-/// A job's number: for people, and in the journal. Never used again.
+/// A job's number, as users see it and the journal stores it. Never reused.
 pub type JobId = u64;
 
-/// A node's number: in the journal, and in a job's decisions. Never used again; 0 is no node's.
+/// A node's number in the journal and in a job's decisions. Never reused; 0 means no node.
 pub type NodeId = u32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,23 +128,24 @@ pub struct Config {
     pub terms: dc_model::lease::LeaseTerms,
     /// How much slower a node's clock may run than the scheduler's, in thousandths.
     pub drift_permille: u32,
-    /// Time on top of that before a lost node's work is given to others, in ns.
+    /// Extra time after a lease and its drift before a lost node's work is reassigned, in ns.
     pub margin_ns: u64,
-    /// After this silence, or a lease if that is shorter, a node may be down: its jobs' time limits wait, in ns.
+    /// After this silence in ns, or a lease if that is shorter, a node may be down, and its jobs' time limits are
+    /// deferred.
     pub silence_ns: u64,
     /// All nodes may be suspended together: while all are silent, none is lost.
     pub is_suspendable: bool,
-    /// How long a job that is not detached waits for its command to come back, in ns.
+    /// How long a job that is not detached waits for its client to reconnect, in ns.
     pub client_lost_ns: u64,
-    /// Ended jobs that are remembered, at most.
+    /// Maximum number of ended jobs that are remembered.
     pub ended_max: usize,
-    /// Memory kept for them, at most, in bytes.
+    /// Maximum memory for ended jobs, in bytes.
     pub ended_bytes_max: u64,
     /// How long an ended job is remembered, in ns.
     pub ended_ns: u64,
-    /// Jobs that have not ended, at most.
+    /// Maximum number of unfinished jobs.
     pub jobs_max: usize,
-    /// Jobs that begin before there are cores for them; the others stay undecoded.
+    /// Number of pending jobs that are decoded before there are cores for them.
     pub begun_ahead: usize,
 }
 
@@ -168,48 +169,48 @@ impl Default for Config {
     }
 }
 
-/// All jobs and all nodes.
+/// The scheduler's state machine for all jobs and nodes.
 #[derive(Debug)]
 pub struct Cluster {
     config: Config,
     durable: Durable,
-    /// The number of the last record.
+    /// Sequence number of the last journal record.
     seq: u64,
     durable_seq: u64,
     sync_asked_seq: u64,
-    /// A record on its way to the disk, and since when: measures the duration of a sync.
+    /// A record that is not yet durable, and since when. Measures the duration of a sync.
     syncing: Option<(u64, Tick)>,
     /// Duration of the last sync, in ns.
     sync_ns: u64,
-    /// The disk has space for more than ends and cancels.
+    /// False while the disk is so full that only job ends and cancels are journalled.
     has_space: bool,
     has_begun: bool,
     /// Boxed, because rising keys leave the nodes of a map half empty.
     jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
-    /// By the job whose results they bring.
+    /// Gather jobs, keyed by the job whose results they collect.
     gathers: BTreeMap<JobId, gather::Gather>,
     steps: step::Steps,
     deferred_ends: step_failure::DeferredEnds,
-    /// Allocations asked for, on their way to the disk.
+    /// Allocation requests that are answered once their record is durable.
     allocated: Vec<(u64, Request, JobId)>,
     order: Order,
-    /// Nodes with a free core that may be given.
+    /// Usable nodes with at least one free core.
     rooms: BTreeSet<Room>,
     leases: Leases,
     downtime: downtime::JobDowntimes,
     on_demand: on_demand::OnDemand,
     acks: Acks,
     hungry: Hungry,
-    /// Those of them that have not begun and are undecoded.
+    /// Pending jobs still stored as their submitted bytes.
     asleep: BTreeSet<JobId>,
     waiting: Waiting,
     paired: paired::Paired,
     preemption: preempt::Preemption,
     spec_of: Option<SpecOf>,
     short_of: Option<ShortOf>,
-    /// Cores or appetites have changed since cores were last given.
+    /// Free capacity or demand changed since the last scheduling pass.
     is_dirty: bool,
     /// Nodes that may still run what was launched before the restart.
     expected: BTreeSet<NodeId>,
@@ -217,18 +218,18 @@ pub struct Cluster {
     uncertain: BTreeSet<JobId>,
     /// Scripts that may have to move to other nodes.
     unsettled_scripts: BTreeSet<JobId>,
-    /// While a report of an end is handled: the latest end among the attempts of its job.
+    /// Set while an end report is handled: the latest end among the attempts of that job.
     reported_end: Option<Tick>,
-    /// Jobs with a deadline: [`LiveJob::due`].
+    /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
     due_jobs: BTreeSet<(Tick, JobId)>,
     ended: BTreeSet<(Tick, JobId)>,
-    /// Memory kept for them, in bytes.
+    /// Memory used by ended jobs, in bytes.
     ended_bytes: u64,
-    /// Accepted submissions on their way to the disk.
+    /// Accepted submissions that are answered once their record is durable.
     submitted: VecDeque<(u64, Request, JobId)>,
-    /// Jobs' decisions on their way to the disk: the journal's number, and the job's.
+    /// Job decisions that are not yet durable: journal sequence number, job, and sequence number within the job.
     pending: VecDeque<(u64, JobId, u64)>,
-    /// Records on their way to the disk that say that a node is up.
+    /// `NodeUp` records that are not yet durable.
     up_pending: VecDeque<(u64, NodeId)>,
     scratch: Vec<crate::job::Action>,
 }
@@ -285,7 +286,7 @@ impl Cluster {
         }
     }
 
-    /// Applies a record of the journal, before [`Event::Begin`]. `spec` decodes a submitted job.
+    /// Applies a journal record, before [`ClusterEvent::Start`]. `spec` decodes a submitted job.
     ///
     /// # Errors
     /// When the record contradicts the state before it, or its job cannot be decoded.
@@ -297,19 +298,18 @@ impl Cluster {
         self.durable.update(record, spec)
     }
 
-    /// Sets the number of the journal's last record; the next one gets the number after it. All up to it is
-    /// on disk.
+    /// Sets the sequence number of the journal's last record. All records up to that one are durable.
     pub fn set_last_seq(&mut self, seq: u64) {
         (self.seq, self.durable_seq, self.sync_asked_seq) = (seq, seq, seq);
     }
 
-    /// Applies new times and limits from now on. A changed lease applies to a node once it registers again:
-    /// until then the node uses the lease it was told.
+    /// Applies new timeouts and limits. A changed lease applies to a node once it registers again; until then the node
+    /// uses the lease last sent to it.
     pub fn set_config(&mut self, config: Config) {
         self.config = config;
     }
 
-    /// Takes one event in and appends what is to be done, in order. `now` only grows.
+    /// Handles one event and appends the resulting actions to `out`, in order. `now` must never decrease.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         self.leases.outlast_suspension(now, &self.config);
         self.advance(now, out);
@@ -391,7 +391,7 @@ impl Cluster {
             self.maybe_accept_guess(now, out);
             self.settle_standstills(now, out);
             self.end_reservations(now, out);
-            // How a job ended is not forgotten before those that wait for it are told.
+            // Dependent jobs must see how a job ended before that job is forgotten.
             self.want_paired(now, out);
             self.want_waiting(now, out);
             self.want_moves(now, out);
@@ -404,7 +404,7 @@ impl Cluster {
         }
     }
 
-    /// When the next [`Event::Due`] is wanted, if nothing happens before.
+    /// When the next [`ClusterEvent::Deadline`] is needed, if no other event comes first.
     #[must_use]
     pub fn due(&self) -> Option<Tick> {
         let ended = self.ended.first().map(|(since, _)| since.saturating_add(self.config.ended_ns));
@@ -446,7 +446,7 @@ impl Cluster {
         self.append(record, 0, out);
     }
 
-    /// Appends a record that was applied to the journal.
+    /// Appends an already applied record to the journal.
     fn append(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<Action>) {
         self.seq += 1;
         out.push(Action::Append { seq: self.seq, job_seq, record });

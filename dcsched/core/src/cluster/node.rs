@@ -10,48 +10,47 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug)]
 pub(super) struct Link {
-    /// It has reported all it has.
+    /// The node has listed all its attempts since it registered.
     pub settled: bool,
     pub heartbeats: u64,
-    /// When the host was booted.
     pub booted: Tick,
-    /// What it has reported so far, while it registers.
+    /// The subtasks that the node has listed so far, while it registers.
     pub held: BTreeMap<JobId, BTreeSet<SubtaskId>>,
 }
 
-/// A node that has registered since this scheduler runs, or that may still run something.
+/// Live state of a node that has registered with this scheduler process, or that may still run something.
 #[derive(Clone, Debug)]
 pub(super) struct LiveNode {
     pub link: Option<Link>,
     pub incarnation: Incarnation,
-    /// When it was heard last, on this connection or another; 0: not since this scheduler runs.
+    /// When the node was last heard on any connection; 0 if not since this scheduler started.
     pub heard: Tick,
-    /// From its registration until it has reported all it has: the last contact before.
+    /// The last contact before the current registration. Set until the node has listed all its attempts.
     pub away_since: Option<Tick>,
-    /// The record that the node is up. Nothing is launched there before it is on disk, so that a restarted
-    /// scheduler knows where something may run.
+    /// Sequence number of the node's `NodeUp` record. Nothing is launched there before that is durable, so that a
+    /// restarted scheduler knows where something may run.
     pub up_seq: u64,
-    /// The lease it was told, in ns; 0 once that has ended.
+    /// Lease duration last sent to this node, in ns; 0 after expiry.
     pub lease_ns: u64,
-    /// What its jobs were told: [`Cluster::is_ready`] and [`Cluster::is_usable`].
+    /// [`Cluster::is_node_ready`] and [`Cluster::is_node_usable`], as last sent to the node's jobs.
     pub told_usable: (bool, bool),
     /// Users whose jobs failed to start here and started elsewhere, and when.
     pub blamed_by: BTreeMap<u32, Tick>,
-    /// Empty before its first registration.
+    /// The node's cores; empty before its first registration.
     pub cores: Cores,
-    /// Its entry in `Cluster::rooms`.
+    /// The node's entry in `Cluster::free_nodes`.
     pub room: Option<Room>,
     pub speed_permille: u32,
-    /// Jobs that have cores here.
+    /// Jobs that have cores on this node.
     pub jobs: BTreeSet<JobId>,
     /// Jobs that have a starter here, or have asked for one.
     pub opened: BTreeSet<JobId>,
     /// Ended attempts that a job's starter has announced and not reported yet.
     pub outstanding: BTreeMap<JobId, BTreeSet<(SubtaskId, Attempt)>>,
-    /// The last signal with which each attempt was stopped: the order may be lost with a connection.
+    /// The last signal sent to each attempt. Stored because the order may be lost with a connection.
     pub stops: BTreeMap<JobId, BTreeMap<(SubtaskId, Attempt), u8>>,
     pub done: u64,
-    /// Total run time of its attempts, and their expected time on a usual node, in ns: gives its speed.
+    /// Total run time of the node's attempts, and their expected time on a typical node, in ns. The ratio is its speed.
     pub measured: (u128, u128),
 }
 
@@ -82,7 +81,7 @@ impl LiveNode {
         self.link.as_ref().is_some_and(|link| link.settled)
     }
 
-    /// Its speed, in thousandths of a usual node's: measured once there is enough data, else as configured.
+    /// The node's speed, in thousandths of a typical node's: measured once there is enough data, else as configured.
     pub fn speed(&self) -> u32 {
         const ENOUGH_NS: u128 = 1_000_000_000;
         let (took, usual) = self.measured;
@@ -127,7 +126,8 @@ impl Cluster {
         self.is_ready(id) && self.is_in_service(id)
     }
 
-    /// The steps of a running script may also start on a draining node: the script would never end without them.
+    /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
+    /// without them.
     pub(super) fn is_usable_for(&self, job: JobId, id: NodeId) -> bool {
         self.is_ready(id) && (self.is_in_service(id) || self.is_step(job))
     }
@@ -141,7 +141,7 @@ impl Cluster {
         self.durable.nodes.get(&id).is_some_and(|seen| seen.up && seen.drained.is_none())
     }
 
-    /// Records are on disk: nodes whose up record is among them may have become usable.
+    /// Makes nodes usable whose `NodeUp` record has become durable.
     pub(super) fn note_usable(&mut self, now: Tick, out: &mut Vec<Action>) {
         while let Some((_, node)) =
             self.up_pending.front().copied().filter(|(seq, _)| *seq <= self.durable_seq)
@@ -152,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// Notes whether a job has a starter on a node; returns whether that has changed.
+    /// Records whether a job has a starter on a node. Returns whether that has changed.
     pub(super) fn set_opened(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
         let (Some(live), Some(node_now)) = (self.jobs.get_mut(&id), self.nodes.get_mut(&node)) else {
             return false;
@@ -166,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// The state that people see.
+    /// The node's state as shown to users.
     pub(super) fn node_state(&self, id: NodeId) -> NodeState {
         let Some(seen) = self.durable.nodes.get(&id) else { return NodeState::Lost };
         let live = self.nodes.get(&id);

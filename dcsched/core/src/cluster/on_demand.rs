@@ -1,4 +1,4 @@
-//! The cluster's side of nodes on demand: what waiting jobs lack, and how long such nodes stay.
+//! The cluster's side of nodes on demand: what pending jobs need, and how long such nodes stay.
 
 use super::{Cluster, JobId, NodeId, Submission};
 use crate::job::{JobSpec, Most};
@@ -6,7 +6,7 @@ use crate::provider::{Demand, Rules};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
-/// Waiting jobs that are looked at; the others count when these have begun.
+/// Maximum number of pending jobs whose demand is computed. The others count once these have started.
 const DEMANDS_MAX: usize = 1000;
 
 #[derive(Default, Debug)]
@@ -14,7 +14,7 @@ pub(super) struct OnDemand {
     /// Cores and memory in bytes of each node that providers can supply.
     pub sizes: Vec<(u32, u64)>,
     providers: Vec<Rules>,
-    /// When nodes end, as known at `seen`.
+    /// When on-demand nodes expire, as known at `updated_at`.
     ends: BTreeMap<NodeId, Tick>,
     seen: Tick,
 }
@@ -28,7 +28,7 @@ impl Cluster {
             .extend(std::iter::repeat_n((rules.cores, rules.memory_bytes), rules.nodes_max as usize));
     }
 
-    /// Refuses a job that no provider would ever be asked for, unless a node that stays could run a part of it.
+    /// Refuses a job that no provider would ever be asked for, unless a permanent node could run a part of it.
     pub(super) fn check_providers(
         &self,
         job: &Submission,
@@ -69,7 +69,7 @@ impl Cluster {
         Err(format!("no provider can serve it: {}; see [[provider]] in dc.toml", reasons.join(", or ")))
     }
 
-    /// Sets when nodes end. A job with a time limit gets only nodes that outlast it.
+    /// Sets when on-demand nodes expire. A job with a time limit gets only nodes that outlast it.
     pub fn set_node_ends(&mut self, now: Tick, ends: BTreeMap<NodeId, Tick>) {
         (self.on_demand.seen, self.on_demand.ends) = (now, ends);
     }
@@ -99,7 +99,7 @@ impl Cluster {
             .is_some_and(|node| node.cores.free() < node.cores.all() || node.opened.iter().any(merges))
     }
 
-    /// What the first waiting jobs lack.
+    /// The node demand of the first pending jobs.
     #[must_use]
     pub fn demands(&self, now: Tick) -> Vec<Demand> {
         self.hungry
@@ -110,7 +110,7 @@ impl Cluster {
             .collect()
     }
 
-    /// What a job lacks, if a new node could help it.
+    /// The node demand of a job, if a new node could help it.
     #[must_use]
     pub fn demand(&self, now: Tick, id: JobId) -> Option<Demand> {
         let (kept, live) =

@@ -1,8 +1,8 @@
-//! The index by which jobs are ordered. The jobs of one user in one account, queue and [`Class`] form a *line*,
-//! in the order of their numbers. Only the heads of lines are kept sorted, so the length of a line costs others
-//! nothing.
+//! The index by which jobs are ordered. The jobs of one user in one account, queue and [`SubqueueClass`] form a
+//! *subqueue*, ordered by job number. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
+//! others nothing.
 //!
-//! The index is derived state: other code marks a job as touched, and [`Cluster::settle`] reads it again.
+//! The index is derived state: other code marks a job as changed, and [`Cluster::update_queue_index`] reads it again.
 
 use super::extent::Extent;
 use super::features::Crowded;
@@ -19,7 +19,7 @@ use dc_model::cluster::Wants;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// After this many jobs got nothing, a pass leaves each line at its first job that gets nothing.
+/// After this many jobs got nothing, a pass leaves each subqueue at its first job that gets nothing.
 pub(super) const PASSED_OVER_MAX: usize = 256;
 
 /// Jobs and allocations that could use more cores.
@@ -60,7 +60,7 @@ impl Hungry {
     }
 }
 
-/// The QOS, reservation and licenses of a line's jobs, as indices in the policy.
+/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Class {
     pub qos: Option<usize>,
@@ -70,22 +70,23 @@ pub(super) struct Class {
 
 #[derive(Debug)]
 pub(super) struct Line {
-    /// Index in [`Order::payers`].
+    /// Index in [`QueueIndex::associations`].
     pub payer: usize,
     pub queue: usize,
-    /// An operator's addition to the priority. Such jobs have their own line, so that they pass their user's others.
+    /// An operator's addition to the priority. Such jobs have their own subqueue, so that they overtake their user's
+    /// other jobs.
     pub boost: u32,
     pub class: Class,
-    /// Indices in [`Order::tallies`] of the limits that its jobs count against.
+    /// Indices in [`QueueIndex::limit_counters`] of the limits that the subqueue's jobs count against.
     pub tallies: Vec<usize>,
-    /// The same for jobs in another job's allocation.
+    /// Index of the limit counter for jobs in another job's allocation.
     pub step_tally: usize,
     pub hungry: BTreeSet<JobId>,
-    /// Its entry in [`Order::heads`].
+    /// The subqueue's entry in [`QueueIndex::heads`].
     pub head: Option<Rank>,
-    /// Since when its first job has been first and without cores.
+    /// Since when the subqueue's first job has been first and without cores.
     pub head_since: Tick,
-    /// The last [`FRONT_JOBS`] times at which one of its jobs got cores, the latest first.
+    /// The last [`AGING_JOBS_MAX`] times at which one of the subqueue's jobs got cores, the latest first.
     pub served: VecDeque<Tick>,
 }
 
@@ -93,21 +94,21 @@ pub(super) struct Line {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Nowhere,
-    /// It waits for a release, a time or other jobs first.
+    /// The job first waits for a release, a start time or other jobs.
     HeldBack,
     Line,
     Allocation(JobId),
 }
 
-/// A job that has not ended, as it is counted.
+/// An unfinished job as the queue index counts it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Member {
     pub line: usize,
     pub load: Load,
-    /// When it last got cores or ceased to be held back; 0: never.
+    /// When the job last got cores or ceased to be held back; 0 if never.
     pub since: Tick,
     is_step: bool,
-    /// Whether it stands in the lines of several queues; `None`: it names only one.
+    /// Whether the job is pending in the subqueues of several queues; `None` if it names only one queue.
     is_undecided: Option<bool>,
     place: Place,
 }
@@ -117,33 +118,33 @@ pub(super) struct Order {
     pub policy: Policy,
     pub calendar: Calendar,
     pub now: Tick,
-    /// By queue; emptied when nodes change.
+    /// Cached size of each queue; cleared when nodes change.
     pub extents: OnceCell<Vec<Extent>>,
     pub members: BTreeMap<JobId, Member>,
     pub lines: Vec<Line>,
-    /// The further lines of jobs that have not started in one of their several queues.
+    /// The further subqueues of multi-queue jobs that have not started yet.
     other_lines: BTreeMap<JobId, Vec<usize>>,
-    /// By payer, queue, boost and class.
+    /// Subqueue indices by association, queue, boost and class.
     line_index: BTreeMap<(usize, usize, u32, Class), usize>,
     pub payers: Vec<Payer>,
-    /// By account and user.
+    /// Association indices by account and user.
     pub payer_index: BTreeMap<(usize, u32), usize>,
     pub tallies: Vec<Tally>,
     pub tally_index: BTreeMap<Scope, usize>,
     pub heads: BTreeSet<Rank>,
     /// Allocations, and the jobs in them that could use more cores.
     pub inside: BTreeSet<(JobId, JobId)>,
-    /// Allocations that run and wait for a node in place of a lost one. A pass drops those that no longer do.
+    /// Running allocations that wait for a node in place of a lost one. A pass drops those that no longer wait.
     pub short_allocations: BTreeSet<JobId>,
-    /// Members that have cores of the cluster.
+    /// Jobs that hold cores of the cluster.
     pub holders: BTreeSet<JobId>,
     /// Core-ms of each account with its descendants: with decay, and in total.
     pub used: Vec<(u64, u64)>,
     /// When shares and priorities were computed; `None`: they are out of date.
     pub refreshed: Option<Tick>,
-    /// The job that is being served.
+    /// Eligibility of the job that is being scheduled.
     pub gate: Option<Gate>,
-    /// The term of its `[a|b]` that is being tried.
+    /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
     pub choice: Option<(JobId, usize)>,
     pub licensing: Licensing,
     /// Sets of nodes in which the latest pass found no free core.
@@ -151,7 +152,7 @@ pub(super) struct Order {
     /// Operators' reservations, and the jobs that run in them.
     pub in_reservations: BTreeSet<(usize, JobId)>,
     pub reservations: Vec<Reservation>,
-    /// During a pass: those of the pass before.
+    /// During a pass: the backfill reservations of the previous pass.
     pub reserved_before: Vec<Reservation>,
     next_tick: Tick,
     /// When a pass is due although nothing has happened.
@@ -174,12 +175,12 @@ impl Order {
         self.other_lines.get(&id).map_or(&[], |lines| lines)
     }
 
-    /// A job's line in each of its queues.
+    /// A job's subqueue in each of its queues.
     pub fn lines_of(&self, id: JobId) -> impl Iterator<Item = &Line> {
         self.line_of(id).into_iter().chain(self.other_lines(id).iter().map(|line| &self.lines[*line]))
     }
 
-    /// Finds or creates a line. An unknown queue stands for the first, an unknown account for the root.
+    /// Finds or creates a subqueue. An unknown queue stands for the first, an unknown account for the root.
     pub fn line(&mut self, uid: u32, wants: &Wants) -> usize {
         self.line_in(self.policy.queue(&wants.ticket.queue).unwrap_or(0), uid, wants)
     }
@@ -261,7 +262,7 @@ impl Order {
 }
 
 impl Cluster {
-    /// Applies a site's rules. The index is rebuilt if the policy has changed.
+    /// Applies a site's policy and calendar. The index is rebuilt if the policy has changed.
     pub(super) fn on_policy(&mut self, policy: Policy, calendar: Calendar, out: &mut Vec<Action>) {
         if policy != self.order.policy {
             self.save_all_usage(out);
@@ -280,7 +281,7 @@ impl Cluster {
         (self.order.calendar, self.order.next_pass) = (calendar, 0);
     }
 
-    /// Builds the index. The heads of lines keep the wait since their submission.
+    /// Builds the index. The heads of subqueues keep their waiting time since submission.
     pub(super) fn take_up_order(&mut self, out: &mut Vec<Action>) {
         self.load_usage();
         self.settle(out);
@@ -291,7 +292,7 @@ impl Cluster {
         self.order.refreshed = None;
     }
 
-    /// Moves the order's time on, before an event is handled.
+    /// Advances the index's clock, before an event is handled.
     pub(super) fn advance(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.order.now = now;
         if now >= self.order.next_tick {
@@ -302,7 +303,7 @@ impl Cluster {
         self.refresh();
     }
 
-    /// Computes shares and the order of heads again, at most once a second.
+    /// Recomputes fair shares and the order of subqueue heads, at most once a second.
     pub(super) fn refresh(&mut self) {
         let now = self.order.now;
         if now >= self.order.next_pass {
@@ -327,7 +328,7 @@ impl Cluster {
         self.order.heads.extend(head);
     }
 
-    /// Brings the index up to date with all touched jobs.
+    /// Brings the index up to date with all jobs that are marked as changed.
     pub(super) fn settle(&mut self, out: &mut Vec<Action>) {
         while let Some(id) = self.hungry.touched.pop() {
             self.settle_job(id, out);
@@ -358,7 +359,7 @@ impl Cluster {
         }
     }
 
-    /// Removes a job from the index. The next [`Cluster::settle`] enters it by its ticket.
+    /// Removes a job from the index. The next [`Cluster::update_queue_index`] adds it again by its scheduling info.
     pub(super) fn leave_line(&mut self, id: JobId, out: &mut Vec<Action>) {
         if let Some(old) = self.order.members.get(&id).copied() {
             self.update_member(id, old, Load::default(), Place::Nowhere, out);
@@ -382,9 +383,9 @@ impl Cluster {
         }
         for at in [old.line].into_iter().chain(self.order.other_lines(id).to_vec()) {
             let line = &mut self.order.lines[at];
-            // No pass reaches the end of a long line.
+            // No pass reaches the end of a long subqueue.
             let is_far = line.hungry.len() > 2 * PASSED_OVER_MAX && line.hungry.last() == Some(&id);
-            // A job that leaves the line without cores may have held others back.
+            // A job that leaves the subqueue without cores may have held others back.
             self.is_dirty |= place != old.place && !is_far && (place != Place::Nowhere || load.cores == 0);
             let (first, head) = (line.hungry.first().copied(), line.head.map(|head| head.id));
             if first != head || (first == Some(id) && load.cores != old.load.cores) {
@@ -414,7 +415,7 @@ impl Cluster {
         Some(Member { line, load: Load::default(), since: 0, is_step, is_undecided, place: Place::Nowhere })
     }
 
-    /// Cores within an allocation count for the allocation alone.
+    /// A job's load. Cores within an allocation count for the allocation alone.
     fn load_of(&self, id: JobId) -> Load {
         let kept = self.durable.jobs.get(&id);
         let cores = match self.jobs.get(&id).filter(|live| live.ended.is_none()) {

@@ -9,11 +9,11 @@ use std::ops::Range;
 
 /// A repeated report of a pause differs by its time in transit; less than this is not a new pause.
 const PAUSE_MIN_NS: u64 = 50_000_000;
-/// Delay of a time limit that cannot be judged.
+/// Delay before a time limit is checked again while the job's run time is uncertain.
 pub(super) const DEFERRAL_NS: u64 = 1_000_000_000;
 
 impl Cluster {
-    /// A starter reports a pause. Overlapping pauses on several nodes count once.
+    /// Handles a pause that a starter reports. Overlapping pauses on several nodes count once.
     pub(super) fn on_paused(
         &mut self,
         now: Tick,
@@ -29,7 +29,7 @@ impl Cluster {
         let until = now.saturating_sub(age_ns);
         let pause = until.saturating_sub(length_ns)..until;
         if self.is_time_guessed() {
-            // A credit would exempt the job from the correction of the guess.
+            // A credit now would exempt the job from the correction of the estimated outage.
             return self.downtime.deferred_pauses.push((id, pause));
         }
         self.credit_pause(now, id, pause, out);
@@ -43,8 +43,8 @@ impl Cluster {
         }
     }
 
-    /// Takes the part of a time that is not credited yet off a job's clock, and refunds this load for it. Returns
-    /// whether there was such a part.
+    /// Takes the uncredited part of a period off a job's run time, and refunds this load for it. Returns whether there
+    /// was such a part.
     pub(super) fn credit(
         &mut self,
         now: Tick,
@@ -96,7 +96,7 @@ impl Cluster {
         self.uncertain.contains(&id) || self.jobs.get(&id).is_some_and(|live| live.opened.iter().any(is_away))
     }
 
-    /// Whether it is open how long a job has run, so that its time limit cannot be judged.
+    /// Whether a job's run time is uncertain, so that its time limit cannot be enforced yet.
     pub(super) fn is_run_time_open(&self, now: Tick, id: JobId) -> bool {
         self.is_time_guessed() || self.downtime.has_standstill(id) || self.awaits_nodes(now, id)
     }
@@ -121,7 +121,7 @@ impl Cluster {
             && self.nodes.values().flat_map(|node| &node.jobs).chain(&self.uncertain).any(runs)
     }
 
-    /// The scheduler was stalled or isolated: nodes and commands get their whole time to come back.
+    /// Restarts the timeouts of nodes and clients after the scheduler was stalled or isolated.
     pub(super) fn on_outage_over(&mut self, now: Tick) {
         if !self.config.terms.keeps_ranks() {
             return;

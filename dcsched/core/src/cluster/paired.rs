@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Paired {
-    /// The arrays that wait for the tasks of a job.
+    /// For each job, the arrays that wait for its tasks.
     by_other: BTreeMap<JobId, BTreeSet<JobId>>,
-    /// Arrays to look at: the task with this index, or all.
+    /// Arrays to check again: the task with this index, or all tasks.
     again: BTreeSet<(JobId, Option<u32>)>,
 }
 
-/// Of several dependencies the greatest counts.
+/// What an `aftercorr` dependency means for one task. Of several dependencies the greatest value counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fate {
     Runs,
@@ -25,10 +25,10 @@ enum Fate {
     Cancelled,
 }
 
-/// The job that tasks wait for.
+/// The job that an array's tasks wait for.
 pub(super) struct Other<'a> {
     tasks: Option<(Cow<'a, Array>, Cow<'a, Durable>)>,
-    /// The fate of tasks whose counterpart is missing or has not ended.
+    /// The verdict for tasks whose counterpart is missing or has not ended.
     rest: Fate,
 }
 
@@ -64,7 +64,7 @@ impl Cluster {
         after.when == When::AfterCorr && self.single_tasks(id).is_some()
     }
 
-    /// A job was submitted, changed or taken up.
+    /// Queues a check of a job's `aftercorr` dependencies after it was submitted, changed or recovered.
     pub(super) fn note_pairs(&mut self, id: JobId) {
         if self.counterparts(id).next().is_some() || self.has_blocked(id) {
             self.paired.again.insert((id, None));
@@ -75,7 +75,7 @@ impl Cluster {
         self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.has_blocked())
     }
 
-    /// A decision about a task: other tasks or jobs may wait for it.
+    /// Queues checks of the tasks and jobs that may wait for the task that this record is about.
     pub(super) fn note_task(&mut self, other: JobId, record: &Record) {
         if let Record::Launched { subtask, .. }
         | Record::Done { subtask, .. }
@@ -95,7 +95,7 @@ impl Cluster {
         self.paired.again.extend(arrays.into_iter().map(|id| (id, None)));
     }
 
-    /// Blocks, releases and cancels tasks.
+    /// Blocks, releases and cancels array tasks according to their `aftercorr` dependencies.
     pub(super) fn want_paired(&mut self, now: Tick, out: &mut Vec<Action>) {
         while let Some((id, index)) = self.paired.again.pop_first() {
             self.wake(now, id, out);
@@ -116,7 +116,7 @@ impl Cluster {
         }
     }
 
-    /// The task with this index, or all tasks, in the order of [`Fate`].
+    /// The task with this index, or all tasks, grouped in the order of [`AftercorrVerdict`].
     fn by_fate(&self, id: JobId, index: Option<u32>) -> Option<[Vec<SubtaskId>; 3]> {
         let array = self.single_tasks(id)?;
         let others: Vec<_> = self.counterparts(id).map(|after| self.other(after.job)).collect();
@@ -150,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// The reason of an array that wants no cores.
+    /// The pending reason of an array whose tasks are blocked by `aftercorr`.
     pub(super) fn tasks_wait_for(&self, id: JobId) -> Option<String> {
         let after = self.counterparts(id).next().filter(|_| self.has_blocked(id))?;
         Some(format!("waits for tasks of job {} ({after})", after.job))

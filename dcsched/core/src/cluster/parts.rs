@@ -1,18 +1,18 @@
-//! The cores that a job has, by its parts, with totals so that nothing iterates over all of them.
+//! A job's cores, as node shares, with totals so that nothing iterates over all shares.
 
 use super::NodeId;
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
-/// Cores of a node that a job has.
+/// Cores that one job has on one node.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     pub node: NodeId,
-    /// The node's core indices, by the part's; `None`: given back.
+    /// The node's core index for each of the share's core indices; `None` once released.
     cores: Vec<Option<u32>>,
-    /// How many of them it still has.
+    /// Number of cores that are not released.
     pub left: u32,
-    /// The time of its last launch.
+    /// Time of the last launch in this share.
     pub launched: Option<Tick>,
     pub memory_bytes: u64,
     gpus: u64,
@@ -24,7 +24,7 @@ impl Part {
         Self { node, cores, left, launched: None, memory_bytes, gpus }
     }
 
-    /// The node's index of one of its cores.
+    /// Converts a core index of the share to the node's core index.
     pub fn core(&self, index: u32) -> Option<u32> {
         *self.cores.get(index as usize)?
     }
@@ -34,24 +34,24 @@ impl Part {
     }
 }
 
-/// What was given back of a part.
+/// The cores and memory that were released from a node share.
 #[derive(Debug)]
 pub(super) struct Released {
     pub node: NodeId,
     pub cores: Vec<u32>,
-    /// The part's memory once none of its cores is left, else 0.
+    /// The share's memory once none of its cores is left, else 0.
     pub memory_bytes: u64,
     /// The job has no core of that node any more.
     pub has_left: bool,
 }
 
-/// All parts of a job.
+/// All node shares of a job.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Parts {
-    /// By their numbers in the job.
+    /// The shares, by their number within the job.
     all: BTreeMap<u32, Part>,
     next: u32,
-    /// Number of its cores on each node.
+    /// Number of the job's cores on each node.
     by_node: BTreeMap<NodeId, u32>,
     cores: u32,
     gpus: u64,
@@ -70,7 +70,6 @@ impl Parts {
         self.all.entry(number).and_modify(|part| part.launched = Some(now));
     }
 
-    /// The node of a part.
     pub fn node_of(&self, number: u32) -> Option<NodeId> {
         self.all.get(&number).map(|part| part.node)
     }
@@ -87,12 +86,12 @@ impl Parts {
         self.by_node.get(&node).copied().unwrap_or(0)
     }
 
-    /// Number of nodes on which it has cores.
+    /// Number of nodes on which the job has cores.
     pub fn nodes(&self) -> u32 {
         self.by_node.len() as u32
     }
 
-    /// Adds a part; returns its number.
+    /// Adds a node share and returns its number.
     pub fn join(&mut self, part: Part) -> u32 {
         let number = self.next;
         self.next += 1;
@@ -103,7 +102,7 @@ impl Parts {
         number
     }
 
-    /// Gives back these cores of a part, by the part's indices.
+    /// Releases these cores of a node share, given by the share's indices.
     pub fn release(&mut self, number: u32, released: &[u32]) -> Option<Released> {
         let part = self.all.get_mut(&number)?;
         let taken = released.iter().filter_map(|core| part.cores.get_mut(*core as usize)?.take());
@@ -118,7 +117,7 @@ impl Parts {
         Some(Released { node, cores, memory_bytes, has_left: !self.by_node.contains_key(&node) })
     }
 
-    /// Removes all parts on a node.
+    /// Removes and returns all shares on a node.
     pub fn lose(&mut self, node: NodeId) -> Vec<(u32, Part)> {
         if !self.by_node.contains_key(&node) {
             return Vec::new();

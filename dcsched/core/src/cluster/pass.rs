@@ -1,5 +1,5 @@
-//! A pass over the waiting jobs: first those in allocations, then those of the cluster in the order of their
-//! ranks, for as long as a core is free or could be freed by preemption.
+//! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
+//! for as long as a core is free or could be freed by preemption.
 
 use super::allocate::Served;
 use super::gate::Barred;
@@ -11,17 +11,18 @@ use super::{Action, Cluster, JobId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
-/// Nodes examined in one pass, with the same effect as [`PASSED_OVER_MAX`].
+/// Maximum number of nodes examined in one pass, with the same effect as [`SKIPPED_JOBS_MAX`].
 const LOOKS_MAX: u32 = 50_000;
-/// A pass stops preempting after so many jobs for which that did not help, or when it has examined so much running work.
+/// A pass stops preempting after this many failed victim searches, or after examining [`EXAMINED_WORK_MAX`] items of
+/// running work.
 const VAIN_SEARCHES_MAX: usize = 16;
 const EXAMINED_MAX: usize = 100_000;
-/// The next search waits [`SEARCH_NS`] for each this many items that were examined. That bounds the share of the
+/// The next victim search waits [`SEARCH_DELAY_NS`] per this many examined items. That bounds the share of the
 /// scheduler's time that searches take.
 const SEARCH_ITEMS: usize = 256;
 const SEARCH_NS: u64 = 10_000_000;
 
-/// The search for victims within a pass.
+/// State of the search for preemption victims within one pass.
 #[derive(Default)]
 struct Search {
     /// The queues whose jobs may preempt now.
@@ -31,12 +32,12 @@ struct Search {
 }
 
 impl Cluster {
-    /// Gives free cores to jobs that can use them.
+    /// Gives free cores to the jobs that can use them, if capacity or demand has changed.
     pub(super) fn want_cores(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.settle(out);
         self.refresh();
         self.want_victims(now, out);
-        // A second pass for cores that jobs gave back during the first.
+        // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
             if !self.is_dirty || !self.has_space {
                 return;
@@ -130,7 +131,8 @@ impl Cluster {
         Ok(served)
     }
 
-    /// Applies the rules to a job. What other jobs have claimed counts against the limits that it shares with them.
+    /// Checks a job's eligibility and makes it the job being scheduled. Other jobs' preemption claims count against
+    /// shared limits.
     fn open_gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<(), Barred> {
         let mut gate = self.gate(rank, awaited)?;
         let (lines, claims) = (&self.order.lines, &self.preemption.claims);
@@ -151,8 +153,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Serves the jobs that have preempted before all others. MPI jobs that were preempted and can go on with fewer
-    /// ranks come next, and so keep the rest of their cores.
+    /// Schedules the jobs that have preempted before all others. Preempted MPI jobs that can continue with fewer ranks
+    /// come next, and so keep the rest of their cores.
     fn serve_claims(&mut self, now: Tick, out: &mut Vec<Action>) {
         let claims: Vec<Rank> = self.preemption.claims.iter().map(|claim| claim.rank).collect();
         let shrunk = std::mem::take(&mut self.preemption.shrunk);
@@ -162,7 +164,7 @@ impl Cluster {
             let had = self.cores_on_seats(rank.id);
             let mut may_start = self.still_waits(rank)
                 && self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out).is_ok();
-            // With the cores that it has just got it may have reached a limit.
+            // The job may have reached a limit with the cores that it just got.
             may_start = may_start && self.open_gate(rank, &mut BTreeSet::new()).is_ok();
             self.order.gate = None;
             self.reduce_claim(rank.id, &had);
@@ -175,9 +177,9 @@ impl Cluster {
                 self.claim_licenses(rank.id, 0);
             } else {
                 self.preemption.claims.retain(|claim| claim.rank.id != rank.id);
-                // Victims that are still saving are spared.
+                // Victims that are still checkpointing are spared.
                 self.is_dirty |= is_pending;
-                // Its victims have stopped in vain if another job reserves their nodes first.
+                // The job's victims have stopped in vain if another job reserves their nodes first.
                 if goes_on && is_unmet {
                     self.search_for(now, rank, &mut Search::default(), out);
                 }
@@ -193,7 +195,7 @@ impl Cluster {
                 self.order.short_allocations.remove(&id);
             } else if let Some(rank) = self.rank(id).filter(|rank| self.still_waits(*rank)) {
                 _ = self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out);
-                // It reserves nodes only in its turn.
+                // The script makes backfill reservations only in its regular turn.
                 self.order.reservations.retain(|it| it.by != id);
             }
         }
@@ -215,7 +217,7 @@ impl Cluster {
         Search { queues, ..Search::default() }
     }
 
-    /// Returns whether the job has got a claim.
+    /// Searches preemption victims for a job. Returns whether the job got a claim.
     fn search_for(&mut self, now: Tick, rank: Rank, search: &mut Search, out: &mut Vec<Action>) -> bool {
         let scope = self.preemption_scope(rank.id);
         if scope == PreemptionScope::Nothing || self.lacks_command(rank.id) {

@@ -1,5 +1,5 @@
-//! A site's rules for the order of jobs, as dc-queues(7) describes them. The shell resolves user names and
-//! times of day; the core sees numbers and points on its own axis.
+//! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
+//! sees only numbers and points on its own time axis.
 
 use super::{Features, License, Qos, Reserved};
 use dc_model::Tick;
@@ -11,9 +11,9 @@ pub(super) const DAY_NS: u64 = 86_400 * SECOND_NS;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// Never empty: a site without queues has one without a name.
+    /// The site's queues. Never empty: a site without queues has one without a name.
     pub queues: Vec<Queue>,
-    /// The first is the root, without a name. Parents come before their children.
+    /// The site's accounts. The first is the root, without a name. Parents come before their children.
     pub accounts: Vec<Account>,
     pub qos: Vec<Qos>,
     pub licenses: Vec<License>,
@@ -22,17 +22,16 @@ pub struct Policy {
     pub features: Features,
     /// The cores that a GPU counts as in fair share.
     pub gpu_cores: u64,
-    /// Limits for each user.
     pub user: Limits,
     pub age_weight: u64,
     pub size_weight: u64,
     pub share_weight: u64,
     /// The wait at which the age term has its full weight.
     pub age_max_ns: u64,
-    /// The wait at the head of a line after which a job goes before all priorities.
+    /// The wait at the head of a subqueue after which a job goes before all priorities.
     pub overdue_ns: u64,
     pub half_life_ns: u64,
-    /// The most jobs of a queue that have nodes reserved.
+    /// Maximum number of backfill reservations in a queue.
     pub reservations: usize,
     /// Interval at which the usage of running jobs is journalled and waiting jobs are examined again.
     pub tick_ns: u64,
@@ -100,9 +99,9 @@ impl Policy {
 pub struct Limits {
     pub jobs: Option<u64>,
     pub subtasks: Option<u64>,
-    /// Of job records.
+    /// Total size of job records.
     pub bytes: Option<u64>,
-    /// In use at once.
+    /// Cores in use at once.
     pub cores: Option<u64>,
     pub gpus: Option<u64>,
     /// Jobs that have cores; each running task of an array counts.
@@ -124,7 +123,7 @@ impl<T: Ord> Among<T> {
         }
     }
 
-    /// The items that are named; none for [`Among::All`].
+    /// The items that are named; none for [`AllowList::All`].
     pub fn listed(&self) -> impl Iterator<Item = &T> {
         if let Self::Only(items) = self { Some(items) } else { None }.into_iter().flatten()
     }
@@ -135,16 +134,16 @@ pub struct Queue {
     pub name: String,
     pub nodes: Among<String>,
     pub users: Among<u32>,
-    /// Descendants of these accounts are admitted too.
+    /// Admitted accounts, including their descendants.
     pub accounts: Among<String>,
     pub priority: u64,
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
-    /// Indices of the queues whose jobs are stopped for its jobs. They form no cycle.
+    /// Indices of the queues that this queue preempts. They form no cycle.
     pub preempts: Vec<usize>,
-    /// How long its jobs may take to save when they are preempted.
+    /// How long the queue's jobs may take to checkpoint when they are preempted.
     pub preempt_grace_ns: u64,
-    /// How long they run before that may happen.
+    /// How long the queue's jobs run before they may be preempted.
     pub preempt_after_ns: u64,
     pub per_user: Limits,
     pub per_account: Limits,
@@ -153,19 +152,19 @@ pub struct Queue {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Account {
     pub name: String,
-    /// Index in [`Policy::accounts`].
+    /// Index in [`SchedulingPolicy::accounts`].
     pub parent: usize,
     pub users: Among<u32>,
     pub shares: u64,
-    /// In core-hours, for the account and its descendants together, as are the limits.
+    /// Budget in core-hours. Like the limits, it covers the account and its descendants together.
     pub budget: Option<u64>,
     pub limits: Limits,
 }
 
-/// The rules that depend on the time of day. The shell renews them before they run out.
+/// The rules that depend on the time of day. The daemon renews them before they run out.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Calendar {
-    /// By the index of a queue: when jobs may start, in rising order. `None` or absent: at any time.
+    /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
     pub open: Vec<Option<Vec<Range<Tick>>>>,
     pub maintenance: Vec<Maintenance>,
 }
@@ -175,11 +174,11 @@ pub struct Maintenance {
     pub name: String,
     pub nodes: Among<String>,
     pub during: Range<Tick>,
-    /// Work of unknown length does not start within this time before it.
+    /// Work of unknown length does not start within this time before the maintenance.
     pub notice_ns: u64,
-    /// Users who are exempt.
     pub users: Among<u32>,
-    /// Index in [`Policy::reserved`], if this is the time of a reservation. Its jobs are exempt.
+    /// Index in [`SchedulingPolicy::operator_reservations`], if this window is a reservation. Jobs that name it are
+    /// exempt.
     pub reservation: Option<usize>,
 }
 
@@ -188,7 +187,7 @@ impl Maintenance {
         format!("{} {}", if self.reservation.is_some() { "reservation" } else { "maintenance" }, self.name)
     }
 
-    /// Whether it keeps a user, who names this reservation, from starting work of this length on its nodes.
+    /// Whether the window keeps a user, who names this reservation, from starting work of this length on its nodes.
     pub(super) fn bars(
         &self,
         (uid, named): (u32, Option<usize>),
@@ -208,7 +207,7 @@ impl Calendar {
         windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
     }
 
-    /// The next time at which a queue opens, a reservation begins, or a reservation or maintenance ends.
+    /// The next time at which a queue opens, a reservation starts, or a reservation or maintenance ends.
     pub(super) fn next_opening(&self, now: Tick) -> Option<Tick> {
         let queues = self.open.iter().flatten().flatten().map(|window| window.start);
         let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));

@@ -1,4 +1,4 @@
-//! How long jobs will hold their cores: by their cells and their kernel's history, at most their time limit.
+//! Predicts how long jobs will hold their cores: from their cells and their kernel's history, at most their time limit.
 
 use super::amount::Amount;
 use super::history::scaled;
@@ -8,7 +8,7 @@ use super::{Action, Cluster, JobId, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, Ticket, Wants};
 
-/// A duration in ns, as far as it is known.
+/// A job's predicted duration and time limit in ns, where known.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Length {
     pub predicted: Option<u64>,
@@ -20,8 +20,8 @@ impl Length {
         self.predicted.into_iter().chain(self.limit).min()
     }
 
-    /// For a running job that a reservation waits for. Half of all jobs outlast an exact prediction, and the
-    /// reserved nodes would be idle meanwhile.
+    /// Adds half to the prediction, for a running job that a backfill reservation waits for. Half of all jobs outlast
+    /// an exact prediction, and the reserved nodes would be idle meanwhile.
     fn with_margin(self) -> Self {
         Self { predicted: self.predicted.map(|ns| ns.saturating_add(ns / 2)), ..self }
     }
@@ -52,8 +52,8 @@ fn is_yielding(live: &LiveJob, wants: &Wants) -> bool {
 }
 
 impl Cluster {
-    /// Whether a job can give a core to another after each subtask. One with a time limit keeps its cores,
-    /// or it could run out of time through no fault of its own.
+    /// Whether a job can yield a core to another after each subtask. A job with a time limit keeps its cores, or it
+    /// could run out of time through no fault of its own.
     pub(super) fn is_yielding(&self, id: JobId) -> bool {
         self.jobs
             .get(&id)
@@ -69,7 +69,7 @@ impl Cluster {
             .or_else(|| self.durable.history.predict_ns(ticket.kernel, cells))
     }
 
-    /// The length of a whole job on at most this many cores.
+    /// The duration of a whole job on at most this many cores.
     pub(super) fn length(&self, id: JobId, cores: u64) -> Length {
         let Some(kept) = self.durable.jobs.get(&id) else {
             let limit = self.durable.allocations.get(&id).and_then(|it| it.wants.time_limit_ns);
@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// The length of a job's longest subtask.
+    /// The duration of a job's longest subtask.
     pub(super) fn subtask_length(&self, id: JobId) -> Length {
         let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
         let ticket = self.durable.jobs.get(&id).map(|kept| &kept.wants.ticket);
@@ -93,7 +93,7 @@ impl Cluster {
         }
     }
 
-    /// When a job's time limit began to count; now, if it has not.
+    /// When a job's time limit started to count; the current time if it has not.
     pub(super) fn began(&self, id: JobId) -> Tick {
         let of_job = || self.durable.jobs.get(&id)?.began;
         self.durable.allocations.get(&id).map_or_else(of_job, |it| it.began).unwrap_or(self.order.now)

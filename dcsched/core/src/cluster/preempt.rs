@@ -1,5 +1,5 @@
-//! Preemption in progress. A waiting job has a *claim* on cores of some nodes; its *victims* are asked to save, and
-//! then stopped. `victims.rs` chooses them. docs/preemption-states.md has the table.
+//! Preemption in progress. A pending job has a *claim* on cores of some nodes; its *victims* are asked to checkpoint,
+//! and then stopped. `victims.rs` chooses them. docs/preemption-states.md has the table.
 //!
 //! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
 
@@ -19,22 +19,22 @@ const SIGTERM: u8 = 15;
 /// The least time between SIGTERM and SIGKILL.
 const KILL_AFTER_NS: u64 = 10 * super::policy::SECOND_NS;
 
-/// A whole job, or one subtask of a job that goes on.
+/// A preemption victim: a whole job, or one subtask of a job that continues.
 pub(super) type Key = (JobId, Option<SubtaskId>);
 
 #[derive(Default, Debug)]
 pub(super) struct Preemption {
-    /// By queue: the longest chain of queues that preempt it. Empty if no queue preempts.
+    /// For each queue, the length of the longest chain of queues that preempt it. Empty if no queue preempts.
     tiers: Vec<u8>,
-    /// The oldest first.
+    /// Claims of preempting jobs, the oldest first.
     pub claims: Vec<Claim>,
     pub victims: BTreeMap<Key, Victim>,
     /// Jobs that launch nothing on a node, because subtasks of theirs are victims there.
     withdrawn: BTreeSet<(JobId, NodeId)>,
-    /// MPI jobs that have just been stopped, and can go on with fewer ranks.
+    /// MPI jobs that have just been stopped, and can continue with fewer ranks.
     pub shrunk: Vec<JobId>,
     pub marks: Marks,
-    /// The queues in which the last pass found a job that will preempt further once it is proven.
+    /// The queues in which the last pass found a job that will preempt further once it has proven that it can start.
     pub proving: BTreeSet<usize>,
     /// No victims are looked for before this time.
     pub next_search: Tick,
@@ -46,14 +46,15 @@ pub(super) struct Preemption {
 pub(super) struct Claim {
     pub rank: Rank,
     pub seats: BTreeMap<NodeId, Amount>,
-    /// The running jobs or tasks that it adds.
+    /// The number of running jobs or tasks that the claim adds.
     pub runs: u64,
-    /// The victims that it counts on; some may be another job's.
+    /// The victims that the claim counts on; some may be another job's.
     pub victims: BTreeSet<Key>,
     pub together: StopsTogether,
 }
 
-/// Which victims of a claim are of no use to its job without each other. None of these stops before all have saved.
+/// Which victims of a claim are of no use to its job without each other. None of these stops before all have
+/// checkpointed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StopsTogether {
     None,
@@ -83,12 +84,12 @@ pub(super) struct Victim {
     pub by: JobId,
     pub stage: Stage,
     pub grace_end: Tick,
-    /// Since when it could be stopped: it has saved, or its grace is over.
+    /// Since when the victim could be stopped: it has checkpointed, or its grace period is over.
     ready_since: Option<Tick>,
     pub nodes: BTreeSet<NodeId>,
-    /// Of a single subtask.
+    /// The attempt, if the victim is a single subtask.
     attempt: Option<Attempt>,
-    /// Attempts that were asked to save and have not answered: the victim's own, and those of its steps.
+    /// Attempts that were asked to checkpoint and have not answered: the victim's own, and those of its steps.
     asked: BTreeMap<(JobId, SubtaskId), Attempt>,
 }
 
@@ -113,7 +114,7 @@ impl Preemption {
         self.claims.iter().find(|claim| claim.rank.id == id)
     }
 
-    /// Applies changed rules. Claims are dropped, since their lines are.
+    /// Applies a changed policy. Claims are dropped, because their subqueues are rebuilt.
     pub fn set_policy(&mut self, policy: &Policy) {
         let edges = || {
             policy.queues.iter().enumerate().flat_map(|(at, it)| it.preempts.iter().map(move |to| (at, *to)))
@@ -132,7 +133,7 @@ impl Preemption {
 }
 
 impl Cluster {
-    /// Whether any queue preempts another, so that [`super::Event::Checkpoints`] matters.
+    /// Whether any queue preempts another, so that `ClusterEvent::Checkpoints` matters.
     #[must_use]
     pub fn preempts(&self) -> bool {
         self.preemption.is_on()
@@ -151,7 +152,7 @@ impl Cluster {
         let mut left = Amount::of(pool.free(), pool.memory_free_bytes(), &pool.stock.free);
         while let Some((by, claimed)) = there.next() {
             if by == id {
-                // Younger claims take from the part beyond its own.
+                // Younger claims take from what is beyond the job's own claim.
                 let beyond = left.without(claimed);
                 let spare = there.fold(beyond.clone(), |spare, (_, younger)| spare.without(younger));
                 return Some(left.without(&beyond.without(&spare)));
@@ -161,8 +162,8 @@ impl Cluster {
         Some(left)
     }
 
-    /// Whether the job being served would preempt a claim's job as soon as that had started. It takes the claimed cores
-    /// instead, so that no victim stops for a job that never runs.
+    /// Whether the job being scheduled would preempt a claim's job as soon as that had started. It takes the claimed
+    /// cores instead, so that no victim stops for a job that never runs.
     fn overrides(&self, claim: &Claim) -> bool {
         let Some(gate) = &self.order.gate else { return false };
         let (queues, other) = (&self.order.policy.queues, self.order.lines[claim.rank.line].queue);
@@ -180,7 +181,7 @@ impl Cluster {
             .any(|queue| self.order.policy.queues[*queue].preempts.contains(&line.queue))
     }
 
-    /// The job being served takes or claims cores of a node. The jobs of the claims that it overrides search again.
+    /// Drops the claims on a node that the job being scheduled overrides. Their jobs search for victims again.
     pub(super) fn override_claims(&mut self, node: NodeId) {
         let is_lost = |claim: &&Claim| claim.seats.contains_key(&node) && self.overrides(claim);
         let lost: Vec<_> = self.preemption.claims.iter().filter(is_lost).map(|claim| claim.rank.id).collect();
@@ -194,7 +195,7 @@ impl Cluster {
         nodes.map(|node| (*node, self.cores_on(id, *node))).collect()
     }
 
-    /// Takes the cores that a job has got since it `had` these off its claim.
+    /// Reduces a job's claim by the cores that the job got since it `had` these.
     pub(super) fn reduce_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
         let has = self.cores_on_seats(id);
         let Some(claim) = self.preemption.claims.iter_mut().find(|claim| claim.rank.id == id) else { return };
@@ -207,7 +208,7 @@ impl Cluster {
         claim.seats.retain(|_, seat| seat.cores > 0);
     }
 
-    /// Whether a claim's nodes are in use, and a victim has yet to leave one of them.
+    /// Whether a claim's nodes are usable, and a victim has yet to leave one of them.
     pub(super) fn is_pending(&self, claim: &Claim) -> bool {
         let is_there = |victim: &Victim| victim.nodes.iter().any(|node| claim.seats.contains_key(node));
         claim.seats.keys().all(|node| self.is_usable(*node)) && self.preemption.victims.values().any(is_there)
@@ -241,14 +242,15 @@ impl Cluster {
         self.job(id).is_some_and(|it| it.is_script() && it.wants().no_requeue && it.first_launch().is_some())
     }
 
-    /// Makes a victim of a job or a subtask, and asks it to save.
+    /// Makes a job or a subtask a victim, and asks it to checkpoint.
     pub(super) fn add_victim(&mut self, key: Key, nodes: BTreeSet<NodeId>, by: JobId, out: &mut Vec<Action>) {
         let (id, now, grace_ns) = (key.0, self.order.now, self.grace_ns(key.0));
         let mut attempts = self.attempts_of(key);
         let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
         let stage = if self.is_leaving(id) { Stage::Stopping } else { Stage::Saving };
         attempts.retain(|_| stage == Stage::Saving && grace_ns > 0);
-        // The checkpoints of other steps would not be used; the request gives them the grace for their own files.
+        // The checkpoints of other steps would not be used; the request gives them the grace period for their own
+        // files.
         let awaited = attempts.iter().filter(|(job, _)| *job == id || self.is_continued(*job));
         let asked = awaited.map(|(job, it)| ((*job, it.subtask), it.attempt)).collect();
         self.ask_to_save(attempts, grace_ns, out);
@@ -260,7 +262,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// The request also tells the starters how long the grace lasts.
+    /// Asks attempts to checkpoint. The request also carries the length of the grace period.
     fn ask_to_save(&self, attempts: Vec<(JobId, Running)>, within_ns: u64, out: &mut Vec<Action>) {
         for (job, Running { subtask, attempt, placement, .. }) in attempts {
             let Some(job) = self.job(job).map(|view| view.uuid()) else { continue };
@@ -272,7 +274,7 @@ impl Cluster {
         self.order.line_of(id).map_or(0, |line| self.order.policy.queues[line.queue].preempt_grace_ns)
     }
 
-    /// An attempt has answered the request to save.
+    /// Handles an attempt's answer to the request to checkpoint.
     pub(super) fn on_saved(
         &mut self,
         job: JobId,
@@ -292,7 +294,7 @@ impl Cluster {
         }
     }
 
-    /// Moves each victim on by the table.
+    /// Advances each victim by the table in docs/preemption-states.md.
     pub(super) fn want_victims(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.is_dirty |= self.preemption.due.take_if(|due| *due <= now).is_some();
         if !self.is_dirty || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
@@ -332,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// Notes when a saving victim is ready. Returns whether a claim still needs it.
+    /// Records when a checkpointing victim is ready to stop. Returns whether a claim still needs the victim.
     fn follow_saving(&self, now: Tick, key: Key, victim: &mut Victim) -> bool {
         let needs_it = |claim: &&Claim| {
             claim.victims.contains(&key)
@@ -349,7 +351,7 @@ impl Cluster {
         true
     }
 
-    /// Returns whether it is still a victim. `waits`: it is not to be stopped yet, even if it is ready.
+    /// Advances one victim, and returns whether it still is one. `waits`: do not stop it yet, even if it is ready.
     fn move_on(
         &mut self,
         now: Tick,
@@ -359,7 +361,7 @@ impl Cluster {
         out: &mut Vec<Action>,
     ) -> bool {
         if let (Stage::Saving, Some(since), false) = (victim.stage, victim.ready_since, waits) {
-            // The wait for others is no part of its grace.
+            // The wait for other victims does not count against this one's grace period.
             victim.grace_end = victim.grace_end.saturating_add(now - since);
             if since < now && now < victim.grace_end {
                 self.ask_to_save(self.attempts_of(key), victim.grace_end - now, out);
@@ -443,7 +445,7 @@ impl Cluster {
     fn on_victim_gone(&mut self, now: Tick, (id, subtask): Key, out: &mut Vec<Action>) {
         let Some(view) = self.job(id).filter(|_| !self.is_leaving(id)) else { return };
         if subtask.is_some() && view.wants().time_limit_ns.is_some() && view.cores_and_nodes().0 == 0 {
-            // Its time limit must not pass while it waits.
+            // The job's time limit must not run out while it waits.
             self.requeue_victim(now, id, out);
         } else if view
             .job()

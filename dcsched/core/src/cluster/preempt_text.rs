@@ -1,11 +1,11 @@
-//! Preemption in words, for both sides.
+//! Explanations of a preemption, for both the preempting job and its victims.
 
 use super::preempt::Stage;
 use super::standing::shown;
 use super::{Cluster, JobId};
 use std::collections::BTreeSet;
 
-/// The most jobs that a line names.
+/// The most jobs that one line of text lists.
 const NAMES_MAX: usize = 8;
 
 fn named(jobs: &BTreeSet<JobId>) -> String {
@@ -18,7 +18,7 @@ fn named(jobs: &BTreeSet<JobId>) -> String {
 }
 
 impl Cluster {
-    /// The reason of a job that waits for its victims.
+    /// The pending reason of a job that waits for its victims.
     pub(super) fn claim_text(&self, id: JobId) -> Option<String> {
         let claim = self.preemption.claim_of(id)?;
         let victims = self.preemption.victims.iter();
@@ -34,7 +34,7 @@ impl Cluster {
         ))
     }
 
-    /// Lines about a job as a victim, past, present or possible.
+    /// Describes past, current and possible preemptions of a job, in several lines.
     pub(super) fn explain_preemption(&self, id: JobId) -> String {
         let Some(view) = self.job(id) else { return String::new() };
         let mut text = String::new();

@@ -7,18 +7,18 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::stored::Stored;
 use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
 
-/// A shell that cannot execute a script's program has exited by then.
+/// A shell that cannot execute a script's program has exited within this time.
 const PROOF_NS: u64 = SECOND_NS;
-/// The statuses with which it exits.
+/// A shell's exit statuses for a program that it cannot execute.
 const NOT_EXECUTED: [Outcome; 2] = [Outcome::Exited(126), Outcome::Exited(127)];
 
-/// A job's durable past as a preemptor.
+/// Whether a job has preempted others, and whether it failed to start afterwards. Durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum PreemptorState {
     #[default]
     Unused,
     HasPreempted,
-    /// It has failed to start since: this subtask, or the whole job.
+    /// This subtask, or the whole job, failed to start after a preemption.
     Barred {
         subtask: Option<SubtaskId>,
     },
@@ -45,7 +45,8 @@ impl Cluster {
         matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
     }
 
-    /// Whether a job has preempted in vain and has started nowhere. It does not wait for busy nodes to fail there too.
+    /// Whether a job has preempted in vain and has started nowhere. Such a job does not wait for busy nodes to fail
+    /// there too.
     pub(super) fn has_preempted_in_vain(&self, id: JobId) -> bool {
         self.is_barred_from_preempting(id) && self.jobs.get(&id).is_some_and(|it| it.proven_from.is_none())
     }
@@ -68,7 +69,7 @@ impl Cluster {
         }
     }
 
-    /// An attempt has started, or was found running after a restart.
+    /// Records that an attempt has started, or was found running after a restart.
     pub(super) fn note_running(&mut self, now: Tick, id: JobId) {
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.proven_from.is_none()) else { return };
         live.proven_from = Some(now + PROOF_NS);
@@ -77,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// What has failed to start on one node starts on another, so the job was not at fault.
+    /// Lets a job preempt again: what failed to start on one node has started on another, so the job was not at fault.
     pub(super) fn lift_preemption_bar(&mut self, id: JobId, started: SubtaskId, out: &mut Vec<Action>) {
         let PreemptorState::Barred { subtask } = self.preemptor_state(id) else { return };
         // One rank says nothing of the other nodes of an MPI job.
@@ -88,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// An attempt has ended by itself, or has failed to start.
+    /// Bars a job from preempting if this attempt, which ended by itself, failed to start.
     pub(super) fn judge_start(
         &mut self,
         now: Tick,
@@ -105,7 +106,8 @@ impl Cluster {
         }
     }
 
-    /// A subtask has failed to start; `None`: a node has refused the whole job.
+    /// Bars a job that has preempted from preempting again. `subtask` failed to start; `None` if a node refused the
+    /// whole job.
     pub(super) fn bar_from_preempting(
         &mut self,
         id: JobId,
@@ -115,7 +117,7 @@ impl Cluster {
         let goes_on = self.job(id).is_some_and(|view| view.ended().is_none());
         if goes_on && self.preemptor_state(id) == PreemptorState::HasPreempted {
             self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
-            // Victims that are still saving are spared.
+            // Victims that are still checkpointing are spared.
             self.preemption.claims.retain(|claim| claim.rank.id != id);
             self.is_dirty = true;
         }

@@ -1,4 +1,4 @@
-//! A job's priority, and the order in which a pass visits waiting jobs.
+//! A job's multifactor priority, and the order in which a scheduling pass visits pending jobs.
 
 use super::history::scaled;
 use super::order::Line;
@@ -10,14 +10,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-/// A job counts as short up to this time, and less so with each of [`DOUBLINGS`] of it.
+/// A job counts as short up to this time, and less so with each of [`SIZE_DOUBLINGS`] of it.
 const SHORT_NS: u64 = 60 * SECOND_NS;
 const DOUBLINGS: u32 = 13;
-/// Only so many jobs of a line gain age, and a longer line counts as longer jobs. Otherwise a backlog of old or
-/// short jobs would outweigh its user's fair share.
+/// Only this many jobs of a subqueue gain age, and a longer subqueue counts as longer jobs. Otherwise a backlog of old
+/// or short jobs would outweigh its user's fair share.
 pub(super) const FRONT_JOBS: usize = 32;
 
-/// A job's place in the order: the smallest goes first.
+/// A pending job's sort key: the smallest is scheduled first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
     /// Queues that can be preempted come after those that preempt them.
@@ -26,7 +26,7 @@ pub(super) struct Rank {
     overdue_since: Tick,
     priority: Reverse<u64>,
     pub id: JobId,
-    /// The position of the line's queue among those that the job names.
+    /// The position of the subqueue's queue among those that the job names.
     preference: usize,
     pub line: usize,
 }
@@ -53,12 +53,12 @@ impl Terms {
     }
 }
 
-/// Merges the lines by the rank of their next jobs. The heads of visited lines may change meanwhile.
+/// Merges the subqueues by the priority of their next jobs. The heads of visited subqueues may change meanwhile.
 #[derive(Default)]
 pub(super) struct Walk {
     last_head: Option<Rank>,
     visited: BTreeSet<usize>,
-    /// The next job of each visited line that goes on.
+    /// The next job of each visited subqueue that the walk continues.
     followers: BTreeSet<Rank>,
 }
 
@@ -74,7 +74,7 @@ impl Walk {
         self.last_head
     }
 
-    /// Lets the line of a visited job go on.
+    /// Continues the walk with the next job in the subqueue of a visited job.
     pub fn follow(&mut self, cluster: &Cluster, visited: Rank) {
         let next = cluster.order.lines[visited.line].hungry.range(visited.id + 1..).next();
         self.followers.extend(next.and_then(|id| cluster.rank_in(*id, visited.line)));
@@ -97,7 +97,7 @@ impl Cluster {
         waited_ns.min(self.order.policy.age_max_ns)
     }
 
-    /// A job's length if it had its queue to itself.
+    /// A job's duration if it had its queue to itself.
     pub(super) fn best_length(&self, id: JobId, line: &Line) -> Length {
         self.length(id, Some(self.extent(line.queue).cores).filter(|cores| *cores > 0).unwrap_or(u64::MAX))
     }
@@ -130,10 +130,10 @@ impl Cluster {
         self.rank_in(id, self.order.members.get(&id)?.line)
     }
 
-    /// A job's rank in one of its lines. Among them only the term of the queue differs.
+    /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
     pub(super) fn rank_in(&self, id: JobId, at: usize) -> Option<Rank> {
         let (member, line) = (self.order.members.get(&id)?, &self.order.lines[at]);
-        // A head that can never run must not keep the rest of its line from becoming overdue.
+        // A head that can never run must not keep the rest of its subqueue from becoming overdue.
         let since = match line.hungry.first() == Some(&id) {
             true => line.head_since,
             false => {
@@ -150,7 +150,7 @@ impl Cluster {
         Some(Rank { tier, overdue_since, priority: Reverse(terms.sum()), id, preference, line: at })
     }
 
-    /// A job that wants cores and goes before this one.
+    /// A pending job that is scheduled before this one.
     pub(super) fn job_before(&self, id: JobId) -> Option<JobId> {
         let line = self.order.members.get(&id)?.line;
         let other = self.order.heads.iter().find(|head| head.line != line && head.id != id);

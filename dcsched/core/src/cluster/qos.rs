@@ -9,13 +9,13 @@ use dc_model::cluster::PolicyWants;
 pub struct Qos {
     pub name: String,
     pub users: Among<u32>,
-    /// Descendants of these accounts are admitted too.
+    /// Admitted accounts, including their descendants.
     pub accounts: Among<String>,
     pub queues: Among<String>,
     pub priority: u64,
     pub time_max_ns: Option<u64>,
     pub per_user: Limits,
-    /// For all its jobs together.
+    /// Limits for all jobs of the QOS together.
     pub limits: Limits,
 }
 

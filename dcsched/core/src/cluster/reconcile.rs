@@ -1,5 +1,5 @@
-//! Reconciliation when a node registers: attempts known to both sides go on; those the node does not know are
-//! given up and run again; those the scheduler does not want there are killed.
+//! Reconciliation when a node registers: attempts known to both sides continue; those the node does not know are
+//! abandoned and run again; those the scheduler does not want there are killed.
 
 use super::node::LiveNode;
 use super::start_failure::{UNSTARTED, given_up};
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const SIGKILL: u8 = 9;
 
 impl Cluster {
-    /// After replay: takes up all jobs, and waits for the nodes that were up for as long as a lease.
+    /// After replay: recovers all jobs, and waits up to a lease for the nodes that were up.
     pub(super) fn on_begin(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.has_begun = true;
         self.downtime.last_run.get_or_insert(now);
@@ -26,7 +26,7 @@ impl Cluster {
             let lease_ns = self.durable.lease_ns.max(self.config.lease_ns);
             self.leases.grant(now, id, lease_ns, &self.config);
         }
-        // A crash may have kept an allocation's cores without its beginning.
+        // A crash may have kept the records of an allocation's cores and lost that of its start.
         let torn = self.durable.allocations.iter().filter(|(_, it)| {
             it.began.is_none() && !it.is_freed && !it.holds.is_empty() && it.missing() == 0
         });
@@ -45,7 +45,7 @@ impl Cluster {
         }
     }
 
-    /// A node registers. It has not reported yet what it runs.
+    /// Handles a node's registration. The node has not yet listed what it runs.
     pub(super) fn on_registered(&mut self, now: Tick, registration: Registration, out: &mut Vec<Action>) {
         if self.twin(&registration, now).is_some() {
             return;
@@ -82,7 +82,7 @@ impl Cluster {
         }
         self.hold_again(id);
         self.tell_withdrawn(now, id, out);
-        // On disk before anything is launched there.
+        // The lease must be durable before anything is launched on the node.
         self.tell_lease(out);
         let home = registration.incarnation.home;
         let seen = self.durable.nodes.get(&id);
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Reconciles what a registering node has of one job.
+    /// Reconciles the attempts of one job that a registering node lists.
     pub(super) fn on_held(
         &mut self,
         now: Tick,
@@ -174,7 +174,7 @@ impl Cluster {
             self.step_job_all(now, id, ran, out);
         }
         if self.counting(id).is_some_and(|job| !job.spec().is_gang()) {
-            // A part for each rank, which then has exactly the devices that the rank uses.
+            // One node share for each rank, which then has exactly the devices that the rank uses.
             adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
             for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
                 self.adopt(now, id, node, uuid, rank.to_vec(), out);
@@ -193,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// Attempts that run there since before the restart get their cores again.
+    /// Gives cores again to attempts that have run on a node since before the scheduler's restart.
     fn adopt(
         &mut self,
         now: Tick,
@@ -263,7 +263,7 @@ impl Cluster {
         self.note_running(now, id);
     }
 
-    /// A node has reported all it has: attempts that it did not report do not run there.
+    /// Handles the end of a node's listing: attempts that it did not list do not run there.
     pub(super) fn on_settled(&mut self, now: Tick, node: NodeId, out: &mut Vec<Action>) {
         let Some(live) = self.nodes.get_mut(&node) else { return };
         let Some(link) = live.link.as_mut().filter(|link| !link.settled) else { return };
@@ -304,8 +304,8 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// Repeats the launch of a gang's ranks on a node that it has never reached. If the gang is being stopped, these
-    /// ranks end unstarted instead. Returns whether the launch was such a one.
+    /// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped,
+    /// these ranks end unstarted instead. Returns whether the launch was lost in this way.
     fn relaunch(
         &mut self,
         now: Tick,
@@ -332,7 +332,7 @@ impl Cluster {
             Some(nodes) => {
                 let parts =
                     if needs_cores { self.take_step_cores_again(now, id, node, &nodes) } else { Vec::new() };
-                // Other gangs than steps get no cores here, and begin anew. These ranks have written nothing.
+                // Gangs that are not steps get no cores here, and start anew. These ranks have written nothing.
                 let is_given_up = needs_cores && parts.is_empty();
                 let footprint = |(subtask, attempt)| JobEvent::Footprint {
                     subtask,
@@ -348,7 +348,8 @@ impl Cluster {
         true
     }
 
-    /// Should the node later know nothing of this attempt, then it has lost its files, and not just the launch.
+    /// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
+    /// not just the launch.
     pub(super) fn note_launch_arrived(&mut self, id: JobId, subtask: SubtaskId, attempt: Attempt) {
         let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else { return };
         if (view.is_script() || job.spec().is_gang()) && job.is_heard(subtask, attempt) {
@@ -362,13 +363,13 @@ impl Cluster {
         began.is_some_and(|began| last_contact.saturating_sub(began) > 2 * self.config.lease_ns)
     }
 
-    /// Whether an attempt that its node knows nothing of has never begun. A node keeps the job's directory
-    /// otherwise, unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
+    /// Whether an attempt that its node does not know has never started. A node keeps the job's directory otherwise,
+    /// unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
     fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
-        // Such a launch waits for the disk, and so for the record of the beginning.
+        // Such a launch waits for the disk, and so for the record of the job's start.
         let is_unsent = kept.wants.no_requeue && kept.began.is_none();
-        // Pauses move `began`, so then only the submission is known to precede every launch.
+        // Pauses shift the start time, so then only the submission is known to precede every launch.
         let first_launch = kept.began.filter(|_| kept.incidents().paused_until == 0);
         (is_unsent || booted <= first_launch.unwrap_or(kept.wants.ticket.submitted))
             && attempt.0 >= kept.incidents().attempt_min
@@ -388,7 +389,7 @@ impl Cluster {
             .collect()
     }
 
-    /// After a restart: this node has reported what it runs, or is lost.
+    /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.
     pub(super) fn account_for(&mut self, now: Tick, node: NodeId, out: &mut Vec<Action>) {
         self.expected.remove(&node);
         for id in self.uncertain.clone() {
@@ -396,8 +397,8 @@ impl Cluster {
         }
     }
 
-    /// Gives up a job's attempts that will never be reported: those of `node`, which has listed what it has
-    /// of this job, and all others once every node has.
+    /// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
+    /// job, and all others once every node has.
     pub(super) fn give_up_unknown(
         &mut self,
         now: Tick,
@@ -411,7 +412,7 @@ impl Cluster {
         }
         if self.expected.is_empty() && !self.nodes.values().any(owes) {
             self.uncertain.remove(&id);
-            // Licenses that it may have held can be given out again.
+            // Licenses that the job may have held are available again.
             self.is_dirty = true;
             self.step_job(now, id, JobEvent::GiveUpUnknown { node: None }, out);
         } else if node.is_some_and(|node| !self.nodes.get(&node).is_some_and(owes)) {
@@ -419,7 +420,7 @@ impl Cluster {
         }
     }
 
-    /// A node has reported the end of an attempt.
+    /// Removes a reported end from those that are outstanding on a node.
     pub(super) fn on_end_reported(
         &mut self,
         now: Tick,
@@ -433,7 +434,7 @@ impl Cluster {
         owed.remove(&attempt);
         if owed.is_empty() {
             live.outstanding.remove(&id);
-            // Until then, `on_settled` has yet to tell lost launches from lost runs.
+            // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
             let settled = live.is_settled().then_some(node);
             self.give_up_unknown(now, id, settled, out);
         }

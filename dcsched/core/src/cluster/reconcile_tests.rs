@@ -1,4 +1,5 @@
-//! Restarts and broken connections lose neither work nor orders, in whatever order nodes and starters report.
+//! Tests that restarts and broken connections lose neither work nor orders, in whatever order nodes and starters
+//! report.
 
 use super::*;
 

@@ -7,13 +7,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Shorter records gain nothing; longer ones are lists of subtasks, and would take long to rebuild.
+/// Sizes of job records that are stored as a delta. Shorter records gain nothing; longer ones are lists of subtasks,
+/// and would take long to rebuild.
 const SHARED_BYTES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
-/// Bases of one user that a new record is compared with.
+/// Maximum number of a user's base records that a new record is compared with.
 const BASES_MAX: usize = 16;
-/// So many equal bytes end a difference.
+/// This many equal bytes end a difference.
 const MATCH_BYTES: usize = 16;
-/// The longest single difference.
+/// Maximum length of a single difference between a job record and its base.
 const GAP_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Debug)]
@@ -58,14 +59,14 @@ impl Stored {
 
 const BAD_DELTA: DecodeError = DecodeError::Impossible("differences of a job record");
 
-/// The number of equal bytes at the start of both.
+/// The number of equal bytes at the start of both slices.
 fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let blocks = a.as_chunks::<MATCH_BYTES>().0.iter().zip(b.as_chunks::<MATCH_BYTES>().0);
     let at = blocks.take_while(|(a, b)| a == b).count() * MATCH_BYTES;
     at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
 }
 
-/// `None` if the two differ in more than a quarter, or in a long stretch.
+/// Encodes `record` as a delta from `base`. `None` if they differ in more than a quarter, or in a long stretch.
 fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
     let (mut w, mut rest, mut at) = (Writer::new(), record, 0);
     while !rest.is_empty() {
@@ -89,7 +90,7 @@ fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
     Some(w.bytes[..].into())
 }
 
-/// Each user's bases, the most recently used last.
+/// Each user's base records, the most recently used last.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bases(BTreeMap<u32, Vec<Arc<[u8]>>>);
 
@@ -113,7 +114,8 @@ impl Bases {
     }
 }
 
-/// Writes records into a snapshot. Bases are numbered in the order of their first use, which has their bytes.
+/// Returns a function that writes job records into a snapshot. Bases are numbered in the order of their first use,
+/// which carries their bytes.
 pub(super) fn encoder() -> impl FnMut(&mut Pieces, &Stored) {
     let mut numbers = BTreeMap::new();
     move |state, Stored { base, delta }| {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Reports that wait to be acknowledged.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Acks {
-    /// The record number that each waits for, rising; and the report.
+    /// Reports with the journal sequence number that each waits for, in rising order.
     waiting: VecDeque<(u64, NodeId, JobUuid, u64, u64)>,
     /// The last report of each starter of a gang whose first ranks have ended. The starters keep these ends
     /// for a scheduler that restarts before the last rank's end.
@@ -203,8 +203,8 @@ impl Cluster {
         }
     }
 
-    /// Tells a job how far its requests for memory can grow: to the largest node that it may use, or for a gang
-    /// to the smallest that it is on.
+    /// Sends a job the limit to which its memory requests can grow: the largest node that it may use, or for a gang the
+    /// smallest that it is on.
     fn tell_node_memory(&mut self, now: Tick, id: JobId, outcome: dc_model::Outcome, out: &mut Vec<Action>) {
         let Some(live) = self.jobs.get(&id) else { return };
         let Some(job) = live.job.as_ref().filter(|job| job.wants_node_memory(outcome)) else { return };
@@ -235,7 +235,7 @@ impl Cluster {
         }
     }
 
-    /// The journal is durable up to this number.
+    /// Handles a completed journal sync: answers requests and acknowledges reports up to this sequence number.
     pub(super) fn on_durable(&mut self, now: Tick, seq: u64, out: &mut Vec<Action>) {
         self.durable_seq = self.durable_seq.max(seq);
         if let Some((_, since)) = self.syncing.take_if(|(last, _)| *last <= seq) {

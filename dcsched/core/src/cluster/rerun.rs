@@ -1,4 +1,5 @@
-//! Jobs that are not run again over their files (`job/rerun.rs`): what the cluster tells them, and how they end.
+//! Jobs that are not rerun because they would overwrite their files (see the job's `rerun` module): what the cluster
+//! sends them, and how they end.
 
 use super::durable::Kept;
 use super::{Action, Cluster, JobId};
@@ -9,7 +10,7 @@ use dc_model::wire::FileFootprint;
 use dc_model::{Outcome, Tick};
 
 impl Kept {
-    /// Whether the job was preempted since it last began.
+    /// Whether the job was preempted since it last started.
     pub(super) fn is_run_preempted(&self) -> bool {
         let preemptions = &self.incidents().preemptions;
         preemptions.count > 0 && self.began.is_some_and(|began| began <= preemptions.at)
@@ -23,7 +24,7 @@ impl Cluster {
         self.job(id).and_then(|view| view.job()).is_some_and(|job| job.protects_files())
     }
 
-    /// Only a kernel that uses dc reports progress.
+    /// Notifies a job that its kernel uses dc, which is known because it reports progress.
     pub(super) fn note_use_of_dc(
         &mut self,
         now: Tick,
@@ -48,7 +49,7 @@ impl Cluster {
         Some((self.name_of(entry.node), entry.last?))
     }
 
-    /// The job for which this one was stopped, if it ends by that.
+    /// The job that preempted this one, if this one ends because of that.
     pub(super) fn fatal_preemptor(&self, id: JobId) -> Option<JobId> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.is_run_preempted())?;
         self.refused_attempt(id).map(|_| kept.incidents().preemptions.by)

@@ -1,5 +1,6 @@
-//! Reservations that an operator has made: nodes that only jobs which name them may use for some time. To all other
-//! jobs a reservation is a [`super::Maintenance`]. `keep.rs` has the reservations that a pass makes for backfill.
+//! Reservations that an operator has made: nodes that for some time only jobs which name the reservation may use. To
+//! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
+//! makes.
 
 use super::policy::{Among, Calendar, Policy};
 use super::{Action, Cluster, JobId};
@@ -12,7 +13,7 @@ pub struct Reserved {
     pub name: String,
     pub nodes: Among<String>,
     pub users: Among<u32>,
-    /// Descendants of these accounts are admitted too.
+    /// Admitted accounts, including their descendants.
     pub accounts: Among<String>,
 }
 

@@ -8,22 +8,23 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
 use dc_model::job::RunInputs;
 
-/// A command gets a job's record and state in one message; a longer record would lose its lists on the way.
+/// A client gets a job's record and state in one message; a longer record would lose its lists on the way.
 const BYTES_MAX: usize = 14 << 20;
 
 impl Kept {
-    /// Not a script with an allocation, and not a job that goes on from a directory of its own.
+    /// Whether the job is of a resumable kind: not a script with an allocation, and not a job that continues from its
+    /// own directory.
     fn may_resume(&self) -> bool {
         self.wants.holds.is_none()
             && RunInputs::decode(&self.wants.inputs).is_ok_and(|inputs| inputs.directory.is_empty())
     }
 
-    /// Whether nodes keep its directories after its end.
+    /// Whether nodes keep the job's directories after its end.
     pub fn keeps_files(&self) -> bool {
         self.wants.keep || self.wants.waits.awaits_resume
     }
 
-    /// Whether an ended job has left anything to go on from.
+    /// Whether an ended job has left anything to resume from.
     pub fn is_resumable(&self, past: &Past) -> bool {
         let has_done = || {
             past.durable().is_ok_and(|state| {
@@ -38,7 +39,7 @@ impl Kept {
 }
 
 impl Cluster {
-    /// A job is about to end early: has its files kept, if it may have any.
+    /// Records that the files of a job that is about to end early are kept, if it may have any.
     pub(super) fn keep_files(&mut self, id: JobId, out: &mut Vec<Action>) {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
         let mut entries = live.job.iter().flat_map(|job| &job.durable().entries);
@@ -50,8 +51,8 @@ impl Cluster {
         }
     }
 
-    /// A resumed job begins: gives it starters on the nodes of its earlier runs. Only a starter can read another
-    /// user's checkpoints for the node that needs them.
+    /// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
+    /// checkpoints for the node that needs them.
     pub(super) fn open_earlier_nodes(&mut self, id: JobId, out: &mut Vec<Action>) {
         let before = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.spec().before.clone());
         for node in before.iter().flat_map(|before| before.nodes.iter().copied()) {
@@ -67,7 +68,8 @@ impl Cluster {
         state.map(|state| state.nodes).unwrap_or_default()
     }
 
-    /// A job is about to be forgotten. A node that is away removes its files when it registers.
+    /// Removes the kept files of a job that is about to be forgotten. A disconnected node removes its files when it
+    /// registers.
     pub(super) fn remove_kept_files(&self, id: JobId, out: &mut Vec<Action>) {
         if let Some(kept) = self.durable.jobs.get(&id).filter(|kept| kept.keeps_files() && !kept.wants.keep) {
             let nodes = self.nodes_with_files(id).into_iter();

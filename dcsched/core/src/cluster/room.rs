@@ -6,22 +6,22 @@ use crate::job::Appetite;
 use dc_model::cluster::NodeWants;
 use std::cmp::Reverse;
 
-/// Free cores, speed, number: those with the most free cores first, then the fastest.
+/// Sort key of a node with free cores: most free cores first, then the fastest, then by node number.
 pub(super) type Room = (Reverse<u32>, Reverse<u32>, NodeId);
 
 /// How many nodes a job is offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Offer {
-    /// Enough for what it can use.
+    /// Enough nodes for the job's demand.
     Enough,
-    /// All that it may use.
+    /// All nodes that the job may use.
     All,
-    /// The one with the fewest free cores that is large enough.
+    /// The node with the fewest free cores that is large enough.
     Tightest,
 }
 
 impl Cluster {
-    /// Updates a node's entry: its free cores may have changed.
+    /// Updates a node's entry among the free nodes, after its free cores may have changed.
     pub(super) fn note_room(&mut self, id: NodeId) {
         let is_usable = self.is_usable(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
@@ -37,7 +37,7 @@ impl Cluster {
         self.rooms.extend(room);
     }
 
-    /// Nodes that have cores for a job, in the order of [`Room`]. `looks`: how many more nodes may be
+    /// Nodes that have cores for a job, in the order of [`FreeNodeKey`]. `scan_budget`: how many more nodes may be
     /// examined.
     pub(super) fn offered(
         &self,
@@ -76,7 +76,8 @@ impl Cluster {
         nodes
     }
 
-    /// Nodes with room among those that are asked for by name or are the allocation's; `None`: no such limit.
+    /// The free nodes among those that the job names or its allocation holds; `None` if the job has no such
+    /// restriction.
     fn named(&self, id: JobId, wants: &NodeWants) -> Option<Vec<Room>> {
         if let Some(allocation) = self.allocation_of(id) {
             let cores = self.pools(id, allocation);

@@ -26,7 +26,7 @@ impl Cluster {
         }
     }
 
-    /// Takes back the given-up attempts whose ends a node announces, unless a later attempt was launched.
+    /// Reinstates the abandoned attempts whose ends a node announces, unless a later attempt was launched.
     pub(super) fn reinstate(
         &mut self,
         now: Tick,
@@ -37,7 +37,7 @@ impl Cluster {
     ) {
         let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
         let is_latest = |held: &&Held| {
-            // Without an interruption, its launch was lost in a crash of the scheduler.
+            // Without a recorded interruption, the attempt's launch record was lost in a crash of the scheduler.
             held.ended
                 && view
                     .interruption(held.subtask)
@@ -94,7 +94,7 @@ impl Cluster {
         is_unfit && !self.is_moving_placeholder(id)
     }
 
-    /// Whether a node that a script holds is away. A script starts on all its nodes or not at all.
+    /// Whether a node that a script holds is not ready. A script starts on all its nodes or not at all.
     pub(super) fn awaits_held_nodes(&self, id: JobId) -> bool {
         self.holds(id).is_some_and(|holds| !holds.keys().all(|node| self.is_ready(*node)))
             && !self.is_moving_placeholder(id)

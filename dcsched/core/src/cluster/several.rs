@@ -1,5 +1,5 @@
-//! Jobs that name several queues. Such a job stands in a line of each until it gets cores. Its ticket then names the
-//! queue that gave them, and it belongs to that one alone until it is requeued.
+//! Jobs that name several queues. Such a job is pending in a subqueue of each until it gets cores. Its scheduling info
+//! then names the queue that gave them, and it belongs to that one alone until it is requeued.
 
 use super::gate::Gate;
 use super::predict::time_limit_ns;
@@ -7,7 +7,7 @@ use super::{Action, Cluster, JobId, Submission};
 use dc_model::Tick;
 use dc_model::cluster::{Change, ClusterRecord, PolicyWants, Ticket, Wants};
 
-/// Changes a job's policy.
+/// Changes the policy part of a job's resource request.
 pub(super) fn edit(wants: &mut Wants, change: impl FnOnce(&mut PolicyWants)) {
     let mut policy = wants.policy().clone();
     change(&mut policy);
@@ -17,8 +17,8 @@ pub(super) fn edit(wants: &mut Wants, change: impl FnOnce(&mut PolicyWants)) {
 }
 
 impl Cluster {
-    /// Leaves a job those of its queues that pass `check`, and names the first in its ticket. The error is that of
-    /// the first queue if none passes.
+    /// Reduces a job's queues to those that pass `check`, and names the first in its scheduling info. If none passes,
+    /// returns the first queue's error.
     pub(super) fn narrow_queues(
         &mut self,
         job: &mut Submission,
@@ -64,7 +64,7 @@ impl Cluster {
         })
     }
 
-    /// The queues of an undecided job that admit it, in its order.
+    /// The queues that admit a multi-queue job that has not started, in the job's order.
     pub(super) fn open_queues(&self, id: JobId) -> Vec<usize> {
         let Some(kept) = self.durable.jobs.get(&id).filter(|_| self.is_undecided(id)) else {
             return Vec::new();
@@ -73,7 +73,7 @@ impl Cluster {
         names.filter_map(|name| self.order.policy.queue(name)).collect()
     }
 
-    /// A job's queue; all of them, with commas between, until it has started in one.
+    /// A job's queue name; all its queues, separated by commas, until it has started in one.
     #[must_use]
     pub fn queue_label(&self, id: JobId) -> String {
         let Some(kept) = self.durable.jobs.get(&id) else { return String::new() };
@@ -84,7 +84,7 @@ impl Cluster {
         }
     }
 
-    /// Journals the queue in which an undecided job has just got cores.
+    /// Journals the queue in which a multi-queue job has just got cores.
     pub(super) fn decide_queue(&mut self, now: Tick, gate: &Gate, out: &mut Vec<Action>) {
         let (id, policy) = (gate.rank.id, &self.order.policy);
         let Some(wants) = self.durable.jobs.get(&id).map(|kept| &kept.wants) else { return };

@@ -11,21 +11,21 @@ use std::ops::Range;
 const MS_NS: u128 = 1_000_000;
 pub(super) const HOUR_MS: u64 = 3_600_000;
 
-/// A user in an account.
+/// A user in an account, with the usage that is charged to the pair.
 #[derive(Default, Debug)]
 pub(super) struct Payer {
     pub uid: u32,
     pub account: usize,
     pub load: Load,
-    /// As the journal has it.
+    /// Usage as last journalled.
     saved: Consumed,
-    /// Core-ns beyond `saved`, up to `since`.
+    /// Core-ns used beyond `saved_usage`, up to `since`.
     unsaved_ns: u128,
-    /// The same for GPUs: ms in all as the journal has them, and ns beyond that.
+    /// GPU usage: total ms as last journalled, and ns beyond that.
     saved_gpu_ms: u64,
     unsaved_gpu_ns: u128,
     since: Tick,
-    /// [`super::Policy::gpu_cores`].
+    /// Copy of `SchedulingPolicy::cores_per_gpu`.
     gpu_cores: u64,
     /// The fair-share factor, in thousandths.
     pub fair: u64,
@@ -40,7 +40,7 @@ impl Payer {
         self.unsaved_gpu_ns + u128::from(self.load.gpus) * u128::from(now.saturating_sub(self.since))
     }
 
-    /// GPU-milliseconds in all.
+    /// Total GPU usage of the association, in ms.
     pub fn gpu_ms(&self, now: Tick) -> u64 {
         self.saved_gpu_ms.saturating_add((self.unsaved_gpu_ns(now) / MS_NS) as u64)
     }
@@ -76,7 +76,7 @@ fn decayed(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
 }
 
 impl Order {
-    /// Finds or creates a payer.
+    /// Finds or creates an association, and returns its index.
     pub(super) fn payer(&mut self, account: usize, uid: u32) -> usize {
         *self.payer_index.entry((account, uid)).or_insert_with(|| {
             self.refreshed = None;
@@ -85,8 +85,8 @@ impl Order {
         })
     }
 
-    /// Sorts payers by recent usage per share, from the top of the account tree down. A payer's factor is
-    /// the fraction of other payers with jobs that are not before it.
+    /// Sorts associations by recent usage per share, from the top of the account tree down. An association's factor is
+    /// the fraction of other associations with jobs that are not before it.
     pub(super) fn compute_shares(&mut self) {
         let policy = &self.policy;
         self.used = vec![(0, 0); policy.accounts.len()];
@@ -118,7 +118,7 @@ impl Order {
         }
     }
 
-    /// The exhausted budget that stops a line, in words.
+    /// The exhausted budget that blocks a subqueue, in words.
     pub(super) fn budget_met(&self, line: &Line) -> Option<String> {
         self.policy.lineage(self.payers[line.payer].account).find_map(|at| {
             let (account, used_ms) = (&self.policy.accounts[at], self.used.get(at)?.1);
@@ -142,21 +142,21 @@ impl Cluster {
         }
     }
 
-    /// Journals a payer's usage, once it has grown by a core-second.
+    /// Journals an association's usage, once it has grown by a core-second.
     pub(super) fn save_usage(&mut self, payer: usize, out: &mut Vec<Action>) {
         if self.order.payers[payer].unsaved_ns(self.order.now) >= u128::from(SECOND_NS) && self.has_space {
             self.charge(payer, [0, 0], out);
         }
     }
 
-    /// What a job's payer is being charged for.
+    /// The load that a job's association is being charged for.
     pub(super) fn charged_load(&self, id: super::JobId) -> Load {
         self.order.members.get(&id).map_or_else(Load::default, |member| member.load)
     }
 
     /// Takes back the charge for this load of a job during this time.
     pub(super) fn refund(&mut self, id: super::JobId, load: Load, time: Range<Tick>, out: &mut Vec<Action>) {
-        // Cores are charged from the time at which this run of the scheduler gave them.
+        // Cores are charged from the time at which this scheduler process assigned them.
         let given = self.jobs.get(&id).and_then(|live| live.began);
         let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
         if let Some(member) = self.order.members.get(&id).filter(|_| ns > 0 && load.cores > 0) {

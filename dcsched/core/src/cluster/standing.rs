@@ -1,5 +1,4 @@
-//! The order as people see it: a job's priority and the rule that holds it back, and the lists of queues and
-//! shares.
+//! Scheduling status for users: a job's priority and the rule that blocks it, and the lists of queues and fair shares.
 
 use super::limits::Scope;
 use super::order::Line;
@@ -10,10 +9,10 @@ use super::{Cluster, JobId, NodeId};
 use dc_model::cluster::{QosRow, QueueRow, ShareRow, Site};
 use dc_model::{Tick, TimeSpec};
 
-/// The most nodes of a reservation that are named.
+/// The most nodes of a reservation that are listed by name.
 const NAMES_MAX: usize = 8;
 
-/// A duration, in whole seconds.
+/// A duration for display, rounded up to whole seconds.
 pub(super) fn shown(ns: u64) -> TimeSpec {
     TimeSpec { ms: ns.div_ceil(SECOND_NS) * 1000 }
 }
@@ -21,7 +20,7 @@ pub(super) fn shown(ns: u64) -> TimeSpec {
 /// A rule of dc.toml that keeps a job from getting cores.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Barrier {
-    /// The closest of Slurm's reasons.
+    /// The closest of Slurm's reason codes.
     pub code: &'static str,
     pub text: String,
 }
@@ -31,7 +30,8 @@ impl Cluster {
         shown(at.saturating_sub(self.order.now))
     }
 
-    /// The rule of dc.toml that keeps a job from getting cores; of its first queue, if all its queues have one.
+    /// The rule of dc.toml that keeps a job from getting cores. For a multi-queue job that of its first queue, if all
+    /// its queues have one.
     #[must_use]
     pub fn barrier(&self, id: JobId) -> Option<Barrier> {
         let mut of_lines = self.order.lines_of(id).map(|line| self.barrier_in(id, line));
@@ -40,7 +40,7 @@ impl Cluster {
         first.or_else(|| Some(Barrier { code: "Licenses", text: self.license_met(id)? }))
     }
 
-    /// [`Cluster::barrier`] in words, or a maintenance or reservation that keeps a job from free nodes.
+    /// [`Cluster::blocking_rule`] in words, or a maintenance or reservation that keeps a job from free nodes.
     pub(super) fn rule_met(&self, id: JobId) -> Option<String> {
         self.order.line_of(id).filter(|line| line.hungry.contains(&id))?;
         self.barrier(id).map(|barrier| barrier.text).or_else(|| {
@@ -80,7 +80,7 @@ impl Cluster {
         Some(Barrier { code, text })
     }
 
-    /// A job's reservation, as an addition to its reason.
+    /// A job's backfill reservation, as a suffix for its pending reason.
     pub(super) fn reservation_text(&self, id: JobId) -> Option<String> {
         let it = self.order.reservations.iter().find(|it| it.by == id)?;
         let nodes = match it.nodes.len() {
@@ -92,7 +92,7 @@ impl Cluster {
         Some(format!("; {nodes} kept for it{start}"))
     }
 
-    /// Lines about a job's queue, priority and predicted time.
+    /// Describes a job's queue, priority and predicted time, in several lines.
     pub(super) fn explain_order(&self, id: JobId) -> Option<String> {
         let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
         let terms @ Terms { age, size, share, queue, qos, boost } = self.terms(id)?;
@@ -155,7 +155,7 @@ impl Cluster {
         })
     }
 
-    /// Lines about a node's reservations.
+    /// Describes a node's maintenances and reservations, in several lines.
     pub(super) fn explain_reserved(&self, node: NodeId) -> String {
         let planned = self.maintenance_of(node).map(|text| text + "\n");
         let kept = self.order.reservations.iter().filter(|it| it.nodes.contains_key(&node));
@@ -211,7 +211,8 @@ impl Cluster {
         self.order.load_of(Scope::Reservation(reservation)).jobs
     }
 
-    /// All but the reservations: the core knows no dates and no names of users.
+    /// The site's features, QOS, licenses and GPU usage. Reservations are left empty: the core knows no dates and no
+    /// user names.
     #[must_use]
     pub fn site(&self) -> Site {
         let (order, policy) = (&self.order, &self.order.policy);

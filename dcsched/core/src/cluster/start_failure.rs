@@ -6,7 +6,7 @@ use super::{Action, Cluster, JobId, NodeId};
 use crate::job::Event as JobEvent;
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
 
-/// After failing on so many nodes, the job is taken to be at fault.
+/// After failing to start on this many nodes, the job is taken to be at fault.
 const NODES_TRIED_MAX: usize = 8;
 const USERS_TO_DRAIN: usize = 2;
 /// How long a failure counts against a node.
@@ -14,10 +14,10 @@ const BLAME_NS: u64 = 3_600_000_000_000;
 /// Keeps the reason of a drain within its record.
 const WHY_CHARS_MAX: usize = 200;
 
-/// Stands for an attempt that was ordered and never executed.
+/// The outcome of an attempt that was ordered and never executed.
 pub(super) const UNSTARTED: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
 
-/// The end of an attempt that does not count as a failure.
+/// The end event for an abandoned attempt, which does not count as a failure.
 pub(super) fn given_up((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome) -> JobEvent {
     JobEvent::Ended {
         subtask,
@@ -77,7 +77,8 @@ impl Cluster {
         }
     }
 
-    /// An attempt has failed to start. Returns whether it waits for another node; else the failure counts.
+    /// Handles an attempt that failed to start. Returns whether it waits for another node; otherwise the failure
+    /// counts.
     pub(super) fn retry_elsewhere(
         &mut self,
         now: Tick,
@@ -89,7 +90,7 @@ impl Cluster {
     ) -> bool {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return false };
         let Outcome::NotLaunched { stage, .. } = outcome else { return false };
-        // A shortage of processes or descriptors passes, and other jobs than scripts have restarts for it.
+        // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
         let is_passing = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !self.is_script(id);
         if is_passing
             || kept.wants.step.is_some()
@@ -126,7 +127,7 @@ impl Cluster {
         false
     }
 
-    /// The job starts nowhere, so its other subtasks may use these nodes again.
+    /// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.
     fn acquit_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_at_fault = true;
@@ -137,7 +138,7 @@ impl Cluster {
         self.is_dirty = true;
     }
 
-    /// A subtask has started: the nodes on which it has failed are to blame.
+    /// Blames the nodes on which a subtask has failed, now that it has started elsewhere.
     pub(super) fn note_started(
         &mut self,
         now: Tick,
@@ -172,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// A node cannot open a job: it is not asked again until its dcd restarts or it is resumed.
+    /// Handles a node's refusal of a job. The node is not asked again until its dcd restarts or it is resumed.
     pub(super) fn on_cannot_open(
         &mut self,
         now: Tick,

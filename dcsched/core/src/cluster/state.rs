@@ -1,4 +1,4 @@
-//! The durable state of a cluster as bytes, for snapshots; and as text, in the order of its numbers, for tests.
+//! The durable state of a cluster as bytes, for snapshots, and as text ordered by job and node number, for tests.
 
 use super::durable::{Allocation, Durable, Kept, Over, Replayed, Seen};
 use super::job::{LiveJob, State};
@@ -12,13 +12,13 @@ use dc_model::{Pieces, Tick, layout};
 use std::fmt::Write as _;
 
 const VERSION: u16 = 3;
-/// Without restores, incidents and shared bytes of job records.
+/// Snapshot format without restores, incidents and shared bytes of job records.
 const VERSION_2: u16 = 2;
-/// The first release's: without points in time, reasons of ends, and allocations.
+/// Snapshot format of the first release: without timestamps, end reasons and allocations.
 const VERSION_1: u16 = 1;
 
 impl Cluster {
-    /// The state after all records up to [`Cluster::seq`]. Large job records are shared and not copied.
+    /// Encodes the state after all records up to [`Cluster::last_seq`]. Large job records are shared and not copied.
     #[must_use]
     pub fn state(&self) -> Pieces {
         let mut state = Pieces::new();
@@ -64,7 +64,7 @@ impl Cluster {
         state
     }
 
-    /// Reads a state; the records after it follow by [`Cluster::replay`]. `spec` decodes a submitted job.
+    /// Decodes a snapshot. Apply later records with [`Cluster::replay`]. `spec` decodes a submitted job.
     ///
     /// # Errors
     /// When the bytes are invalid or of another version, or a job's record and its state do not match.
@@ -146,7 +146,7 @@ impl Cluster {
         Ok(Self::with(config, durable))
     }
 
-    /// The durable state as text: what tests compare.
+    /// The durable state as text, for comparison in tests.
     #[must_use]
     pub fn projection(&self) -> String {
         let mut text = format!(
@@ -219,7 +219,7 @@ layout!(Stored: Seen, 9,
     if bits > 7 { Err(DecodeError::Impossible("node")) } else { Ok(seen) }
 });
 
-/// When a job began and ended, and why.
+/// Writes when a job started and ended, and why.
 fn put_times(w: &mut Writer, kept: &Kept) {
     let state = kept.over.as_ref().and_then(|over| over.state);
     w.u8(u8::from(kept.began.is_some())

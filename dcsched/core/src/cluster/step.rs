@@ -12,13 +12,13 @@ use dc_model::{Bind, Counts, Device, Record, StopReason, SubtaskId, Tick, hostli
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The cores of a task are given to others at its end, so its steps get no grace period.
+/// The cores of a task go to other jobs at its end, so its steps get no grace period.
 const KILLED: StopReason = StopReason::Signal(9);
 const NO_ROOM: &str = "Requested node configuration is not available";
 
-/// A script, and the index of its task.
+/// A script's job, and the index of its task if it is an array.
 pub(super) type Script = (JobId, Option<u32>);
-/// A script, and the step if the pools are its own.
+/// Key of a step's core pools: the script, and the step if the pools are its own.
 type PoolsKey = (Script, Option<JobId>);
 
 #[derive(Default, Debug)]
@@ -75,7 +75,7 @@ impl Share {
         slurm::tasks_of_nodes(&runs).into_iter().map(share).collect()
     }
 
-    /// The cores that it takes of a pool, if they and its devices are free.
+    /// The number of cores that the share takes from a pool, if they and its devices are free.
     fn cores_in(&self, pool: &Cores, may_overcommit: bool) -> Option<u32> {
         let cores = if may_overcommit { self.cores.min(pool.all_carved()) } else { self.cores };
         let (devices, times) = &self.devices;
@@ -84,7 +84,7 @@ impl Share {
     }
 }
 
-/// The first of these pools that have room for the shares, one after another, with the cores to take of each.
+/// The first of these pools that fit the shares, one after another, with the cores to take from each.
 fn choose<'a>(
     shares: &[Share],
     may_overcommit: bool,
@@ -124,7 +124,8 @@ impl Cluster {
         Some(&job.running(subtask_of(job, task)?)?.placement)
     }
 
-    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a passing reason.
+    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a transient
+    /// reason.
     #[must_use]
     pub fn must_step_wait(&self, wants: &Wants) -> bool {
         let step = wants.allocation.zip(wants.step.as_ref());
@@ -195,7 +196,7 @@ impl Cluster {
         let own = self.nodes_of_script(id, at.node);
         let is_own = |name: &String| own.iter().any(|(node, _)| self.name_of(*node) == name);
         let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node);
-        // The script's variables still name a lost node. `serve_step` decides if the step can do without it.
+        // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !wants.nodes.only.iter().all(is_own);
         wants.nodes.only.retain(|name| names_lost_node || is_own(name));
         let idle: Vec<_> = self.idle_pools(id, wants, &step).collect();
@@ -244,7 +245,7 @@ impl Cluster {
         })
     }
 
-    /// Set for a step that does not use the pools of an allocation.
+    /// The key of a step's own core pools; `None` if the job uses the pools of its allocation.
     pub(super) fn pools_key(&self, id: JobId) -> Option<PoolsKey> {
         if self.steps.open.is_empty() {
             return None;
@@ -259,7 +260,7 @@ impl Cluster {
         steps.any(|(_, id)| self.pools_key(*id).is_some())
     }
 
-    /// Makes such a step's pools on the nodes that have registered.
+    /// Creates a step's own core pools on the nodes that have registered.
     pub(super) fn open_pools(&mut self, id: JobId) {
         let (Some(key), Some(((script, _), wants, step))) = (self.pools_key(id), self.step_wants(id)) else {
             return;
@@ -303,7 +304,7 @@ impl Cluster {
             if left.len() >= shares.len() && (is_checked || may_fit()) {
                 return Served::Waits;
             }
-            // A forgotten node has no number.
+            // A forgotten node has no number, so 0 stands for it.
             let lost = self.named_nodes(wants).find(|node| !left.contains(node)).unwrap_or(0);
             self.fail_waiting_step(now, id, (!is_whole).then_some(lost), out);
             return Served::Some;
@@ -325,7 +326,8 @@ impl Cluster {
         self.stop_job(now, id, StopReason::Error, why.to_owned(), out);
     }
 
-    /// After a restart of the scheduler: the parts for a step's tasks on one node. `nodes`: the node of each task.
+    /// Takes the node shares for a step's tasks on one node again, after a restart of the scheduler. `nodes`: the node
+    /// of each task.
     pub(super) fn take_step_cores_again(
         &mut self,
         now: Tick,
@@ -345,7 +347,7 @@ impl Cluster {
         })
     }
 
-    /// Takes the cores of a step's shares. `chosen` gives the node and the number of cores of the share at an index.
+    /// Takes the cores of a step's shares. `chosen` returns the node and the number of cores of the share at an index.
     fn take_step_cores(
         &mut self,
         now: Tick,
@@ -358,7 +360,7 @@ impl Cluster {
             slurm::runs(shares.iter().map(|share| share.tasks).sum(), wants.nodes.nodes_min, step.plane);
         let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
         let (mut events, mut served) = (Vec::new(), BTreeSet::new());
-        // Ranks are seated in the order of the parts, so each run of tasks is a part.
+        // Ranks get their slots in the order of the node shares, so each run of tasks is one node share.
         for (at, tasks) in runs {
             let Some(((node, all), share)) = chosen(at as usize).zip(shares.get(at as usize)) else {
                 continue;
@@ -411,7 +413,7 @@ impl Cluster {
         }
     }
 
-    /// A job has ended: a step, or a script whose steps end with it.
+    /// Cleans up after an ended job: a step, or a script whose steps end with it.
     pub(super) fn leave_script(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         if let Some((script, ..)) = self.step_wants(id) {
             self.steps.open.remove(&(script, id));
@@ -461,7 +463,7 @@ impl Cluster {
     }
 }
 
-/// Cores for an overlapping step: successive steps begin at different ones.
+/// Picks cores for an overlapping step. Successive steps start at different cores.
 fn in_turn(pool: &Cores, count: u32, turn: u32) -> Vec<u32> {
     let mut free = pool.pick(pool.free());
     let first = turn as usize * count as usize % free.len();

@@ -32,7 +32,8 @@ impl DeferredEnds {
 }
 
 impl Cluster {
-    /// A step has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped for that.
+    /// Handles a step that has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped
+    /// for that.
     pub(super) fn interrupt_script(&mut self, step: JobId, node: NodeId, out: &mut Vec<Action>) -> bool {
         let Some(((id, task), ..)) = self.step_wants(step) else { return false };
         if self.is_leaving(id) && self.requeues_script(step) {
@@ -90,7 +91,7 @@ impl Cluster {
         lost.any(|(subtask, _)| self.steps.of_run((id, array.index(*subtask))).next().is_some())
     }
 
-    /// The last step of a script or task has ended. An array may have waited for that.
+    /// Lets an array rerun a lost task, after the last step of a script or task has ended.
     pub(super) fn allow_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let kept = self.durable.jobs.get(&id);
         if kept.is_some_and(|kept| !kept.incidents().interruptions.is_empty()) && self.is_array(id) {
@@ -144,7 +145,7 @@ impl Cluster {
         self.steps.of_run((script, task)).filter(is_uncertain).collect()
     }
 
-    /// Puts the end of a script aside, and stops its steps, if these may turn out to be lost. Returns whether it did.
+    /// Defers the end of a script and stops its steps, if these may turn out to be lost. Returns whether it did.
     pub(super) fn defer_end(
         &mut self,
         now: Tick,

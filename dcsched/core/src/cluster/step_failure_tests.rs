@@ -1,4 +1,4 @@
-//! Scripts whose srun steps lose a node.
+//! Tests of scripts whose srun steps lose a node.
 
 use super::{SECOND, World, script, spec};
 use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
@@ -16,7 +16,7 @@ impl World {
         self.cluster.job_by_uuid(JobUuid(key)).unwrap()
     }
 
-    /// Submits an srun of `tasks` on `count` of these nodes. It is detached, and so needs no command.
+    /// Submits an srun of `tasks` on `count` of these nodes. The step is detached, and so needs no client.
     fn submit_step(
         &mut self,
         script: JobId,

@@ -1,5 +1,5 @@
-//! The counted resources of a pool of cores. Devices are given out together with cores, and become free when
-//! the last of those cores is given back.
+//! The counted resources of a core pool. Devices are assigned together with cores, and become free when the last of
+//! those cores is released.
 
 use dc_model::Device;
 
@@ -7,7 +7,7 @@ use dc_model::Device;
 pub(super) struct Stock {
     pub all: Vec<Device>,
     pub free: Vec<Device>,
-    /// Cores, and the devices that go with them.
+    /// Groups of cores, each with the devices that are assigned with it.
     ties: Vec<(Vec<u32>, Vec<Device>)>,
 }
 
@@ -16,7 +16,7 @@ impl Stock {
         Self { free: all.clone(), all, ties: Vec::new() }
     }
 
-    /// The node has reported its devices anew.
+    /// Replaces the device list with the one that the node has reported.
     pub fn set_all(&mut self, all: &[Device]) {
         self.all = all.to_vec();
         self.count_free();

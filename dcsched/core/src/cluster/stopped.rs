@@ -1,4 +1,4 @@
-//! Which ends count as stops. A node says whether it had signalled an attempt before it ended; if it had not, the
+//! Which ends count as stops. A node reports whether it had signalled an attempt before the attempt ended; if not, the
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
 //! learned of its stop from the scheduler. docs/preemption-states.md has the table.
 
@@ -43,7 +43,7 @@ impl StopNotes {
 }
 
 impl Cluster {
-    /// From here on any end of a script's running attempt counts as a stop. `None`: of all its tasks.
+    /// Records that any later end of a script's running attempt counts as a stop. `only`: one task, or `None` for all.
     pub(super) fn note_stop_known(&mut self, id: JobId, only: Option<SubtaskId>, out: &mut Vec<Action>) {
         let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
         let Some(job) = view.job() else { return };
@@ -76,8 +76,8 @@ impl Cluster {
         Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
     }
 
-    /// A step of this user was stopped or refused. If its script is being stopped, the script goes on without the
-    /// step's work, and may end before its own signal arrives.
+    /// Records that a step of this user was stopped or refused. If its script is being stopped, the script continues
+    /// without the step's work, and may end before its own signal arrives.
     pub(super) fn note_step_denied(&mut self, uid: u32, id: JobId, task: Option<u32>, out: &mut Vec<Action>) {
         let Some((script, subtask)) = self.script_of(id, task) else { return };
         if self.is_leaving(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
@@ -85,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Call before a job is stopped. A step whose command has gone tells its script nothing.
+    /// Call before a job is stopped. A step whose client is gone passes nothing on to its script.
     pub(super) fn note_step_stopping(&mut self, id: JobId, out: &mut Vec<Action>) {
         let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
         let is_abandoned = view.followers() == 0 && self.jobs[&id].was_followed && !view.wants().detached;
@@ -94,7 +94,7 @@ impl Cluster {
         }
     }
 
-    /// A command follows a job: that of an abandoned step may have come back.
+    /// Call when a client subscribes to a job: the client of an abandoned step may have come back.
     pub(super) fn note_step_followed(&mut self, id: JobId, out: &mut Vec<Action>) {
         let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
         if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
@@ -102,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Cancels tasks of an array. Those that run are only noted: their nodes say whether the signal came in time.
+    /// Cancels tasks of an array. Running tasks are only noted: their nodes report whether the signal came in time.
     pub(super) fn cancel_tasks(
         &mut self,
         now: Tick,
@@ -122,7 +122,8 @@ impl Cluster {
         self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
     }
 
-    /// Takes a preemption out of the counts if its victim has ended by itself. `None`: the victim is the whole job.
+    /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
+    /// whole job.
     pub(super) fn note_own_end(
         &mut self,
         id: JobId,

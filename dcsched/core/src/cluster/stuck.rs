@@ -5,9 +5,9 @@ use super::order::Line;
 use super::{Cluster, JobId, NodeId};
 use dc_model::Tick;
 
-/// The first waiting jobs of a line that are examined: later ones come to the front in time.
+/// How many pending jobs of each subqueue are examined. Later ones come to the front in time.
 const OF_LINE_MAX: usize = 8;
-/// Jobs and nodes that one search examines.
+/// Maximum number of jobs and nodes that one search examines.
 const LOOKS_MAX: usize = 20_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,14 +19,14 @@ pub struct Stuck {
 }
 
 impl Cluster {
-    /// Whether a maintenance of dc.toml has begun on a node, and is not over.
+    /// Whether a maintenance of dc.toml is in progress on a node.
     #[must_use]
     pub fn is_in_maintenance(&self, node: NodeId, now: Tick) -> bool {
         let mut all = self.order.calendar.maintenance.iter().filter(|it| it.reservation.is_none());
         all.any(|it| it.during.contains(&now) && it.nodes.has(&self.name_of(node).to_owned()))
     }
 
-    /// The stuck job that has waited longest. The search is bounded, and begins with the highest priority.
+    /// The stuck job that has waited longest. The search is bounded, and starts with the highest priority.
     #[must_use]
     pub fn stuck(&self, now: Tick) -> Option<Stuck> {
         self.order.heads.first()?;
@@ -54,7 +54,8 @@ impl Cluster {
         longest.map(|(waited_ns, job)| Stuck { job, waited_ns, idle_cores })
     }
 
-    /// The end of other jobs would not help: too few nodes can run this one, or enough of them are idle already.
+    /// Whether the end of other jobs would not help a job: too few nodes can run it, or enough of them are idle
+    /// already.
     fn is_stuck(&self, id: JobId, line: &Line, looks: &mut usize) -> bool {
         let Some(kept) = self.durable.jobs.get(&id).filter(|_| self.barrier(id).is_none()) else {
             return false;

@@ -1,4 +1,4 @@
-//! Submissions, followers, deadlines and stops of jobs; draining of nodes.
+//! Submissions, subscribers, deadlines and stops of jobs; draining of nodes.
 
 use super::allocation::LiveAllocation;
 use super::durable::Kept;
@@ -29,7 +29,7 @@ impl Cluster {
             ));
             return;
         }
-        // A running script would go on without the work of a refused srun.
+        // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
         if job.wants.step.is_none() && self.durable.jobs.len() - self.ended.len() >= self.config.jobs_max {
             out.push(refused(
                 "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later",
@@ -120,8 +120,8 @@ impl Cluster {
         }
     }
 
-    /// Updates how many commands follow a job. After the last one leaves, a job that is not detached waits
-    /// for a while before it is stopped.
+    /// Updates how many clients subscribe to a job. After the last one leaves, a job that is not detached waits for a
+    /// while before it is stopped.
     pub(super) fn on_followers(&mut self, now: Tick, id: JobId, count: u32) {
         let Some(kept) = self.durable.jobs.get(&id) else { return };
         let (detached, lost) = (kept.wants.detached, self.config.client_lost_ns);
@@ -154,7 +154,7 @@ impl Cluster {
         self.due_jobs.extend(self.jobs.get(&id).and_then(|live| live.due()).map(|due| (due, id)));
     }
 
-    /// Stops a job whose command has been gone for too long.
+    /// Stops a job whose client has been gone for too long.
     pub(super) fn on_command_due(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         const SIGHUP: u8 = 1;
         if self.jobs.get(&id).and_then(|live| live.orphan_due).is_none_or(|due| due > now) {
@@ -177,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// Cancels jobs, all before free cores are given out: none of them begins because another has ended.
+    /// Cancels jobs, all before free cores are assigned, so that none of them starts because another has ended.
     pub(super) fn on_cancel(&mut self, now: Tick, jobs: Vec<JobId>, out: &mut Vec<Action>) {
         const SIGTERM: u8 = 15;
         jobs.into_iter()
@@ -203,7 +203,7 @@ impl Cluster {
         self.abandon_merge(now, id, out);
     }
 
-    /// A job that is being stopped does not wait for a merge that no command is doing.
+    /// Ends the merge of a job that is being stopped, if no client is doing that merge.
     pub(super) fn abandon_merge(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let unfollowed = self.job(id).filter(|view| view.waits_for_merge() && view.followers() == 0);
         if unfollowed.is_some_and(|view| matches!(view.phase(), JobPhase::Stopping(_))) {
@@ -211,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// The disk is full, or has space again.
+    /// Records that the disk is full, or has space again.
     pub(super) fn on_space(&mut self, there_is: bool) {
         self.is_dirty |= there_is && !self.has_space;
         self.has_space = there_is;
@@ -228,7 +228,7 @@ impl Cluster {
     ) {
         let Some(seen) = self.durable.nodes.get(&node) else { return };
         if !drain {
-            // Whatever made it refuse jobs may be repaired.
+            // Whatever made the node refuse jobs may have been repaired.
             self.jobs.values_mut().filter_map(|live| live.faults.as_mut()).for_each(|faults| {
                 faults.refused_by.remove(&node);
                 faults.suspects.remove(&node);

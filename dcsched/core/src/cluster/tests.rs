@@ -18,7 +18,7 @@ mod reconcile;
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 
-/// A cluster whose disk syncs when a test calls `sync`, and the actions it has asked for.
+/// A cluster under test, whose disk syncs when the test calls `sync`, and the actions that it has returned.
 pub(super) struct World {
     pub cluster: Cluster,
     pub now: u64,
@@ -50,7 +50,7 @@ impl World {
         Self::after(Vec::new(), 0)
     }
 
-    /// A scheduler that starts with this journal.
+    /// Starts a scheduler on this journal.
     pub fn after(records: Vec<ClusterRecord>, now: u64) -> Self {
         let mut cluster = Cluster::new(Config::default());
         for record in &records {
@@ -81,7 +81,7 @@ impl World {
         self.seen.extend(out);
     }
 
-    /// Puts all records on disk, and those that follow from that, until there are no more.
+    /// Makes all records durable, and those that follow from that, until there are no more.
     pub fn sync(&mut self) {
         loop {
             let seq = self.records.len() as u64;
@@ -103,7 +103,7 @@ impl World {
         self.cluster.node_by_name(name).unwrap()
     }
 
-    /// A dcd registers; whether it is welcome.
+    /// Registers a dcd. Returns whether it is accepted.
     fn register_as(&mut self, name: &str, cores: u32, incarnation: Incarnation, up_ns: u64) -> bool {
         let before = self.seen.len();
         self.step(Event::Registered(Box::new(Registration {
@@ -147,12 +147,12 @@ impl World {
         self.submit_as(key, cores, NodeWants::default())
     }
 
-    /// A subtask's attempt ends with this outcome.
+    /// Reports that a subtask's attempt has ended with this outcome.
     pub fn ends(&mut self, job: JobId, subtask: u32, outcome: Outcome) {
         self.reports_end(job, subtask, outcome, false);
     }
 
-    /// A subtask's attempt ends by the signal that the core has ordered for it.
+    /// Reports that a subtask's attempt has ended by the signal that the core ordered for it.
     pub fn obeys_stop(&mut self, job: JobId, subtask: u32) {
         let meant = (self.cluster.job(job).unwrap().uuid(), SubtaskId(subtask));
         let stops = |action: &Action| matches!(action, Action::Stop { job, subtask, .. } if (*job, *subtask) == meant);
@@ -389,7 +389,7 @@ fn a_silent_nodes_work_goes_to_others_when_its_lease_has_surely_ended() {
     world.wait(2 * SECOND);
     assert_eq!((world.state(a), world.nodes_of(job)), ("lost", vec![b]));
     assert_eq!(world.launched[&(job, SubtaskId(0))].1, Attempt(2));
-    // It is back, and still runs what was given up.
+    // The node is back, and still runs the abandoned attempt.
     world.take();
     world.register("a", 1, 1);
     world.step(Event::Held { node: a, job: JobUuid([1; 16]), starter: 1, held: vec![held(0, 1, &[0], 0)] });
@@ -624,7 +624,8 @@ fn a_node_of_an_older_state_has_no_home_yet() {
     assert!(!world.register_as("a", 1, Incarnation { boot: [1; 16], start: 8, home: [8; 16] }, 0));
 }
 
-/// A table of docs/cluster-states.md by its first column; `first_event` is the head of its second.
+/// Parses a table of docs/cluster-states.md, keyed by its first column. `first_event` is the heading of its second
+/// column.
 pub(super) fn table(first_event: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let page = include_str!("../../../../docs/cluster-states.md");
     let lines = page.lines().skip_while(|line| !line.starts_with(&format!("| | {first_event}")));

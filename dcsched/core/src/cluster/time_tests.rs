@@ -1,4 +1,4 @@
-//! The axis over a reboot, and time that jobs lose to faults.
+//! Tests of the time axis over a reboot, and of time that jobs lose to faults.
 
 use super::*;
 use crate::cluster::{Cluster, Registration};
@@ -37,7 +37,7 @@ impl World {
         })));
     }
 
-    /// A scheduler starts on another boot, whose clock says that this much time has passed.
+    /// Starts a scheduler on another boot, whose clock says that this much time has passed.
     fn rebooted(self, guess_ns: u64) -> Self {
         let Self { cluster, now, records, launched, .. } = self;
         let mut again = Cluster::new(Config::default());
@@ -186,6 +186,6 @@ fn a_pause_that_is_reported_before_the_guess_is_checked_counts_after_it() {
     world.lists(job, false);
     world.comes_back(2, 51 * SECOND);
     world.step(Event::Settled { node: 2 });
-    // Of 50 s since its start it has run for 20.
+    // The job has run for 20 of the 50 s since its start.
     assert_eq!(world.seconds_to_stop(&[1, 2]), Some(80));
 }

@@ -21,7 +21,7 @@ impl Cluster {
         })
     }
 
-    /// Completes a change of queue or account for the journal, and takes the job out of its line.
+    /// Completes a change of queue or account for the journal, and takes the job out of its subqueue.
     pub(super) fn transfer(
         &mut self,
         id: JobId,
@@ -64,7 +64,7 @@ impl Cluster {
         wants.ticket = Ticket { queue, account, ..old.clone() };
         let before = kept.wants.policy();
         edit(&mut wants, |it| {
-            // Only the scheduler sets these.
+            // Only the scheduler sets `has_default_time` and `array_lanes`.
             (it.has_default_time, it.array_lanes) = (false, before.array_lanes);
             let has_list = change.policy.as_ref().is_some_and(|policy| policy.queues.is_some());
             if !named.queue.is_empty() && !has_list {
@@ -97,7 +97,8 @@ impl Cluster {
         self.check_fits(job)
     }
 
-    /// Checks the limits that are new to a job. `arrived`: by tally, the jobs before it in the same request.
+    /// Checks the limits that are new to a job. `arrived`: by limit counter, the load of the jobs before it in the same
+    /// request.
     fn check_arrival(
         &mut self,
         id: JobId,

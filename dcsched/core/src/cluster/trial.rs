@@ -1,5 +1,5 @@
-//! Whether a waiting job could start if some cores were free. The cores are given back to their nodes for the
-//! moment, and the code that places jobs is asked, so a trial obeys every rule that a pass does.
+//! Whether a pending job could start if some cores were free. The cores are released temporarily and the placement code
+//! is asked, so the answer obeys every rule that a scheduling pass does.
 
 use super::amount::Amount;
 use super::history::scaled;
@@ -9,17 +9,18 @@ use crate::job::{Appetite, Job};
 use dc_model::cluster::NodeWants;
 use std::collections::BTreeMap;
 
-/// Cores of one node that a running job would give back.
+/// Cores of one node that a running job would release.
 #[derive(Clone, Debug)]
 pub(super) struct Piece {
     pub job: JobId,
     pub node: NodeId,
     pub cores: Vec<u32>,
-    /// The number of the part that they are of, its cores, and its memory, which is free when all those cores are.
+    /// Number, core count and memory of the node share that the cores belong to. The memory is free when all its cores
+    /// are.
     pub part: (u32, usize, u64),
 }
 
-/// What the waiting job would take of a node, and how many cores that it may use would stay free there.
+/// For each node, what the pending job would take, and how many cores that it may use would stay free.
 pub(super) type Seats = BTreeMap<NodeId, (Amount, u32)>;
 
 pub(super) fn cores_of(seats: &Seats) -> u64 {
@@ -27,7 +28,7 @@ pub(super) fn cores_of(seats: &Seats) -> u64 {
 }
 
 impl Cluster {
-    /// Where the job being served would run if these cores were free; empty: nowhere.
+    /// Where the job being scheduled would run if these cores were free; empty if nowhere.
     pub(super) fn try_without<'a>(&mut self, id: JobId, pieces: impl Iterator<Item = &'a Piece>) -> Seats {
         let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for Piece { job, node, cores, part: (part, part_cores, memory_bytes) } in pieces {
@@ -111,7 +112,7 @@ impl Cluster {
         (seats.iter().map(|(_, ranks, _)| ranks).sum::<u32>() == ranks).then_some(seats)
     }
 
-    /// The same for as many independent subtasks as find room.
+    /// Ranks and cores on each node, for as many independent subtasks as fit.
     fn subtasks_would_take(
         &self,
         id: JobId,

@@ -1,11 +1,11 @@
-//! Two dcds may use one node name, by cloned images or equal host names. The second is turned away as long as
-//! the first may run something, so that no work is launched twice.
+//! Two dcds may use one node name, through cloned images or equal host names. The second is rejected as long as the
+//! first may run something, so that no work is launched twice.
 
 use super::{Action, Cluster, NodeId, Registration};
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 
-/// Why a registration is turned away.
+/// Why a registration is rejected as a duplicate of another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Twin {
     /// Another dcd of this name is connected.
@@ -15,9 +15,9 @@ pub enum Twin {
 }
 
 impl Cluster {
-    /// Whether a registration comes from another dcd than the one that holds the node's name and a lease. It
-    /// does if its state directory is another, or an older copy of the same, or if its boot began before the
-    /// known dcd was last heard (both then run from copies of one disk).
+    /// Whether a registration comes from another dcd than the one that holds the node's name and a lease. That is so if
+    /// its state directory is another, or an older copy of the same, or if it booted before the known dcd was last
+    /// heard (both then run from copies of one disk).
     #[must_use]
     pub fn twin(&self, registration: &Registration, now: Tick) -> Option<Twin> {
         let id = *self.durable.by_name.get(&registration.name)?;

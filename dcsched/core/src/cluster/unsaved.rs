@@ -1,5 +1,6 @@
-//! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with
-//! their heartbeats; the scheduler notes when a count rises. It is a hint, kept only while a queue preempts.
+//! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with their
+//! heartbeats, and the scheduler records when a count rises. The data is only a hint, and is tracked only if a queue
+//! preempts.
 
 use super::preempt::Key;
 use super::{Cluster, JobId};
@@ -8,17 +9,17 @@ use dc_model::job::RunInputs;
 use dc_model::{Record, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
-/// By running attempt.
+/// The checkpoint progress of each running attempt.
 #[derive(Default, Debug)]
 pub(super) struct Marks(BTreeMap<(JobId, SubtaskId), Mark>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
     pub launched: Tick,
-    /// Its launch, or its newest checkpoint.
+    /// Time of the attempt's newest checkpoint, or of its launch.
     pub saved: Tick,
     pub checkpoints: u32,
-    /// It asks whether checkpoints are due, so it would save on request.
+    /// The kernel asks whether checkpoints are due, so it would write one on request.
     pub is_asking: bool,
 }
 
@@ -63,14 +64,15 @@ impl Cluster {
         }
     }
 
-    /// Of a whole job: its newest checkpoint, for the ranks of an MPI job save together.
+    /// The checkpoint progress of a victim. For a whole job that is its newest checkpoint, since MPI ranks checkpoint
+    /// together.
     pub(super) fn mark(&self, (id, subtask): Key) -> Mark {
         let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
         let marks = self.preemption.marks.0.range(range).map(|(_, mark)| *mark);
         marks.max_by_key(|it| (it.saved, it.is_asking)).unwrap_or_else(|| Mark::new(self.began(id)))
     }
 
-    /// Whether a step goes on from its checkpoints when its script runs again (`dcrun --continue`).
+    /// Whether a step continues from its checkpoints when its script runs again (`dcrun --continue`).
     pub(super) fn is_continued(&self, id: JobId) -> bool {
         let inputs = self.durable.jobs.get(&id).and_then(|kept| RunInputs::decode(&kept.wants.inputs).ok());
         inputs.is_some_and(|inputs| !inputs.directory.is_empty())
@@ -83,7 +85,8 @@ impl Cluster {
         self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).copied().filter(has_cores).collect()
     }
 
-    /// Core time that a job or a subtask has not saved. A kernel that saves on request counts `grace_ns` at most.
+    /// Core time of a job or a subtask since its last checkpoint. A kernel that checkpoints on request counts
+    /// `grace_ns` at most.
     pub(super) fn unsaved_ms(&self, key @ (id, subtask): Key, grace_ns: u64) -> u64 {
         let Some(live) = self.jobs.get(&id) else { return 0 };
         let steps = self.running_steps(id);

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Added to the cost of a script that cannot run again, so that it is the last choice.
 const FATAL_MS: u64 = 1 << 48;
-/// The most expensive victims that are tried one by one, whether the job starts without them.
+/// How many of the most expensive victims are tested one by one for whether the job starts without them.
 const SPARED_MAX: usize = 64;
 
-/// Running work that gives back its cores together.
+/// Running work that releases its cores together.
 #[derive(Debug)]
 struct Unit {
     keys: Vec<Key>,
@@ -38,8 +38,8 @@ impl Cluster {
             .any(|other| self.order.load_of_queue(*other).cores > 0)
     }
 
-    /// Preempts for the job being served, if that lets it start; returns whether it has a claim then. `examined` counts
-    /// the running work that was looked at.
+    /// Preempts for the job being scheduled, if that lets it start. Returns whether the job has a claim then.
+    /// `examined` counts the running work that was looked at.
     pub(super) fn preempt_for(
         &mut self,
         rank: Rank,
@@ -47,13 +47,13 @@ impl Cluster {
         examined: &mut usize,
         out: &mut Vec<Action>,
     ) -> bool {
-        // Its own reservation is no obstacle to it.
+        // The job's own backfill reservation is no obstacle to it.
         let own = self.order.reservations.iter().position(|it| it.by == rank.id);
         let own = own.map(|at| self.order.reservations.remove(at));
         let (leaving, units) = self.units(self.order.lines[rank.line].queue);
         *examined += self.order.holders.len() + leaving.len() + units.len();
         let plan = self.choose(rank.id, &leaving, &units).filter(|(chosen, _)| {
-            // Room that comes within the grace is worth waiting for.
+            // Capacity that becomes free within the grace period is worth waiting for.
             let grace_ns = chosen.iter().map(|unit| self.grace_ns(unit.keys[0].0)).max().unwrap_or(0);
             let (now, patience) = (self.order.now, self.eligible_since(rank.id).saturating_add(grace_ns));
             let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience);
@@ -137,7 +137,8 @@ impl Cluster {
             .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
     }
 
-    /// The first units that make room for `wanted` cores, less those that are not needed. All together make that room.
+    /// The first units that free `wanted` cores, less those that are not needed. All of `sorted` together must free
+    /// that many.
     fn fewest<'a>(
         &mut self,
         id: JobId,
@@ -188,7 +189,8 @@ impl Cluster {
                 continue;
             }
             for mut unit in self.units_of(id) {
-                // A victim that is still saving may be spared, and only a queue that preempts it could stop it then.
+                // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
+                // then.
                 let goes = |key: &Key| {
                     self.preemption
                         .victims
@@ -221,7 +223,8 @@ impl Cluster {
         (leaving, units)
     }
 
-    /// A script or an MPI job is one unit. Independent subtasks are one each, or all of a part where they share cores.
+    /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
+    /// one per node share where they share cores.
     fn units_of(&self, id: JobId) -> Vec<Unit> {
         let unit = |keys, pieces| Unit { keys, pieces, cost_ms: 0 };
         let piece = |node, number, cores: Vec<u32>, mem_bytes| Piece {
@@ -264,7 +267,7 @@ impl Cluster {
     }
 }
 
-/// Whether these attempts use all cores of their part, and each would give back its own.
+/// Whether these attempts use all cores of their node share, and each would release its own.
 fn have_own_cores(job: &Job, running: &[Running], cores: usize) -> bool {
     let used = || running.iter().flat_map(|it| &it.placement.cores);
     *job.spec().bind() == Bind::Core

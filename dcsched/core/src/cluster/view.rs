@@ -1,4 +1,4 @@
-//! Read-only views of jobs and nodes, for the shell.
+//! Read-only views of jobs and nodes, for the daemon.
 
 use super::durable::{Kept, Seen};
 use super::job::{LiveJob, State};
@@ -21,7 +21,7 @@ pub struct JobView<'a> {
 }
 
 impl<'a> JobView<'a> {
-    /// Its name in every file.
+    /// Identifies the job in all its files.
     #[must_use]
     pub fn uuid(&self) -> JobUuid {
         self.kept.uuid
@@ -32,19 +32,18 @@ impl<'a> JobView<'a> {
         self.kept.uid
     }
 
-    /// What it asks of the cluster.
     #[must_use]
     pub fn wants(&self) -> &'a Wants {
         &self.kept.wants
     }
 
-    /// Its job record, as spool has it.
+    /// The encoded job record, as stored in the spool.
     #[must_use]
     pub fn record(&self) -> Cow<'a, [u8]> {
         self.kept.record.bytes()
     }
 
-    /// Whether it is a batch script, or an array that has begun and not ended.
+    /// Whether the job is a batch script, or a decoded array that has not ended.
     #[must_use]
     pub fn is_script(&self) -> bool {
         self.wants().holds.is_some() || self.job().is_some_and(|job| job.spec().options.array.is_some())
@@ -84,19 +83,19 @@ impl<'a> JobView<'a> {
         self.kept.incidents().interruptions.values().map(|it| u64::from(it.reruns)).sum()
     }
 
-    /// Its state, given the status of its end.
+    /// The job's end state, given its exit status.
     #[must_use]
     pub fn end_state(&self, status: u8) -> EndState {
         self.kept.over.as_ref().and_then(|over| over.state).unwrap_or(EndState::of_status(status))
     }
 
-    /// Its state machine, once it has begun and until it has ended.
+    /// The job's state machine, from decoding until the job's end.
     #[must_use]
     pub fn job(&self) -> Option<&'a Job> {
         self.live.job.as_deref()
     }
 
-    /// The number of its last decision; 0 before its first.
+    /// Sequence number of the job's last decision; 0 before its first.
     #[must_use]
     pub fn seq(&self) -> u64 {
         self.live.state().map_or(0, |state| state.seq())
@@ -107,13 +106,13 @@ impl<'a> JobView<'a> {
         self.live.state().map_or(JobPhase::New, |state| state.phase())
     }
 
-    /// Its archived state, once it has ended.
+    /// The job's archived state, once it has ended.
     #[must_use]
     pub fn past(&self) -> Option<&'a Past> {
         self.live.past.as_ref()
     }
 
-    /// Its state as bytes, once it has begun.
+    /// The job's durable state as bytes; `None` while the job is undecoded.
     #[must_use]
     pub fn state(&self) -> Option<Vec<u8>> {
         let mut w = Writer::new();
@@ -124,20 +123,19 @@ impl<'a> JobView<'a> {
         Some(w.bytes)
     }
 
-    /// Its status, once it has ended.
+    /// The job's exit status, once it has ended.
     #[must_use]
     pub fn status(&self) -> Option<u8> {
         self.live.status
     }
 
-    /// When its first subtask was launched.
+    /// When the job's first subtask was launched.
     #[must_use]
     pub fn first_launch(&self) -> Option<Tick> {
         self.kept.began
     }
 
-    /// The reason of its failure as a node reported it, once it has ended; empty where its subtasks' ends say
-    /// enough.
+    /// The failure of an ended job as a node reported it; empty where its subtasks' outcomes say enough.
     #[must_use]
     pub fn reason_of_end(&self) -> &'a str {
         self.kept.over.as_ref().map_or("", |over| &over.reason)
@@ -148,13 +146,12 @@ impl<'a> JobView<'a> {
         self.live.ended.or(self.kept.over.as_ref().map(|over| over.at))
     }
 
-    /// Cores it has, and the number of nodes they are on.
+    /// The job's number of cores, and the number of nodes that they are on.
     #[must_use]
     pub fn cores_and_nodes(&self) -> (u32, u32) {
         (self.live.parts.cores(), self.live.parts.nodes())
     }
 
-    /// The node of one of its parts.
     #[must_use]
     pub fn node_of_part(&self, part: u32) -> Option<NodeId> {
         self.live.parts.node_of(part)
@@ -165,7 +162,7 @@ impl<'a> JobView<'a> {
         self.live.followers
     }
 
-    /// Whether it waits for a follower to merge its results.
+    /// Whether the job waits for a subscriber to merge its results.
     #[must_use]
     pub fn waits_for_merge(&self) -> bool {
         self.live.merge_asked && self.live.ended.is_none()
@@ -186,7 +183,7 @@ impl<'a> NodeView<'a> {
         &self.seen.name
     }
 
-    /// Why it is drained, if it is.
+    /// Why the node is drained, if it is.
     #[must_use]
     pub fn drained(&self) -> Option<&'a str> {
         self.seen.drained.as_deref()
@@ -197,13 +194,13 @@ impl<'a> NodeView<'a> {
         self.live.is_some_and(|node| node.link.is_some())
     }
 
-    /// The run of its dcd that registered last.
+    /// The run of the node's dcd that registered last.
     #[must_use]
     pub fn incarnation(&self) -> Option<Incarnation> {
         self.live.map(|node| node.incarnation).filter(|incarnation| incarnation.start > 0)
     }
 
-    /// All its cores, and how many of them jobs have.
+    /// The node's total number of cores, and how many are allocated.
     #[must_use]
     pub fn cores(&self) -> (u32, u32) {
         self.live.map_or((0, 0), |node| (node.cores.all(), node.cores.all() - node.cores.free()))
@@ -214,39 +211,38 @@ impl<'a> NodeView<'a> {
         self.live?.cores.topology()
     }
 
-    /// Its memory, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.live.map_or(0, |node| node.cores.memory_bytes())
     }
 
-    /// Its counted resources, and those given to jobs.
+    /// The node's counted resources: all of them, and those assigned to jobs.
     #[must_use]
     pub fn resources(&self) -> (Counts, Counts) {
         let stock = self.live.map(|node| &node.cores.stock);
         stock.map(|stock| (Counts::of(&stock.all), Counts::of(stock.used()))).unwrap_or_default()
     }
 
-    /// Subtasks done there since this scheduler started.
+    /// Subtasks finished on the node since this scheduler started.
     #[must_use]
     pub fn done(&self) -> u64 {
         self.live.map_or(0, |node| node.done)
     }
 
-    /// Heartbeats of its connection, and when the last one came.
+    /// Number of heartbeats on the node's connection, and when the last one came.
     #[must_use]
     pub fn heartbeats(&self) -> (u64, Option<Tick>) {
         let linked = self.live.and_then(|node| Some((node.link.as_ref()?.heartbeats, node.heard)));
         linked.map_or((0, None), |(heartbeats, heard)| (heartbeats, Some(heard)))
     }
 
-    /// Its speed, in thousandths of a usual node's.
+    /// The node's speed, in thousandths of a typical node's.
     #[must_use]
     pub fn speed_permille(&self) -> u32 {
         self.live.map_or(0, LiveNode::speed)
     }
 
-    /// Jobs that have cores there.
+    /// Jobs that have cores on the node.
     #[must_use]
     pub fn jobs(&self) -> Vec<JobId> {
         self.live.map_or_else(Vec::new, |node| node.jobs.iter().copied().collect())
@@ -259,7 +255,7 @@ impl Cluster {
         Some(JobView { id, kept: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
     }
 
-    /// What an allocation holds, by node; `None` once it has ended.
+    /// The CPUs that an allocation holds, by node; `None` once it has ended.
     #[must_use]
     pub fn holds(&self, allocation: JobId) -> Option<&BTreeMap<NodeId, CpuSet>> {
         self.durable.allocations.get(&allocation).map(|allocation| &allocation.holds)
@@ -277,7 +273,6 @@ impl Cluster {
         self.durable.by_key.get(&(uid, key)).copied()
     }
 
-    /// The job with this uuid.
     #[must_use]
     pub fn job_by_uuid(&self, uuid: JobUuid) -> Option<JobId> {
         self.durable.by_uuid.get(&uuid).copied()
@@ -289,7 +284,7 @@ impl Cluster {
         &self.expected
     }
 
-    /// The unfinished jobs that have been launched, and when. Works before [`super::Event::Begin`].
+    /// The unfinished jobs that have been launched, and when. Works before `ClusterEvent::Start`.
     pub fn launched(&self) -> impl Iterator<Item = (JobId, Tick)> {
         self.durable
             .jobs
@@ -310,7 +305,7 @@ impl Cluster {
         self.durable.jobs.values().map(|kept| kept.wants.ticket.submitted).max()
     }
 
-    /// [`Cluster::last_job`] after the latest restore; 0: there was none.
+    /// [`Cluster::last_job`] after the latest restore from backup; 0 if there was none.
     #[must_use]
     pub fn restored(&self) -> JobId {
         self.durable.restored
@@ -321,7 +316,7 @@ impl Cluster {
         self.jobs.keys().copied()
     }
 
-    /// How many of them have not ended.
+    /// Number of jobs that have not ended.
     #[must_use]
     pub fn jobs_unended(&self) -> usize {
         self.jobs.len() - self.ended.len()
@@ -338,19 +333,18 @@ impl Cluster {
         self.durable.nodes.keys().filter_map(|id| self.node(*id))
     }
 
-    /// The node of this name.
     #[must_use]
     pub fn node_by_name(&self, name: &str) -> Option<NodeId> {
         self.durable.by_name.get(name).copied()
     }
 
-    /// When a node's work is reassigned, if it is not heard before.
+    /// When a node's work is reassigned, unless a heartbeat comes first.
     #[must_use]
     pub fn lease_due(&self, id: NodeId) -> Option<Tick> {
         self.leases.of(id)
     }
 
-    /// The number of the last record.
+    /// Sequence number of the last journal record.
     #[must_use]
     pub fn seq(&self) -> u64 {
         self.seq
@@ -362,7 +356,7 @@ impl Cluster {
         self.durable.axis
     }
 
-    /// A node's name, for people.
+    /// A node's name, for messages.
     pub(super) fn name_of(&self, node: NodeId) -> &str {
         self.durable.nodes.get(&node).map_or("a node", |seen| &seen.name)
     }

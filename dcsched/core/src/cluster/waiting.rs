@@ -1,6 +1,7 @@
-//! Jobs that may not have cores yet, because they wait for other jobs, for a time, or for their release. They
-//! are kept out of the queue until all that they wait for is so; one that waits for what can never be ends,
-//! with the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/cluster-states.md has the table.
+//! Jobs that may not have cores yet, because they wait for other jobs, for a start time, or for their release. Such
+//! jobs stay out of the queue until all their conditions are met; a job whose dependency can never be met ends, with
+//! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/cluster-states.md
+//! has the table.
 
 use super::{Action, Cluster, JobId};
 use crate::job::Phase;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads a job's name from its record. Must be deterministic.
 pub type NameOf = fn(&[u8]) -> Option<String>;
 
-/// The beginning of the reason of a job whose dependency can never be met.
+/// Prefix of the end reason of a job whose dependency can never be met.
 pub const NEVER_MET: &str = "dependency ";
 const MINUTE_NS: u64 = 60_000_000_000;
 
@@ -19,49 +20,50 @@ type Named = (u32, String, JobId);
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct Waiting {
-    /// Waiting jobs to look at: something has changed that they may wait for.
+    /// Held-back jobs to check again, because something has changed that they may wait for.
     again: BTreeSet<JobId>,
-    /// Which jobs wait for a job.
+    /// For each job, the jobs that depend on it.
     by_other: BTreeMap<JobId, BTreeSet<JobId>>,
-    /// The task of another job that a job waits for, and that job.
+    /// Dependencies on single array tasks: the array, the task's index, and the dependent job.
     by_task: BTreeSet<(JobId, u32, JobId)>,
-    /// When a job has first seen such a task begun; no record has that time, so a delay starts again with the scheduler.
+    /// When a job first saw that such a task had started. No record has that time, so a delay restarts with the
+    /// scheduler.
     task_begins: BTreeMap<(JobId, JobId, u32), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     names: BTreeSet<Named>,
     name_of: Option<NameOf>,
-    /// When jobs may begin.
+    /// The earliest start times of held-back jobs.
     begins: BTreeSet<(Tick, JobId)>,
-    /// When all this was looked at last.
+    /// When the dependencies were last checked.
     seen: Tick,
 }
 
 impl Waiting {
-    /// When a job may begin next.
+    /// The next start time of a held-back job.
     pub fn due(&self) -> Option<Tick> {
         self.begins.first().map(|(due, _)| *due)
     }
 }
 
-/// Whether another job is as far as it must be.
+/// Whether a dependency on another job is met.
 enum Outlook {
     Met,
     NotYet,
-    /// It will be at this time.
+    /// The dependency will be met at this time.
     At(Tick),
-    /// It never will be: why.
+    /// The dependency can never be met, for this reason.
     Never(String),
 }
 
 impl Cluster {
-    /// Lets jobs wait for others of the same name. Call before replay.
+    /// Enables `singleton` dependencies, which need jobs' names. Call before replay.
     #[must_use]
     pub fn with_names(mut self, name_of: NameOf) -> Self {
         self.waiting.name_of = Some(name_of);
         self
     }
 
-    /// Refuses to let a job wait for one that never was, whose end is forgotten, or that came later.
+    /// Refuses a dependency on a job that never existed, whose end is forgotten, or that was submitted later.
     pub(super) fn check_waits(&self, after: &[After], id: JobId) -> Result<(), String> {
         for after in after {
             let other = after.job;
@@ -101,7 +103,7 @@ impl Cluster {
         awake.or_else(|| Some(has(&self.spec_of?(&kept.wants, &kept.record.bytes())?))) == Some(false)
     }
 
-    /// Takes note of a job that has not ended, and keeps it out of the queue if it waits for something;
+    /// Tracks an unfinished job's dependencies, and keeps the job out of the queue if it waits for something. Returns
     /// whether it does.
     pub(super) fn hold_back(&mut self, id: JobId) -> bool {
         let named = self.user_and_name(id);
@@ -111,7 +113,7 @@ impl Cluster {
         let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
             return false;
         };
-        // One that was held back is let go by `want_waiting`.
+        // A job that was held back is released by `resolve_dependencies`.
         let waits = &kept.wants.waits;
         live.is_held_back |= waits.is_requeued
             || is_barred
@@ -132,17 +134,17 @@ impl Cluster {
         true
     }
 
-    /// Something has changed that a job may wait for.
+    /// Queues a check of a held-back job, because something has changed that it may wait for.
     pub(super) fn look_again(&mut self, id: JobId) {
         if self.jobs.get(&id).is_some_and(|live| live.is_held_back) {
             self.waiting.again.insert(id);
         }
     }
 
-    /// Takes a job out of those of its name, before that is changed.
+    /// Removes a job from the index of names, before it is renamed or when it ends.
     pub(super) fn forget_name(&mut self, id: JobId) {
         if let Some(named) = self.user_and_name(id).filter(|named| self.waiting.names.remove(named)) {
-            // Only the first of a name has none before it.
+            // Only the first job of a name can have become free to start.
             self.waiting.again.extend(self.first_like(&named));
         }
     }
@@ -153,19 +155,19 @@ impl Cluster {
         Some((kept.uid, (self.waiting.name_of?)(&kept.record.bytes())?, id))
     }
 
-    /// A job has begun: others may wait for that.
+    /// Queues checks of the jobs that depend on a job that has started.
     pub(super) fn note_other_begun(&mut self, id: JobId) {
         let waiting = &mut self.waiting;
         waiting.again.extend(waiting.by_other.get(&id).into_iter().flatten());
     }
 
-    /// A task has begun or ended: others may wait for that.
+    /// Queues checks of the jobs that depend on an array task that has started or ended.
     pub(super) fn note_other_task(&mut self, id: JobId, index: u32) {
         let jobs = self.waiting.by_task.range((id, index, 0)..=(id, index, JobId::MAX));
         self.waiting.again.extend(jobs.map(|(.., job)| *job));
     }
 
-    /// A job has ended: others may wait for that.
+    /// Queues checks of the jobs that depend on a job that has ended.
     pub(super) fn note_other_ended(&mut self, id: JobId) {
         let Waiting { by_task, task_begins, .. } = &mut self.waiting;
         while let Some(key) = by_task.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
@@ -184,7 +186,7 @@ impl Cluster {
         same.next().map(|(.., id)| *id)
     }
 
-    /// Lets jobs go whose wait is over, and ends those that wait for what can never be.
+    /// Releases the jobs whose wait is over, and ends those whose dependencies can never be met.
     pub(super) fn want_waiting(&mut self, now: Tick, out: &mut Vec<Action>) {
         let seen = self.sure_time(now);
         self.waiting.seen = seen;
@@ -270,8 +272,8 @@ impl Cluster {
         }
     }
 
-    /// When the job or task that `id` waits for has begun, or ended without that; and once it has ended its status,
-    /// if that is still kept.
+    /// When the job or task that `id` waits for started, or ended without starting; and, once it has ended, its exit
+    /// status if that is still known.
     fn progress_of(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
         let Some(view) = self.job(after.job) else { return (Some(0), Some(None)) };
         let over = self.jobs.get(&after.job).and_then(|live| live.ended);
@@ -292,7 +294,7 @@ impl Cluster {
         self.first_like(&self.user_and_name(id)?).filter(|first| *first < id)
     }
 
-    /// A job that waited gets its place in the queue.
+    /// Puts a held-back job into the queue.
     fn let_go(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_held_back = false;

@@ -1,11 +1,11 @@
-//! Jobs that wait for others: docs/cluster-states.md is checked against the code.
+//! Tests of job dependencies, checked against docs/cluster-states.md.
 
 use super::super::tests::{SECOND, World, spec, table};
 use crate::cluster::{Config, Event, JobId};
 use dc_model::Outcome;
 use dc_model::cluster::{Waits, Wants};
 
-/// A job's name is its first subtask's number of cores.
+/// A cluster in which a job's name is its first subtask's number of cores.
 fn named() -> World {
     let mut world = World::new();
     world.cluster =
@@ -22,7 +22,7 @@ fn submit(world: &mut World, key: u8, waits: &str) -> JobId {
 fn ends(world: &mut World, job: JobId, status: u8) {
     world.ends(job, 0, Outcome::Exited(status));
     if status != 0 {
-        // It was tried again.
+        // A failed subtask is retried.
         while !world.nodes_of(job).is_empty() {
             world.ends(job, 0, Outcome::Exited(status));
         }
@@ -30,7 +30,7 @@ fn ends(world: &mut World, job: JobId, status: u8) {
     assert_eq!(world.cluster.job(job).unwrap().status(), Some(status));
 }
 
-/// What became of a job: as the table says it.
+/// A job's state in the words of the documented table.
 fn became(world: &World, job: JobId) -> &'static str {
     match world.cluster.job(job).map(|view| view.status()) {
         None => "refused",

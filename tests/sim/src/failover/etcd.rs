@@ -3,7 +3,7 @@
 use dcsched_core::failover::{Head, Point, Report, Span};
 use std::collections::BTreeMap;
 
-/// A record is a number that no other record has.
+/// Journal records, each modelled as a unique number.
 pub type Records = Vec<u64>;
 
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub enum Answer {
 #[derive(Default)]
 pub struct Etcd {
     pub head: Option<Head>,
-    /// By their last records.
+    /// Log entries, by the number of their last record.
     pub entries: BTreeMap<u64, (Span, Records)>,
     pub reports: BTreeMap<String, Report>,
     pub steps: Vec<Point>,

@@ -1,4 +1,4 @@
-//! A member: the core's rules, driven as dcsched drives them, on a clock of its own.
+//! A simulated fail-over member: the core's rules, driven as dcsched drives them, on a clock of its own.
 
 use super::etcd::{Answer, Records, Request};
 use super::{Plant, TIMING};
@@ -18,7 +18,7 @@ pub struct Leading {
     pub lease: Lease,
     pub hearing: Hearing,
     pub deaf: Vec<String>,
-    /// Set when it has stopped acting.
+    /// The successor, once the leader has stopped acting.
     pub hands_over_to: Option<String>,
     /// Submissions for the next commit.
     pub waiting: Records,
@@ -34,12 +34,12 @@ pub struct Member {
     pub name: String,
     pub role: Role,
     pub asked: Option<Asked>,
-    /// Its disk: the records, and where they end.
+    /// The member's disk: its records; `journal_end` is where they end.
     pub journal: Records,
     pub has: Point,
     pub run: u64,
     pub is_member: bool,
-    /// The speed of its clock, in thousandths.
+    /// The speed of the member's clock, in thousandths.
     pub speed: u64,
 }
 
@@ -48,7 +48,7 @@ impl Member {
         real / 1000 * self.speed
     }
 
-    /// As after a start, or a step down.
+    /// Makes the member a standby, as after a start or a step down.
     pub fn begin(&mut self, run: u64) {
         self.role = Role::Standby { rules: Standby::new(self.name.clone(), run, TIMING), read_due: 0 };
         self.asked = None;
@@ -62,7 +62,7 @@ impl Member {
         self.asked = Some(Asked { request, first_sent: now, number: 0, sent: now });
     }
 
-    /// The request to send, if any; `number` is new. A request without an answer is repeated, then given up.
+    /// The request to send, if any; `number` is new. A request without an answer is repeated, then abandoned.
     pub fn next_request(&mut self, now: Tick, number: u64) -> Option<Request> {
         if self.asked.as_ref().is_some_and(|it| now - it.first_sent > TIMING.takeover_ns) {
             match self.role {
@@ -95,7 +95,7 @@ impl Member {
         Some(asked.request.clone())
     }
 
-    /// Takes the answer to its latest try; gives the submissions that it has stored. `unique` is a new number.
+    /// Handles the answer to the latest try, and returns the submissions that were stored. `unique` is a new number.
     pub fn on_answer(
         &mut self,
         now: Tick,
@@ -170,7 +170,7 @@ impl Member {
         Ok(())
     }
 
-    /// Replaces its disk by a backup of another member, which may end inside of a commit.
+    /// Replaces the member's disk by a backup of another member, which may end inside of a commit.
     pub fn restore(&mut self, (journal, has): (Records, Point), lacking: u64) {
         let at = Position { record: has.at.record - lacking, ..has.at };
         (self.journal, self.has, self.is_member) = (journal, Point { at, ..has }, true);

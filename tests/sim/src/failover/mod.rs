@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 const MS: u64 = 1_000_000;
 const S: u64 = 1000 * MS;
 const TIMING: Timing = Timing { takeover_ns: 3 * S };
-/// In records.
+/// Retention limits of the log, in records.
 const LIMITS: Limits = Limits { step: 20, kept: 40, lag: 400 };
 const STEP_NS: u64 = 20 * MS;
-/// Faults begin until this time, and last for up to [`FAULT_NS`].
+/// Faults start until this time, and last for up to [`FAULT_DURATION_NS_MAX`].
 const FAULTS_END: Tick = 90 * S;
 const FAULT_NS: u64 = 12 * S;
 /// After the last fault, a submission must be acknowledged within this time.
 const RECOVERY_NS: u64 = 15 * S;
 
-/// A bug for the checkers to find.
+/// A bug planted in the fail-over model, which the checkers must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plant {
     Nothing,
@@ -44,7 +44,7 @@ pub enum Violation {
     TwoLeaders,
     /// An acknowledged submission is not in the log exactly once.
     Lost(u64),
-    /// A member's journal is not the log's beginning.
+    /// A member's journal is not a prefix of the log.
     Diverged,
     Stopped(Fault),
     NoLeader,
@@ -80,7 +80,7 @@ struct World {
     plant: Plant,
     etcd: Etcd,
     members: Vec<(Member, Trouble)>,
-    /// By arrival and the number of the try: the member, and the packet.
+    /// Packets in transit with their member, by arrival time and number of the try.
     packets: BTreeMap<(Tick, u64), (usize, Packet)>,
     last_unique: u64,
     acknowledged: Records,
@@ -88,7 +88,7 @@ struct World {
     counts: Counts,
 }
 
-/// One run. For odd seeds one member never gets its nodes back.
+/// Runs one seed. For odd seeds one member never gets its nodes back.
 pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
     let mut random = Random::new(seed);
     let member = |nth: u64| {
@@ -96,7 +96,7 @@ pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
         let (journal, has) = (Vec::new(), Point::default());
         let member =
             Member { name, role: Role::Down, asked: None, journal, has, run: 0, is_member: nth > 0, speed };
-        // The first member begins the log.
+        // The first member starts the log.
         (member, Trouble { down: if nth > 0 { S } else { 0 }, ..Trouble::default() })
     };
     let members = (0..3).map(member).collect();
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// Gives a member a backup of the best other one.
+    /// Restores a member from a backup of the most advanced other member.
     fn replace(&mut self, nth: usize) {
         let others = self.members.iter().enumerate().filter(|(other, _)| *other != nth);
         let backup = others.map(|(_, (it, _))| (it.journal.clone(), it.has)).max_by_key(|(_, has)| has.at);
@@ -266,7 +266,7 @@ impl World {
         Ok(())
     }
 
-    /// Once a beat: a member reports, and a leader trims the log and counts its nodes.
+    /// Runs once per heartbeat: a member reports, and a leader trims the log and counts its nodes.
     fn keep(&mut self, nth: usize, hears: bool) -> Result<(), Violation> {
         let acts = self.acts(nth)?;
         let (member, etcd) = (&mut self.members[nth].0, &mut self.etcd);
