@@ -1,10 +1,10 @@
-//! Refuses hwloc 3, whose object types have other numbers: with them dc would misread every machine.
+//! Rejects hwloc 3, whose object types have different numbers: dc would misread every machine.
 
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // Where pkg-config does not know hwloc, the linker tells what is missing.
+    // If pkg-config does not know hwloc, the linker reports what is missing.
     let asked = Command::new("pkg-config").args(["--modversion", "hwloc"]).output();
     let version =
         asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();

@@ -1,12 +1,12 @@
-//! Values with a fixed set of words or forms.
+//! Configuration values with a fixed set of keywords or forms.
 
 use crate::place::HostPort;
 use dc_link::Name;
 use dc_model::lease::OnLeaseEnd;
 
-/// A value with a fixed set of words.
+/// A configuration value with a fixed set of keywords.
 pub trait Choice: Copy + PartialEq + std::fmt::Debug + 'static {
-    /// All words with their values, in the order in which messages list them.
+    /// All keywords with their values, in the order in which messages list them.
     const ALL: &'static [(&'static str, Self)];
 }
 
@@ -89,7 +89,7 @@ pub enum Topology {
 /// How streams are transferred if a client cannot reach a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Relay {
-    /// Not at all: this is an error.
+    /// No relay: an unreachable node is an error.
     None,
     /// Through a relay at this address.
     At(HostPort),

@@ -1,4 +1,4 @@
-//! The settings of a file, with defaults filled in.
+//! The settings of a dc.toml, with defaults filled in.
 
 use crate::choices::{Keep, Partner, Relay, Users};
 use crate::error::quoted;
@@ -21,9 +21,9 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Entry {
     pub key: &'static dyn AnyKey,
-    /// Its value, in the syntax of the file.
+    /// The value, in the syntax of the file.
     pub value: String,
-    /// The line that sets it; `None` for a default.
+    /// The line that sets the key; `None` for a default.
     pub line: Option<usize>,
 }
 
@@ -53,7 +53,7 @@ pub struct Cluster {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Scheduler {
-    /// Address at which it accepts TLS connections, if any.
+    /// The address at which the scheduler accepts TLS connections, if any.
     pub listen: Option<HostPort>,
     /// Addresses for nodes, and for clients on other hosts: one for each scheduler; never empty.
     pub addresses: Vec<Place>,
@@ -63,11 +63,11 @@ pub struct Scheduler {
     pub state: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
-    /// Its file of join tokens.
+    /// The scheduler's file of join tokens.
     pub tokens: PathBuf,
     /// The accounting database.
     pub books: PathBuf,
-    /// Where it serves metrics and its health over HTTP.
+    /// Where the scheduler serves metrics and its health over HTTP.
     pub metrics: Option<Place>,
     /// How long a node may run ranks without contact to the scheduler.
     pub lease: Duration,
@@ -84,7 +84,7 @@ pub struct Scheduler {
     pub subtasks_max: u64,
     /// The longest submission, in bytes.
     pub submit_bytes_max: u64,
-    /// The most connections at its port.
+    /// The most connections at the scheduler's port.
     pub connections_max: u64,
     /// The most connections of one user from one address.
     pub connections_from_one_max: u64,
@@ -98,7 +98,7 @@ pub struct Scheduler {
     pub min_job_age: Duration,
     /// The SMTP server for `--mail-type` and `dcsched mail`.
     pub mail_server: Option<HostPort>,
-    /// The program that sends the mails of `--mail-type` in its place.
+    /// The program that sends the mails of `--mail-type`, instead of an SMTP server.
     pub mail_command: Option<PathBuf>,
     /// The base of scripts' temporary directories.
     pub job_tmp_dir: Option<PathBuf>,
@@ -107,7 +107,7 @@ pub struct Scheduler {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoints {
     pub keep: Keep,
-    /// The directory shared by all nodes; set if `keep` is [`Keep::Shared`].
+    /// The directory shared by all nodes; set if `keep` is [`CheckpointStorage::Shared`].
     pub shared_dir: Option<PathBuf>,
 }
 
@@ -131,7 +131,7 @@ pub struct Client {
     pub connect_timeout: Duration,
 }
 
-/// Files of a submit host's service, which vouches for the host's users. No key of the file sets them.
+/// Files of a submit host's enrolment proxy (`vouch`). No key of dc.toml sets them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Submit {
     pub key: PathBuf,
@@ -141,9 +141,9 @@ pub struct Submit {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
-    /// The file; `None` if there is none.
+    /// The path of the dc.toml; `None` if there is none.
     pub file: Option<PathBuf>,
-    /// Whether it names a scheduler, so that a client uses the cluster.
+    /// Whether the file names a scheduler, so that a client uses the cluster.
     pub has_scheduler: bool,
     pub cluster: Cluster,
     pub scheduler: Scheduler,
@@ -152,7 +152,7 @@ pub struct Config {
     pub order: Order,
     pub checkpoints: Checkpoints,
     pub streams: Streams,
-    /// `None`: alarms are off.
+    /// The alarm settings; `None` if alarms are off.
     pub alarms: Option<crate::Alarms>,
     pub backup: Option<crate::Destination>,
     pub client: Client,

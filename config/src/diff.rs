@@ -24,7 +24,7 @@ impl Diff {
     }
 
     /// Compares effective values; for a daemon that uses only some of the keys, such as
-    /// [`crate::Node::entries`].
+    /// [`crate::NodeConfigSettings::entries`].
     #[must_use]
     pub fn of(old: &[Entry], new: &[Entry]) -> Self {
         let mut diff = Self::default();

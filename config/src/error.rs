@@ -1,21 +1,21 @@
-//! Errors in a file: one line each, with position and remedy.
+//! Errors in a dc.toml: one line each, with position and remedy.
 
 use dc_spool::files::shown;
 use std::fmt;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// The most mistakes that are reported for a file.
+/// The most problems that are reported for a file.
 const TOLD_MAX: usize = 20;
 
-/// A mistake and its position.
+/// A problem in a dc.toml, and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Mistake {
-    /// Its line, from 1.
+    /// The line, counted from 1.
     pub line: usize,
-    /// Its column in characters, from 1.
+    /// The column in characters, counted from 1.
     pub column: usize,
-    /// What is wrong, and what to do.
+    /// A message that describes the problem and its remedy.
     pub what: String,
 }
 
@@ -34,7 +34,7 @@ pub enum ConfigError {
     /// Another user could have written the file.
     #[error("{} {why}: this file is not trusted; to use it anyway, name it in {}", shown(.path), crate::CONFIG_VARIABLE)]
     Foreign { path: PathBuf, why: String },
-    /// The file has mistakes; each is reported on a line of its own.
+    /// The file has problems; each is reported on its own line.
     #[error("{}", told(.path, .mistakes))]
     Mistakes {
         path: PathBuf,

@@ -1,4 +1,4 @@
-//! The table `[failover]`.
+//! The `[failover]` table of dc.toml.
 
 use crate::choices::Choice;
 use crate::config::{Config, Entry, Scheduler};
@@ -14,7 +14,7 @@ use toml::de::DeValue;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failover {
-    /// Never empty.
+    /// The addresses of etcd's members; never empty.
     pub etcd: Vec<HostPort>,
     pub ca: PathBuf,
     pub certificate: PathBuf,
@@ -28,7 +28,7 @@ pub struct Failover {
 /// When the leader discards etcd's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CompactionPolicy {
-    /// While etcd has only dc's keys.
+    /// Only while etcd has no keys but dc's.
     Auto,
     Always,
     Never,
@@ -74,7 +74,7 @@ impl Kind for Endpoints {
 const TABLE: &str = "failover";
 /// The tables whose settings decide what a leader does.
 const SHARED_TABLES: [&str; 6] = ["cluster", "scheduler", "priority", "limits", "alarms", "backup"];
-/// Their keys that describe a host.
+/// The keys of those tables that are specific to one host.
 const KEYS_OF_HOST: [&str; 8] = ["listen", "socket", "state", "key", "peers", "tokens", "books", "metrics"];
 
 pub static ETCD: Key<Endpoints> = Key {

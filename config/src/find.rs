@@ -18,8 +18,8 @@ pub const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const NAME: &str = "dc.toml";
 
-/// Returns the first existing file of `$DC_CONFIG`, `./dc.toml`, `$XDG_CONFIG_HOME/dc/dc.toml`,
-/// `/etc/dc/dc.toml`. `None` if there is none: use [`Config::default_for`].
+/// Returns the first existing file of `$DC_CONFIG`, `./dc.toml`, `$XDG_CONFIG_HOME/dc/dc.toml`, `/etc/dc/dc.toml`.
+/// `None` if there is none: use [`SiteConfig::default_for`].
 ///
 /// Another user's dc.toml in a directory such as /tmp could send a job's command and environment to that
 /// user's scheduler. Such a file is ignored, with a warning on standard error.
@@ -92,7 +92,7 @@ pub fn load(surroundings: &Surroundings) -> Result<Config, ConfigError> {
 /// Reads a file. Relative paths in it are resolved against its own directory.
 ///
 /// # Errors
-/// When it cannot be read, is too long, or has mistakes.
+/// If the file cannot be read, is too long, or is invalid.
 pub fn read(path: &Path, surroundings: &Surroundings) -> Result<Config, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     // Checked before opening, because opening a pipe waits for a writer.

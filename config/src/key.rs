@@ -4,13 +4,13 @@ use crate::kinds::Kind;
 
 #[derive(Debug)]
 pub struct Key<K: Kind> {
-    /// Its table, such as `scheduler`; `node` for keys of `[node]` and `[[nodes]]`.
+    /// The key's table, such as `scheduler`; `node` for keys of `[node]` and `[[nodes]]`.
     pub table: &'static str,
     pub name: &'static str,
     pub kind: K,
-    /// Its default; unused if `follows` is set.
+    /// The default value; unused if `derived_default` is set.
     pub initial: K::Value,
-    /// What the default is derived from, in words.
+    /// A description of the default, if it is derived from other settings.
     pub follows: Option<&'static str>,
     /// Whether a running daemon applies a new value.
     pub is_live: bool,
@@ -22,7 +22,7 @@ pub trait AnyKey: Sync {
     fn name(&self) -> &'static str;
     /// The accepted values, in words, with their range.
     fn says(&self) -> String;
-    /// Its default, in the syntax of the file or in words.
+    /// The default, in the syntax of the file or in words.
     fn default(&self) -> String;
     /// Whether a running daemon applies a new value.
     fn is_live(&self) -> bool;

@@ -52,12 +52,12 @@ pub(crate) const fn path(table: &'static str, name: &'static str, follows: &'sta
     Key { table, name, kind: File, initial: None, follows: Some(follows), is_live: false }
 }
 
-/// As [`path`], but a reload applies changes.
+/// Like [`path_key`], but a reload applies changes.
 const fn live_path(table: &'static str, name: &'static str, follows: &'static str) -> Key<File> {
     Key { table, name, kind: File, initial: None, follows: Some(follows), is_live: true }
 }
 
-/// As [`path`], for a node.
+/// Like [`path_key`], for a node.
 const fn node_path(name: &'static str, follows: &'static str) -> Key<NodeFile> {
     Key { table: "node", name, kind: NodeFile, initial: None, follows: Some(follows), is_live: false }
 }

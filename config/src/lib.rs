@@ -5,9 +5,9 @@
 //! The only I/O here is finding and reading the file, and the warning about another user's file that is
 //! ignored. Decisions of the daemons are made elsewhere.
 //!
-//! - [`find`], [`load`]: find and read this process's file. [`Config::parse`]: parses a text.
-//! - [`Config`]: the settings, with defaults filled in. [`Config::node`]: the settings of one node.
-//! - [`diff`]: which changes a running daemon applies on reload, and which need a restart.
+//! - [`find_config_file`], [`load`]: find and read this process's file. [`SiteConfig::parse`]: parses a text.
+//! - [`SiteConfig`]: the settings, with defaults filled in. [`SiteConfig::node`]: the settings of one node.
+//! - [`diff_configs`]: which changes a running daemon applies on reload, and which need a restart.
 
 mod choices;
 mod config;

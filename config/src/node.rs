@@ -19,10 +19,10 @@ use std::time::Duration;
 /// The most nodes that a file may name.
 pub const NODES_MAX: usize = 65_536;
 
-/// The default port of a node: any free one; the scheduler tells the others which it is.
+/// The default port of a node: any free one. The scheduler passes the actual port to the others.
 const ANY_PORT: u16 = 0;
 
-/// The settings of one table, without defaults.
+/// The node keys set in one table, without defaults.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Part {
     scheduler: Option<Vec<Place>>,
@@ -132,22 +132,22 @@ pub struct Hooks {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Node {
-    /// Its name in the cluster.
+    /// The node's name in the cluster.
     pub name: Name,
     /// The addresses of the schedulers; never empty.
     pub schedulers: Vec<Place>,
-    /// Address of its peer port; port 0 means any free one.
+    /// The address of the node's peer port; port 0 means any free one.
     pub listen: HostPort,
-    /// The host at which others reach it.
+    /// The host name at which others reach the node.
     pub told_host: String,
-    /// The port at which others reach it, if that differs from the one it listens at.
+    /// The port at which others reach the node, if it differs from the listening port.
     pub told_port: Option<u16>,
     pub state: PathBuf,
-    /// The directory for its jobs' directories.
+    /// The parent directory of the node's job directories.
     pub spool: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
-    /// The source of its topology.
+    /// The source of the node's topology.
     pub topology: Topology,
     /// The CPUs that jobs may use; `None`: all that the process may use.
     pub cpus: Option<CpuSet>,
@@ -156,18 +156,18 @@ pub struct Node {
     pub resources: Counts,
     pub features: Vec<String>,
     pub enforce: Enforced,
-    /// Its speed, in thousandths of a usual node's; 0: to be measured.
+    /// The node's speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
     pub kill: Kill,
     /// The dc-exec program with which a dcd that runs as a separate user starts jobs as their users; `None`:
     /// everything runs as one user.
     pub exec: Option<PathBuf>,
-    /// The node that keeps copies of its checkpoints.
+    /// The node that keeps copies of this node's checkpoints.
     pub partner: Partner,
     /// The longest pause between two attempts to reach the scheduler.
     pub retry_max: Duration,
     pub hooks: Hooks,
-    /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::diff`].
+    /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::diff_configs`].
     pub entries: Vec<Entry>,
 }
 

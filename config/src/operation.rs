@@ -1,4 +1,4 @@
-//! `[alarms]` and `[backup]`: when the operator is told, and where backups go.
+//! The `[alarms]` and `[backup]` tables: when the operator is alerted, and where backups go.
 
 use crate::keys;
 use crate::kinds::{Kind, not, text, written};
@@ -7,20 +7,20 @@ use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// The keys of dc.toml(5).
+/// The `[alarms]` table; see dc.toml(5).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Alarms {
     pub command: String,
     pub hold: Duration,
     pub disk_percent: u64,
     pub standby_lag: Duration,
-    /// Zero turns the condition off.
+    /// The backup age that raises an alarm; zero turns it off.
     pub backup_age: Duration,
-    /// Zero turns the condition off.
+    /// The wait beside idle cores that raises an alarm; zero turns it off.
     pub idle_wait: Duration,
 }
 
-/// Where `dcsched backup --send` takes the archive.
+/// Where `dcsched backup --send` sends the archive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Destination {
     Ssh { host: String, dir: String },
@@ -84,7 +84,7 @@ impl Kind for RemoteDir {
     }
 }
 
-/// `None` without a command.
+/// Reads `[alarms]`; `None` if it has no command.
 pub(crate) fn alarms(reader: &mut Reader<'_>) -> Option<Alarms> {
     let mut section = reader.section("alarms");
     let command = section.value(&keys::ALARM_COMMAND);

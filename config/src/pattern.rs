@@ -1,7 +1,6 @@
-//! Settings for all nodes that contain the node's own name: `%n` is its name, `%h` its host's name, `%%` a
-//! `%`.
+//! Expands placeholders in node settings: `%n` is the node's name, `%h` its host's name, and `%%` a `%`.
 
-/// Whether the text has no other `%` sequence.
+/// Whether the text has only valid `%` sequences.
 pub(crate) fn is_good(text: &str) -> bool {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -12,7 +11,7 @@ pub(crate) fn is_good(text: &str) -> bool {
     true
 }
 
-/// Fills in the names of one node.
+/// Replaces the placeholders with one node's names.
 pub(crate) fn filled(text: &str, name: &str, host: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();

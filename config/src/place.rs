@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// The variable that names the scheduler for clients, and overrides every file; it has the syntax of
-/// [`Place::parse_list`].
+/// The variable that names the scheduler for clients and overrides every file. It has the syntax of
+/// [`ServiceEndpoint::parse_list`].
 pub const SCHEDULER_VARIABLE: &str = "DC_SCHED";
 
 /// The longest host name, in bytes (RFC 1035).
@@ -34,7 +34,7 @@ impl HostPort {
         Ok(Self { host: read_host(host)?, port })
     }
 
-    /// Whether it means all addresses of the host, so that it cannot be dialled.
+    /// Whether this is a wildcard address, which cannot be connected to.
     #[must_use]
     pub fn is_any(&self) -> bool {
         self.host == "*" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
@@ -100,27 +100,27 @@ impl Place {
         }
     }
 
-    /// Parses one place, or several with commas between them. A single path may have commas too.
+    /// Parses one endpoint, or several separated by commas. A single path may contain commas too.
     pub fn parse_list(text: &str, base: &Path) -> Result<Vec<Self>, BadPlace> {
         let each: Result<Vec<_>, _> = text.split(',').map(|one| Self::parse(one, base)).collect();
         each.or_else(|_| Ok(vec![Self::parse(text, base)?]))
     }
 
-    /// Its host and port, unless it is a socket.
+    /// The host and port, unless the endpoint is a Unix socket.
     #[must_use]
     pub fn tcp(&self) -> Option<&HostPort> {
         if let Self::Tcp(at) = self { Some(at) } else { None }
     }
 }
 
-/// Whether these are the places of several schedulers. A socket and an address together are those of one.
+/// Whether these endpoints belong to several schedulers. One socket plus one address count as a single scheduler.
 #[must_use]
 pub fn are_several(places: &[Place]) -> bool {
     let addresses = places.iter().filter_map(Place::tcp).count();
     addresses > 1 || places.len() - addresses > 1
 }
 
-/// Places in the syntax of [`Place::parse_list`].
+/// Formats endpoints in the syntax of [`ServiceEndpoint::parse_list`].
 #[must_use]
 pub fn joined(places: &[Place]) -> String {
     places.iter().map(Place::to_string).collect::<Vec<_>>().join(",")

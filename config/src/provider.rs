@@ -9,10 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// The nodes of all of them fit into one list.
+/// The most providers, so that the nodes of all of them fit into one list.
 const PROVIDERS_MAX: usize = 8;
 
-/// The keys of dc.toml(5).
+/// A `[[provider]]` table; see dc.toml(5).
 #[derive(Clone, PartialEq, Debug)]
 pub struct Provider {
     pub name: String,

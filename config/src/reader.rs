@@ -1,5 +1,5 @@
-//! Reads a parsed file key by key: collects mistakes with their positions, and reports keys that were not
-//! read as unknown.
+//! Reads a parsed file key by key: collects problems with their positions, and reports keys that were not read as
+//! unknown.
 
 use crate::config::Entry;
 use crate::error::{Mistake, quoted};
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// The most mistakes that are collected.
+/// The most problems that are collected.
 const MISTAKES_MAX: usize = 200;
 
 type Values<'i> = BTreeMap<String, (Range<usize>, Spanned<DeValue<'i>>)>;
 
-/// A file that is being read.
+/// Reads the tables of a parsed dc.toml, and collects its problems.
 pub(crate) struct Reader<'a> {
     text: &'a str,
     base: &'a Path,
@@ -29,7 +29,7 @@ pub(crate) struct Reader<'a> {
 
 pub(crate) struct Section<'r, 'a> {
     reader: &'r mut Reader<'a>,
-    /// Its name in messages: `[scheduler]`.
+    /// The table's name in messages, such as `[scheduler]`.
     title: String,
     table: &'static str,
     values: Values<'a>,
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         Self { text: "", base, tables: Values::new(), mistakes: Vec::new(), entries: Vec::new() }
     }
 
-    /// Records a mistake at an offset.
+    /// Records a problem at a byte offset.
     pub(crate) fn mistake(&mut self, at: usize, what: String) {
         if self.mistakes.len() < MISTAKES_MAX {
             let (line, column) = self.place(at);
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// All mistakes, in the order of the file.
+    /// Returns all problems, in the order of the file.
     pub(crate) fn finish(self) -> Vec<Mistake> {
         let mut mistakes = self.mistakes;
         mistakes.sort();
@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
         tables
     }
 
-    /// One of the tables of such a list.
+    /// Opens one table of a list such as `[[nodes]]`.
     pub(crate) fn list_section(
         &mut self,
         name: &'static str,
@@ -231,7 +231,7 @@ impl Section<'_, '_> {
         self.value_or(key, Some(default.clone())).unwrap_or(default)
     }
 
-    /// A text whose key is not in the list of keys.
+    /// Reads a string whose key is not in the list of keys.
     pub(crate) fn text(&mut self, name: &str) -> Option<String> {
         self.last = None;
         let (_, value) = self.values.remove(name)?;

@@ -1,4 +1,4 @@
-//! Prints the effective settings in the format of the file, for people who ask what a daemon would do.
+//! Formats the effective settings in the syntax of dc.toml, to show what a daemon would use.
 
 use crate::{Config, Entry, Node};
 use std::fmt::Write as _;

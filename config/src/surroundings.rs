@@ -35,8 +35,8 @@ impl Surroundings {
         Self::of(|name| std::env::var_os(name))
     }
 
-    /// The base directory of default paths, and whether it is the system's: it is for the system's file, and
-    /// without a home directory; otherwise it is this user's.
+    /// The base directory of default paths, and whether it is the system's. The system's is used with the system's file
+    /// or without a home directory; otherwise the user's.
     pub(crate) fn state_base(&self, file: Option<&Path>) -> (PathBuf, bool) {
         let is_system = file == Some(Path::new(crate::SYSTEM_FILE));
         match &self.state_home {

@@ -1,5 +1,5 @@
-//! Whole files: their meaning, and the exact messages for mistakes (`tests/mistakes.txt`, rewritten by
-//! DC_REWRITE=1).
+//! Tests of whole files: their meaning, and the exact error messages. Each case in `tests/mistakes.txt` is `=== title`,
+//! the file, `---`, and the messages; DC_REWRITE=1 rewrites them.
 
 use crate::*;
 use dc_link::Name;
@@ -23,7 +23,6 @@ fn name(text: &str) -> Name {
     Name::parse(text).unwrap()
 }
 
-/// Each case has a title, a file, and the expected messages: `=== title`, the file, `---`, the messages.
 #[test]
 fn the_scheduler_may_have_several_addresses() {
     let parse = |list: &str| {
@@ -284,7 +283,7 @@ fn long_files_are_not_read() {
     let long = vec![b'#'; FILE_BYTES_MAX as usize + 1];
     let error = Config::parse(Path::new("/p"), &long, &surroundings()).unwrap_err();
     assert!(matches!(error, ConfigError::TooLarge { .. }));
-    // Only the first of many mistakes are reported, with the number of the others.
+    // Only the first of many problems are reported, with the number of the others.
     let many = parse_at(
         "/p",
         &format!("[scheduler]\n{}", (0..1000).map(|i| format!("x{i} = 1\n")).collect::<String>()),

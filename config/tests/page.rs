@@ -1,4 +1,4 @@
-//! dc.toml(5) describes exactly the keys of the code, with accepted values, default, and whether a change
+//! Checks that dc.toml(5) describes exactly the keys in the code, with accepted values, default, and whether a change
 //! needs a restart.
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.

@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The variable that names another directory than / to look for proc, sys and dev in.
+/// The environment variable that replaces / as the root for proc, sys and dev.
 const ROOT_VARIABLE: &str = "DC_GPU_ROOT";
 pub const INTEL_SELECTOR: &str = "ZE_AFFINITY_MASK";
 /// The variables by which runtimes select GPUs. AMD's obeys the first four, in this order.
@@ -36,13 +36,13 @@ struct Card {
     model: String,
 }
 
-/// The variable by which the GPUs' runtime selects them.
+/// The environment variable by which the GPUs' runtime selects devices.
 #[must_use]
 pub fn selector(are_amd: bool) -> &'static str {
     if are_amd { "ROCR_VISIBLE_DEVICES" } else { "CUDA_VISIBLE_DEVICES" }
 }
 
-/// The GPUs that this process may use, and the declared resources.
+/// Finds the GPUs that this process may use, and adds the declared resources.
 #[must_use]
 pub fn find(declared: &Counts) -> Inventory {
     let root = PathBuf::from(std::env::var_os(ROOT_VARIABLE).unwrap_or_else(|| "/".into()));
@@ -53,7 +53,7 @@ pub fn find(declared: &Counts) -> Inventory {
     let selectors = if are_gpus_amd { &SELECTORS[..4] } else { &[selector(false)] };
     if let Some(visible) = selectors.iter().find_map(var) {
         let of_slurm = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var);
-        // A script of dc has these variables too, but its devices are not renumbered.
+        // A dc batch script has these variables too, but its devices are not renumbered.
         let is_of_dc = var(&dc_model::slurm::OWN_JOB).is_some_and(|id| Some(id) == var(&"SLURM_JOB_ID"));
         let of_slurm = of_slurm.filter(|_| !is_of_dc).unwrap_or_default();
         cards = selected(&cards, &visible, &of_slurm);
@@ -90,9 +90,9 @@ fn unseen(id: &str) -> Card {
     Card { gpu: Gpu { id: id.to_owned(), file: None }, ..Card::default() }
 }
 
-/// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed
-/// on unchanged, because the runtime may count in another order than the bus. Where Slurm confines a job, they
-/// count from 0 among its cards, and `of_slurm` has the host's numbers of these.
+/// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed on
+/// unchanged, because the runtime may count in another order than the bus. If Slurm confines the job, they count from 0
+/// among its cards, and `slurm_gpus` has the host's numbers.
 fn selected(cards: &[Card], visible: &str, of_slurm: &str) -> Vec<Card> {
     let numbers =
         |list: &str| list.split(',').filter_map(|id| id.trim().parse().ok()).collect::<Vec<usize>>();

@@ -1,5 +1,5 @@
-//! One machine, as dcrun and dcd use it: its topology and devices, control groups, processes and their launch, and
-//! the claims on its CPUs. Nothing here knows a scheduler or a connection.
+//! The local machine as dcrun and dcd use it: topology, devices, control groups, process launch, and CPU claims.
+//! Nothing here depends on a scheduler or a connection.
 
 pub mod abilities;
 pub mod cgroup;

@@ -25,8 +25,8 @@ const RESOURCES: [(Resource, &str); 16] = [
     (Resource::RLIMIT_RTTIME, "real-time cpu time"),
 ];
 
-/// The limits of this process. Call it before other threads are started: the umask can only be read by
-/// changing it twice.
+/// Reads the limits of this process. Call it before other threads start: the umask can only be read by changing it
+/// twice.
 #[must_use]
 pub fn own() -> Limits {
     let list = RESOURCES.iter().filter_map(|(resource, _)| {
@@ -38,9 +38,9 @@ pub fn own() -> Limits {
     Limits { umask: mask.bits(), list: list.collect() }
 }
 
-/// Sets the limits of this process, which its children inherit. Where the system does not permit a value the
-/// nearest one is set, and a message is returned for it. A node of a cluster keeps its own limit on locked memory, which
-/// its network needs and a login host lacks.
+/// Sets the limits of this process, which its children inherit. A value that the system does not permit is replaced by
+/// the nearest one, and a warning is returned. A cluster node keeps its own limit on locked memory, which its network
+/// needs and a login host lacks.
 #[must_use]
 pub fn take_over(limits: &Limits, is_node: bool) -> Vec<String> {
     umask(Mode::from_bits_truncate(limits.umask));
@@ -58,7 +58,8 @@ fn try_take_over(wanted: Limit) -> Result<(), String> {
     let reachable = wanted.soft.min(hard);
     let set = setrlimit(*resource, reachable, hard.min(wanted.hard));
     if set.is_ok() && reachable == wanted.soft || *resource == Resource::RLIMIT_RSS {
-        // Only the hard limit is lower than it was, or one that Linux ignores and Slurm sets on each node.
+        // Either only the hard limit is lower than before, or this is RSS, which Linux ignores and Slurm sets on each
+        // node.
         return Ok(());
     }
     let now = if set.is_ok() { reachable } else { soft };

@@ -14,8 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long to continue when no new process appears and none ends: the rest is blocked in the kernel, and
-/// dies when it returns from there.
+/// How long to keep trying when no process appears or ends. The remaining ones are blocked in the kernel, and die when
+/// they return from it.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long to wait for a killed process to end before scanning again.
 const LOOK_AGAIN_MS: u16 = 20;
@@ -69,8 +69,7 @@ pub fn strike_descendants() {
     }
 }
 
-/// Like [`strike_descendants`], for a thread that does not know which children another thread reaps
-/// meanwhile.
+/// Like [`kill_descendants_once`], but safe while another thread reaps children.
 pub fn strike_from_beside() {
     kill_levels(below(nix::unistd::getpid()));
 }
@@ -119,7 +118,7 @@ pub fn sweep_job(job: JobUuid) -> io::Result<usize> {
     Ok(kill_groups(job)? + sweep_tagged(|pid| tag::of(pid).is_some_and(|tag| tag.job == job))?)
 }
 
-/// Like [`sweep_job`], but only for processes started in this directory of the job, and without its control
+/// Like [`kill_job_processes`], but only for processes started in this directory of the job, and without its control
 /// groups: another starter of the job may run on this host.
 pub fn sweep_job_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let dir = std::fs::canonicalize(dir)?;

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Not a test: the others run it in a process of its own.
+/// Not a test: the other tests run this in a separate process to print the topology.
 #[test]
 #[ignore = "run by the other tests, in a process of its own"]
 fn show() {
@@ -41,7 +41,7 @@ fn tell(source: &Source) {
     print!("{out}");
 }
 
-/// The topology as a process sees it with these hwloc variables and no others.
+/// The topology that a process sees with these hwloc variables and no others.
 fn seen(name: &str, variables: &[(&str, &str)]) -> Vec<String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", name, "--ignored", "--nocapture", "--test-threads=1"]);
@@ -202,7 +202,7 @@ fn without_bytes(line: &str) -> &str {
     numa.map_or(line, |(number, _)| &line[.."numa ".len() + number.len()])
 }
 
-/// Not a test: the next one runs it in a process of its own.
+/// Not a test: other tests run this in a separate process, with the hwloc environment prepared.
 #[test]
 #[ignore = "run by another test, in a process of its own"]
 fn show_prepared() {

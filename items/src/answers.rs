@@ -1,20 +1,20 @@
-//! Matches a worker's output with the items that it owes.
+//! Matches a worker's output with its outstanding items.
 
 use crate::frame::{self, Buffer, Frame, Malformed, put};
 use crate::run::measure;
 use crate::worker::Process;
 use crate::{Format, ITEM_BYTES_MAX};
 
-/// What is wrong with a worker's output.
+/// A protocol violation in a worker's output.
 pub(crate) enum Wrong {
-    /// This many lines more than items.
+    /// The worker wrote this many more lines than it has items.
     Lines(u64),
-    /// An answer to an item that it does not owe.
+    /// The worker answered an item that is not outstanding.
     Answer(u64),
     Malformed(Malformed),
 }
 
-/// Passes the whole answers and notes of a worker's output on to the hub.
+/// Forwards the complete answers and notes in a worker's output to the dispatcher.
 pub(crate) fn take_answers(
     format: Format,
     id: u32,

@@ -1,5 +1,5 @@
-//! The dealer of one node: asks the hub for items, divides them among the node's workers by measured time, and finds
-//! the items that kill a worker (docs/item-states.md).
+//! Dispatches items on one node: requests them from dcrun's dispatcher, divides them among the node's workers by
+//! measured time, and isolates items that kill a worker (docs/item-states.md).
 
 use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
@@ -8,40 +8,40 @@ use crate::worker::{Process, QUICK_NS, State, Worker};
 use crate::{Format, OWN_STATUS};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A worker that is killed this often in a row before it reads anything stops the job.
+/// The job stops if a worker is killed this often in a row before reading anything.
 const STILLBORN_MAX: u32 = 10;
 const MS: u64 = 1_000_000;
 
-/// The fate of a worker's rank. The job itself reports a rank's end.
+/// What became of the rank of an ended worker. The job itself reports a rank's end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     Lives,
     Killed,
-    /// By dc, as at a preemption: no item is to blame.
+    /// Stopped by dc, as at a preemption, so no item is to blame.
     Stopped,
 }
 
 /// How a worker's process has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct End {
-    /// As a shell shows it.
+    /// The exit status as a shell shows it.
     pub status: u8,
     pub is_signal: bool,
     pub rank: Fate,
     /// Such as "killed by SIGSEGV".
     pub text: String,
-    /// Bytes left in its input.
+    /// Bytes left unread in the worker's input.
     pub unread_bytes: u64,
 }
 
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// The next bytes from the hub.
+    /// The next bytes from dcrun's dispatcher.
     Hub(&'a [u8]),
     /// A rank is ready to run this worker.
     Joined(u32),
     Output(u32, &'a [u8]),
-    /// A filter has read all its input, and has not answered all of it. It was not so at `looked_ns`.
+    /// A worker has read all its input without answering all of it. This was not yet so at `last_poll_ns`.
     Drained {
         worker: u32,
         looked_ns: u64,
@@ -50,9 +50,9 @@ pub enum Event<'a> {
     Ended(u32, End),
     /// The rank is gone; comes after the end of its process.
     Left(u32),
-    /// The node cannot go on, for this reason.
+    /// The node cannot continue, for this reason.
     Broken(&'a str),
-    /// All events of the moment are told: deals.
+    /// All pending events are delivered: dispatch items now.
     Turn,
 }
 
@@ -61,7 +61,7 @@ pub enum Order {
     Start,
     Items(Run),
     Note(Vec<u8>),
-    /// Closes the input, after all that was ordered before.
+    /// Close the worker's input, after all earlier orders.
     Close,
     /// The rank ends with success.
     Release,
@@ -73,12 +73,12 @@ pub struct Actions {
     pub orders: Vec<(u32, Order)>,
 }
 
-/// When to look whether a filter is [`Event::Drained`].
+/// When to poll whether a worker is [`NodeDispatcherEvent::Drained`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watch {
     pub since_ns: u64,
     pub due_ns: u64,
-    /// Whether an empty input suffices. Otherwise the filter must be idle, too.
+    /// Whether an empty input suffices. Otherwise the worker must also be idle.
     pub is_eager: bool,
 }
 
@@ -102,16 +102,16 @@ pub struct Dealer {
     queue: Runs,
     /// Items that were unanswered at a worker's death.
     suspects: VecDeque<Run>,
-    /// How often a suspect was alone at a death.
+    /// How often each suspect was the only outstanding item when a worker died.
     deaths: BTreeMap<u64, u32>,
     received: u64,
-    /// The total that the hub was last asked for.
+    /// The total number of items last requested from the dispatcher.
     asked: Option<u64>,
-    /// The hub sends nothing more before it has the answer to this item, or to [`frame::ALL`].
+    /// The dispatcher sends nothing more until it has the answer to this item, or to [`frame::ALL_ITEMS`].
     awaited: Option<u64>,
-    /// Whether a filter was found idle while it owed answers.
+    /// Whether a worker was found idle with answers outstanding, so it buffers its output.
     buffers: bool,
-    /// Workers may wait for notes: they are never taken to buffer.
+    /// The input comes from a program. Workers may then wait for notes, so they are never assumed to buffer.
     has_caller: bool,
 }
 
@@ -167,7 +167,8 @@ impl Dealer {
         }
     }
 
-    /// `looked_ns`: the time of the last look. `None`: this worker cannot be drained now.
+    /// When to next poll whether a worker is drained; `None` if it cannot be now. `last_poll_ns` is the time of the
+    /// last poll.
     #[must_use]
     pub fn watch(&self, id: u32, looked_ns: u64) -> Option<Watch> {
         let worker = self.workers.get(&id)?;
@@ -180,14 +181,14 @@ impl Dealer {
         let (silent_ns, expected_ns) = (from_ns - since_ns, worker.item_ns.map(|ns| ns.saturating_mul(load)));
         let pause_ns = match expected_ns {
             Some(expected_ns) if is_eager => (expected_ns.max(silent_ns) / 4).max(MS / 10),
-            // It has answered promptly so far.
+            // The worker has answered promptly so far.
             Some(_) if !self.buffers => (silent_ns / 2).max(50 * MS),
             _ => (silent_ns / 16).max(2 * MS),
         };
         Some(Watch { since_ns, due_ns: from_ns + pause_ns.min(1000 * MS), is_eager })
     }
 
-    /// The longest time until the next [`Event::Turn`].
+    /// The longest time until the next [`NodeDispatcherEvent::Dispatch`].
     #[must_use]
     pub fn patience_ns(&self) -> u64 {
         if self.queue.count > 0 { QUICK_NS } else { 1000 * MS }
@@ -291,7 +292,8 @@ impl Dealer {
                 out,
             );
         }
-        // A caller's worker runs the code of others, and Fortran's STOP exits with 0: that is a death like any other.
+        // A calling program's worker runs third-party code, and Fortran's STOP exits with 0, so that counts as a
+        // death.
         if end.status == 0 && process.owes() > 0 && !self.has_caller {
             return self.miscount(id, process.answered, process.given, out);
         }
@@ -305,7 +307,7 @@ impl Dealer {
         self.suspect(process, end, out);
     }
 
-    /// Takes back the items of a process that has died.
+    /// Requeues the items of a dead process, as suspects if they may have killed it.
     fn suspect(&mut self, process: Process, end: &End, out: &mut Actions) {
         let (is_alone, was_on_trial) = (process.owes() == 1, process.is_on_trial);
         let (owed, is_stopped) = (process.into_owed(), end.rank == Fate::Stopped);
@@ -336,7 +338,7 @@ impl Dealer {
 
     fn turn(&mut self, now_ns: u64, out: &mut Actions) {
         if self.phase == Phase::Dealing {
-            // Only the end of its input makes a filter write what it has buffered.
+            // Only the end of its input makes a worker flush its buffered output.
             let holds = |process: &Process| process.load == 0 && process.owes() > 0;
             self.close(|it| holds(it) && (it.is_on_trial || it.holds_too_long(now_ns)), out);
             self.restart(out);
@@ -365,7 +367,7 @@ impl Dealer {
         }
     }
 
-    /// A worker is started again when there is work for it, or may be notes.
+    /// Restarts stopped workers if there are items for them, or notes may arrive.
     fn restart(&mut self, out: &mut Actions) {
         if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() {
             let stopped = self.workers.iter().filter(|(_, it)| it.state == State::Stopped);
@@ -373,7 +375,8 @@ impl Dealer {
         }
     }
 
-    /// Frames are tried one at a time. Where each trial may cost a restart, suspects are bisected.
+    /// Gives suspects to idle workers. Frames are tried one at a time. If each trial may cost a restart, suspects are
+    /// bisected.
     fn try_suspects(&mut self, now_ns: u64, out: &mut Actions) {
         let is_free = |worker: &Worker| worker.state == State::Open && worker.process.owes() == 0;
         for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
@@ -390,13 +393,14 @@ impl Dealer {
 
     fn deal(&mut self, now_ns: u64, out: &mut Actions) {
         self.share(now_ns, |worker| worker.room(now_ns), out);
-        // An item that waited here for a long one could not move to an idle node. A caller's worker can give it back.
+        // An item queued here behind a slow one could not move to an idle node. A calling program's worker can return
+        // it.
         if self.has_caller && self.suspects.is_empty() {
             self.share(now_ns, |worker| if worker.process.is_on_trial { 0 } else { u64::MAX }, out);
         }
     }
 
-    /// The least loaded workers come first, and a short queue is shared evenly.
+    /// Distributes queued items, least loaded worker first. A short queue is divided evenly.
     fn share(&mut self, now_ns: u64, room: impl Fn(&Worker) -> u64, out: &mut Actions) {
         if self.queue.count == 0 {
             return;
@@ -417,7 +421,7 @@ impl Dealer {
     fn ask(&mut self, now_ns: u64, out: &mut Actions) {
         let demand: u64 = self.workers.values().map(|worker| worker.demand(now_ns)).sum();
         let total = self.received + demand.saturating_sub(self.queue.count);
-        // More is asked for in large steps, unless the hub has sent all that it may.
+        // Request more in large steps, unless the dispatcher has sent all that was requested.
         let is_due = |asked: u64| {
             total > asked && (asked <= self.received || total - asked > demand / 4)
                 || total < asked && asked - total > demand
@@ -426,7 +430,7 @@ impl Dealer {
             self.asked = Some(total);
             put(&mut out.to_hub, frame::WANT, total, &[]);
         }
-        // All workers have met slow items: another node may be idle.
+        // All workers are stuck on slow items: return the queue, since another node may be idle.
         while let Some(run) = self.queue.take(if demand == 0 { u64::MAX } else { 0 }) {
             put(&mut out.to_hub, frame::RETURN, run.first, &run.count.to_le_bytes());
         }

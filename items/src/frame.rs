@@ -4,7 +4,7 @@ use crate::ITEM_BYTES_MAX;
 use thiserror::Error;
 
 pub const HEAD_BYTES: usize = 13;
-/// The longest frame between hub and dealer: one item of the largest size, and what was read with it.
+/// The longest frame between dispatcher and node: one item of the largest size, plus what was read with it.
 pub(crate) const INNER_BYTES_MAX: usize = 2 * ITEM_BYTES_MAX;
 
 pub const ITEM: u8 = 1;
@@ -14,14 +14,14 @@ pub const OPEN: u8 = 4;
 pub const NOTE: u8 = 5;
 pub const GONE: u8 = 6;
 
-// Only from the hub to a dealer.
+// Only from the dispatcher to a node.
 pub(crate) const RUN: u8 = 0x80;
 pub(crate) const FLUSH: u8 = 0x81;
 pub(crate) const END: u8 = 0x82;
 pub(crate) const RELEASE: u8 = 0x83;
-/// The number of a `FLUSH` that waits for all items.
+/// The item number in a `FLUSH` that waits for all items.
 pub(crate) const ALL: u64 = u64::MAX;
-// Only from a dealer to the hub.
+// Only from a node to the dispatcher.
 pub(crate) const WANT: u8 = 0x90;
 pub(crate) const ANSWERS: u8 = 0x91;
 pub(crate) const SET_ASIDE: u8 = 0x92;
@@ -38,7 +38,7 @@ pub struct Frame<'a> {
     pub bytes: &'a [u8],
 }
 
-/// Bytes that are not what the protocol allows. The text follows the name of their writer.
+/// A violation of the item protocol. The message is meant to follow the name of the writer.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum Malformed {
     #[error("has a frame of {0} bytes; the limit is 64 MiB, and with --frames all output must be frames")]
@@ -54,10 +54,10 @@ pub enum Malformed {
 }
 
 impl<'a> Frame<'a> {
-    /// The frame at the front of `bytes`, if all of it is there.
+    /// Parses the frame at the front of `bytes`, if it is complete.
     ///
     /// # Errors
-    /// When it announces more than `bytes_max` bytes.
+    /// If the frame announces more than `bytes_max` bytes.
     #[inline]
     pub fn front(bytes: &'a [u8], bytes_max: usize) -> Result<Option<Self>, Malformed> {
         let Some((&[a, b, c, d, kind, ref number @ ..], rest)) = bytes.split_first_chunk::<HEAD_BYTES>()
@@ -71,7 +71,7 @@ impl<'a> Frame<'a> {
         Ok(rest.get(..length as usize).map(|bytes| Self { kind, number: u64::from_le_bytes(*number), bytes }))
     }
 
-    /// Its length with the head.
+    /// The frame's length including its header.
     #[must_use]
     pub fn size(&self) -> usize {
         HEAD_BYTES + self.bytes.len()
@@ -97,12 +97,12 @@ pub(crate) fn consecutive(bytes: &[u8], kind: u8, first: u64, count_max: u64) ->
     (count, length)
 }
 
-/// A queue of bytes.
+/// A FIFO byte buffer.
 #[derive(Default, Debug)]
 pub struct Buffer {
     bytes: Vec<u8>,
     start: usize,
-    /// This many bytes at the front are known to have no line's end.
+    /// This many bytes at the front are known to contain no newline.
     searched: usize,
 }
 
@@ -111,7 +111,7 @@ impl Buffer {
         if self.start >= self.bytes.len() - self.start {
             self.bytes.drain(..self.start);
             self.start = 0;
-            // The room of one large item is given back.
+            // Free the capacity that one large item left behind.
             self.bytes.shrink_to((2 * self.bytes.len()).max(4 << 20));
         }
         self.bytes.extend_from_slice(bytes);
@@ -129,7 +129,7 @@ impl Buffer {
         &self.bytes[self.start - length..self.start]
     }
 
-    /// The length of the whole lines at the front.
+    /// The total length of the complete lines at the front.
     pub(crate) fn lines(&mut self) -> Result<usize, Malformed> {
         let front = &self.bytes[self.start..];
         let first = memchr::memchr(b'\n', &front[self.searched..]).map(|at| self.searched + at);

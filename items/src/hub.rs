@@ -1,5 +1,5 @@
-//! dcrun's side: holds each item until it is answered, sends nodes as many as they ask for, and puts the answers in
-//! order (docs/item-states.md).
+//! dcrun's item dispatcher: holds each item until it is answered, sends nodes as many as they request, and puts the
+//! answers in order (docs/item-states.md).
 
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
 use crate::input::Piece;
@@ -8,9 +8,9 @@ use crate::run::{Run, Runs};
 use crate::{Format, OWN_STATUS, log};
 use std::collections::BTreeMap;
 
-/// Input is read when less than this waits to be dealt.
+/// Input is read while fewer bytes than this wait to be dispatched.
 const QUEUED_BYTES: usize = 256 << 10;
-/// Dealing pauses when this much output is not written yet.
+/// Dispatching pauses while this much output is unwritten.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
 /// A job stops when this many items are set aside before the first answer.
 const HOPELESS: u64 = 10;
@@ -22,7 +22,7 @@ pub struct Settings {
     pub format: Format,
     pub is_unordered: bool,
     pub is_logged: bool,
-    /// The limit for the items on nodes, and that for answers that wait for earlier ones.
+    /// The byte limit for items on nodes, and separately for answers that wait for earlier ones.
     pub held_bytes_max: usize,
 }
 
@@ -34,17 +34,17 @@ pub enum Event<'a> {
         count: u64,
         answers: Vec<u8>,
     },
-    /// A node's dealer is connected.
+    /// A node's dispatcher has connected.
     Linked(u32, &'a str),
     Node(u32, &'a [u8]),
     Lost(u32),
     /// This many bytes of output and log are written.
     Written(usize),
-    /// The job is being stopped: nothing more is dealt, and no item is set aside.
+    /// The job is being stopped: nothing more is dispatched, and no item is set aside.
     Stop,
     /// All output is durable: ranks may end.
     Release,
-    /// All events of the moment are told: deals.
+    /// All pending events are delivered: dispatch items now.
     Turn,
 }
 
@@ -54,19 +54,19 @@ pub enum Told {
         worker: u64,
         why: String,
     },
-    /// `content`: the beginning of the item.
+    /// An item was set aside. `content` is its first bytes.
     SetAside {
         item: u64,
         content: Vec<u8>,
         why: String,
     },
-    /// The job must stop. `voids_log`: answers may have been taken for those of other items.
+    /// The job must stop. `voids_log` is set if answers may have been matched with the wrong items.
     Fault {
         status: u8,
         text: String,
         voids_log: bool,
     },
-    /// Each item is answered or set aside, and all workers have ended. `status`: that of a set-aside item, or 0.
+    /// Every item is answered or set aside, and all workers have ended. `status` is that of a set-aside item, or 0.
     Finished {
         status: u8,
     },
@@ -83,7 +83,7 @@ pub struct Actions {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Counts {
     pub read: u64,
-    /// Includes those from the log.
+    /// Answered items, including those from the log.
     pub answered: u64,
     pub from_log: u64,
     pub set_aside: u64,
@@ -108,11 +108,11 @@ struct Node {
     inbox: Buffer,
     owed: Runs,
     sent: u64,
-    /// The total that it has asked for; `None` until it has spoken, and nothing is sent to it before.
+    /// The total number of items that the node has requested. `None` until its first request; nothing is sent before.
     wanted: Option<u64>,
-    /// For each worker that has a process, the number by which the caller knows that process.
+    /// For each worker with a process, the number by which the calling program knows that process.
     workers: BTreeMap<u64, u64>,
-    /// The last of `FLUSH`, `END` and `RELEASE` that it was sent since its last items.
+    /// The last `FLUSH`, `END` or `RELEASE` sent to the node since its last items.
     told: Option<(u8, u64)>,
     knows_caller: bool,
     has_ended: bool,
@@ -122,7 +122,7 @@ struct Node {
 pub struct Hub {
     settings: Settings,
     phase: Phase,
-    /// Whether the input began with `OPEN`.
+    /// Whether the input began with `OPEN`, so it comes from a calling program.
     has_caller: bool,
     nodes: BTreeMap<u32, Node>,
     /// The node and worker of each process.
@@ -169,20 +169,20 @@ impl Hub {
         self.phase == Phase::Dealing && !self.counts.has_input_ended && (self.has_caller || has_room())
     }
 
-    /// Whether it waits for [`Event::Written`].
+    /// Whether dispatching waits for [`ItemDispatcherEvent::Written`].
     #[must_use]
     pub fn is_backlogged(&self) -> bool {
         self.unwritten_bytes >= UNWRITTEN_BYTES_MAX
     }
 
-    /// Whether answers must come before more is read. Items of any size keep all workers busy.
+    /// Whether answers must arrive before more input is read. Every worker gets an item, however large.
     fn is_full(&self) -> bool {
         let sum = |(count, bytes), node: &Node| (count + node.owed.count, bytes + node.owed.bytes);
         let (count, bytes) = self.nodes.values().fold((0, 0), sum);
         bytes >= self.settings.held_bytes_max && count > self.counts.workers
     }
 
-    /// Whether too many answers wait for an earlier one: then only the items that they wait for are dealt.
+    /// Whether too many answers wait for an earlier one. Then only the items that they wait for are dispatched.
     fn is_held_up(&self) -> bool {
         self.reorder.is_full(self.counts.workers.max(1) as usize, self.settings.held_bytes_max)
     }

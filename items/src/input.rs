@@ -1,4 +1,4 @@
-//! Cuts dcrun's input into runs of items.
+//! Parses dcrun's input into batches of items.
 
 use crate::frame::{Buffer, Frame, ITEM, Malformed, NOTE, OPEN};
 use crate::run::{Run, measure};
@@ -7,7 +7,7 @@ use crate::{Format, ITEM_BYTES_MAX};
 #[derive(Debug)]
 pub enum Piece {
     Items(Run),
-    /// The input comes from a program that takes notes and handles failed items itself.
+    /// The input comes from a program that exchanges notes and handles failed items itself.
     Open,
     Note {
         process: u64,
@@ -31,7 +31,7 @@ impl Input {
         Self { format, buffer: Buffer::default(), next: 0, is_open: false, has_ended: false }
     }
 
-    /// Adds what was read; no bytes mean the end.
+    /// Appends bytes that were read. An empty slice marks the end of the input.
     pub fn push(&mut self, bytes: &[u8]) {
         self.has_ended |= bytes.is_empty();
         self.buffer.push(bytes);
@@ -47,7 +47,7 @@ impl Input {
         self.next
     }
 
-    /// The next piece, with at most `count_max` items; `None` if more must be read.
+    /// Parses the next chunk, with at most `count_max` items. Returns `None` if more input is needed.
     ///
     /// # Errors
     /// When the input is not in the job's format.

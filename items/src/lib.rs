@@ -1,6 +1,6 @@
-//! `dcrun --items` without its I/O. The [`hub`] in dcrun hands runs of items to nodes as they ask for them, and puts
-//! the answers in order. The [`dealer`] on each node divides them among its workers. Both are state machines
-//! (docs/item-states.md) that work on whole buffers: nothing is allocated for a single item.
+//! The logic of `dcrun --items`, without I/O. The [`dispatcher`] in dcrun sends batches of items to nodes on request,
+//! and puts the answers in order. The [`node_dispatcher`] on each node divides them among its workers. Both are state
+//! machines (docs/item-states.md) that work on whole buffers: nothing is allocated per item.
 
 mod answers;
 pub mod dealer;
@@ -34,7 +34,7 @@ impl Format {
         if is_framed { Self::Frames } else { Self::Lines }
     }
 
-    /// An item as messages name it: lines count from 1, frames from 0.
+    /// An item's name in messages. Lines count from 1, frames from 0.
     #[must_use]
     pub fn name(self, item: u64) -> String {
         match self {

@@ -1,4 +1,4 @@
-//! The bytes of the answer log (docs/item-log.md), and which items its segments answer.
+//! The format of the answer log (docs/item-log.md), and an index of which segment answers which items.
 
 use crate::run::Run;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ const MAGIC: &[u8; 8] = b"dcitems1";
 pub const HEADER_BYTES: usize = 24;
 pub const HEAD_BYTES: usize = 32;
 
-/// The first bytes of a segment of this job.
+/// The header of a log segment of this job.
 #[must_use]
 pub fn header(job: [u8; 16]) -> Vec<u8> {
     [&MAGIC[..], &job].concat()
@@ -27,7 +27,7 @@ pub fn put(out: &mut Vec<u8>, items: &Run, answers: &[u8]) {
     out[at..at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The head of a record.
+/// The header of a record in the answer log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Head {
     crc: u32,
@@ -36,12 +36,12 @@ pub struct Head {
     pub bytes: u32,
     pub first: u64,
     pub count: u64,
-    /// Of the items.
+    /// The hash of the items' bytes.
     pub hash: u64,
 }
 
 impl Head {
-    /// `None` if no record begins like this.
+    /// Parses a record header. Returns `None` if its values are impossible.
     #[must_use]
     pub fn read(head: &[u8; HEAD_BYTES]) -> Option<Self> {
         let word = |at: usize| Some(u64::from_le_bytes(*head[at..].first_chunk()?));
@@ -70,12 +70,12 @@ pub struct Index {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
     Segment(usize),
-    /// The item is not logged, nor are those before this one, if there is one.
+    /// The item is not logged. Holds the next logged item, if there is one.
     MissingUntil(Option<u64>),
 }
 
 impl Index {
-    /// Adds a record, unless one of its items has an answer already: the first in the log counts.
+    /// Adds a record, unless one of its items already has an answer: the first in the log counts.
     pub fn add(&mut self, head: &Head, segment: usize) {
         let (mut first, mut end) = (head.first, head.first + head.count);
         match self.ranges.range(..end).next_back() {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-/// For each worker this much may wait for an earlier answer, or this many runs of large answers.
+/// Per worker, this many bytes may wait for an earlier answer, or this many batches if answers are large.
 const SHARE_BYTES: usize = 1 << 20;
 const SHARE_RUNS: usize = 16;
-/// What keeping a run costs beside its bytes.
+/// The memory overhead of holding a batch, in bytes.
 const RUN_BYTES: usize = 96;
 
 #[derive(Default, Debug)]
 pub(crate) struct Reorder {
     /// The item whose answer is due.
     pub next: u64,
-    /// Later answers by their first numbers, with their counts.
+    /// Later answers, keyed by first item number, with their counts.
     waiting: BTreeMap<u64, (u64, Vec<u8>)>,
     bytes: usize,
 }

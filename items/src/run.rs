@@ -1,4 +1,4 @@
-//! A run: items or answers with consecutive numbers, as the bytes in which they are read and written.
+//! A batch: items or answers with consecutive numbers, as the bytes in which they are read and written.
 
 use crate::Format;
 use crate::frame::{self, Frame};
@@ -8,7 +8,7 @@ use std::rc::Rc;
 /// Lines are counted in blocks of this size, which is faster than finding each.
 const BLOCK_BYTES: usize = 512;
 
-/// The parts of a run share its buffer.
+/// Consecutively numbered items or answers. Batches split from one another share a buffer.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub first: u64,
@@ -36,13 +36,13 @@ impl Run {
         &self.buffer[self.range.clone()]
     }
 
-    /// The number after its last.
+    /// The number after the batch's last item.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.first + self.count
     }
 
-    /// Splits off the first `count` items, or all if it has fewer.
+    /// Splits off the first `count` items, or all if there are fewer.
     pub(crate) fn take(&mut self, count: u64) -> Self {
         let (count, length) = match count < self.count {
             true => {
@@ -56,7 +56,7 @@ impl Run {
         front
     }
 
-    /// The content of its first item, without a frame's head or a line's end.
+    /// The content of the first item, without frame header or newline.
     pub(crate) fn content(&self) -> &[u8] {
         match self.format {
             Format::Lines => self.bytes().split(|byte| *byte == b'\n').next(),
@@ -66,7 +66,7 @@ impl Run {
     }
 }
 
-/// Count and length of the whole items at the front of `bytes`, at most `count_max`.
+/// Returns the count and byte length of the complete items at the front of `bytes`, at most `count_max`.
 pub(crate) fn measure(format: Format, bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
     if format == Format::Frames {
         return frame::consecutive(bytes, kind, first, count_max);
@@ -87,7 +87,7 @@ pub(crate) fn measure(format: Format, bytes: &[u8], kind: u8, first: u64, count_
     (count, memchr::memrchr(b'\n', bytes).map_or(0, |at| at + 1))
 }
 
-/// Runs by their first numbers.
+/// Batches, sorted by their first item number.
 #[derive(Default, Debug)]
 pub(crate) struct Runs {
     runs: std::collections::BTreeMap<u64, Run>,
@@ -103,12 +103,12 @@ impl Runs {
         }
     }
 
-    /// The lowest number.
+    /// The lowest item number.
     pub fn first(&self) -> Option<u64> {
         self.runs.first_key_value().map(|(first, _)| *first)
     }
 
-    /// Removes the items from `first` on, as far as one run has them, and at most `count_max`.
+    /// Removes at most `count_max` items from `first` on, within one batch.
     pub fn take_at(&mut self, first: u64, count_max: u64) -> Option<Run> {
         let key = *self.runs.range(..=first).next_back().filter(|(_, run)| first < run.end())?.0;
         let mut run = self.runs.remove(&key)?;
@@ -119,7 +119,7 @@ impl Runs {
         Some(taken)
     }
 
-    /// Removes the lowest numbers.
+    /// Removes at most `count_max` of the lowest-numbered items, within one batch.
     pub fn take(&mut self, count_max: u64) -> Option<Run> {
         self.take_at(self.first().filter(|_| count_max > 0)?, count_max)
     }

@@ -1,4 +1,4 @@
-//! A hub, dealers and made-up workers in virtual time, with seeded faults.
+//! Simulates the dispatcher, nodes and workers in virtual time, with seeded faults.
 
 use crate::dealer::{self, Dealer, End, Fate, Order};
 use crate::frame::{self, Buffer, Frame, Malformed};
@@ -27,9 +27,9 @@ struct Case {
     items: u64,
     nodes: u32,
     workers: u32,
-    /// The time of an item.
+    /// The processing time of an item.
     item_ns: fn(u64) -> u64,
-    /// A worker writes when it has more than this, and at its end.
+    /// A worker flushes when it has buffered more than this, and at its end.
     buffer_bytes: usize,
     poison: Vec<u64>,
     /// A worker is killed in one of this many ticks, and a node is lost in one of twenty times as many.
@@ -77,7 +77,7 @@ fn first_unit(format: Format, bytes: &[u8]) -> Option<(u64, usize)> {
 struct Process {
     pipe: Buffer,
     is_closed: bool,
-    /// The item in work, and when it is finished.
+    /// The item being processed, and when it is finished.
     work: Option<(u64, u64)>,
     written: Vec<u8>,
     looked_ns: u64,
@@ -141,7 +141,7 @@ impl Node {
 }
 
 impl Process {
-    /// Works for a tick; returns its status if it ends.
+    /// Runs the process for one tick. Returns its status if it ends.
     fn run(&mut self, case: &Case, now_ns: u64) -> Option<u8> {
         let mut free_ns = now_ns - TICK_NS;
         loop {
@@ -303,7 +303,7 @@ fn a_filter_that_buffers_slow_answers_is_made_to_write_them() {
 
 #[test]
 fn a_node_gives_back_the_items_that_wait_behind_a_slow_one() {
-    // The slow items are too far apart for one worker's window, but not for its node's stock.
+    // The slow items are too far apart for one worker's window, but not for its node's queue.
     let item_ns = |item| if [1000, 1006].contains(&item) { 2_000_000_000 } else { 1_000_000 };
     let took_ns = simulate(&Case { items: 1100, workers: 1, item_ns, ..PLAIN }, 1).took_ns;
     assert!(took_ns < 3_000_000_000, "{took_ns}");

@@ -1,24 +1,24 @@
-//! What a dealer knows of one worker: the items that it owes, and how many it should have.
+//! A node dispatcher's view of one worker: its outstanding items, and how many it should have.
 
 use crate::frame::Buffer;
 use crate::run::Run;
 use std::collections::VecDeque;
 
-/// A worker is given items for this long ahead: enough to hide the dealer's delay, too little to matter at the end.
+/// A worker gets items for this long ahead: enough to hide dispatch latency, too little to matter at the job's end.
 const AHEAD_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
-/// Items that take longer are not kept in stock for a worker that is still busy.
+/// Items that take longer are not prefetched for a worker that is still busy.
 pub(crate) const QUICK_NS: u64 = 50_000_000;
-/// A filter may hold its answers back this long, or for [`HOLD_STARTS`] times its start-up if that is longer.
+/// A worker may buffer its answers this long, or for [`HOLD_STARTUP_FACTOR`] times its start-up if that is longer.
 const HOLD_NS: u64 = 2_000_000_000;
 const HOLD_STARTS: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// Its rank runs, without a process.
+    /// The worker's rank runs, but has no process.
     Stopped,
     Open,
-    /// Its input is closed, and its end is awaited.
+    /// The worker's input is closed, and its end is awaited.
     Closed,
 }
 
@@ -26,11 +26,11 @@ pub(crate) enum State {
 pub(crate) struct Worker {
     pub state: State,
     pub process: Process,
-    /// How many items it should have in work.
+    /// How many items the worker should have in progress.
     window: u64,
     /// The time of one item, as last measured.
     pub item_ns: Option<u64>,
-    /// Before that, an item that it has read may only be in its buffer.
+    /// Until the worker has answered once, an item that it has read may only be in its input buffer.
     pub has_answered: bool,
     /// Processes in a row that were killed before they read or wrote anything.
     pub stillborn: u32,
@@ -38,20 +38,20 @@ pub(crate) struct Worker {
 
 #[derive(Default, Debug)]
 pub(crate) struct Process {
-    /// In the order in which they were written.
+    /// Unanswered items, in the order in which they were written.
     owed: VecDeque<Run>,
     pub given: u64,
     pub answered: u64,
     pub written_bytes: u64,
-    /// Owed items that it is still working on. A filter that buffers owes more.
+    /// Outstanding items still being processed. A worker that buffers its output has more outstanding.
     pub load: u64,
-    /// When its load last fell, or rose from nothing.
+    /// When the load last fell, or rose from zero.
     pub since_ns: u64,
-    /// When it last answered, or began to owe.
+    /// When the process last answered, or got its first outstanding item.
     pub held_ns: u64,
-    /// The time of its first item, which includes its start-up, and that of the second.
+    /// The times of the first item, which includes start-up, and of the second.
     first_ns: [Option<u64>; 2],
-    /// It has suspects, and gets nothing else until they are answered.
+    /// The process has suspect items, and gets nothing else until they are answered.
     pub is_on_trial: bool,
     pub has_written: bool,
     pub output: Buffer,
@@ -83,7 +83,7 @@ impl Process {
         self.owed.iter().any(|run| (run.first..run.end()).contains(&item))
     }
 
-    /// Marks items from `first` on as answered, as far as one run has them; returns how many.
+    /// Marks items from `first` on as answered, within one batch. Returns how many.
     pub fn settle(&mut self, first: u64, count_max: u64) -> u64 {
         let found = self.owed.iter().position(|run| (run.first..run.end()).contains(&first));
         let Some((at, mut run)) = found.and_then(|at| Some((at, self.owed.remove(at)?))) else { return 0 };
@@ -95,7 +95,8 @@ impl Process {
         count
     }
 
-    /// Whether its answers are worth a restart: otherwise neither the user nor the log sees them.
+    /// Whether answers have been buffered long enough to justify a restart. Until then neither the user nor the log
+    /// sees them.
     pub fn holds_too_long(&self, now_ns: u64) -> bool {
         let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
         now_ns.saturating_sub(self.held_ns) > HOLD_NS.max(HOLD_STARTS * first_ns.saturating_sub(second_ns))
@@ -118,7 +119,8 @@ impl Worker {
         }
     }
 
-    /// It has finished all but `left` of its load: adapts the window, which at most doubles with each filling.
+    /// Records that the worker has finished all but `left` of its load, and adapts the window. The window at most
+    /// doubles per refill.
     pub fn relieve(&mut self, now_ns: u64, left: u64) {
         let process = &mut self.process;
         let finished = process.load.saturating_sub(left);
@@ -128,8 +130,8 @@ impl Worker {
         (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
     }
 
-    /// It has been found to want more. It is taken to have finished soon after the look before: a late look says
-    /// nothing about the items.
+    /// Records that the worker was found drained. It is assumed to have finished soon after the previous poll, since a
+    /// late poll says nothing about the items.
     pub fn drain(&mut self, now_ns: u64, looked_ns: u64) {
         self.relieve(now_ns.min(looked_ns.max(self.process.since_ns) + AHEAD_NS / 4), 0);
     }
@@ -138,7 +140,7 @@ impl Worker {
         self.item_ns.is_some_and(|item_ns| item_ns < QUICK_NS)
     }
 
-    /// How many items it takes now. A worker that is overdue may have met a slow item, and takes none.
+    /// How many more items the worker accepts now. An overdue worker may be on a slow item, and accepts none.
     pub fn room(&self, now_ns: u64) -> u64 {
         let Process { load, since_ns, is_on_trial, .. } = self.process;
         let is_overdue = load > 0 && now_ns.saturating_sub(since_ns) > 2 * AHEAD_NS;
@@ -146,7 +148,7 @@ impl Worker {
         if is_full { 0 } else { self.window - load }
     }
 
-    /// How many items its node should have for it: its room, and the next filling.
+    /// How many items the node should hold for this worker: its free capacity plus the next refill.
     pub fn demand(&self, now_ns: u64) -> u64 {
         let is_stuck = self.process.load > 0 && now_ns.saturating_sub(self.process.since_ns) > QUICK_NS;
         self.room(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }

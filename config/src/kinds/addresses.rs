@@ -1,4 +1,4 @@
-//! Addresses: to listen at, of schedulers, of a node and of a relay.
+//! Value kinds for addresses: to listen at, and of schedulers, nodes and relays.
 
 use super::{Kind, not, text, written};
 use crate::choices::Relay;
@@ -88,7 +88,7 @@ fn place_text(place: &Place) -> String {
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerPlace;
 
-/// The most addresses of schedulers: each is dialled at every search.
+/// The most scheduler addresses; each is tried in every search for the leader.
 const SCHEDULERS_MAX: usize = 16;
 
 impl Kind for SchedulerPlace {

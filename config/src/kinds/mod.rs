@@ -81,7 +81,7 @@ pub(crate) fn not(kind: &impl Kind, text: &str) -> String {
     format!("{} is not {}", quoted(text), kind.says())
 }
 
-/// A word of a fixed set.
+/// One keyword from a fixed set.
 #[derive(Clone, Copy, Debug)]
 pub struct OneOf<T: Choice>(pub PhantomData<T>);
 
@@ -222,7 +222,7 @@ impl Kind for NameOf {
 #[derive(Clone, Copy, Debug)]
 pub struct TopologyOf;
 
-/// The prefix of a description.
+/// The prefix of a synthetic topology description.
 const SYNTHETIC: &str = "synthetic:";
 /// The longest description, in bytes.
 const SYNTHETIC_BYTES_MAX: usize = 4096;

@@ -1,16 +1,14 @@
-//! Times, sizes, counts and factors.
+//! Value kinds for durations, sizes, counts and factors.
 
 use super::{Kind, not, other_type, text, written};
 use dc_model::size;
 use std::path::Path;
 use toml::de::DeValue;
 
-/// A time: a whole number with `ms`, `s`, `m`, `h` or `d`; in milliseconds.
+/// A duration: a whole number with `ms`, `s`, `m`, `h` or `d`. The value is in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Time {
-    /// The shortest, in ms.
     pub min_ms: u64,
-    /// The longest, in ms.
     pub max_ms: u64,
 }
 
@@ -51,9 +49,7 @@ impl Kind for Time {
 /// An amount in bytes, as parsed by `dc_model::size`.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// The smallest, in bytes.
     pub min_bytes: u64,
-    /// The largest, in bytes.
     pub max_bytes: u64,
 }
 
@@ -135,7 +131,7 @@ impl Kind for Count {
     }
 }
 
-/// A factor in thousandths, from 0.001 to 1000; 0: to be measured.
+/// A speed factor in thousandths, from 0.001 to 1000; 0 means that it is measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Factor;
 

@@ -8,7 +8,7 @@ use jiff::civil::DateTime;
 use std::path::Path;
 use toml::de::DeValue;
 
-/// A word that stands for `None`, or a value of another kind.
+/// A keyword that stands for `None`, or a value of another kind.
 #[derive(Clone, Copy, Debug)]
 pub struct Or<K>(pub &'static str, pub K);
 
@@ -31,7 +31,7 @@ impl<K: Kind> Kind for Or<K> {
     }
 }
 
-/// A list in brackets.
+/// A TOML array of values of one kind.
 #[derive(Clone, Copy, Debug)]
 pub struct List<K>(pub K);
 
@@ -78,7 +78,7 @@ impl Kind for UserName {
     }
 }
 
-/// A text of a certain form.
+/// A string that must pass a validity check.
 #[derive(Clone, Copy, Debug)]
 pub struct Word {
     says: &'static str,
@@ -135,7 +135,7 @@ const DAY_MINUTES: u16 = 24 * 60;
 /// A weekly time window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hours {
-    /// The first and the last day on which it opens; Monday is 0.
+    /// The first and last day on which the window opens; Monday is 0.
     days: (usize, usize),
     /// Minutes after the midnight that begins the day; the end may be on the next day.
     pub minutes: (u16, u16),
@@ -206,7 +206,7 @@ impl Kind for LocalTime {
             DeValue::Datetime(time) => time.to_string(),
             _ => text(self, value)?.to_owned(),
         };
-        // The parser would drop a zone in silence.
+        // The parser would silently drop a time zone.
         let has_zone = found.contains('[') || found.parse::<jiff::Timestamp>().is_ok();
         found.parse().ok().filter(|_| !has_zone).ok_or_else(|| not(self, &found))
     }

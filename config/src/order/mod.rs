@@ -1,4 +1,5 @@
-//! The tables that dc-queues(7) describes. Times are in ms; `None` stands for a key's word, such as "all".
+//! The scheduling policy tables that dc-queues(7) describes. Times are in ms. `None` stands for a key's keyword, such
+//! as "all".
 
 pub(crate) mod keys;
 mod kinds;
@@ -14,7 +15,7 @@ use jiff::civil::DateTime;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// The most queues; also of QOS, reservations and times of maintenance.
+/// The most queues; also the most QOS, reservations and maintenance windows.
 const QUEUES_MAX: usize = 100;
 const ACCOUNTS_MAX: usize = 2000;
 const LICENSES_MAX: usize = 1000;
@@ -84,7 +85,7 @@ pub struct Queue {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Account {
     pub name: String,
-    /// Index in [`Order::accounts`].
+    /// Index in [`PolicySettings::accounts`].
     pub parent: Option<usize>,
     pub users: Option<Vec<String>>,
     pub shares: u64,
@@ -168,7 +169,7 @@ impl Order {
     }
 }
 
-/// Reads all tables of one kind. `read` gets a table, its name, and those before it.
+/// Reads all repeated tables of one kind. `read` gets a table, its name, and the tables before it.
 fn each<T, K: Kind<Value = String> + Sync>(
     reader: &mut Reader<'_>,
     tables: &mut Tables,
@@ -268,7 +269,7 @@ fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queu
     }
 }
 
-/// Queues that preempt each other, directly or through others, would stop each other's jobs for ever.
+/// Rejects preemption cycles: queues that preempt each other, even indirectly, would stop each other's jobs forever.
 fn check_preempts(queue: &Queue, all: &[Queue]) -> Result<(), String> {
     let named = |name: &String| all.iter().find(|it| it.name == *name);
     if let Some(odd) = queue.preempts.iter().find(|name| named(name).is_none()) {

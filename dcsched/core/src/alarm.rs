@@ -1,10 +1,11 @@
-//! When alarms begin and end, and in which order they are reported. docs/alarm-states.md has the state table.
+//! Decides when alarms are raised and cleared, and in which order they are reported. docs/alarm-states.md has the state
+//! table.
 
 use dc_model::Tick;
 use dc_model::stored::Stored;
 use std::collections::BTreeMap;
 
-/// The most alarms that one run of the command reports.
+/// The most alarms passed to one run of the alarm command.
 pub const REPORT_MAX: usize = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -38,12 +39,12 @@ impl Condition {
 /// A condition and its subject, such as a node's name.
 pub type Key = (Condition, String);
 
-/// The result of a check. A subject without a finding is good.
+/// The result of a health check. A subject without a finding is healthy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// With a line for the operator.
+    /// Unhealthy, with a message for the operator.
     Bad(String),
-    /// Not measured, or between the thresholds: no alarm begins or ends.
+    /// Not measured, or between the thresholds: no alarm is raised or cleared.
     Unclear,
 }
 
@@ -61,10 +62,10 @@ impl Finding {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
     Off,
-    /// The command has yet to report the begin.
+    /// Raised, but not yet reported by the alarm command.
     Beginning,
     On,
-    /// The command has yet to report the end.
+    /// Cleared, but not yet reported by the alarm command.
     Ending,
 }
 
@@ -74,10 +75,10 @@ pub struct Alarm {
     pub condition: Condition,
     pub subject: String,
     pub phase: Phase,
-    /// Its begin, and its last change of phase, in seconds since 1970.
+    /// When the alarm was raised, and when its phase last changed, in seconds since 1970.
     pub began_s: u64,
     pub changed_s: u64,
-    /// The finding at its begin.
+    /// The message of the finding that raised the alarm.
     pub text: String,
 }
 
@@ -91,7 +92,7 @@ dc_model::layouts! { Stored;
 }
 
 impl Alarm {
-    /// Its state after the command has reported it.
+    /// Returns the alarm's state after the alarm command has reported it.
     #[must_use]
     pub fn reported(self, now_s: u64) -> Self {
         let phase = if self.phase == Phase::Beginning { Phase::On } else { Phase::Off };
@@ -121,7 +122,8 @@ impl Alarms {
         self.0.values()
     }
 
-    /// The alarms for the next run of the command: the oldest unreported change, and all of the same kind.
+    /// The alarms for the next run of the alarm command: the oldest unreported change, and all with its condition and
+    /// phase.
     #[must_use]
     pub fn next_report(&self) -> Vec<Alarm> {
         let mut owed: Vec<_> = self.iter().filter(|alarm| alarm.phase != Phase::On).collect();
@@ -132,12 +134,14 @@ impl Alarms {
     }
 }
 
-/// Since when findings have contradicted their alarms. Not durable: a new scheduler counts from its start.
+/// For each alarm, since when the findings have contradicted its phase. Not durable: a new scheduler counts from its
+/// start.
 #[derive(Default, Debug)]
 pub struct Timers(BTreeMap<Key, Tick>);
 
 impl Timers {
-    /// Takes the findings of one check; gives the changes, which the caller journals and passes to [`Alarms::update`].
+    /// Processes the findings of one check. Returns the changed alarms, which the caller journals and passes to
+    /// [`ActiveAlarms::update`].
     pub fn check(
         &mut self,
         (now, now_s): (Tick, u64),
@@ -157,7 +161,7 @@ impl Timers {
             else {
                 continue;
             };
-            // A change of leader is an event: it cannot last.
+            // A change of leader is momentary, so it has no hold time.
             let ns = if *condition == Condition::NewLeader { 0 } else { hold_ns };
             if has_lasted(key, ns, phase == Phase::Off) {
                 let (condition, subject, text) = (*condition, subject.clone(), text.clone());

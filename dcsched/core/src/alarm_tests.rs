@@ -19,7 +19,7 @@ fn bad() -> Option<Finding> {
 }
 
 impl World {
-    /// Checks once for each tick; gives the number of changes.
+    /// Runs one check per tick and returns the number of alarm changes.
     fn find(&mut self, ticks: u64, findings: &BTreeMap<Key, Finding>) -> usize {
         let mut count = 0;
         for _ in 0..ticks {

@@ -5,7 +5,7 @@ use dc_model::cluster::NodeWants;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A rank and its cores so far.
+/// A rank's cost and initial number of cores.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
     pub cells: u64,
@@ -13,8 +13,8 @@ pub struct Claim {
     pub may_grow: bool,
 }
 
-/// The cores of each rank. The rank with the most cells for each core gets one more, as long as that shortens the run
-/// and all ranks fit on the nodes at once. `nodes`: the cores of each, the most first.
+/// Returns the number of cores for each rank. The rank with the most cells per core gets one more, as long as that
+/// shortens the run and all ranks fit on the nodes at once. `nodes` holds each node's core count, largest first.
 #[must_use]
 pub fn divide(claims: &[Claim], nodes: &[u32], wants: &NodeWants) -> Vec<u32> {
     let start: Vec<u32> = claims.iter().map(|claim| claim.cores.max(1)).collect();
@@ -24,7 +24,8 @@ pub fn divide(claims: &[Claim], nodes: &[u32], wants: &NodeWants) -> Vec<u32> {
     };
     let growing = (0..claims.len()).filter(|rank| claims[*rank].may_grow);
     let mut loads: BinaryHeap<_> = growing.map(|rank| load(rank, start[rank])).collect();
-    // The rank that gets each further core, and the numbers of such cores at which the highest load falls.
+    // `grants`: the rank that gets each extra core. `useful`: the counts of extra cores at which the highest load
+    // falls.
     let (mut grants, mut useful) = (Vec::new(), Vec::new());
     for _ in sum(&start)..sum(nodes) {
         let Some((high, Reverse(rank), cores)) = loads.pop() else { break };
@@ -43,14 +44,14 @@ pub fn divide(claims: &[Claim], nodes: &[u32], wants: &NodeWants) -> Vec<u32> {
     useful[..fitting].iter().rev().map(after).find(|cores| fit(cores, nodes, wants)).unwrap_or(start)
 }
 
-/// Whether the scheduler finds room for ranks of these cores on the idle nodes.
+/// Whether the scheduler can place ranks with these core counts on the idle nodes.
 fn fit(ranks: &[u32], nodes: &[u32], wants: &NodeWants) -> bool {
     let ranks = ranks.chunk_by(u32::eq).map(|equal| (equal.len() as u32, equal[0])).collect();
     Spread { ranks, ..Spread::default() }.over(nodes, wants).1
 }
 
-/// The most ranks for a gang's node with this index, if `left` have no seat yet: they are spread evenly over as many nodes
-/// as are asked for.
+/// The most ranks for the gang's node at this index while `left` ranks are unplaced. Ranks are spread evenly over the
+/// requested number of nodes.
 pub(crate) fn ranks_on_node(wants: &NodeWants, at: usize, left: u32) -> u32 {
     let even = left.div_ceil(wants.nodes_min.saturating_sub(at as u32).max(1));
     if wants.ranks_per_node > 0 { even.min(wants.ranks_per_node) } else { even }

@@ -1,21 +1,21 @@
-//! How a run uses the last of its time, where a next run goes on with the job. The rules are in
+//! Decides how a run uses the time just before its limit, when a later run will resume the job. The rules are in
 //! docs/job-states.md. All times are in ns.
 
 use dc_model::{Rank, Tick};
 use std::collections::BTreeMap;
 
-/// What was seen of the attempt on a lane.
+/// Observed progress and checkpoints of the attempt on one rank.
 #[derive(Clone, Copy, Default, Debug)]
 struct Lane {
     began: Tick,
-    /// Its predicted end.
+    /// Predicted end of the attempt.
     ends: Option<Tick>,
-    /// Its first report of progress, and the cells done then: it may have gone on from a checkpoint.
+    /// Time and cells done at the first progress report. The attempt may have resumed from a checkpoint.
     first_report: Option<(Tick, u64)>,
     checkpoints: u32,
-    /// When the last of them was seen.
+    /// When the latest checkpoint was seen.
     saved: Tick,
-    /// A checkpoint was requested and has not come.
+    /// A checkpoint was requested and has not arrived.
     owes: bool,
 }
 
@@ -25,7 +25,7 @@ impl Lane {
         self.saved.saturating_sub(self.began).checked_div(u64::from(self.checkpoints))
     }
 
-    /// Whether it has written its last checkpoint before the deadline, and will not end before it.
+    /// Whether the attempt can neither finish nor write another checkpoint before the deadline.
     fn is_spent(&self, deadline: Tick) -> bool {
         self.interval().is_some_and(|interval| self.saved.saturating_add(interval) > deadline)
             && self.ends.is_none_or(|ends| ends > deadline)
@@ -46,7 +46,7 @@ pub enum Advice {
 #[derive(Clone, Default, Debug)]
 pub struct Closing {
     lanes: BTreeMap<Rank, Lane>,
-    /// The interval of checkpoints that was seen last on any lane.
+    /// The most recently observed checkpoint interval of any rank.
     interval: Option<u64>,
 }
 
@@ -60,7 +60,7 @@ impl Closing {
         self.lanes.remove(&rank);
     }
 
-    /// A rank reports the checkpoints of its attempt, and that `done` of its `cells` are done.
+    /// Records a rank's report: its attempt's checkpoint count, and that `done` of its `cells` are done.
     pub fn on_report(&mut self, now: Tick, rank: Rank, checkpoints: u32, (done, cells): (u64, u64)) {
         let Some(lane) = self.lanes.get_mut(&rank) else { return };
         if checkpoints > lane.checkpoints {
@@ -77,20 +77,21 @@ impl Closing {
         }
     }
 
-    /// All ranks were asked for a checkpoint. One is expected of those that have reported anything.
+    /// Records that all ranks were asked for a checkpoint. Only ranks that have reported before are expected to write
+    /// one.
     pub fn on_requested(&mut self) {
         self.lanes
             .values_mut()
             .for_each(|lane| lane.owes = lane.checkpoints > 0 || lane.first_report.is_some());
     }
 
-    /// Whether all expected checkpoints have come.
+    /// Whether all expected checkpoints have arrived.
     #[must_use]
     pub fn has_saved(&self) -> bool {
         self.lanes.values().all(|lane| !lane.owes)
     }
 
-    /// What to do now, if ranks may compute until `deadline`.
+    /// Returns what to do now, given that ranks may compute until `deadline`.
     #[must_use]
     pub fn advise(&self, now: Tick, deadline: Tick) -> Advice {
         let left = deadline.saturating_sub(now);

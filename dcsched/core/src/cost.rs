@@ -1,5 +1,5 @@
-//! What work costs: the order in which subtasks start, and the makespan that follows from it. Integers only, so that
-//! every machine decides alike. What measured times teach is in `learn.rs`.
+//! Subtask costs, the start order that follows from them, and the resulting makespan. Integers only, so that every
+//! machine decides alike. `cost_model.rs` learns costs from measured times.
 
 pub use crate::learn::CostModel;
 use dc_model::SubtaskId;
@@ -11,7 +11,7 @@ use std::collections::BinaryHeap;
 pub struct Cost {
     /// Effective cells (the sum of the weights).
     pub cells: u64,
-    /// Cores that share them; 0 counts as 1.
+    /// Cores that share the cells; 0 counts as 1.
     pub cores: u32,
 }
 
@@ -35,13 +35,13 @@ impl From<(u64, u32)> for Cost {
     }
 }
 
-/// All subtasks, longest first, ties by id. Costs come in the order of ids, as cells or as `(cells, cores)`.
-/// Those that cost nothing come last; they never run.
+/// Returns all subtasks, longest first, ties by id. `costs` is in id order, as cells or as `(cells, cores)`. Subtasks
+/// without cost come last and never run.
 #[must_use]
 pub fn order<C: Into<Cost>>(costs: impl IntoIterator<Item = C>) -> Vec<SubtaskId> {
     let costs: Vec<Cost> = costs.into_iter().map(Into::into).collect();
     let cores = costs.first().map_or(1, |first| first.cores.max(1));
-    // Short keys, side by side: a million are sorted in a tenth of the time.
+    // Short, contiguous keys sort a million subtasks in a tenth of the time.
     if costs.iter().all(|cost| cost.cores.max(1) == cores) {
         sorted(costs.iter().map(|cost| cost.cells))
     } else {
@@ -49,15 +49,16 @@ pub fn order<C: Into<Cost>>(costs: impl IntoIterator<Item = C>) -> Vec<SubtaskId
     }
 }
 
-/// The largest first, ties by id.
+/// Returns the subtask ids by descending key, ties by id.
 fn sorted<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<SubtaskId> {
     let mut keys: Vec<(Reverse<K>, u32)> = keys.map(Reverse).zip(0..).collect();
     keys.sort_unstable();
     keys.into_iter().map(|(_, id)| SubtaskId(id)).collect()
 }
 
-/// The time that `slots` equal slots take for `costs` in the order given, each pulled by the first slot to be free;
-/// in the unit of the costs. With [`order`]'s order that is the longest-first makespan. No slots count as one.
+/// The time that `slots` equal slots take for `costs`, in the unit of the costs. Each cost goes, in the given order, to
+/// the first slot that is free. With [`longest_first_order`] this is the longest-first makespan. Zero slots count as
+/// one.
 #[must_use]
 pub fn makespan(costs: impl IntoIterator<Item = u64>, slots: u32) -> u128 {
     let slots = slots.max(1) as usize;
@@ -97,7 +98,7 @@ mod tests {
     }
 
     proptest! {
-        /// List scheduling, longest first, is within 4/3 of what no schedule can beat.
+        /// Longest-first list scheduling is within 4/3 of the lower bound.
         #[test]
         fn a_makespan_is_bounded(mut costs in prop::collection::vec(1u64..1000, 1..60), slots in 1u32..20) {
             costs.sort_unstable_by_key(|c| Reverse(*c));

@@ -1,5 +1,5 @@
-//! Whose time of day is right. A clock is given as its offset from the scheduler's axis, which nobody can set, so a
-//! clock that is set shows as a changed offset. docs/time-states.md has the table.
+//! Decides which host's wall clock to trust. A clock is represented by its offset from the scheduler's monotonic time
+//! axis, so setting a clock shows as a changed offset. docs/time-states.md has the table.
 
 /// Clocks that differ by no more than this agree.
 pub const TOLERANCE_NS: u64 = 30_000_000_000;
@@ -13,14 +13,14 @@ fn count_agreeing(nodes: &[i64], clock: i64) -> usize {
     nodes.iter().filter(|node| agree(**node, clock)).count()
 }
 
-/// Whether the cluster's date follows the scheduler's own clock, which has left it. Nodes never move the date
-/// by themselves.
+/// Whether the cluster's date should follow the scheduler's own clock after that clock has jumped. Nodes never move the
+/// date by themselves.
 #[must_use]
 pub fn follows_own(date: i64, own: i64, nodes: &[i64]) -> bool {
     nodes.is_empty() || count_agreeing(nodes, own) >= count_agreeing(nodes, date).max(1)
 }
 
-/// The clock that alarms compare the others with: the date, unless most hosts agree on another time.
+/// The reference clock for alarms: the cluster's date, unless most hosts agree on another time.
 #[must_use]
 pub fn reference(date: i64, nodes: &mut [i64]) -> i64 {
     nodes.sort_unstable();

@@ -1,19 +1,19 @@
-//! What measured times teach of a kernel on a node: `a + b · cells` nanoseconds, by least squares over sums of
-//! integers, so that every machine predicts alike and what several runs learned is added up.
+//! Learns a kernel's run time on a node as `a + b · cells` nanoseconds. The fit is least squares over integer sums, so
+//! every machine predicts alike and the observations of several runs can be added up.
 
 use dc_model::CostSums;
 use dc_model::cost::{CELLS_BITS, NS_BITS, WEIGHT_ONE};
 
-/// Bits after the point of a slope.
+/// Fractional bits of a fixed-point slope.
 const SLOPE_BITS: u32 = 24;
-/// From this many observations on outliers are capped, at a multiple of the expected time plus the mean time.
+/// With this many observations or more, outliers are capped at a multiple of the expected time plus the mean time.
 const TRUSTED: u64 = 8;
 const OUTLIER: u64 = 2;
 /// A line is fitted only if the cells' variance is at least their squared mean over this: a standard
 /// deviation of an eighth of the mean. Cells closer together give only noise for the slope.
 const SPREAD: u128 = 64;
 
-/// A kernel's cost on a node from measured times: a line where that makes sense, else the mean time a cell.
+/// Predicts a kernel's run time on a node: by a linear fit where the data allow one, else by the mean time per cell.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CostModel {
     sums: CostSums,
@@ -27,7 +27,7 @@ impl From<CostSums> for CostModel {
 }
 
 impl CostModel {
-    /// Adds an observation: a subtask of `cells` cells took `ns` nanoseconds. With several cores: its cells a
+    /// Adds an observation: a subtask of `cells` cells took `ns` nanoseconds. With several cores, pass the cells per
     /// core.
     pub fn observe(&mut self, cells: u64, ns: u64) {
         if cells == 0 {
@@ -47,23 +47,23 @@ impl CostModel {
         });
     }
 
-    /// Adds what was learned elsewhere.
+    /// Merges the observations of another model.
     pub fn add(&mut self, other: &Self) {
         self.sums.add(other.sums);
     }
 
-    /// Limits the weight of what was learned to this many observations, so that newer ones soon outweigh it.
+    /// Limits the weight of past observations to this count, so that newer ones soon outweigh them.
     pub fn weigh_at_most(&mut self, observations: u64) {
         self.sums.weigh_at_most(observations);
     }
 
-    /// How many observations it is based on.
+    /// The number of observations behind the model.
     #[must_use]
     pub fn observations(&self) -> u64 {
         self.sums.observations()
     }
 
-    /// The sums, to be saved.
+    /// The least-squares sums, for storage.
     #[must_use]
     pub fn sums(&self) -> CostSums {
         self.sums
@@ -83,8 +83,8 @@ impl CostModel {
         Some(u64::try_from(ns).unwrap_or(u64::MAX))
     }
 
-    /// The time until all of `remaining` are done on `slots` slots: each entry is the cells a subtask still has,
-    /// running ones included. No less than the longest of them. In nanoseconds.
+    /// Predicts the time in ns to finish `remaining` on `slots` slots, at least that of the longest subtask. Each entry
+    /// is a subtask's remaining cells, running subtasks included.
     #[must_use]
     pub fn predict_end_ns(&self, remaining: impl IntoIterator<Item = u64>, slots: u32) -> Option<u64> {
         let (mut sum, mut longest) = (0u128, 0);
@@ -97,7 +97,7 @@ impl CostModel {
         Some(u64::try_from(share).unwrap_or(u64::MAX).max(longest))
     }
 
-    /// The cap for an observation: longer times are caused by the environment, and count as this.
+    /// The cap for an observed time. Longer times are attributed to the environment.
     fn most_believed_ns(&self, cells: u64) -> u64 {
         if self.sums.weight < TRUSTED * WEIGHT_ONE {
             return u64::MAX;
@@ -107,7 +107,7 @@ impl CostModel {
         expected_ns.saturating_mul(OUTLIER).saturating_add(mean_ns)
     }
 
-    /// `a` in ns and `b` in 2^-24 ns a unit of cells, where both are at least 0 and the cells differ enough.
+    /// Returns `a` in ns and `b` in 2^-24 ns per unit of cells, if both are at least 0 and the cell counts vary enough.
     fn line(&self) -> Option<(u128, u128)> {
         let CostSums { x, y, xx, xy, .. } = self.sums;
         let n = u128::from(self.sums.weight);

@@ -1,10 +1,10 @@
-//! Lines are found again, with and without noise; nothing overflows; what is known orders as costs do.
+//! Tests of the cost model: linear fits with and without noise, overflow, and the order of predictions.
 
 use super::*;
 use crate::cost::{Cost, order};
 use proptest::prelude::*;
 
-/// Pseudo-random numbers; a test that fails tells its seed.
+/// Pseudo-random numbers. A failing test prints its seed.
 struct Noise(u64);
 
 impl Noise {
@@ -57,7 +57,7 @@ fn a_hundredfold_range_is_found_under_noise_and_outliers() {
             let cells = 1000 * (1 + i * 37 % 100);
             let true_ns = (5_000_000 + 4_000 * cells) as i64;
             let noisy = true_ns + true_ns / 1000 * noise.next(100);
-            // Each fiftieth hung for an hour.
+            // Every fiftieth subtask hangs for an hour.
             let ns = if i % 50 == 49 { 3_600_000_000_000 } else { noisy };
             model.observe(cells, ns as u64);
         }
@@ -124,7 +124,8 @@ fn cells_that_hardly_differ_give_no_line() {
     for (cells, ns) in [(1000, 90), (1010, 110), (1005, 100), (995, 100)] {
         model.observe(cells, ns);
     }
-    // Noise of a tenth over cells that differ by a hundredth: not 10 ns for 100,000 cells, nor 0.
+    // Times vary by 10 % over cell counts that vary by 1 %, so the mean time per cell must be used, not a fitted
+    // slope.
     assert_near(&model, 100_000, 9_975, 10);
 }
 
@@ -168,8 +169,8 @@ proptest! {
         let _ = twice.predict_ns(cells);
     }
 
-    /// Whatever was learned, `a` included: more cells a core are never predicted to take less time, so that
-    /// the order by predicted time is the order by cost.
+    /// For any observations, more cells per core never predict a shorter time. So ordering by predicted time equals
+    /// ordering by cost.
     #[test]
     fn the_order_by_predicted_time_is_that_by_cost(
         seen in prop::collection::vec((1u64..100_000, 1u64..1_000_000_000), 1..40),

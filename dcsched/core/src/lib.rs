@@ -1,5 +1,6 @@
-//! The pure core of dc: what work costs, how it is split, where it is placed, and the state machine of a job.
-//! No I/O, no clock, no randomness, no threads, no hash order; costs are integers, searches are bounded by steps.
+//! The pure core of dc: cost estimation, domain partitioning, placement, and the state machines of jobs and the
+//! cluster. No I/O, clock, randomness, threads or hash order. Costs are integers, and searches are bounded by step
+//! counts.
 
 pub mod alarm;
 pub mod auto_cores;

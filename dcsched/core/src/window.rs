@@ -1,19 +1,19 @@
-//! How many grants to keep ahead of the launches: so many that cores never wait for the disk.
+//! Sizes the grant window: enough grants ahead of the launches that cores never wait for a disk sync.
 
-/// Fewest grants, however fast the disk.
+/// Smallest grant window, however fast the disk.
 pub const GRANTS_MIN: u32 = 64;
-/// Most grants, however slow the disk.
+/// Largest grant window, however slow the disk.
 const GRANTS_MAX: u32 = 4096;
-/// The launches of this many syncs are kept ahead.
+/// The window covers the launches during this many syncs.
 const SYNCS_AHEAD: u64 = 4;
 
 /// Rates are in launches per this many ns.
 const RATE_NS: u64 = 1_000_000_000_000;
 
-/// The window, computed from a job's launches and the disk's syncs.
+/// The number of grants to keep ahead, computed from a job's launch rate and the disk's sync time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
-    /// How long records wait for others before they are synced, in ns.
+    /// The journal's group-commit delay, in ns.
     group_ns: u64,
     /// Ranks that can run at once.
     slots: u32,
@@ -30,8 +30,8 @@ fn smooth(old: u64, new: u64) -> u64 {
 }
 
 impl Window {
-    /// The window is [`GRANTS_MIN`] until a sync is seen. `group_ns`: how long records wait for others before
-    /// they are synced; `slots`: ranks that can run at once.
+    /// Creates a window that stays at [`GRANTS_MIN`] until the first sync. `group_ns` is the group-commit delay, and
+    /// `slots` the number of ranks that can run at once.
     #[must_use]
     pub fn new(group_ns: u64, slots: u32) -> Self {
         Self { group_ns, slots, sync_ns: 0, rate: 0, launches: 0, since_ns: 0, grants: GRANTS_MIN }
@@ -47,7 +47,7 @@ impl Window {
         self.launches += 1;
     }
 
-    /// Takes in the duration of a sync; returns the new window if it has changed.
+    /// Records the duration of a sync. Returns the new window if it has changed.
     pub fn on_sync(&mut self, now_ns: u64, sync_ns: u64) -> Option<u32> {
         self.sync_ns = smooth(self.sync_ns, sync_ns);
         let passed_ns = now_ns.saturating_sub(self.since_ns).max(1);

@@ -1,6 +1,6 @@
-//! Random jobs on random nodes, with lost nodes and scheduler restarts: no core is used twice, no subtask
-//! runs twice at once or is done twice, limits on memory and ranks a node are kept, cores come back, and
-//! every job ends. `DC_SEED=n` runs that seed alone, `DC_SEEDS=n` that many.
+//! Runs random jobs on random nodes, with node losses and scheduler restarts. Checks that no core is used twice, no
+//! subtask runs or completes twice, per-node limits hold, cores are returned, and every job ends. `DC_SEED=n` runs that
+//! seed alone, `DC_SEEDS=n` that many.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // Reads its seeds.
 
 mod nodes;
@@ -22,7 +22,7 @@ struct World {
     nodes: Nodes,
     done: BTreeSet<SubtaskId>,
     launched: BTreeSet<(SubtaskId, Attempt)>,
-    /// Those nodes that the scheduler has heard of since its start.
+    /// The nodes that the scheduler has heard from since its start.
     present: BTreeSet<u32>,
     everyone_spoke: bool,
     finished: Option<u8>,
@@ -158,7 +158,7 @@ impl World {
         self.step(vec![Event::Durable { seq: upto as u64 }]);
     }
 
-    /// What is on disk now.
+    /// Marks the records up to `upto` as durable.
     fn on_disk(&mut self, upto: usize) {
         for record in &self.log[self.durable..upto] {
             if let Record::Done { subtask, .. } = record
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// Offers the job cores of a connected node, as many as it could use.
+    /// Offers the job cores of a connected node, if it could use more.
     fn offer(&mut self) {
         let appetite = self.job.appetite();
         if appetite.cores == 0 {

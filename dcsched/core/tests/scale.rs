@@ -1,8 +1,8 @@
-//! Measures a job's core with a million subtasks on a thousand nodes of 128 cores: bytes a subtask, time of a
-//! step.
-//! Run by hand, built for release: `cargo test --release -p dcsched-core --test scale -- --ignored --nocapture`.
+//! Measures a job's state machine with a million subtasks on a thousand nodes of 128 cores: bytes per subtask and time
+//! per step. Run by hand, built for release: `cargo test --release -p dcsched-core --test scale -- --ignored
+//! --nocapture`.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
-// It measures time, and prints.
+// This test measures time and prints results.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 
 use dc_model::{Attempt, Outcome, SubtaskId, Topology};
@@ -57,7 +57,7 @@ fn run(name: &str, need: impl Fn(u64) -> Need) {
         let event = match events.pop_front() {
             Some(event) => event,
             None => {
-                // One somewhere in the middle, so that nodes are freed in no order.
+                // End an attempt from the middle, so that nodes are freed in no particular order.
                 let at = (done as usize).wrapping_mul(7919) % running.len();
                 let (subtask, attempt) = running.swap_remove_back(at).unwrap();
                 done += 1;

@@ -7,7 +7,7 @@ use dcsched_core::job::{Entry, JobPhase, Phase};
 
 const DOCUMENT: &str = include_str!("../../../docs/job-states.md");
 
-/// The rows of the table whose first heading cell is empty and whose second is `first_column`.
+/// Parses the state table under `heading` into column names and rows.
 fn table(heading: &str) -> (Vec<String>, Vec<(String, Vec<String>)>) {
     let cells = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()

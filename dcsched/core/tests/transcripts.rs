@@ -1,5 +1,5 @@
-//! The core's transcripts: events above the line, the resulting actions below. `DC_REWRITE=1` rewrites the
-//! actions; the difference is then reviewed.
+//! Golden transcripts of the job state machine: events above the `----` line, the resulting actions below.
+//! `DC_REWRITE=1` rewrites the actions, for review as a diff.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // Reads and writes the transcripts.
 
 use dc_model::MpiFamily;
@@ -33,10 +33,10 @@ fn number(words: &[&str], key: &str, default: u64) -> u64 {
     value(words, key).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// `cells=10,20:2,30:1:60`: costs, with the cores and the memory (in bytes) a subtask needs behind colons. `memory=100`:
-/// each domain's. `map=0,1`: each lane's CPU; `to-numa`: bound to
-/// domains. `numa=2`: cores of a domain. `cluster`: without a machine, parts join. `gang`: an MPI job in one part;
-/// `spread-gang`: in several; `ranks-min=2`: on so many ranks at least.
+/// Parses a `job` line. `cells=10,20:2,30:1:60`: each subtask's cost, optionally `:cores:bytes`. `memory=100`: memory
+/// per domain. `map=0,1`: each rank's CPU. `to-numa`: bind to domains. `numa=2`: cores per domain. `cluster`: no
+/// machine; node shares join. `gang`: an MPI job in one share; `spread-gang`: in several. `ranks-min=2`: the minimum
+/// number of ranks.
 fn spec(words: &[&str]) -> JobSpec {
     let needs: Vec<Need> = value(words, "cells")
         .expect("cells=")
@@ -108,7 +108,7 @@ fn machine(words: &[&str]) -> Topology {
     topology
 }
 
-/// `join 7 node=2 cores=4`: part 7.
+/// Parses `join 7 node=2 cores=4` as node share 7.
 fn part(words: &[&str]) -> PartSpec {
     PartSpec {
         part: words[1].parse().unwrap(),
@@ -147,7 +147,7 @@ fn outcome(words: &[&str]) -> Outcome {
 }
 
 impl Stage {
-    /// A line is an event; several with ` + ` between them come at once.
+    /// Runs one line, which is an event or several simultaneous ones joined by ` + `.
     fn run(&mut self, line: &str) -> String {
         let mut events = Vec::new();
         for line in line.split(" + ") {
@@ -170,7 +170,7 @@ impl Stage {
         if text.is_empty() { "nothing\n".to_owned() } else { text }
     }
 
-    /// What a line says; or the answer, where it is no event.
+    /// Parses a line into an event. For a query, returns the answer as the error.
     fn event(&mut self, words: &[&str]) -> Result<Event, String> {
         Ok(match words[0] {
             "begin" => Event::Begin,
@@ -218,7 +218,7 @@ impl Stage {
                     subtask,
                     attempt,
                     outcome: outcome(words),
-                    // Long, so that no subtask gets a follower, unless the transcript says otherwise.
+                    // Long by default, so that no subtask is prelaunched.
                     ran_ns: number(words, "ran_ns", 1_000_000_000),
                     stopped: words.contains(&"stopped"),
                     checkpoint: value(words, "checkpoint").map(restart),
@@ -268,7 +268,7 @@ impl Stage {
     }
 }
 
-/// Part 0, on one machine, is not printed.
+/// Formats a placement's node share. Share 0, on one machine, is not printed.
 fn part_of(placement: &Placement) -> String {
     match (placement.part, placement.node) {
         (0, 0) => String::new(),
@@ -316,7 +316,7 @@ fn show(action: &Action, text: &mut String) {
     let _ = writeln!(text, "{shown}");
 }
 
-/// The transcript with its answers as the code gives them.
+/// Returns the transcript with the answers that the code produces.
 fn replay(script: &str) -> String {
     let mut stage: Option<Stage> = None;
     let mut text = String::new();

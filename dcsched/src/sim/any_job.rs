@@ -1,5 +1,5 @@
-//! Generates any job for any small machine: cores, memory, bindings and maps that fit; and the same job on
-//! another machine, with any model of its kernel's cost.
+//! Generates random jobs that fit random small machines, moves them to other machines, and generates random cost
+//! models.
 
 use super::random::Random;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
@@ -62,7 +62,7 @@ pub(super) fn any_spec(random: &mut Random) -> JobSpec {
         asked_bytes: Vec::new(),
     };
     if check(&spec).is_err() {
-        // A map that is too small for a subtask, or memory above the limit.
+        // The CPU map is too small for a subtask, or its memory is above the limit.
         spec.options.bind = None;
         spec.memory_max_bytes = None;
     }
@@ -88,7 +88,7 @@ fn maybe_gang(spec: &mut JobSpec, random: &mut Random) {
     }
 }
 
-/// The same job when it is continued: sometimes on another machine, if it fits there.
+/// The job's spec for a resumed run: sometimes on another machine, if it fits there.
 pub(super) fn elsewhere(random: &mut Random, spec: &JobSpec) -> JobSpec {
     let mut moved = spec.clone();
     if random.chance(250) {

@@ -1,4 +1,5 @@
-//! The checkers. They see only what happens in the simulated world, never the core's state.
+//! Checks the simulation's invariants. The checker sees only what happens in the simulated world, never the core's
+//! state.
 
 use super::tries::Tries;
 use dc_model::{Attempt, Bind, CpuSet, Rank, Record, Restart, SubtaskId, Topology};
@@ -6,7 +7,7 @@ use dcsched_core::job::{JobSpec, Need};
 use dcsched_core::place::Placement;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A promise that was broken.
+/// A violated invariant of the job simulation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Violation {
     /// A rank was started on cores that another one has.
@@ -14,7 +15,7 @@ pub enum Violation {
     /// Ranks with all their cores in one domain got more memory than it has, or all ranks more than the node
     /// has.
     OverCommitted(SubtaskId),
-    /// A rank runs on other CPUs than its lane's.
+    /// A rank runs on other CPUs than its CPU map entry.
     NotItsCpus(SubtaskId, CpuSet),
     /// Two attempts of one subtask ran at once.
     TwoAttempts(SubtaskId),
@@ -26,11 +27,11 @@ pub enum Violation {
     RanAfterCommit(SubtaskId),
     /// A subtask was committed twice.
     CommittedTwice(SubtaskId),
-    /// What was committed is not what an attempt produced.
+    /// A committed result was not produced by any attempt.
     WrongResult(SubtaskId, Attempt),
-    /// The job ended well without all subtasks committed.
+    /// The job succeeded without all subtasks committed.
     Lost(SubtaskId),
-    /// Replaying the journal gives another state than the live one.
+    /// Replaying the journal yields a different state from the live one.
     ReplayDiffers,
     /// The journal does not replay.
     NoReplay(String),
@@ -44,7 +45,7 @@ pub enum Violation {
     TriedAgain(SubtaskId, Attempt),
     /// A restart used a checkpoint from which two restarts in a row had failed, or a newer one.
     SuspectAgain(SubtaskId, Attempt),
-    /// A merge was asked for before every subtask was committed, or beside another.
+    /// A merge was requested before every subtask was committed, or during another.
     EarlyMerge,
     /// A merge was recorded that did not succeed in any run.
     NotMerged,
@@ -58,7 +59,7 @@ pub type Key = (SubtaskId, Attempt);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Given {
     pub units: Vec<u32>,
-    /// What it is bound to.
+    /// The CPUs that the rank is bound to.
     pub cpus: CpuSet,
     pub rank: Rank,
     /// The domain that holds all these CPUs, if one does.
@@ -81,7 +82,7 @@ impl Given {
     }
 }
 
-/// What was observed so far, over all runs of one job.
+/// Checks invariants against everything observed over all runs of one job.
 #[derive(Default, Debug)]
 pub struct Checker {
     alive: BTreeMap<Key, (Given, Need)>,
@@ -91,7 +92,7 @@ pub struct Checker {
     committed: BTreeMap<SubtaskId, Attempt>,
     /// The number of subtasks of the gang, if there is one.
     pub gang: Option<usize>,
-    /// Subtasks of the gang whose end is on disk: it counts only when all are done.
+    /// Subtasks of the gang whose success is on disk. They count only when all are done.
     done_of_gang: BTreeMap<SubtaskId, Attempt>,
     /// The checkpoint that each attempt of the gang restarted from.
     gang_from: BTreeMap<Attempt, Option<Restart>>,
@@ -107,7 +108,7 @@ enum Merge {
     #[default]
     None,
     Asked,
-    /// It has succeeded, and the current run knows.
+    /// The merge has succeeded, and the current run knows it.
     Well,
 }
 
@@ -116,13 +117,13 @@ impl Checker {
         self.violation.get_or_insert(violation);
     }
 
-    /// A run of dcrun starts: failures are forgiven, and a merge starts again.
+    /// A run of dcrun starts: failure counts and the merge state are reset.
     pub fn on_run(&mut self) {
         self.tries.on_run();
         self.merge = Merge::None;
     }
 
-    /// The core has decided something.
+    /// Checks a record that the core has appended.
     pub fn on_decision(&mut self, record: &Record, spec: &JobSpec) {
         self.tries.on_decision(record, spec);
         if *record == Record::Merged && self.merge != Merge::Well {
@@ -130,7 +131,7 @@ impl Checker {
         }
     }
 
-    /// A merge is asked for.
+    /// Checks that a merge may be requested now.
     pub fn on_merge(&mut self, mut needed: impl Iterator<Item = SubtaskId>) {
         if self.merge != Merge::None || !needed.all(|subtask| self.committed.contains_key(&subtask)) {
             self.broken(Violation::EarlyMerge);

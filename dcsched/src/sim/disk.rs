@@ -1,5 +1,5 @@
-//! The journal of a simulated job: a list in memory, and on request a real one in a directory, torn at every
-//! crash as by a power cut. What was synced must come back, and nothing that was never written.
+//! The journal of a simulated job: a list in memory, and optionally a real one in a directory, torn at every crash as
+//! by a power cut. Everything synced must be read back, and nothing that was never written.
 
 use super::random::Random;
 use dc_model::{JobUuid, Record};
@@ -33,7 +33,7 @@ const SECTOR_BYTES: u64 = 512;
 type Failed = Box<dyn std::error::Error>;
 
 impl Journal {
-    /// An empty journal; also in `directory`, which must be empty too.
+    /// Creates an empty journal, and a real one in `directory`, which must be empty.
     pub fn new(directory: Option<&Path>) -> Result<Self, Failed> {
         let real = match directory {
             Some(path) => {
@@ -61,7 +61,7 @@ impl Journal {
         self.log.push(record);
     }
 
-    /// A sync has ended: gives the records that became durable.
+    /// Completes a sync. Returns the records that became durable.
     pub fn on_synced(&mut self, upto: usize) -> Result<&[Record], Failed> {
         let from = self.durable;
         if let Some(real) = &mut self.real {
@@ -77,11 +77,11 @@ impl Journal {
         &self.log[from..]
     }
 
-    /// The writer is killed: synced records stay, and any prefix of those only written. `lost` synced records
-    /// are lost all the same: a planted bug.
+    /// Simulates a crash of the writer: synced records stay, and a random prefix of the unsynced ones. `lost` synced
+    /// records are dropped too, as an injected bug.
     ///
     /// # Errors
-    /// When the real journal does not come back as a prefix that holds all that was synced.
+    /// If the real journal is not read back as a prefix that holds all synced records.
     pub fn on_crash(&mut self, random: &mut Random, lost: usize) -> Result<(), Failed> {
         let unsynced = (self.log.len() - self.durable) as u64;
         let mut kept = self.durable + random.below(unsynced + 1) as usize;

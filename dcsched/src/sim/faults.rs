@@ -1,4 +1,4 @@
-//! Faults of a run, their frequency, and planted bugs that the checkers must find.
+//! The faults of a simulated run, their frequency, and injected bugs that the checker must find.
 
 /// How often faults happen, per thousand opportunities.
 #[derive(Clone, Copy, Debug)]
@@ -7,11 +7,11 @@ pub struct Faults {
     pub rank_killed: u32,
     /// An attempt exits with a status other than 0.
     pub rank_fails: u32,
-    /// The starter is killed, for each event of the world.
+    /// The starter is killed; drawn at each simulated event.
     pub starter_killed: u32,
-    /// dcrun is killed, for each event of the world.
+    /// dcrun is killed; drawn at each simulated event.
     pub dcrun_killed: u32,
-    /// The job is told to stop, for each event of the world.
+    /// The job is asked to stop; drawn at each simulated event.
     pub stopped: u32,
 }
 
@@ -24,7 +24,7 @@ impl Faults {
         Self { rank_killed: 80, rank_fails: 40, starter_killed: 8, dcrun_killed: 12, stopped: 1 };
 }
 
-/// A bug planted in the core's surroundings.
+/// A bug injected around the core, which the checker must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plant {
     Nothing,
@@ -38,13 +38,13 @@ pub enum Plant {
     LostRecord,
     /// A rank is launched on another core than the core chose.
     WrongCore,
-    /// A rank takes more memory than it said.
+    /// A rank takes more memory than it requested.
     MoreMemory,
     /// Each rank of a gang restarts from its own newest checkpoint.
     MixedSet,
     /// A launch that must wait for another attempt's end does not wait.
     NoWaiting,
-    /// The core believes in twice the memory there is, as if ranks returned theirs twice.
+    /// The core sees twice the real memory, as if ranks freed theirs twice.
     MemoryTwice,
     /// A rank of a gang is left out of its launch.
     RankForgotten,

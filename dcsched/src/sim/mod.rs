@@ -1,5 +1,5 @@
-//! One node in virtual time: the real core, models of the disk, the starter and its ranks, and crashes of all
-//! of them. Each seed is one complete run, watched by the checkers in `check`.
+//! A fault simulator for one node in virtual time: the real job state machine, with models of the disk, the starter and
+//! its ranks, and crashes of all of them. Each seed is one complete run, checked by the invariants in `check`.
 
 mod any_job;
 mod check;

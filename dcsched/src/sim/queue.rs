@@ -1,4 +1,4 @@
-//! The event queue in virtual time; events of one instant happen in the order in which they were planned.
+//! The event queue in virtual time. Simultaneous events happen in the order in which they were scheduled.
 
 use dc_model::Tick;
 use std::cmp::Reverse;
@@ -19,14 +19,14 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Plans something for `delay` ns from now.
+    /// Schedules an event `delay` ns from now.
     pub fn after(&mut self, delay: Tick, item: T) {
         self.planned += 1;
         self.heap.push(Reverse((self.now + delay, self.planned)));
         self.items.insert(self.planned, item);
     }
 
-    /// Takes the next event and moves the time to it.
+    /// Removes the next event and advances the time to it.
     pub fn pop(&mut self) -> Option<T> {
         let Reverse((at, number)) = self.heap.pop()?;
         self.now = at;

@@ -1,7 +1,7 @@
 //! Reproducible random numbers: SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number
 //! generators, 2014).
 
-/// A stream of numbers from one seed.
+/// A SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: u64,
@@ -27,7 +27,7 @@ impl Random {
         ((u128::from(self.bits()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number from `low` up to and with `high`.
+    /// A number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }

@@ -11,12 +11,12 @@ use dc_model::{Attempt, Outcome, Restart, RestartOn, StopReason, SubtaskId, exit
 use dcsched_core::job::{Action, Event, Job, JobSpec, Member, Need};
 use std::path::Path;
 
-/// Events after which a run is given up as stuck.
+/// A run counts as stuck after this many events.
 const EVENTS_MAX: u64 = 200_000;
-/// Crashes of dcrun after which no more are made, so that every run ends.
+/// The most dcrun crashes injected, so that every run ends.
 const CRASHES_MAX: u32 = 12;
 
-/// The result of a run.
+/// The result of one simulated job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     pub violation: Option<Violation>,
@@ -32,8 +32,8 @@ pub struct Report {
     pub digest: u64,
 }
 
-/// A planned event. Each belongs to a life of dcrun, and those of ranks to a life of the starter: events of a
-/// life that is over do not happen.
+/// A scheduled event. Each belongs to one dcrun process, and rank events to one starter process; events of a dead
+/// process are dropped.
 #[derive(Clone, Debug)]
 enum Planned {
     SyncEnds { life: u32, upto: usize },
@@ -81,8 +81,8 @@ struct Sim {
     report: Report,
 }
 
-/// Runs one seed to its end. With an empty `directory` the journal is also kept there, for real, and torn at every
-/// crash.
+/// Runs one seed to its end. If `directory` is given, which must be empty, a real journal is also kept there and torn
+/// at every crash.
 #[must_use]
 pub fn run(seed: u64, faults: Faults, plant: Plant, directory: Option<&Path>) -> Report {
     let mut random = Random::new(seed);
@@ -143,7 +143,7 @@ pub fn run(seed: u64, faults: Faults, plant: Plant, directory: Option<&Path>) ->
     sim.report
 }
 
-/// The job as the core sees it, falsified if that is the planted bug.
+/// The job's spec as the core sees it, falsified if that is the injected bug.
 fn as_the_core_has_it(spec: &JobSpec, plant: Plant) -> JobSpec {
     let mut told = spec.clone();
     match plant {
@@ -281,7 +281,7 @@ impl Sim {
         }
     }
 
-    /// False for a starter that is dead: messages to it and events planned by it do not happen.
+    /// Whether this starter is alive. Messages to a dead starter, and its scheduled events, are dropped.
     fn is_alive(&self, starter: u32) -> bool {
         self.starter_lives && starter == self.starter
     }
@@ -336,7 +336,7 @@ impl Sim {
         for member in members {
             let given = Given::of(&member.placement, member.rank, &self.spec.topology);
             let list = || member.subtasks.iter().map(|id| self.spec.needs[id.index()]);
-            // The rank has its cores and the memory of all of its subtasks once.
+            // Count the rank's cores and total memory only once, with its first subtask.
             let mut mem_bytes = list().map(|need| need.mem_bytes).sum();
             let mut units = given.units.clone();
             let mut fate: Option<(Outcome, u64)> = None;
@@ -407,13 +407,13 @@ impl Sim {
         } else if let Some(at) =
             self.held.iter().position(|held| (held.subtask, held.attempt) == (subtask, attempt))
         {
-            // It never ran; a launch behind it waits for the same attempt as it did.
+            // The attempt never ran; a launch behind it waits for the same attempt as it did.
             self.held.remove(at);
             self.tell_end(subtask, attempt, Outcome::Signalled(15), true);
         }
     }
 
-    /// An attempt has ended: a launch that waited for it follows.
+    /// Starts the launch that waited for this attempt to end.
     fn on_gone(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if let Some(at) = self.held.iter().position(|held| held.after == Some((subtask, attempt))) {
             let launch = self.held.remove(at);
@@ -440,7 +440,7 @@ impl Sim {
         });
     }
 
-    /// The starter tells dcrun; messages keep their order, so all take the same time.
+    /// Sends an event from the starter to dcrun. Messages keep their order, so all take the same time.
     fn tell(&mut self, event: Event) {
         let life = self.life;
         self.queue.after(300, Planned::Reaches { life, event });

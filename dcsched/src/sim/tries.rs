@@ -4,13 +4,13 @@ use dc_model::{Attempt, Cause, LaunchStage, Outcome, Record, Restart, SubtaskId}
 use dcsched_core::job::JobSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A subtask; `None`: the gang, whose subtasks share all retries.
+/// The owner of a retry budget: a subtask, or `None` for the gang, whose subtasks share one.
 type Whose = Option<SubtaskId>;
 
 /// The most failed restarts in a row from one checkpoint.
 const FAILED_FROM_ONE_MAX: u32 = 2;
 
-/// Failures, and the retries they leave.
+/// Tracks failures and the retries that remain.
 #[derive(Default, Debug)]
 pub(super) struct Tries {
     failures: BTreeMap<Whose, u32>,

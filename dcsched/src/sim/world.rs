@@ -1,4 +1,4 @@
-//! The starter and its ranks, as far as the core can tell: what runs, its files on disk, and how it ends.
+//! A model of the starter and its ranks as the core sees them: what runs, its files on disk, and how it ends.
 
 use super::faults::Faults;
 use super::random::Random;
@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub struct Process {
     pub attempt: Attempt,
-    /// The checkpoint it restarted from.
+    /// The checkpoint that the attempt restarted from.
     pub from: Option<Restart>,
-    /// How it will end, unless it is killed earlier.
+    /// How the process will end, unless it is killed earlier.
     pub outcome: Outcome,
-    /// Its duration, in ns.
+    /// The planned run time, in ns.
     pub lasts_ns: Tick,
-    /// Checkpoints it will have written by then.
+    /// The checkpoints that the process will have written by its end.
     pub checkpoints: Vec<Restart>,
 }
 
-/// What exists outside dcrun: ranks and their files.
+/// The simulated ranks and their checkpoint files.
 #[derive(Default, Debug)]
 pub struct World {
     pub processes: BTreeMap<SubtaskId, Process>,
@@ -88,7 +88,7 @@ impl World {
         process
     }
 
-    /// A rank ends as planned, with its checkpoints on disk. `None`: it had ended already.
+    /// Ends a rank as planned, with its checkpoints on disk. Returns `None` if it had already ended.
     pub fn end(&mut self, subtask: SubtaskId, attempt: Attempt) -> Option<Process> {
         if self.processes.get(&subtask)?.attempt != attempt {
             return None;
@@ -112,7 +112,7 @@ impl World {
         self.checkpoints.get(&subtask)?.iter().filter(|at| at.attempt == attempt).max().copied()
     }
 
-    /// The result every attempt of a subtask that ends well leaves.
+    /// The result that a successful attempt leaves.
     #[must_use]
     pub fn result_of(subtask: SubtaskId, attempt: Attempt) -> ResultMeta {
         ResultMeta { len: u64::from(subtask.0), crc: attempt.0 }

@@ -1,4 +1,4 @@
-//! Simulated hosts of every kind, and this one.
+//! Tests of capability detection, on simulated hosts and on this one.
 
 use super::*;
 use std::path::PathBuf;

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GroupFacts {
-    /// Version 2; `None` if it is not mounted, or this process is in no group of it.
+    /// The cgroup v2 hierarchy; `None` if it is not mounted, or this process is in none of its groups.
     pub v2: Option<V2>,
     /// Mounted controllers of version 1.
     pub v1: Vec<V1>,
 }
 
-/// This process's group in version 2.
+/// What this process may do in its cgroup v2 group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct V2 {
     pub dir: PathBuf,
@@ -31,7 +31,7 @@ pub struct V2 {
     pub can_hand_on: bool,
 }
 
-/// This process's group for a controller of version 1.
+/// What this process may do in its group of one cgroup v1 controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct V1 {
     pub controller: &'static str,

@@ -1,5 +1,5 @@
-//! What this host permits dcd: how it can kill all of a job's ranks, and which limits it can set. Detected
-//! once at the start and reported at registration.
+//! Detects what this host permits dcd: how it can kill all of a job's ranks, and which limits it can set. Detected once
+//! at start-up and reported at registration.
 
 mod groups;
 
@@ -28,12 +28,12 @@ impl Abilities {
         Self::of(&probe())
     }
 
-    /// Derives the abilities from the facts.
+    /// Derives the capabilities from the control group probe.
     #[must_use]
     pub fn of(groups: &GroupFacts) -> Self {
         let kill = match &groups.v2 {
             Some(v2) if v2.can_make && v2.has_kill => KillMode::Cgroup2,
-            // Without cgroup.kill: frozen and then killed one by one, as in version 1.
+            // Without cgroup.kill, processes are frozen and then killed one by one, as in version 1.
             Some(v2) if v2.can_make => KillMode::Cgroup1,
             _ if groups.can_make_v1(FREEZER) => KillMode::Cgroup1,
             _ => KillMode::Subreaper,
@@ -55,7 +55,7 @@ impl Abilities {
     /// The kill mode for the setting in dc.toml: the best available one, or the named one.
     ///
     /// # Errors
-    /// When the host does not support the named mode: one line, for people.
+    /// If the host does not support the named mode. The error is a one-line message for users.
     pub fn choose(&self, wanted: Kill) -> Result<KillMode, String> {
         let (named, word) = match wanted {
             Kill::Auto => return Ok(self.kill),

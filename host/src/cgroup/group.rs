@@ -11,15 +11,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The environment variable that controls the use of a control group: 0 never, 1 from the start, else after a
-/// while.
+/// The environment variable that controls the use of a control group: 0 means never, 1 from the start; otherwise it is
+/// used after a delay.
 pub const VARIABLE: &str = "DC_CGROUP";
 
 /// The hierarchies that can hold the group, in order of preference.
 const HIERARCHIES: [Hierarchy<'static>; 2] = [Hierarchy::V2, Hierarchy::V1("freezer")];
-/// Limit of groups searched for a name.
+/// The most groups searched for a name.
 const LOOKED_AT_MAX: usize = 50_000;
-/// How long to continue killing when no process ends.
+/// How long to keep killing when no process ends.
 const PATIENCE: Duration = Duration::from_secs(2);
 const LOOK_AGAIN_MS: u16 = 10;
 
@@ -35,7 +35,7 @@ impl Group {
         Self::make_as(&name(job))
     }
 
-    /// Like [`Group::make`], for a single starter: if two nodes share a host, each has its own group.
+    /// Like [`JobCgroup::create`], for a single starter: if two nodes share a host, each has its own group.
     #[must_use]
     pub fn make_for(job: JobUuid, starter: u64) -> Option<Self> {
         Self::make_as(&format!("{}.{starter:016x}", name(job)))

@@ -12,7 +12,7 @@ pub const DEVICES: &str = "devices";
 /// In version 2 a group with processes cannot limit its subgroups, so dc's own processes live in a subgroup of
 /// this name, beside those of the ranks.
 const LEAF: &str = "dc-main";
-/// The file with the controllers of version 2 that subgroups get.
+/// The cgroup v2 file that lists the controllers enabled for subgroups.
 pub(super) const ENABLED: &str = "cgroup.subtree_control";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ pub fn controllers(wanted: Enforced) -> Vec<&'static str> {
         .collect()
 }
 
-/// The wanted limits that these homes can enforce.
+/// The requested limits that these parent groups can enforce.
 #[must_use]
 pub fn enforced(homes: &[Home], wanted: Enforced) -> Enforced {
     let has = |controller| homes.iter().any(|home| home.controllers.contains(&controller));
@@ -43,7 +43,7 @@ pub fn enforced(homes: &[Home], wanted: Enforced) -> Enforced {
     }
 }
 
-/// Where a controller's groups would be.
+/// The parent directory for a controller's groups.
 pub(super) fn locate(controller: &'static str) -> Option<Home> {
     let controllers = vec![controller];
     if let Some((dir, _)) = directory(Hierarchy::V1(controller)) {
@@ -56,7 +56,7 @@ pub(super) fn locate(controller: &'static str) -> Option<Home> {
     lists(&dir, "cgroup.controllers", controller).then_some(Home { dir, is_v2: true, controllers })
 }
 
-/// The homes of those controllers that can be had. `companion` may be moved to the leaf with this process.
+/// Prepares a parent group for each available controller. `companion` may be moved to the leaf group with this process.
 #[must_use]
 pub fn prepare(controllers: &[&'static str], companion: Option<Pid>) -> Vec<Home> {
     let mut homes: Vec<Home> = Vec::new();
@@ -75,7 +75,7 @@ pub fn prepare(controllers: &[&'static str], companion: Option<Pid>) -> Vec<Home
     homes
 }
 
-/// What the starters of a node can enforce. With dc-exec they have only the groups that it delegates to them.
+/// The limits that a node's starters can enforce. With dc-exec they have only the groups that it delegates to them.
 #[must_use]
 pub fn of_node(wanted: Enforced, has_exec: bool) -> Enforced {
     let mut controllers = controllers(wanted);

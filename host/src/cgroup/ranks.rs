@@ -1,5 +1,5 @@
-//! Control groups that hold a rank to its CPUs, memory and GPUs. A group is used again by later ranks with the
-//! same limits, because creating one costs more than a launch.
+//! Control groups that confine a rank to its CPUs, memory and GPUs. A group is reused by later ranks with the same
+//! limits, because creating one costs more than a launch.
 
 use super::group::Group;
 use super::homes::{DEVICES, ENABLED, Home, locate};
@@ -13,18 +13,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The ending of a group's name.
+/// The suffix of a rank group's name.
 pub(super) const EXTENSION: &str = "rank";
-/// Idle groups that are kept.
+/// The most idle groups kept for reuse.
 const IDLE_MAX: usize = 256;
-/// With less memory the exec itself may fail.
+/// The lowest memory limit; with less, the exec itself may fail.
 const MEMORY_BYTES_MIN: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Limits {
-    /// Empty: all.
+    /// The allowed CPUs; empty means all.
     pub cpus: CpuSet,
-    /// 0: no limit.
+    /// The memory limit; 0 means none.
     pub mem_bytes: u64,
     /// Character devices that cannot be opened, by major and minor number.
     pub denied: Vec<(u32, u32)>,
@@ -43,11 +43,11 @@ pub struct RankGroup {
     pub devices_error: Option<nix::errno::Errno>,
 }
 
-/// The groups of one starter.
+/// The rank control groups of one starter.
 #[derive(Debug)]
 pub struct RankGroups {
     homes: Vec<Home>,
-    /// The group in the memory controller's home that holds all others, if they have a limit together.
+    /// The memory controller's group that contains all rank groups, if they have a joint limit.
     common: Option<Home>,
     prefix: String,
     made: u64,
@@ -55,7 +55,7 @@ pub struct RankGroups {
 }
 
 impl RankGroups {
-    /// `served`: the job's directory on a node of a cluster.
+    /// `node_job_dir` is the job's directory on a node of a cluster.
     #[must_use]
     pub fn new(homes: Vec<Home>, job: JobUuid, served: Option<&Path>) -> Self {
         Self { homes, common: None, prefix: prefix(job, served), made: 0, idle: VecDeque::new() }
@@ -80,13 +80,13 @@ impl RankGroups {
             // Always on from Linux 5.11, and fixed where a parent has it.
             let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
         }
-        // It is removed by its prefix, after the groups in it.
+        // The joint group is removed by its prefix, after the groups in it.
         group.dirs.clear();
         self.common = Some(Home { dir, ..home.clone() });
         Ok(())
     }
 
-    /// An idle group with these limits, or a new one.
+    /// Returns an idle group with these limits, or creates one.
     pub fn take(&mut self, limits: Limits) -> io::Result<RankGroup> {
         let idle = self.idle.iter().rposition(|group| group.limits == limits);
         if let Some(group) = idle.and_then(|at| self.idle.remove(at)) {
@@ -116,7 +116,7 @@ impl RankGroups {
         self.idle.push_back(group);
     }
 
-    /// Removes all groups, with what still runs in them.
+    /// Removes all groups, and kills what still runs in them.
     pub fn remove(mut self) {
         self.idle.clear();
         let _ = kill_in(&self.homes, &self.prefix);
@@ -179,7 +179,7 @@ impl RankGroup {
         Ok(())
     }
 
-    /// Whether the kernel has killed one of its processes for lack of memory.
+    /// Whether the kernel has killed one of the group's processes for lack of memory.
     #[must_use]
     pub fn has_run_out(&self) -> bool {
         self.memory_files.as_ref().and_then(|[kills, _]| oom_kills(kills)).is_some_and(|count| count > 0)
@@ -210,7 +210,7 @@ pub fn oom_kills(path: &Path) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
-/// Two nodes on one host differ by the inode of the job's directory.
+/// The name prefix of a starter's groups. Two nodes on one host differ by the inode of the job's directory.
 fn prefix(job: JobUuid, served: Option<&Path>) -> String {
     format!("dc-{job}-{}-", served.and_then(|dir| fs::metadata(dir).ok()).map_or(0, |dir| dir.ino()))
 }
@@ -227,7 +227,7 @@ fn kill_in(homes: &[Home], prefix: &str) -> io::Result<usize> {
     own.map(|entry| kill_tree(entry.path())).sum()
 }
 
-/// A dcrun in a rank may have left groups of its own.
+/// Kills a group and its subgroups, which a dcrun inside a rank may have left.
 fn kill_tree(dir: PathBuf) -> io::Result<usize> {
     let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
     let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));

@@ -9,11 +9,11 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Limit of enclosing jobs in a claim; with deeper nesting the outermost ones count as neighbours.
 pub const WITHIN_MAX: usize = 64;
 
-/// The content of a claim.
+/// The content of a CPU claim file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Says {
-    /// Process ID in the owner's own PID namespace. Only for people: in another namespace it may be a
-    /// different process.
+    /// Process ID in the owner's own PID namespace. For display only: in another namespace it may be a different
+    /// process.
     pub pid: u32,
     pub job: JobUuid,
     /// The job's name, cut to [`NAME_BYTES_MAX`].
@@ -38,7 +38,7 @@ pub(super) fn show(says: &Says) -> String {
     format!("{HEADING}\npid {pid}\njob {job}\nname {name}\nwithin {}\ncpus {cpus}\n{gpus}", within.join(","))
 }
 
-/// Reads what [`show`] writes; `None` for anything else.
+/// Parses what [`format_claim`] writes; `None` for anything else.
 pub(super) fn parse(text: &str) -> Option<Says> {
     let mut lines = text.strip_suffix('\n')?.split('\n');
     if lines.next() != Some(HEADING) {

@@ -26,10 +26,10 @@ const NAME: &str = "dc-claims";
 const SUFFIX: &str = ".claim";
 /// Longer files are not claims.
 const BYTES_MAX: u64 = 16 << 10;
-/// Limit of directory entries read: anybody can fill the directory, and that must not delay a start.
+/// The most directory entries read: anybody can fill the directory, and that must not delay a start.
 const FILES_MAX: usize = 1024;
-/// How long to wait for the lock before continuing without it. Others hold it for well below a millisecond,
-/// unless they do so with bad intent.
+/// How long to wait for the lock before continuing without it. Others hold it for well below a millisecond, unless they
+/// are malicious.
 const TURN_PATIENCE: Duration = Duration::from_millis(500);
 /// An unfinished claim of this age that is not locked was left by a killed dcrun.
 const BEGUN_MAX: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ pub struct Seen {
     pub foreign: Vec<String>,
 }
 
-/// What a file in the directory is.
+/// The classification of a file in the claims directory.
 enum Entry {
     Alive(Neighbour),
     Foreign,
@@ -80,7 +80,7 @@ enum Entry {
 }
 
 impl Claims {
-    /// Opens the claims of this host: below the directory that [`PLACE_VARIABLE`] names, else in memory if
+    /// Opens the claims of this host: below the directory that [`CLAIMS_DIR_VARIABLE`] names, else in memory if
     /// possible, so that they do not survive a reboot.
     ///
     /// # Errors
@@ -121,12 +121,12 @@ impl Claims {
         &self.path
     }
 
-    /// Waits for the lock, for a limited time.
+    /// Waits a limited time for the lock on choosing cores.
     #[must_use]
     pub fn turn(&self) -> Turn {
         let until = Instant::now() + TURN_PATIENCE;
         let mut pause = Duration::from_micros(200);
-        // The lock belongs to the open file, so a separate one is opened that closes with the `Turn`.
+        // The lock belongs to the open file, so open a separate one that closes with the `ClaimLock`.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let Ok(mut dir) = openat(&self.dir, ".", flags, Mode::empty()).map(File::from) else {
             return Turn { _dir: None };
@@ -181,7 +181,7 @@ impl Claims {
         // Names that begin with a dot are unfinished claims.
         let is_begun = name.starts_with('.');
         match Locked::shared(file) {
-            // Not locked, so its owner is dead.
+            // The file is not locked, so its owner is dead.
             Ok(_stale) => {
                 let is_ours = [0, stat.st_uid].contains(&Uid::effective().as_raw());
                 if is_ours && (!is_begun || is_old(&stat)) {
@@ -223,8 +223,8 @@ impl Claims {
     }
 }
 
-/// Creates the directory, writable for all. It gets its name only after its permissions, so that a dcrun that
-/// starts at the same time can use it at once.
+/// Creates the claims directory, writable for all. It is renamed into place after its permissions are set, so that a
+/// dcrun that starts at the same time can use it at once.
 fn make(parent: &OwnedFd) -> io::Result<OwnedFd> {
     // Process IDs may be equal in another PID namespace; the time makes the name unique.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();

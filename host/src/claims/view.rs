@@ -1,4 +1,4 @@
-//! What the claims of other jobs mean for one job: which CPUs it shares, and how many jobs use each core.
+//! Compares a job's claim with those of other jobs: which CPUs it shares, and how many jobs use each core.
 
 use super::Says;
 use dc_model::{Core, CpuSet};

@@ -1,4 +1,4 @@
-//! Formats numbers for people: durations, counts, percentages.
+//! Formats numbers for users: durations, counts, percentages and memory sizes.
 
 /// A duration: `0.4 s`, `12 s`, `1:05`, `2:03:04`, `3-04:05:06`.
 #[must_use]

@@ -2,9 +2,9 @@
 
 use std::ffi::OsStr;
 
-/// The widest picture: longer lines are hard to follow.
+/// The widest diagram: longer lines are hard to follow.
 const WIDTH_MAX: usize = 160;
-/// The narrowest picture: less is not readable.
+/// The narrowest diagram that is still readable.
 const WIDTH_MIN: usize = 40;
 
 /// Width and character set of the output.

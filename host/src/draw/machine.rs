@@ -6,10 +6,10 @@ use crate::topology::{Found, MemoryNode};
 use dc_model::{Core, CpuSet};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Limit of lines for drawing single cores; above it each cache is one line.
+/// The most lines for drawing single cores; above that, each cache is one line.
 const LINES_MAX: usize = 300;
 
-/// The picture, starting with its heading.
+/// Draws the machine's diagram, starting with its heading.
 #[must_use]
 pub fn draw(found: &Found, canvas: Canvas) -> Vec<String> {
     let topology = &found.topology;

@@ -1,4 +1,4 @@
-//! Formats values as text for people: numbers, boxes, the picture of a machine. Prints nothing itself.
+//! Formats values as text for users: numbers, boxes, and the diagram of a machine. Prints nothing itself.
 
 pub mod amount;
 pub mod canvas;

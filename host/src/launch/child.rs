@@ -1,5 +1,5 @@
-//! What a child does between clone and exec, in the order of the stages of [`LaunchStage`], and the memory
-//! through which it gets its orders and reports how far it came.
+//! The child's code between clone and exec, in the order of [`LaunchStage`], and the shared memory through which it
+//! gets its parameters and reports its progress.
 //!
 //! Unsafe because the child runs in its parent's memory (`CLONE_VM`): it must only make system calls on
 //! memory that was prepared and stays in place, never allocate, lock, panic, or touch the parent's
@@ -27,15 +27,15 @@ const KERNEL_SIGSET_BYTES: usize = 8;
 /// The descriptor number of an MPI rank's socket.
 pub const PMI: RawFd = 3;
 
-/// The descriptor number of the forerunner's pidfd in a held child; those above it are closed.
+/// The descriptor number of the predecessor's pidfd in a held child. Higher descriptors are closed.
 const PIDFD: RawFd = 3;
 
-/// States of the gate before exec: the child waits, has gone through, or must never go through.
+/// States of the gate before exec: the child waits, has passed, or must never pass.
 const HELD: u32 = 0;
 const GOING: u32 = 1;
 const REVOKED: u32 = 2;
 
-/// The child's orders, and its report. Pointers are to memory that outlives the exec.
+/// The child's parameters, and its report. Pointers are to memory that outlives the exec.
 #[derive(Debug)]
 pub struct Orders {
     pub program: *const c_char,
@@ -43,10 +43,10 @@ pub struct Orders {
     /// One free slot, then argv, then null: with the slot filled it is the argv of a shell.
     pub argv: *mut *const c_char,
     pub envp: *const *const c_char,
-    /// Null: the parent's own directory.
+    /// The working directory; null keeps the parent's.
     pub cwd: *const c_char,
     pub groups: Vec<std::ffi::CString>,
-    /// Empty: not bound.
+    /// The CPU mask to bind to; empty means unbound.
     pub cpus: Vec<u64>,
     pub nodes: Option<[c_ulong; NODE_WORDS]>,
     pub stdin: Option<RawFd>,
@@ -71,7 +71,7 @@ pub struct Report {
     bound_bytes: AtomicUsize,
     bound: [AtomicU64; MASK_WORDS],
     gate: AtomicU32,
-    /// When the child went through the gate, by CLOCK_MONOTONIC.
+    /// When the child passed the gate, by CLOCK_MONOTONIC.
     began_ns: AtomicU64,
     /// Nonzero until the child has left this memory, by exec or exit: the kernel clears it.
     pub inside: AtomicU32,
@@ -116,7 +116,7 @@ impl Report {
         (errno != 0).then_some(errno)
     }
 
-    /// The words of the mask of CPUs it was really bound to; `None` when it was not to be bound.
+    /// The words of the CPU mask that the child was actually bound to; `None` if no binding was requested.
     pub fn bound(&self) -> Option<Vec<u64>> {
         let words = (self.bound_bytes.load(Acquire) / 8).min(MASK_WORDS);
         (words > 0).then(|| self.bound[..words].iter().map(|word| word.load(Relaxed)).collect())
@@ -127,7 +127,7 @@ impl Report {
         (self.gate.load(Acquire) == GOING).then(|| self.began_ns.load(Acquire))
     }
 
-    /// Keeps the child from its exec for good; false when it has continued already.
+    /// Permanently keeps the child from its exec. Returns `false` if it has already continued.
     pub fn try_revoke(&self) -> bool {
         self.gate.compare_exchange(HELD, REVOKED, AcqRel, Acquire).is_ok()
     }
@@ -174,9 +174,9 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
             // The starter died before PR_SET_PDEATHSIG took effect.
             return Err((LaunchStage::DeathSignal, Errno::ESRCH));
         }
-        // Yama then lets the starter's other children attach: `dcctl stacks`. Without Yama the call fails.
+        // Lets Yama allow the starter's other children to attach, for `dcctl stacks`. Without Yama the call fails.
         let _ = call(libc::SYS_prctl, [libc::PR_SET_PTRACER as usize, orders.parent as usize, 0, 0, 0]);
-        // Before the binding, which a cpuset would reset.
+        // Join the control groups before binding, since a cpuset would reset the binding.
         for group in &orders.groups {
             enter(group).map_err(at(LaunchStage::Limits))?;
         }
@@ -184,14 +184,14 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
             let cpus = &orders.cpus[..];
             let set = [0, size_of_val(cpus), cpus.as_ptr() as usize];
             call(libc::SYS_sched_setaffinity, set).map_err(at(LaunchStage::Affinity))?;
-            // The kernel silently drops CPUs that are not allowed, so that the mask is read back.
+            // The kernel silently drops CPUs that are not allowed, so read the mask back.
             let get = [0, MASK_WORDS * 8, report.bound.as_ptr() as usize];
             let bytes = call(libc::SYS_sched_getaffinity, get).map_err(at(LaunchStage::Affinity))?;
             report.bound_bytes.store(bytes, Release);
         }
         if let Some(nodes) = &orders.nodes {
             match call(libc::SYS_set_mempolicy, [MPOL_PREFERRED, nodes.as_ptr() as usize, NODE_WORDS * 64]) {
-                // EINVAL: the node has CPUs and no memory, so that there is none to prefer.
+                // EINVAL: the NUMA node has CPUs but no memory, so there is none to prefer.
                 Ok(_) | Err(Errno::EINVAL) => {}
                 Err(errno @ (Errno::EPERM | Errno::ENOSYS)) => {
                     report.memory_errno.store(errno as i32, Relaxed);
@@ -253,7 +253,7 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
 /// Enters a control group by its list of processes.
 ///
 /// # Safety
-/// As [`become_rank`].
+/// As for [`set_up_and_exec`].
 unsafe fn enter(list: &std::ffi::CStr) -> Result<(), Errno> {
     // SAFETY: a terminated path, and one byte of a constant.
     unsafe {
@@ -268,7 +268,7 @@ unsafe fn enter(list: &std::ffi::CStr) -> Result<(), Errno> {
 /// Makes `to` a copy of the descriptor `from` that stays open over exec.
 ///
 /// # Safety
-/// As [`become_rank`].
+/// As for [`set_up_and_exec`].
 unsafe fn connect(from: RawFd, to: RawFd) -> Result<(), Errno> {
     // SAFETY: plain numbers.
     unsafe {
@@ -282,7 +282,7 @@ unsafe fn connect(from: RawFd, to: RawFd) -> Result<(), Errno> {
 /// Waits for the end of the process that the pidfd names.
 ///
 /// # Safety
-/// As [`become_rank`].
+/// As for [`set_up_and_exec`].
 unsafe fn wait_end(pidfd: RawFd) -> Result<(), Errno> {
     loop {
         let mut fd = libc::pollfd { fd: pidfd, events: libc::POLLIN, revents: 0 };
@@ -312,7 +312,7 @@ pub unsafe fn now_ns() -> u64 {
 /// program for another machine has some.
 ///
 /// # Safety
-/// As [`become_rank`]; a terminated path.
+/// As for [`set_up_and_exec`]; `path` must be null-terminated.
 unsafe fn is_text(path: *const c_char) -> bool {
     let mut head = [0u8; 128];
     // SAFETY: a terminated path, and a buffer of the given length.

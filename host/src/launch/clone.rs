@@ -23,7 +23,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::ptr::null;
 use std::time::{Duration, Instant};
 
-/// Unused rooms kept for later held processes.
+/// The most unused launch contexts kept for later held processes.
 const SPARE_MAX: usize = 64;
 
 /// Launches ranks. The thread that launches must live as long as they do: they are killed when it ends.
@@ -31,9 +31,9 @@ const SPARE_MAX: usize = 64;
 pub struct Launcher {
     parent: libc::pid_t,
     can_hold: bool,
-    /// For processes that execute at once.
+    /// The context for processes that execute at once.
     room: Room,
-    /// The rooms of held processes, and of those that are about to exec.
+    /// The contexts of held processes, and of those that are about to exec.
     held: HashMap<Pid, Room>,
     spare: Vec<Room>,
     places: Option<Places>,
@@ -82,12 +82,12 @@ impl Places {
     }
 }
 
-/// How far a held launch has come.
+/// The progress of a held launch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// The process is held, or about to exec.
     Inside,
-    /// It executed at this time; or it was killed just before, which its end will show.
+    /// The process executed at this time, or was killed just before, which its exit will show.
     Executed(Launched, Instant),
     /// A stage failed; the process ends by itself.
     Refused(Refused),
@@ -95,7 +95,7 @@ pub enum Fate {
     Never,
 }
 
-/// The memory of one launch.
+/// The memory that a child uses between clone and exec.
 #[derive(Debug)]
 struct Room {
     stack: Stack,
@@ -107,8 +107,8 @@ struct Room {
     strings: Vec<CString>,
 }
 
-// SAFETY: the pointers lead to this room's own memory, or to strings that are kept as long as a child may
-// read them; neither is bound to a thread.
+// SAFETY: the pointers lead to this context's own memory, or to strings that are kept as long as a child may read
+// them; neither is bound to a thread.
 unsafe impl Send for Room {}
 
 impl Room {
@@ -137,7 +137,7 @@ impl Room {
         Ok(Self { stack: Stack::new()?, argv, envp, orders: Box::new(orders), strings })
     }
 
-    /// Fills in the orders, which hold pointers into the plan's strings.
+    /// Fills in the child's parameters, which hold pointers into the plan's strings.
     fn fill(
         &mut self,
         plan: &Plan<'_>,
@@ -182,8 +182,8 @@ impl Room {
         let argument = (&raw mut *self.orders).cast::<c_void>();
         let inside = self.orders.report.inside.as_ptr();
         let none = std::ptr::null_mut::<c_void>();
-        // SAFETY: only this room uses the stack, which is big enough for a few system calls; the room is kept
-        // until the child has left it: the caller waits (CLONE_VFORK), or keeps the room in `held`.
+        // SAFETY: only this context uses the stack, which is big enough for a few system calls. The context is kept
+        // until the child has left it: the caller waits (CLONE_VFORK), or keeps it in `held`.
         let pid = unsafe {
             libc::clone(
                 child::run,
@@ -215,7 +215,7 @@ impl Room {
 
 impl Launcher {
     pub fn new() -> nix::Result<Self> {
-        // SAFETY: this is no child.
+        // SAFETY: this code does not run in a cloned child.
         let epoch = (Instant::now(), unsafe { child::now_ns() });
         let parent = nix::unistd::getpid().as_raw();
         Ok(Self {
@@ -246,7 +246,7 @@ impl Launcher {
     fn clone_at_once(&mut self, plan: &Plan<'_>) -> Result<Pid, Refused> {
         let Some(places) = &mut self.places else { return self.room.clone(libc::CLONE_VFORK) };
         let refused = |errno: Errno| Refused { stage: LaunchStage::Streams, errno: errno as i32 };
-        // The rank's own socket is last: its number in the child may be that of another stream's place here.
+        // The PMI socket comes last: its number in the child may be that of another stream's staging descriptor here.
         let streams = [plan.stdin, Some(plan.stdout), Some(plan.stderr), plan.pmi];
         places.put(streams).map_err(refused)?;
         let [stdin, stdout, stderr, pmi] = places.streams.each_ref().map(AsRawFd::as_raw_fd);
@@ -259,12 +259,12 @@ impl Launcher {
         cloned
     }
 
-    /// Creates the process, and holds it before its exec until `forerunner`, an unreaped child, has ended;
-    /// then it continues by itself. The plan's strings must outlive it: pass those that nobody else keeps to
-    /// [`Launcher::keep`].
+    /// Creates the process and holds it before its exec until `predecessor`, an unreaped child, has ended; then it
+    /// continues by itself. The plan's strings must outlive it: pass those that nobody else keeps to
+    /// [`ProcessLauncher::keep_strings`].
     ///
     /// # Errors
-    /// When it cannot be held; it may still be launched later.
+    /// If the process cannot be held; it may still be launched later.
     pub fn hold(&mut self, plan: &Plan<'_>, forerunner: Pid) -> Result<Pid, Refused> {
         let refused = |errno: Errno| Refused { stage: LaunchStage::Clone, errno: errno as i32 };
         if !self.can_hold {
@@ -281,7 +281,7 @@ impl Launcher {
         Ok(pid)
     }
 
-    /// Keeps the strings of a held process.
+    /// Keeps the strings of a held process alive.
     pub fn keep(&mut self, pid: Pid, strings: impl IntoIterator<Item = CString>) {
         if let Some(room) = self.held.get_mut(&pid) {
             room.strings.clear();
@@ -289,7 +289,7 @@ impl Launcher {
         }
     }
 
-    /// How far a held process has come; `None` after [`Launcher::forget`].
+    /// The progress of a held process; `None` after [`ProcessLauncher::release_context`].
     #[must_use]
     pub fn fate(&self, pid: Pid) -> Option<Fate> {
         let room = self.held.get(&pid)?;
@@ -305,12 +305,12 @@ impl Launcher {
         })
     }
 
-    /// Keeps a held process from its exec for good; false when it has continued already.
+    /// Permanently keeps a held process from its exec. Returns `false` if it has already continued.
     pub fn try_revoke(&mut self, pid: Pid) -> bool {
         self.held.get(&pid).is_some_and(|room| room.orders.report.try_revoke())
     }
 
-    /// The process has executed, or is reaped: its room can be used again.
+    /// Frees the context of a process that has executed or been reaped.
     pub fn forget(&mut self, pid: Pid) {
         if let Some(room) = self.held.remove(&pid)
             && self.spare.len() < SPARE_MAX

@@ -112,7 +112,7 @@ fn what_it_was_bound_to_is_read_back() {
     assert_eq!(end_of(launched.pid), End::Exited(0));
 }
 
-/// A child that ends on request, and the means to request it.
+/// Spawns a child that ends when the returned pipe is closed.
 #[allow(clippy::zombie_processes)] // Reaped by its number.
 fn forerunner() -> (Pid, std::io::PipeWriter) {
     let (reader, writer) = std::io::pipe().unwrap();

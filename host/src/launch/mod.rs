@@ -1,5 +1,5 @@
-//! One launch: everything is prepared here, so that the child only makes system calls between clone and exec.
-//! A failed launch reports the stage that failed, and its errno.
+//! Launches one process. Everything is prepared beforehand, so that the child only makes system calls between clone and
+//! exec. A failed launch reports the stage that failed, and its errno.
 
 mod child;
 mod clone;
@@ -16,7 +16,8 @@ use std::os::fd::BorrowedFd;
 
 pub use child::PMI;
 
-/// What to run, and how. Arguments and environment have two parts: one for all launches, and this one's.
+/// The program to launch and its process settings. Arguments and environment have two parts: one common to all
+/// launches, and one for this launch.
 #[derive(Debug)]
 pub struct Plan<'a> {
     pub program: &'a CStr,
@@ -39,7 +40,7 @@ pub struct Plan<'a> {
     pub mask: &'a SigSet,
     /// The soft and hard limit of open files; `None`: the launcher's own.
     pub files_max: Option<(u64, u64)>,
-    /// The socket by which a rank of an MPI job finds the others: its descriptor [`PMI`].
+    /// The socket by which a rank of an MPI job finds the others. Becomes descriptor [`PMI_FD`].
     pub pmi: Option<BorrowedFd<'a>>,
 }
 
@@ -50,11 +51,11 @@ pub struct Launched {
     pub pid: Pid,
     /// The errno if the system does not let us set a memory policy.
     pub memory_refused: Option<i32>,
-    /// The CPUs it was really bound to, read back before exec; `None` when it was not to be bound.
+    /// The CPUs that the process was actually bound to, read back before exec; `None` if no binding was requested.
     pub bound: Option<CpuSet>,
 }
 
-/// A launch that failed; nothing of it is left.
+/// A failed launch. No process is left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refused {
     pub stage: LaunchStage,

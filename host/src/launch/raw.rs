@@ -20,10 +20,10 @@ pub fn can_hold() -> bool {
 /// The largest errno that Linux returns.
 const ERRNO_MAX: isize = 4095;
 
-/// One system call.
+/// Makes a system call without touching errno.
 ///
 /// # Safety
-/// Those of the system call.
+/// The requirements of the system call apply.
 pub unsafe fn call<const N: usize>(number: c_long, arguments: [usize; N]) -> Result<usize, Errno> {
     const { assert!(N <= 6, "a system call has six arguments at most") };
     let mut six = [0; 6];

@@ -10,7 +10,7 @@ use std::ffi::c_void;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 
-/// The least usable size; the guard page is added to it.
+/// The minimum usable stack size; the guard page is added to it.
 const STACK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]

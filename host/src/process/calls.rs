@@ -17,9 +17,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// It exited with this status.
+    /// The process exited with this status.
     Exited(u8),
-    /// This signal ended it.
+    /// The process was killed by this signal.
     Signalled(u8),
 }
 
@@ -30,7 +30,7 @@ pub fn signal_text(signal: u8) -> String {
     unsafe { std::ffi::CStr::from_ptr(libc::strsignal(signal.into())) }.to_string_lossy().into_owned()
 }
 
-/// Which children to look at.
+/// Which children to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Whose {
     Any,

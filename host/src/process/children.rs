@@ -1,5 +1,5 @@
-//! The children of a process, read from /proc. Only the process itself reaps its children, so that it can
-//! signal their pids safely; the pids of other processes' children may be reused.
+//! Reads the children of a process from /proc. Only a process itself reaps its children, so it can signal their pids
+//! safely; the pids of other processes' children may be reused.
 
 use nix::unistd::Pid;
 use std::fs::File;
@@ -20,7 +20,7 @@ pub fn of(pid: Pid) -> io::Result<Vec<Pid>> {
     for task in tasks.flatten() {
         match std::fs::read(task.path().join("children")) {
             Ok(text) => children.extend(numbers(&text)),
-            // A thread that has ended has no children; a kernel without these lists is asked otherwise.
+            // An ended thread has no children. On a kernel without these lists, scan all processes.
             Err(_) if Path::new("/proc/thread-self/children").exists() => {}
             Err(_) => return by_parent(pid),
         }
@@ -28,8 +28,8 @@ pub fn of(pid: Pid) -> io::Result<Vec<Pid>> {
     Ok(children)
 }
 
-/// The children of a process's first thread, to which orphans are reparented: cheap to read repeatedly. If
-/// other threads have children too, use [`of`].
+/// Lists the children of this process's first thread, to which orphans are reparented. Cheap to read repeatedly. If
+/// other threads have children too, use [`children_of`].
 #[derive(Debug)]
 pub struct Own {
     list: Option<File>,
@@ -81,7 +81,7 @@ pub fn parent_of(pid: Pid) -> Option<Pid> {
     text.split_ascii_whitespace().nth(1)?.parse().ok().map(Pid::from_raw)
 }
 
-/// Parents come before their children.
+/// All descendants of a process, parents before their children.
 #[must_use]
 pub fn descendants(pid: Pid) -> Vec<Pid> {
     let mut found = of(pid).unwrap_or_default();

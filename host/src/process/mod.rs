@@ -1,4 +1,4 @@
-//! Processes as the kernel shows them: their children and tags, and how to signal exactly those.
+//! Inspects and signals processes: their children, job tags and activity.
 
 pub mod calls;
 pub mod children;
@@ -9,7 +9,7 @@ pub mod work;
 
 use nix::sys::signal::{SigSet, Signal};
 
-/// The signals that this process ignores; none where /proc does not say.
+/// The signals that this process ignores; empty if /proc does not report them.
 #[must_use]
 pub fn ignored_signals() -> SigSet {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

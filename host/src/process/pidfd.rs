@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Without a pidfd, the time between two looks at a process grows from the first to the second.
+/// Without a pidfd, the polling interval grows from this minimum to the maximum below.
 const PAUSE_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -30,9 +30,9 @@ enum Handle {
 #[derive(Debug)]
 struct Polled {
     pid: Pid,
-    /// Its files cannot be read once the process is reaped. `None` for a child that /proc hides (hidepid).
+    /// The process's /proc directory, unreadable once it is reaped. `None` for a child that /proc hides (hidepid).
     dir: Option<OwnedFd>,
-    /// Made readable at the process's end by a thread, which starts when the descriptor is first asked for.
+    /// Made readable at the process's end by a thread, which starts when the descriptor is first requested.
     end: EventFd,
     is_watched: AtomicBool,
 }
@@ -41,7 +41,7 @@ impl PidFd {
     /// Opens the process that has this pid at the moment.
     pub fn open(pid: Pid) -> nix::Result<Self> {
         match pidfd_open(pid) {
-            // Filters of system calls answer with either.
+            // Seccomp filters return either of these errors.
             Err(Errno::ENOSYS | Errno::EPERM) => Ok(Self(Handle::Polled(Arc::new(Polled::open(pid)?)))),
             opened => opened.map(|fd| Self(Handle::Native(fd))),
         }
@@ -80,7 +80,7 @@ impl PidFd {
         }
     }
 
-    /// Waits until that process has ended, at most so many ms.
+    /// Waits at most `ms_max` ms for the process to end.
     pub fn wait_end(&self, ms_max: u16) {
         match &self.0 {
             Handle::Native(fd) => drop(poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], ms_max)),
@@ -134,7 +134,7 @@ impl Polled {
         }
     }
 
-    /// Before Linux 5.1 the pid could be reused between the look and the signal.
+    /// Before Linux 5.1 the pid could be reused between the check and the signal.
     fn signal(&self, signal: i32) -> nix::Result<()> {
         match self.dir.as_ref().map(|dir| pidfd_signal(dir.as_fd(), signal)) {
             Some(Err(Errno::ENOSYS | Errno::EPERM)) | None if self.has_ended() => Err(Errno::ESRCH),
@@ -145,7 +145,7 @@ impl Polled {
         }
     }
 
-    /// Starts the thread, unless it runs; without a thread, the next call tries again.
+    /// Starts the polling thread unless it runs. If that fails, the next call tries again.
     fn watch(this: &Arc<Self>) {
         if this.is_watched.swap(true, Ordering::Relaxed) {
             return;

@@ -1,5 +1,5 @@
-//! The tag in the environment of every rank, inherited by its children: job, subtask, attempt. A process may
-//! have changed its environment: without a tag it is not recognized by it.
+//! The tag in every rank's environment, inherited by its children: job, subtask and attempt. A process that has changed
+//! its environment may have lost the tag.
 
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use nix::unistd::Pid;
@@ -15,7 +15,7 @@ const EXEC_TAKES: Duration = Duration::from_millis(20);
 pub const JOB: &str = "DC_JOB_UUID";
 /// The variable with the job's directory.
 pub const SPOOL: &str = "DC_SPOOL";
-/// The variable with the job's directory on a node, where [`SPOOL`] names one that all nodes share.
+/// The variable with the job's directory on a node, if [`SPOOL_VARIABLE`] names one that all nodes share.
 pub const NODE_SPOOL: &str = "DC_NODE_SPOOL";
 /// All variables of a tag.
 pub const NAMES: [&str; 3] = [JOB, "DC_SUBTASK", "DC_ATTEMPT"];
@@ -35,8 +35,8 @@ pub fn of(pid: Pid) -> Option<Tag> {
     parse(&environment(pid)?)
 }
 
-/// The initial environment of a process. During an exec it is empty for a moment, like the arguments: then it
-/// is read again.
+/// The initial environment of a process. It is briefly empty during an exec, like the arguments, and is then read
+/// again.
 fn environment(pid: Pid) -> Option<Vec<u8>> {
     let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}")).ok();
     let begun = Instant::now();

@@ -14,24 +14,24 @@ pub type PipeId = (u64, u64);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TreeProcess {
     pub pid: Pid,
-    /// The index of its parent, which is lower than its own; `None` for a root.
+    /// The index of the parent, always lower than the process's own; `None` for a root.
     pub parent: Option<usize>,
     pub group: Pid,
     pub name: String,
-    /// Whether its executable is a shell; its name is that of its script.
+    /// Whether the executable is a shell. `name` is then that of its script.
     pub is_shell: bool,
-    /// Whether it catches, blocks or ignores the signal.
+    /// Whether the process catches, blocks or ignores the signal.
     pub survives: bool,
-    /// Its standard input, if that is a pipe.
+    /// The standard input, if it is a pipe.
     pub reads: Option<PipeId>,
     pub writes: Vec<PipeId>,
-    /// Its standard output, if that is a pipe.
+    /// The standard output, if it is a pipe.
     pub prints: Option<PipeId>,
-    /// The pipes that it has open for reading only, as a shell has for `$(command)`.
+    /// The pipes that the process has open for reading only, as a shell has for `$(command)`.
     pub collects: Vec<PipeId>,
 }
 
-/// These processes and their descendants, parents first. Those that end meanwhile are left out.
+/// Lists these processes and their descendants, parents first. Processes that end meanwhile are left out.
 #[must_use]
 pub fn snapshot(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
     let mut tree: Vec<_> = roots.iter().filter_map(|pid| read(*pid, None, signal)).collect();
@@ -48,7 +48,7 @@ pub fn snapshot(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
     tree
 }
 
-/// Whether the process exists, and is no zombie.
+/// Whether the process exists and is not a zombie.
 #[must_use]
 pub fn is_alive(pid: Pid) -> bool {
     live_status(pid).is_some()
@@ -82,7 +82,7 @@ fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
     })
 }
 
-/// The pipe without a name behind a descriptor. Only the link is read: a file's own file system may hang.
+/// The anonymous pipe behind a descriptor. Only the link is read, since a file's own file system may hang.
 fn pipe(descriptor: &Path) -> Option<PipeId> {
     fs::read_link(descriptor).ok().filter(|target| !target.is_absolute())?;
     let meta = fs::metadata(descriptor).ok().filter(|meta| meta.file_type().is_fifo())?;

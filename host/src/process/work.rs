@@ -1,4 +1,4 @@
-//! How much work processes and their descendants do, read from /proc.
+//! Measures the CPU and write activity of processes and their descendants, from /proc.
 
 use super::children;
 use dc_model::wire::Usage;
@@ -8,14 +8,14 @@ use std::time::Duration;
 
 /// The unit of CPU times in /proc.
 const TICK: Duration = Duration::from_millis(10);
-/// Using one core for at least 1/CORE_PARTS of the time counts as work.
+/// Using one core for at least the elapsed time divided by this counts as work.
 const CORE_PARTS: u32 = 20;
 /// Writing at least this many bytes a second counts as work.
 const BYTES_A_SECOND: u128 = 64 << 10;
-/// Processes that are checked at most.
+/// The most processes examined.
 const LOOKED_AT_MAX: usize = 1000;
 
-/// The work of processes since they started.
+/// The CPU time and written bytes of processes since they started.
 #[derive(Clone, Default, Debug)]
 pub struct Work {
     each: HashMap<Pid, Done>,
@@ -29,7 +29,7 @@ struct Done {
 }
 
 impl Work {
-    /// The work so far of these processes and all their descendants.
+    /// Measures these processes and all their descendants.
     #[must_use]
     pub fn of(pids: &[Pid]) -> Self {
         let (mut work, mut left) = (Self::default(), pids.to_vec());
@@ -46,7 +46,7 @@ impl Work {
         work
     }
 
-    /// Their CPU time, and the peak memory of the largest.
+    /// The processes' total CPU time, and the peak memory of the largest.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let cpu_us = self.each.values().map(|done| done.ticks * TICK.as_micros() as u64).sum();
@@ -54,13 +54,13 @@ impl Work {
         Usage { cpu_us, peak_bytes, ..Usage::default() }
     }
 
-    /// Whether they have done anything at all since an earlier measurement.
+    /// Whether the processes have done anything at all since an earlier measurement.
     #[must_use]
     pub fn has_changed(&self, earlier: &Self) -> bool {
         self.is_busy || self.each != earlier.each
     }
 
-    /// Whether they have worked since an earlier measurement.
+    /// Whether the processes have done significant work since an earlier measurement.
     #[must_use]
     pub fn is_more_than(&self, earlier: &Self, elapsed: Duration) -> bool {
         let (mut ticks, mut written_bytes) = (0, 0);

@@ -39,7 +39,7 @@ impl Cache {
     /// Runs hwloc and caches the result.
     ///
     /// # Errors
-    /// As [`discover`].
+    /// As for [`discover_topology`].
     pub fn discover(&self, source: &Source) -> Result<Found, TopologyError> {
         let found = discover(source)?;
         // If writing fails, the next process runs hwloc again.
@@ -48,7 +48,7 @@ impl Cache {
     }
 }
 
-/// Everything that the result depends on; `None` if it cannot be read.
+/// The cache key: everything that the result depends on. `None` if it cannot be read.
 fn key(host: &str) -> Option<Vec<u8>> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let allowed = status.lines().filter(|line| line.contains("s_allowed_list:"));

@@ -32,7 +32,7 @@ pub(super) struct Shape {
     pub is_native: bool,
     /// The host's name, if a description has it.
     pub host: Option<String>,
-    /// The cache level that [`Unit::cache`] refers to.
+    /// The cache level that [`HwlocThread::cache`] refers to.
     pub cache: Option<&'static str>,
     pub units: Vec<Unit>,
     /// Sorted by OS index.

@@ -1,6 +1,6 @@
-//! Finds the CPU cores: those of this machine that the process may use, or those of a machine described by
-//! hwloc's variables. `source` selects the machine, `probe` checks that hwloc can read its description,
-//! `hwloc` reads it (the only file that uses hwloc), and `reading` converts the result.
+//! Finds the CPU cores: those of this machine that the process may use, or those of a machine described by hwloc's
+//! variables. `source` selects the machine, `probe` checks that hwloc can read its description, `hwloc` reads it (the
+//! only file that uses hwloc), and `convert` converts the result.
 
 mod cache;
 mod hwloc;
@@ -59,7 +59,7 @@ pub enum TopologyError {
         variable: &'static str,
         /// The variable's value, escaped and shortened.
         value: String,
-        /// What is wrong, and how to fix it.
+        /// A message that describes the problem and its remedy.
         why: &'static str,
     },
 }
@@ -113,7 +113,7 @@ impl Found {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemoryNode {
     pub os_index: u32,
-    /// Its memory, in bytes.
+    /// The node's memory, in bytes.
     pub memory_bytes: u64,
     /// hwloc's name for the kind of memory, such as `HBM`: untrusted text.
     pub kind: Option<String>,
@@ -126,8 +126,8 @@ pub struct MemoryNode {
 /// are in the process's affinity mask. On a described machine: all that the description allows.
 ///
 /// # Errors
-/// When hwloc or the kernel gives no answer, the description is invalid, or no core is left. An invalid
-/// description never falls back to this machine.
+/// If hwloc or the kernel fails, the description is invalid, or no core is left. An invalid description never falls
+/// back to this machine.
 pub fn discover(source: &Source) -> Result<Found, TopologyError> {
     source.check()?;
     let shape = hwloc::load(source.is_described())

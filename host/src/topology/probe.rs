@@ -13,7 +13,7 @@ use std::os::fd::AsRawFd;
 /// Time limit for hwloc to read a description, in seconds: the largest take a few.
 const SECONDS_MAX: u32 = 30;
 
-/// The error in the description that the environment selects, if hwloc crashes or hangs on it. Call it while
+/// Returns an error message if hwloc crashes or hangs on the description that the environment selects. Call it while
 /// there is only one thread.
 pub(super) fn fault() -> Option<&'static str> {
     // SAFETY: the caller guarantees that there is only one thread, so no lock is held in the child.

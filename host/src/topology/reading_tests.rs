@@ -1,4 +1,4 @@
-//! Machine shapes for which no real description is available.
+//! Tests of the hwloc conversion on machine layouts for which no real description is available.
 
 use super::*;
 

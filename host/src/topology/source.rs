@@ -61,8 +61,8 @@ pub fn prepare_environment() -> Source {
     source
 }
 
-/// Like [`prepare_environment`], for a machine in hwloc's synthetic format from a setting or option, which
-/// `by` names in messages. Descriptions in the environment are ignored.
+/// Like [`prepare_hwloc_environment`], for a machine in hwloc's synthetic format from a setting or option, which
+/// `setting` names in messages. Descriptions in the environment are ignored.
 ///
 /// Call it at the start of main, while there is one thread. Child processes inherit the variable.
 #[must_use]
@@ -107,7 +107,7 @@ impl Source {
         self.is_here() && self.described.is_none() && self.this_system.is_none() && !self.has_components
     }
 
-    /// Returns an error for a machine where nothing can be run from here.
+    /// Returns an error unless the selected machine is the local one.
     pub fn must_be_here(&self) -> Result<(), TopologyError> {
         match self.is_here() {
             true => Ok(()),
@@ -124,7 +124,7 @@ impl Source {
         self.described.is_some()
     }
 
-    /// The machine's host name; `told` is the name in the description, if any.
+    /// The machine's host name. `described_name` is the name in the description, if any.
     pub(super) fn host(&self, told: Option<String>) -> String {
         match &self.described {
             None => {

@@ -1,13 +1,13 @@
-//! A leader's decisions: whether it may act, and whether another member would hear the nodes better.
+//! A leader's decisions: whether it may act, and whether to hand over because it cannot reach the nodes.
 
 use super::Timing;
 use dc_model::Tick;
 
-/// After so many takeover times without the nodes, all members try again.
+/// After this many takeover times without contact to the nodes, isolated members may try again.
 const DEAF_RETRY: u64 = 200;
 
-/// The right to act. No other member takes over before a takeover time has passed since it saw the last commit,
-/// and it saw that after the commit was sent.
+/// The leader's right to act. A standby takes over only a full takeover time after it saw the last commit, which is
+/// later than that commit was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lease {
     timing: Timing,
@@ -21,7 +21,7 @@ impl Lease {
         Self { timing, sent }
     }
 
-    /// `sent`: the time of the commit's first try, since that may be the one that was applied.
+    /// Extends the lease. `sent` is the time of the commit's first try, since that try may be the one that was applied.
     pub fn on_confirmed(&mut self, sent: Tick) {
         self.sent = self.sent.max(sent);
     }
@@ -31,7 +31,7 @@ impl Lease {
         now.saturating_sub(self.sent) < self.timing.lease_ns()
     }
 
-    /// When a commit is due, even of nothing.
+    /// When the next commit is due, even an empty one.
     #[must_use]
     pub fn beat_due(&self) -> Tick {
         self.sent.saturating_add(self.timing.beat_ns())
@@ -41,26 +41,27 @@ impl Lease {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Stay,
-    /// Stay, and empty the list of deaf members.
+    /// Stay leader, and clear the list of isolated members.
     Forgive,
-    /// Join the list of deaf members, and hand over to this one.
+    /// Join the list of isolated members, and hand over to the named member.
     HandOver(String),
 }
 
-/// Finds a leader that reaches the log but not the nodes. The nodes may be dead instead, so each member tries once.
+/// Detects a leader that reaches the log but not the nodes. The nodes may be dead instead, so each member tries leading
+/// once.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Hearing {
     deaf_since: Option<Tick>,
 }
 
 impl Hearing {
-    /// Whether a node counts as silent. One that has yet to find this leader gets longer.
+    /// Whether a node counts as silent. A node that has not registered with this leader gets more time.
     #[must_use]
     pub fn is_silent(timing: Timing, silence_ns: u64, is_registered: bool) -> bool {
         silence_ns > if is_registered { timing.lease_ns() } else { 2 * timing.takeover_ns }
     }
 
-    /// Takes the numbers of nodes that are heard and that are silent, once a beat.
+    /// Decides from the numbers of responsive and silent nodes. Called once per heartbeat.
     pub fn on_count<'a>(
         &mut self,
         now: Tick,

@@ -1,5 +1,5 @@
-//! Fail-over: the rules by which several schedulers share one log, and one of them leads. The log's store only
-//! has to replace a value if it is unchanged. States and rules are in docs/failover-states.md.
+//! Fail-over: the rules by which several schedulers share one log and elect a leader. The log's store only needs
+//! compare-and-swap. States and rules are in docs/failover-states.md.
 
 mod leader;
 mod retention;
@@ -14,7 +14,7 @@ pub use standby::{Fault, Own, Standby, Step};
 use dc_model::Tick;
 use dc_model::cluster::members::{HostFacts, Member};
 
-/// All times of fail-over derive from the time after which a standby replaces a silent leader.
+/// Fail-over intervals, all derived from the time after which a standby replaces a silent leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timing {
     pub takeover_ns: u64,
@@ -27,8 +27,8 @@ impl Timing {
         self.takeover_ns / 6
     }
 
-    /// How long a confirmed commit lets the leader act. The rest of the takeover time allows for clocks that
-    /// differ in speed, and for a turn of the loop.
+    /// How long a confirmed commit lets the leader act. The rest of the takeover time allows for clock drift and one
+    /// turn of the event loop.
     #[must_use]
     pub fn lease_ns(self) -> u64 {
         self.takeover_ns / 3 * 2
@@ -48,13 +48,13 @@ pub struct Position {
     pub record: u64,
 }
 
-/// A position, with the size and the time of the log there.
+/// A journal position, with the log's size and time at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Point {
     pub at: Position,
-    /// All bytes that the log has ever had.
+    /// Total bytes ever appended to the log.
     pub bytes: u64,
-    /// On the scheduler's time axis.
+    /// The time, on the scheduler's time axis.
     pub tick: Tick,
 }
 
@@ -69,25 +69,25 @@ pub enum Term {
     Ended,
 }
 
-/// The value that every commit replaces: the leader, and the end of the log.
+/// The shared value that every commit replaces: the current leader and the end of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Head {
     pub cluster: [u8; 16],
     pub member: String,
-    /// Random for each process, and with `commits` unique for each value: a member that finds the value that it
-    /// tried to write knows that its commit was applied.
+    /// A random id of the leader's process. Together with `commits` it makes each value unique, so a member that reads
+    /// back the value it tried to write knows that its commit was applied.
     pub run: u64,
     pub commits: u64,
     pub end: Point,
     pub term: Term,
     /// The leader's own takeover time, in case a standby is configured with a shorter one.
     pub takeover_ns: u64,
-    /// Members that gave up the leadership because they did not hear the nodes.
+    /// Members that resigned the leadership because they could not reach the nodes.
     pub deaf: Vec<String>,
 }
 
 impl Head {
-    /// The head after a commit of so many records and bytes, which may be none.
+    /// Returns the log head after a commit of this many records and bytes, which may be zero.
     #[must_use]
     pub fn after(&self, records: u64, bytes: u64, tick: Tick) -> Self {
         let at = Position { record: self.end.at.record + records, ..self.end.at };
@@ -100,27 +100,27 @@ impl Head {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Span {
     pub before: Position,
-    /// The [`Head::run`] that wrote the epoch of `before`; 0 at the beginning of the log.
+    /// The [`LogHead::run_id`] that wrote the epoch of `before`; 0 at the start of the log.
     pub before_run: u64,
     pub end: Point,
     pub run: u64,
 }
 
 impl Span {
-    /// The commit that replaces a head, or with `None` begins a log after this position.
+    /// Describes the commit that replaces the head `old`, or with `None` starts a log after `before`.
     #[must_use]
     pub fn of(old: Option<&Head>, before: Position, new: &Head) -> Self {
         Self { before, before_run: old.map_or(0, |old| old.run), end: new.end, run: new.run }
     }
 }
 
-/// What a member publishes about itself.
+/// The status that a fail-over member publishes about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     pub member: String,
-    /// The end of its journal on disk.
+    /// The end of the member's journal on disk.
     pub has: Point,
-    /// The time in the newest head that it has read.
+    /// The time in the newest log head that the member has read.
     pub seen: Tick,
     pub version: String,
     /// A digest of the settings that all members must share.
@@ -128,7 +128,8 @@ pub struct Report {
     pub host: HostFacts,
 }
 
-/// The members by name, as operators see them. All times are the leader's, so no clocks are compared.
+/// Returns the members' status rows for operators, sorted by name. All times are the leader's, so no clocks are
+/// compared.
 #[must_use]
 pub fn members(head: &Head, reports: &[Report]) -> Vec<Member> {
     let ms_since = |tick: Tick| head.end.tick.saturating_sub(tick) / 1_000_000;
@@ -162,7 +163,7 @@ pub fn successors(members: &[Member], timing: Timing) -> Vec<&Member> {
     ready
 }
 
-/// The successor for a leader whose disk is full.
+/// Picks a successor with free disk space, for a leader whose disk is full.
 #[must_use]
 pub fn with_space(members: &[Member], timing: Timing) -> Option<&Member> {
     const USED_PERCENT_MAX: u8 = 95;

@@ -1,15 +1,15 @@
-//! How much of the log is kept.
+//! Decides how much of the shared log is retained.
 
 use super::{Head, Point, Report};
 
-/// Sizes in bytes of the log.
+/// Retention limits of the shared log, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Deleted at once; more would stall the store.
+    /// Bytes deleted at once; more would stall the store.
     pub step: u64,
-    /// Always kept, for a new member between its backup and its start.
+    /// Bytes always retained, for a new member between its backup and its start.
     pub kept: u64,
-    /// The most that is kept for a member that lags.
+    /// The most bytes retained for a lagging member.
     pub lag: u64,
 }
 
@@ -19,7 +19,7 @@ impl Limits {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// The ends of the steps that are kept, oldest first; stored beside the log.
+    /// The ends of the retained deletion steps, oldest first. Stored beside the log.
     pub steps: Vec<Point>,
     /// All entries up to this record are to be deleted.
     pub delete: Option<u64>,

@@ -3,20 +3,20 @@
 use super::{Head, Point, Position, Span, Term, Timing};
 use dc_model::Tick;
 
-/// The facts of a member's state directory that are compared with the head.
+/// The facts of a member's state directory that are compared with the log head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Own {
     pub cluster: [u8; 16],
-    /// The end of its journal.
+    /// The end of the member's journal.
     pub at: Position,
-    /// The [`Head::run`] that wrote that epoch; 0 if it is not known, as in a backup.
+    /// The [`LogHead::run_id`] that wrote the journal's last epoch; 0 if unknown, as in a backup.
     pub run: u64,
-    /// It has followed or written the log, so other members may have records that it lacks.
+    /// The member has followed or written the log, so other members may have records that it lacks.
     pub is_member: bool,
 }
 
 impl Own {
-    /// After a rollback of the log, two leaders may have used one epoch.
+    /// Compares the run id too: after a rollback of the log, two leaders may have used the same epoch.
     fn is_in(self, epoch: u32, run: u64) -> bool {
         self.at.epoch == epoch && (self.run == run || self.run == 0 || run == 0)
     }
@@ -28,13 +28,13 @@ pub enum Fault {
     /// The store has lost the log.
     NoLog,
     OtherCluster,
-    /// This member turned fail-over off.
+    /// The named member turned fail-over off.
     Ended(String),
     /// The directory has records that the log lacks.
     Ahead,
-    /// The records that it needs next were deleted.
+    /// The records that the directory needs next were deleted from the log.
     Gap,
-    /// Its journal and the log differ.
+    /// The directory's journal and the log differ.
     Diverged,
     /// The leader has this member's name.
     SameName,
@@ -45,7 +45,7 @@ pub enum Step {
     /// Apply the next entries.
     Read,
     Wait,
-    /// Replace the head that was read, which may be none, by [`Standby::claim`].
+    /// Replace the log head that was read, if any, by [`Standby::claim`].
     Claim,
     Stop(Fault),
 }
@@ -55,20 +55,20 @@ pub struct Standby {
     name: String,
     run: u64,
     timing: Timing,
-    /// The newest head, and when it was first seen.
+    /// The newest log head, and when it was first seen.
     seen: Option<(Head, Tick)>,
     /// The leader's count of commits when this member first saw it.
     first_commits: u64,
 }
 
 impl Standby {
-    /// `run`: a random number above 0.
+    /// `run_id` is a random number above 0.
     #[must_use]
     pub fn new(name: String, run: u64, timing: Timing) -> Self {
         Self { name, run, timing, seen: None, first_commits: 0 }
     }
 
-    /// Takes the head that was just read. `now` must be taken after the answer has arrived.
+    /// Decides the next step from the log head that was just read. `now` must be taken after the answer has arrived.
     pub fn on_head(&mut self, now: Tick, head: Option<&Head>, own: Own) -> Step {
         if self.seen.as_ref().map(|(seen, _)| seen) != head {
             if let Some(head) =
@@ -102,7 +102,7 @@ impl Standby {
         }
     }
 
-    /// The number of an entry's first records that the journal has already.
+    /// Returns how many of an entry's leading records the local journal already has.
     pub fn overlap(own: Own, entry: Span) -> Result<u64, Fault> {
         let Some(overlap) = own.at.record.checked_sub(entry.before.record) else { return Err(Fault::Gap) };
         let continues = match overlap {
@@ -112,21 +112,21 @@ impl Standby {
         if continues { Ok(overlap) } else { Err(Fault::Diverged) }
     }
 
-    /// The head of the log that it follows; `None` if it would begin one.
+    /// The head of the log that this standby follows; `None` if it would start a new log.
     #[must_use]
     pub fn head(&self) -> Option<&Head> {
         self.seen.as_ref().map(|(head, _)| head).filter(|head| head.term != Term::Ended)
     }
 
-    /// The earliest time that the scheduler's axis can show.
+    /// A lower bound for the current time on the scheduler's axis.
     #[must_use]
     pub fn tick_min(&self, now: Tick) -> Tick {
         let of_head = |(head, since): &(Head, Tick)| head.end.tick.saturating_add(now.saturating_sub(*since));
         self.seen.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
     }
 
-    /// The head that makes this member the leader, with the record that opens its epoch. A new log begins with
-    /// `first_epoch` at least. `None` if the epochs are used up.
+    /// Builds the log head that makes this member the leader, including the record that opens its epoch. A new log
+    /// starts at `first_epoch` or later. Returns `None` if the epochs are used up.
     #[must_use]
     pub fn claim(&self, own: Own, first_epoch: u32, tick: Tick) -> Option<Head> {
         let old = self.head();

@@ -9,25 +9,26 @@ use dc_model::{Block, Domain};
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
-/// What a split must keep to, besides its number of blocks.
+/// Constraints on a split, besides its number of blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shape {
-    /// Blocks that run at a time.
+    /// The number of blocks that run at a time.
     pub slots: u32,
-    /// The most cells of a rectangle.
+    /// The largest area of a block, in cells.
     pub area_max: Option<u64>,
 }
 
 /// The last run's blocks are kept unless others are predicted to be faster by this, in thousandths.
 const SAME_PERMILLE: u128 = 1010;
-/// The same for the blocks of equal cells.
+/// The equal-cell split is kept unless another is predicted to be faster by this ratio, in thousandths.
 const KEPT_PERMILLE: u128 = 1030;
-/// Moved blocks are taken unless a new split is predicted to be faster by this.
+/// The last split with moved cuts is used unless a new split is predicted to be faster by this ratio, in thousandths.
 const MOVED_PERMILLE: u128 = 1050;
-/// Blocks that are worse than this would have to move too far, and lose their shape.
+/// A last split that is slower than this ratio is not adjusted: its cuts would move too far and distort the blocks.
 const NEAR_PERMILLE: u128 = 1600;
 
-/// As many blocks as `plain` has, of equal predicted time, in the order of their cuts. `None` if `plain` is as good.
+/// Returns as many blocks as `plain` has, of equal predicted time, in the order of their cuts. Returns `None` if
+/// `plain` is as good.
 #[must_use]
 pub fn cut(known: &Measurements, domain: &Domain, plain: &[Block], shape: Shape) -> Option<Vec<Block>> {
     let weighted = weighted(domain, Some(known.field.as_ref()?))?;
@@ -43,7 +44,7 @@ pub fn cut(known: &Measurements, domain: &Domain, plain: &[Block], shape: Shape)
     }
     let splitter = Splitter::new(&weighted);
     let of = |pieces: Vec<Piece>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
-    // A search takes much longer than all else here.
+    // Lazy, because the search takes much longer than everything else here.
     let fresh = LazyCell::new(|| splitter.split_bounded(plain.len() as u32, shape.area_max).ok().map(of));
     let is_within = |blocks: &[Block], permille: u128| {
         let fits = blocks.iter().all(|block| shape.area_max.is_none_or(|most| block.area() <= most));

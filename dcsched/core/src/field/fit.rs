@@ -6,12 +6,12 @@ use super::solve::{Prior, Problem, Row};
 use dc_model::Domain;
 use dc_model::cost::{CostField, Timing};
 
-/// For fields of one axis, and of both. The numbers were chosen on bands, hot spots and gradients with and without
-/// a coast (`tests.rs`).
+/// Priors for fields that vary along one axis, and along both. The numbers were tuned on bands, hot spots and
+/// gradients, with and without a coast (`tests.rs`).
 const PROFILE: Prior = Prior { stiffness: 1.25, steep: 6.0, power: 0.0, rounds: 25, steps: 60 };
 const PLANE: Prior = Prior { stiffness: 15.0, steep: 3.0, power: 0.0, rounds: 14, steps: 30 };
 
-/// A rank's start is first taken to be this part of its time.
+/// Initial guess of a rank's start-up time, as a fraction of its total time.
 const START_SHARE: f64 = 0.03;
 
 pub(super) struct Fitted {
@@ -45,7 +45,7 @@ pub(super) fn fit(domain: &Domain, runs: &[Vec<Timing>], noise: f64) -> Fitted {
 
 fn problem(domain: &Domain, runs: &[Vec<Timing>], tile: (u32, u32)) -> Problem {
     let (columns, rows) = (domain.nx().div_ceil(tile.0) as usize, domain.ny().div_ceil(tile.1) as usize);
-    // One run cannot tell a start from cheap cells.
+    // A single run cannot distinguish start-up time from cheap cells.
     let ranks = runs.last().map_or(1, Vec::len) as f64;
     let start = if runs.len() > 1 { START_SHARE * domain.cost() as f64 / ranks } else { 0.0 };
     let row = |run: usize, timing: &Timing| {

@@ -1,4 +1,4 @@
-//! Compares a run with the field so far: does noise explain the difference, or a slow core?
+//! Compares a run with the current cost field, and decides whether noise or a slow core explains the difference.
 
 use super::Rate;
 use dc_model::cost::{Measurements, Timing};
@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds of the noise of a time, as the standard deviation of its logarithm.
 const NOISE: (f64, f64) = (0.01, 0.2);
-/// Fewer times than this do not show their noise; [`NOISE_ASSUMED`] is taken.
+/// With fewer timings than this, noise cannot be estimated and [`NOISE_ASSUMED`] is used.
 const TIMES_MIN: usize = 16;
 const NOISE_ASSUMED: f64 = 0.04;
-/// No core is taken to be this many times slower than the others.
+/// A slowdown by this factor or more is never attributed to a slow core.
 const SLOWNESS_MAX: f64 = 3.5;
 
 pub(super) struct Verdict {
@@ -27,7 +27,8 @@ pub(super) fn judge(known: &Measurements, domain: &Domain, run: &mut [Timing]) -
     let neighbours = neighbours(domain, run);
     let last = known.runs.last().map_or(&[][..], Vec::as_slice);
     let repeated = repeated(last, run);
-    // The field is only a guess for blocks that were never measured: a difference is its error more often than noise.
+    // For blocks that were never measured the field is only a guess, so a difference is more often its error than
+    // noise.
     let is_guess = known.field.is_some() && repeated.is_none();
     let (mut noise, mut usual) = roughness(&excess, &neighbours);
     if let Some(repeated) = repeated {
@@ -64,7 +65,7 @@ pub(super) fn judge(known: &Measurements, domain: &Domain, run: &mut [Timing]) -
     Verdict { is_explained, noise }
 }
 
-/// The times of the slowest core, if all of them exceed the limit. A rank that was not bound counts as a core.
+/// Returns the indices of the slowest core's timings, if all exceed the limit. An unbound rank counts as its own core.
 fn on_slow_core(run: &[Timing], excess: &[f64], limit: f64) -> BTreeSet<usize> {
     let mut cores: BTreeMap<(u64, usize), BTreeSet<usize>> = BTreeMap::new();
     for (i, timing) in run.iter().enumerate() {
@@ -75,8 +76,8 @@ fn on_slow_core(run: &[Timing], excess: &[f64], limit: f64) -> BTreeSet<usize> {
     slowest.filter(|times| least(times) > limit).unwrap_or_default()
 }
 
-/// The noise by how much times differ from their neighbours': a low estimate, which edges in the field do not
-/// raise, and a steadier one.
+/// Estimates noise from the differences between neighbouring blocks. Returns a low estimate, which edges in the field
+/// do not raise, and a steadier one.
 fn roughness(excess: &[f64], neighbours: &[BTreeSet<usize>]) -> (f64, f64) {
     let difference = |(own, others): (&f64, &BTreeSet<usize>)| {
         let mut others: Vec<f64> = others.iter().map(|other| excess[*other]).collect();
@@ -92,7 +93,7 @@ fn roughness(excess: &[f64], neighbours: &[BTreeSet<usize>]) -> (f64, f64) {
     (quantile(&mut all, 4) / 0.36, quantile(&mut all, 2) / 0.77)
 }
 
-/// The noise by the difference of two runs, if they have the same blocks.
+/// Estimates noise from the difference between two runs, if they have the same blocks.
 fn repeated(last: &[Timing], run: &[Timing]) -> Option<f64> {
     let before: BTreeMap<&[Block], u64> = last.iter().map(|it| (&it.blocks[..], it.ns)).collect();
     let change =
@@ -103,7 +104,7 @@ fn repeated(last: &[Timing], run: &[Timing]) -> Option<f64> {
     Some(quantile(&mut sizes, 2).max(few) / 0.675)
 }
 
-/// The times whose blocks touch each one's, as a raster of 16 points a block shows them.
+/// For each timing, the timings of adjacent blocks, found on a raster of 16 points per block.
 fn neighbours(domain: &Domain, run: &[Timing]) -> Vec<BTreeSet<usize>> {
     let side = 4 * (run.len().isqrt() + 1);
     let point =
@@ -130,7 +131,7 @@ fn neighbours(domain: &Domain, run: &[Timing]) -> Vec<BTreeSet<usize>> {
     all
 }
 
-/// The value that one of `of` values is below.
+/// The quantile at 1 / `of`; 2 yields the median.
 fn quantile(values: &mut [f64], of: usize) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / of).copied().unwrap_or(0.0)

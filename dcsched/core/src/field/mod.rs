@@ -1,8 +1,9 @@
-//! A cost field: what the measured times of blocks say about the cost of each cell, and the split that follows.
+//! The cost field: an estimate of each cell's cost from the measured times of blocks, and the split that follows from
+//! it.
 //!
-//! Each run is compared with the field so far (`judge.rs`). Only a run that noise and slow cores do not explain
-//! leads to a new fit (`fit.rs`), so a good split stays as it is. The fit uses floating point; its result is stored
-//! as integers, and all that is decided from it is exact.
+//! Each run is compared with the current field (`noise.rs`). The field is refitted (`fit.rs`) only if noise and slow
+//! cores do not explain the run, so a good split stays as it is. The fit uses floating point, but its result is stored
+//! as integers, so all decisions based on it are exact.
 
 mod cut;
 mod fit;
@@ -17,10 +18,10 @@ use dc_model::cost::{CostField, Measurements, Timing};
 use dc_model::{Block, Domain};
 use std::collections::BTreeMap;
 
-/// The most cells of a grid that gets a field: cutting by it takes about 3 bytes a cell.
+/// The largest grid that gets a cost field, in cells. Splitting by the field takes about 3 bytes per cell.
 pub const CELLS_MAX: u64 = 1 << 28;
 
-/// Adds a run over this domain to what is known.
+/// Adds a run's timings to the measurements, and refits the field if it does not explain them.
 pub fn learn(known: &mut Measurements, domain: &Domain, mut run: Vec<Timing>) {
     let verdict = judge::judge(known, domain, &mut run);
     known.add(run);
@@ -30,15 +31,15 @@ pub fn learn(known: &mut Measurements, domain: &Domain, mut run: Vec<Timing>) {
     }
     let mut fitted = fit::fit(domain, &known.runs, verdict.noise);
     if fitted.is_contradictory && known.runs.len() > 1 {
-        // The cost has moved, as with other arguments.
+        // The cost distribution has changed, for example with other arguments.
         known.runs.drain(..known.runs.len() - 1);
         fitted = fit::fit(domain, &known.runs, verdict.noise);
     }
     (known.field, known.start_ns) = (Some(fitted.field), fitted.start_ns);
 }
 
-/// The predicted time of each block on one core, in ns: that of the last run if it had the same block, else by the
-/// field. `None` before the first run.
+/// Predicts each block's time on one core, in ns: from the last run if it had the same blocks, else from the field.
+/// Returns `None` before the first run.
 #[must_use]
 pub fn predict(known: &Measurements, domain: &Domain, blocks: &[Block]) -> Option<Vec<u64>> {
     let last = known.runs.last()?;
@@ -65,7 +66,7 @@ pub fn weighted(domain: &Domain, field: Option<&CostField>) -> Option<Domain> {
     Domain::from_weights(domain.nx(), domain.ny(), weights).ok()
 }
 
-/// Turns blocks into time, at the speed of the last run.
+/// Estimates the time of blocks, at the speed of the last run.
 struct Rate<'a> {
     domain: &'a Domain,
     field: Option<&'a CostField>,
@@ -74,7 +75,7 @@ struct Rate<'a> {
 }
 
 impl<'a> Rate<'a> {
-    /// For which a unit of cost takes a nanosecond.
+    /// An estimator for which one unit of cost takes a nanosecond.
     fn unit(known: &'a Measurements, domain: &'a Domain) -> Self {
         Self { domain, field: known.field.as_ref(), start_ns: 0.0, unit_ns: 1.0 }
     }

@@ -1,16 +1,17 @@
 //! The numerical part of a fit: the logarithms of the tiles' costs that explain measured times and vary least.
 //!
-//! Gauss-Newton steps by conjugate gradients. Between steps, the tie between two tiles is weakened where the field is
-//! steep already (iteratively reweighted least squares), so that an edge becomes sharp and a gentle slope stays one.
+//! Uses Gauss-Newton steps solved by conjugate gradients. Between steps, the coupling of two tiles is weakened where
+//! the field is already steep (iteratively reweighted least squares), so that edges become sharp and gentle slopes stay
+//! gentle.
 
 /// A step changes no logarithm by more than this.
 const STEP_MAX: f64 = 0.7;
-/// Slows the change of the start's cost, which no neighbour holds.
+/// Damps changes of the start-up cost, which has no neighbour to constrain it.
 const START_DAMPING: f64 = 10.0;
 
-/// What a field is expected to look like, and the effort to find it.
+/// The expected shape of a cost field, and the solver effort spent on it.
 pub(super) struct Prior {
-    /// The weight of the field's slopes against the misfit of times.
+    /// The weight of the smoothness penalty relative to the residuals of the times.
     pub stiffness: f64,
     /// A slope is steep from this change of the logarithm over the whole grid.
     pub steep: f64,
@@ -22,7 +23,7 @@ pub(super) struct Prior {
 }
 
 impl Prior {
-    /// For a first, smooth solution.
+    /// The prior for a first, smooth solution.
     pub fn smooth(&self) -> Self {
         Self { power: 2.0, rounds: 4, ..*self }
     }
@@ -31,20 +32,20 @@ impl Prior {
 /// A measured time: the sum of some unknown costs, times a factor of its run.
 pub(super) struct Row {
     pub run: usize,
-    /// Indices of unknowns, and how many of each. The last is the start.
+    /// Indices of unknowns, each with its coefficient. The last is the start-up cost.
     pub costs: Vec<(usize, f64)>,
     pub log_ns: f64,
 }
 
 pub(super) struct Problem {
     pub columns: usize,
-    /// The unknowns: the tiles row by row, and then the start of a rank.
+    /// The unknowns, as logarithms: the tiles' costs row by row, then a rank's start-up cost.
     pub logs: Vec<f64>,
     pub rows: Vec<Row>,
     pub runs: usize,
 }
 
-/// The strength of the tie of each tile to the next one in its row, and in its column.
+/// The smoothness weights between each tile and the next one in its row, and in its column.
 struct Ties {
     columns: usize,
     right: Vec<f64>,
@@ -66,7 +67,7 @@ impl Ties {
 }
 
 impl Problem {
-    /// Improves `logs`; returns the root mean square of the logarithms of measured over fitted times.
+    /// Improves `log_costs`. Returns the root mean square of the logarithms of measured over fitted times.
     pub fn solve(&mut self, prior: &Prior, noise: f64) -> f64 {
         for _ in 0..prior.rounds {
             let step = self.step(prior, noise);
@@ -80,7 +81,7 @@ impl Problem {
         (dot(&misfits, &misfits) / misfits.len().max(1) as f64).sqrt()
     }
 
-    /// For each row: the share of each unknown in its time, and its misfit.
+    /// For each equation: the share of each unknown in its time, and its residual.
     fn linearised(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
         let costs: Vec<f64> = self.logs.iter().map(|log| log.exp()).collect();
         let of_row = |row: &Row| {
@@ -123,7 +124,7 @@ impl Problem {
         Ties { columns, right, down: all[..tiles - columns].to_vec() }
     }
 
-    /// The change of `logs` that minimises the linearised problem, nearly.
+    /// The change of `log_costs` that approximately minimises the linearised problem.
     fn step(&self, prior: &Prior, noise: f64) -> Vec<f64> {
         let (ties, (shares, misfits)) = (self.ties(prior, noise), self.linearised());
         let (count, damping) = (self.logs.len(), START_DAMPING * noise * noise);

@@ -1,4 +1,4 @@
-//! Runs of made-up kernels, with seeded noise.
+//! Tests of the cost field on synthetic kernels with seeded noise.
 
 use super::*;
 use crate::partition::split;
@@ -25,7 +25,7 @@ struct Series {
     truth: Truth,
     plain: Vec<Block>,
     known: Measurements,
-    /// The standard deviation of each time, as a part of it.
+    /// The relative standard deviation of each time.
     noise: f64,
     seed: u64,
 }

@@ -1,22 +1,22 @@
-//! Gives each node, or each NUMA domain, its share of a gang's cells: ranks are seated in the order of their numbers,
-//! and then some of unequal cost change places.
+//! Balances a gang's cells over nodes or NUMA domains. Ranks are placed in rank order, then ranks of unequal cost are
+//! swapped.
 
 use super::Need;
 use crate::place::Placement;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many of the least loaded shares are tried for a swap.
+/// How many of the least loaded groups are tried for a swap.
 const PARTNERS: usize = 8;
 /// The most swaps in one decision.
 const SWAPS_MAX: usize = 4096;
 /// Loads that differ by less than one part in this many are left as they are.
 const UNEVEN: u128 = 50;
 
-/// The ranks of a node or domain.
+/// The ranks on one node or NUMA domain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Share {
     ranks: Vec<usize>,
-    /// Its cores times their speed; at least 1.
+    /// The group's cores times their speed; at least 1.
     strength: u128,
 }
 
@@ -30,8 +30,8 @@ impl Share {
     }
 }
 
-/// Exchanges seats among those of `ranks` that need the same cores and memory. `home` gives the number and the strength
-/// of a seat's node or domain. Returns the ranks of each of these.
+/// Swaps placements among those of `ranks` that need the same cores and memory. `home` returns the id and capacity of a
+/// placement's node or NUMA domain. Returns the ranks of each node or domain.
 pub(super) fn arrange(
     needs: &[Need],
     seats: &mut [Placement],
@@ -69,7 +69,8 @@ fn balance(needs: &[Need], shares: &mut [Share], mut on_swap: impl FnMut(usize, 
                 .cells(needs)
                 .saturating_mul(to.strength)
                 .saturating_sub(to.cells(needs).saturating_mul(from.strength));
-            // Cells that make both loads equal when they move, and that make the lower one as high as the higher was.
+            // `wanted` cells would make both loads equal if moved. `limit` cells would raise the lower load to the old
+            // higher one.
             let (wanted, limit) = (excess / (from.strength + to.strength), excess.div_ceil(from.strength));
             Some((*low, *least, pair(needs, &from.ranks, &to.ranks, wanted, limit)?))
         });
@@ -82,8 +83,8 @@ fn balance(needs: &[Need], shares: &mut [Share], mut on_swap: impl FnMut(usize, 
     }
 }
 
-/// The ranks, by position, whose difference in cells is nearest to `wanted` and below `limit`. Ranks of nearly
-/// the same cost stay with their neighbours.
+/// Returns the positions of the two ranks whose difference in cells is nearest to `wanted` and below `limit`. Ranks of
+/// nearly equal cost stay with their neighbours.
 fn pair(
     needs: &[Need],
     dear: &[usize],

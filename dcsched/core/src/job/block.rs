@@ -1,5 +1,5 @@
-//! Subtasks that wait for something outside of their job. This is not durable: after a restart the cluster blocks
-//! them again before the job has cores.
+//! Blocks subtasks that wait for something outside their job. Not durable: after a restart the cluster blocks them
+//! again before the job has cores.
 
 use super::{Job, Phase};
 use dc_model::SubtaskId;

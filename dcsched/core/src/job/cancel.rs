@@ -1,5 +1,5 @@
-//! Cancelling single subtasks, the tasks of an array. One that waits fails at once. One that runs is stopped, and fails
-//! when its attempt is given up; an attempt that has ended before the signal keeps its own outcome.
+//! Cancels single subtasks, such as array tasks. A waiting subtask fails at once. A running one is stopped, and fails
+//! when its attempt is abandoned. An attempt that ends before the signal keeps its own outcome.
 
 use super::event::Action;
 use super::on::SIGTERM;
@@ -24,7 +24,7 @@ impl Job {
                 Some(Phase::Waiting | Phase::Granted) => {
                     self.commit_cancelled(subtask, out);
                     if self.live.unknown.contains(subtask) {
-                        // It is killed when its node reports it.
+                        // The unreported attempt is killed when its node reports it.
                         self.live.on_ended(subtask);
                     } else if !self.live.blocked.remove(&subtask) {
                         self.live.queue().remove(&self.spec, subtask);

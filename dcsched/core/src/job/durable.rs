@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobPhase {
     New,
-    /// Grants and launches go on.
+    /// Subtasks are being granted and launched.
     Running,
     Stopping(StopReason),
     Merging,
@@ -53,16 +53,16 @@ impl JobPhase {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Durable {
     pub phase: JobPhase,
-    /// Its run: 1, 2 …
+    /// The number of the current run: 1, 2 …
     pub epoch: u64,
     /// The number of the last record applied.
     pub seq: u64,
     pub entries: Vec<Entry>,
-    /// The nodes that it was launched on, in the order of the first launch on each: a node's position here is
-    /// its index in the job, and never changes. Empty on one machine.
+    /// The job's nodes, in the order of the first launch on each. A node's position is its index in the job and never
+    /// changes. Empty on one machine.
     pub nodes: Vec<u32>,
-    /// What the ranks of a gang share: its failures, and the set of checkpoints it restarted from. Its phase
-    /// is in `entries`.
+    /// State shared by a gang's ranks: the failure count, and the checkpoint set they restarted from. The gang's phase
+    /// is in `subtasks`.
     pub gang: Option<Entry>,
     pub sizes: Sizes,
 }
@@ -81,7 +81,7 @@ impl Durable {
         }
     }
 
-    /// The state before the first record of this job.
+    /// Returns the job's state before its first record.
     #[must_use]
     pub fn of(spec: &JobSpec) -> Self {
         if let Some(before) = &spec.before {
@@ -93,7 +93,7 @@ impl Durable {
     /// Applies one record.
     ///
     /// # Errors
-    /// [`Refused`] when the record contradicts the state; nothing is changed then.
+    /// [`InvalidJobRecord`] if the record contradicts the state, which then stays unchanged.
     pub fn update(&mut self, record: &Record) -> Result<(), Refused> {
         let phase = self.phase.after(record)?;
         match (record.subtask(), record) {
@@ -146,14 +146,14 @@ impl Durable {
         Ok(())
     }
 
-    /// The index of a node among the job's.
+    /// The index of a node within the job.
     #[must_use]
     pub fn index_of(&self, node: u32) -> Option<u32> {
         self.nodes.iter().position(|known| *known == node).map(|index| index as u32)
     }
 
-    /// A gang is committed as a whole: if the record of one of its subtasks is missing, the others do not
-    /// count.
+    /// Resets a partly recorded gang success. A gang commits as a whole: if one subtask's record is missing, the others
+    /// do not count.
     fn uncommit_parts(&mut self) {
         if self.entries.iter().all(|e| matches!(e.phase, Phase::Computed | Phase::Completed)) {
             return;
@@ -164,7 +164,7 @@ impl Durable {
         }
     }
 
-    /// The state as text, in id order: what tests compare.
+    /// The state as text, in id order, for comparison in tests.
     #[must_use]
     pub fn projection(&self) -> String {
         let mut text = format!("job {:?} epoch {} seq {}\n", self.phase, self.epoch, self.seq);
@@ -186,7 +186,7 @@ impl Durable {
 
 /// Appends a node unless it is in the list; 0 is no node.
 pub(super) fn note_node(nodes: &mut Vec<u32>, node: u32) {
-    // Usually it is the only node, or one of the last that joined.
+    // Search from the end: usually it is the only node, or one of the last that joined.
     if node != 0 && !nodes.iter().rev().any(|known| *known == node) {
         nodes.push(node);
     }

@@ -1,6 +1,5 @@
-//! A job's durable state as bytes: in snapshots, for followers that connect late, and in memory once the job
-//! has ended. The bytes have a version of their own. A subtask that succeeded at its first attempt takes
-//! about five bytes.
+//! Encodes a job's durable state: for snapshots, for subscribers that connect late, and for keeping ended jobs in
+//! memory. The encoding has its own version. A subtask that succeeded at its first attempt takes about five bytes.
 
 use super::durable::{Durable, JobPhase};
 use super::entry::Entry;
@@ -84,7 +83,7 @@ mod tests {
     use crate::job::Need;
     use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, SubtaskId};
 
-    /// A job that has ended: its first subtask well, its second never begun.
+    /// An ended job whose first subtask succeeded and whose second never started.
     fn state() -> Durable {
         let last = Some(Outcome::Exited(0));
         let done = Entry {

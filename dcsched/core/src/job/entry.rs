@@ -5,12 +5,12 @@ use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
     Waiting,
-    /// The grant of its next attempt is in the journal.
+    /// The grant of the subtask's next attempt is in the journal.
     Granted,
-    /// Its attempt was launched on a lane.
+    /// The subtask's attempt was launched on a rank.
     Computing,
     Computed,
-    /// Its result is being merged.
+    /// The subtask's result is being merged.
     Merging,
     /// Nothing is left to do.
     Completed,
@@ -18,7 +18,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// All of them, in the order of the document.
+    /// All phases, in the order of docs/job-states.md.
     pub const ALL: [Self; 7] = [
         Self::Waiting,
         Self::Granted,
@@ -51,7 +51,7 @@ impl Phase {
     }
 }
 
-/// A record that contradicts the state.
+/// Error: a journal record contradicts the job's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused;
 
@@ -59,29 +59,29 @@ pub struct Refused;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub phase: Phase,
-    /// Its last attempt; 0 before the first grant.
+    /// The latest attempt; 0 before the first grant.
     pub attempt: Attempt,
-    /// The lane of the last attempt that was launched.
+    /// The rank of the last attempt that was launched.
     pub rank: Rank,
-    /// The node of that attempt; 0 on one machine.
+    /// The node of the last attempt that was launched; 0 on one machine.
     pub node: u32,
     pub failures: u32,
-    /// How its last attempt ended, unless dc stopped it or gave it up; cleared when another is launched.
+    /// How the last attempt ended, unless dc stopped or abandoned it. Cleared at the next launch.
     pub last: Option<Outcome>,
     /// The result of the committed attempt.
     pub result: Option<Box<ResultMeta>>,
-    /// What is known of its checkpoints, once there are any.
+    /// The subtask's checkpoint history, once it has any.
     pub checkpoints: Option<Box<Checkpoints>>,
 }
 
-/// What the journal says of a subtask's checkpoints.
+/// A subtask's checkpoints as recorded in the journal.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Checkpoints {
-    /// The one its running attempt restarted from.
+    /// The checkpoint that the running attempt restarted from.
     pub from: Option<Restart>,
-    /// The newest one known to exist.
+    /// The newest checkpoint known to exist.
     pub newest: Option<Restart>,
-    /// One from which restarts failed, and how often in a row.
+    /// A checkpoint from which restarts failed, and how often in a row.
     pub suspect: Option<(Restart, u32)>,
     /// Restart only from checkpoints older than this.
     pub before: Option<Restart>,
@@ -108,7 +108,7 @@ impl Entry {
     /// Applies one record, which is about this subtask or about the whole job.
     ///
     /// # Errors
-    /// [`Refused`] when the record contradicts the state; nothing is changed then.
+    /// [`InvalidJobRecord`] if the record contradicts the state, which then stays unchanged.
     pub fn update(&mut self, record: &Record) -> Result<(), Refused> {
         let is_current = |attempt: &Attempt| *attempt == self.attempt;
         self.phase = match (self.phase, record) {
@@ -123,7 +123,7 @@ impl Entry {
                 self.attempt = *attempt;
                 Phase::Granted
             }
-            // In a cluster, an attempt that was given up may turn out to have ended.
+            // In a cluster, an abandoned attempt may turn out to have ended.
             (phase @ (Phase::Waiting | Phase::Granted), Record::Launched { attempt, rank, node, .. })
                 if phase == Phase::Granted && is_current(attempt)
                     || *node != 0 && (Attempt(1)..=self.attempt).contains(attempt) =>
@@ -158,7 +158,7 @@ impl Entry {
                 self.last = Some(Outcome::CANCELLED);
                 Phase::Failed
             }
-            // It is unknown whether it was launched.
+            // Whether the attempt was launched is unknown.
             (Phase::Granted, Record::GivenUp { attempt, why: GiveUp::RunLost | GiveUp::NodeLost, .. })
                 if is_current(attempt) =>
             {
@@ -177,7 +177,7 @@ impl Entry {
         Ok(())
     }
 
-    /// Applies a record about one subtask of a gang to what the gang shares. The gang's phase is in its
+    /// Applies a record about one subtask of a gang to the gang's shared state. The gang's phase is kept in its
     /// subtasks.
     pub(super) fn share(&mut self, record: &Record) {
         match record {
@@ -203,7 +203,7 @@ impl Entry {
         }
     }
 
-    /// The checkpoint its running attempt restarted from.
+    /// The checkpoint that the running attempt restarted from.
     #[must_use]
     pub fn from(&self) -> Option<Restart> {
         self.checkpoints.as_ref()?.from
@@ -244,13 +244,13 @@ impl Entry {
         }
     }
 
-    /// Whether it still has to be computed.
+    /// Whether the subtask still has to be computed.
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         !matches!(self.phase, Phase::Computed | Phase::Merging | Phase::Completed)
     }
 
-    /// What the next attempt will start from, as far as is known: for the message at a failure.
+    /// The expected starting point of the next attempt, for failure messages.
     #[must_use]
     pub fn next_start(&self) -> NextStart {
         let Some(known) = &self.checkpoints else { return NextStart::Beginning };
@@ -262,10 +262,11 @@ impl Entry {
     }
 }
 
-/// What the next attempt will start from. Which checkpoint it is in the end, the starter finds on disk.
+/// The expected starting point of a subtask's next attempt. The starter makes the final choice from the checkpoints on
+/// disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NextStart {
-    /// The beginning: no checkpoint is known.
+    /// No checkpoint is known.
     Beginning,
     From(Restart),
     /// A checkpoint older than this one, from which restarts failed.

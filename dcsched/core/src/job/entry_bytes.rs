@@ -1,23 +1,22 @@
-//! A subtask's durable state as bytes. Most subtasks have not begun, or succeeded at their first attempt:
-//! those are short. Numbers are variable-length: seven bits a byte, the lowest first; the eighth is set where
-//! more follow.
+//! Encodes a subtask's durable state. The common cases, not started or successful at the first attempt, are short.
+//! Numbers are varints: seven bits per byte, lowest first, with the top bit set if more follow.
 
 use super::entry::{Checkpoints, Entry, Phase};
 use dc_model::codec::{DecodeError, Reader, Writer};
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, Restart, ResultMeta};
 
-/// Least size of an entry, in bytes.
+/// Smallest size of an encoded subtask state, in bytes.
 pub(super) const ENTRY_BYTES_MIN: usize = 1;
 
 // The first byte: the phase in its lowest three bits, then these flags.
 const PHASE: u8 = 0b0000_0111;
-/// Its last attempt ended with status 0.
+/// The last attempt ended with status 0.
 const HAS_SUCCEEDED: u8 = 0b0000_1000;
-/// The outcome of its last attempt follows.
+/// The outcome of the last attempt follows.
 const HAS_LAST: u8 = 0b0001_0000;
 const HAS_RESULT: u8 = 0b0010_0000;
 const HAS_CHECKPOINTS: u8 = 0b0100_0000;
-/// Attempt, lane, node and failures follow; else all of them are 0.
+/// Attempt, rank, node and failure count follow; without this flag all are 0.
 const HAS_NUMBERS: u8 = 0b1000_0000;
 
 pub(super) fn put_entry(w: &mut Writer, entry: &Entry) {

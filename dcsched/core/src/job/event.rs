@@ -1,4 +1,4 @@
-//! Events and actions of a job's core.
+//! The inputs (events) and outputs (actions) of a job's state machine.
 
 use crate::place::Placement;
 use crate::seats::PartSpec;
@@ -6,7 +6,7 @@ use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, Restart, ResultMe
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The run begins; comes once, first.
+    /// Starts the run. Sent once, as the first event.
     Begin,
     /// The journal holds every record up to this number, durably.
     Durable {
@@ -20,10 +20,10 @@ pub enum Event {
     Started {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The checkpoint it restarted from.
+        /// The checkpoint that the attempt restarted from.
         from: Option<Restart>,
     },
-    /// A rank's process has ended, and its result is on its way to the disk: its lane and cores are free.
+    /// A rank's process has ended and its result is being written to disk. Its slot and cores are free.
     Vacated {
         subtask: SubtaskId,
         attempt: Attempt,
@@ -38,18 +38,17 @@ pub enum Event {
         subtask: SubtaskId,
         attempt: Attempt,
         outcome: Outcome,
-        /// How long it ran, in ns.
+        /// The attempt's run time, in ns.
         ran_ns: u64,
-        /// Whether dc had signalled it before.
+        /// Whether dc had signalled the process before it ended.
         stopped: bool,
-        /// The newest valid checkpoint it wrote.
+        /// The newest valid checkpoint that the attempt wrote.
         checkpoint: Option<Restart>,
-        /// Cells it reported as done.
+        /// Cells that the attempt reported as done.
         progress_cells: u64,
         result: Option<ResultMeta>,
     },
-    /// What the epoch runs on, and its predicted duration: for the report. Comes after [`Event::Begin`], if
-    /// at all.
+    /// The epoch's host and predicted duration, for the report. Optional; follows [`JobEvent::Begin`].
     Node {
         host: String,
         /// Cores that may be used.
@@ -59,29 +58,28 @@ pub enum Event {
         /// Predicted time to the end, in ns.
         predicted_ns: Option<u64>,
     },
-    /// Measurements of an attempt that has ended: for the report. Comes before the event of its end, if at
-    /// all.
+    /// Measurements of an ended attempt, for the report. Optional; precedes the attempt's `Ended` event.
     Measured {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// How long it ran, in ns.
+        /// The attempt's run time, in ns.
         ran_ns: u64,
-        /// How much of that its newest checkpoint preserves, in ns.
+        /// The part of the run time that the newest checkpoint preserves, in ns.
         kept_ns: u64,
-        /// How much of it a rank of a gang spent outside MPI, in ns; 0: not measured.
+        /// The part of the run time that a gang's rank spent outside MPI, in ns; 0 if not measured.
         worked_ns: u64,
     },
     /// The run ends after this time: subtasks that are predicted to take longer do not start.
     Horizon {
         left_ns: u64,
     },
-    /// What is known of an attempt's files. Comes before the event of its end, if at all.
+    /// Whether an attempt may have written files. Optional; precedes the attempt's `Ended` event.
     Footprint {
         subtask: SubtaskId,
         attempt: Attempt,
         footprint: dc_model::wire::FileFootprint,
     },
-    /// The most memory that a successful attempt used. Comes before the event of its end, if at all.
+    /// The peak memory of a successful attempt. Optional; precedes the attempt's `Ended` event.
     Peak {
         subtask: SubtaskId,
         attempt: Attempt,
@@ -91,11 +89,11 @@ pub enum Event {
     NodeMemory {
         bytes: u64,
     },
-    /// The starter died, and with it all it ran.
+    /// The starter died, and with it all its attempts.
     StarterLost,
     /// Cores on a node that the job may use from now on.
     PartJoined(Box<PartSpec>),
-    /// These subtasks fail as by SIGTERM, whether they run or wait. The others go on.
+    /// Fails these subtasks as if by SIGTERM, whether they run or wait. The others continue.
     Cancel {
         subtasks: Vec<SubtaskId>,
     },
@@ -110,36 +108,35 @@ pub enum Event {
     },
     /// While a job is paused, its attempts are stopped, none is launched, and its cores are released.
     Paused(bool),
-    /// A node is closed to new work, or open again; what runs there goes on. Free cores there are released.
+    /// A node is closed to new work, or reopened. Running attempts continue; free cores there are released.
     Withdrawn {
         /// The cluster's number of the node.
         node: u32,
         is_withdrawn: bool,
     },
-    /// Free cores on this node go back to the cluster, and no subtask is sent ahead until `None` comes.
+    /// Returns the free cores on this node to the cluster, and suspends prelaunching until `Yield(None)`.
     Yield(Option<u32>),
-    /// A part is lost, with all that ran there: it is dead already, or will be before anything else is
-    /// launched.
+    /// A node share is lost. Its attempts are dead already, or will be before anything else is launched.
     PartLost {
         part: u32,
-        /// The reason for which its attempts are given up.
+        /// The reason recorded for abandoning the share's attempts.
         why: GiveUp,
     },
-    /// A restarted scheduler takes the job up, in place of [`Event::Begin`]: attempts may still run. Comes
-    /// once, first.
+    /// A restarted scheduler recovers the job, whose attempts may still run. Sent once, first, in place of
+    /// [`JobEvent::Begin`].
     TakeUp,
-    /// A node reports that this attempt has run there since before the scheduler's restart. Its part has
+    /// A node reports that this attempt has been running since before the scheduler's restart. Its node share has
     /// joined.
     Adopted {
         subtask: SubtaskId,
         attempt: Attempt,
         rank: Rank,
-        /// The part it is in.
+        /// The node share that the attempt runs in.
         part: u32,
-        /// Its cores, as [`Placement::cores`] has them.
+        /// The attempt's cores, as in [`RankPlacement::cores`].
         cores: Vec<u32>,
     },
-    /// A node announces the end of an attempt that ran there while the scheduler was away.
+    /// A node reports the end of an attempt that ran while the scheduler was down.
     Ran {
         subtask: SubtaskId,
         attempt: Attempt,
@@ -147,7 +144,7 @@ pub enum Event {
         cpus: CpuSet,
         node: u32,
     },
-    /// A node announces the end of a script's attempt that was given up. It counts again if its subtask still waits.
+    /// A node reports the end of a script's abandoned attempt. The attempt counts again if its subtask still waits.
     Reinstated {
         /// The journal shows that no later attempt was sent to a node.
         is_last_sent: bool,
@@ -159,7 +156,7 @@ pub enum Event {
     Relaunch {
         node: u32,
     },
-    /// Every node has reported or is lost: attempts still unknown since [`Event::TakeUp`] are not running.
+    /// Every node has reported or is lost: attempts still unreported since [`JobEvent::Recover`] are not running.
     GiveUpUnknown {
         /// Only attempts whose launch on this node is in the journal; `None`: all.
         node: Option<u32>,
@@ -188,16 +185,16 @@ pub enum Event {
 pub struct Member {
     pub rank: Rank,
     pub placement: Placement,
-    /// Its subtasks; at least one.
+    /// The rank's subtasks; at least one.
     pub subtasks: Vec<SubtaskId>,
 }
 
-/// What the core asks the shell to do, in this order.
+/// An effect that the job's state machine asks its caller to perform. Actions must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Append this record to the journal.
     Append {
-        /// Its number; each is one more than the last.
+        /// The record's sequence number, one more than the previous one.
         seq: u64,
         record: Record,
     },
@@ -210,42 +207,42 @@ pub enum Action {
         placement: Placement,
         /// Restart only from checkpoints older than this.
         before: Option<Restart>,
-        /// It takes over the lane and cores of this attempt, once that has ended.
+        /// The predecessor whose slot and cores this attempt takes over when it ends.
         after: Option<(SubtaskId, Attempt)>,
     },
-    /// Launch a gang, or its part on one node: all of these ranks, or none.
+    /// Launch a gang's ranks on one node: all of them, or none.
     LaunchGang {
-        /// The attempt of each of its subtasks.
+        /// The attempt number shared by all subtasks of the gang.
         attempt: Attempt,
-        /// Its ranks on one node, in their order.
+        /// The gang's ranks on this node, in rank order.
         members: Vec<Member>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
         /// Restart only from sets of checkpoints older than this.
         before: Option<Restart>,
     },
-    /// Signal this attempt, SIGKILL after the grace.
+    /// Signal this attempt, and send SIGKILL after the grace period.
     Stop {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The part it is in; 0 on one machine.
+        /// The attempt's node share; 0 on one machine.
         part: u32,
         signal: u8,
     },
-    /// The answer to [`Event::Asks`] if no subtask follows.
+    /// The answer to [`JobEvent::NextRequested`] if no subtask follows.
     Dismiss {
         subtask: SubtaskId,
         attempt: Attempt,
         part: u32,
     },
-    /// The job gives back these cores of a part, because it has no use for them. A part without cores is
-    /// forgotten. Only if [`super::JobSpec::releases`] is set.
+    /// The job returns unused cores of a node share. A share without cores is dropped. Only if
+    /// [`crate::job::JobSpec::releases_cores`] is set.
     Released {
         part: u32,
-        /// Indices into the cores of its topology, rising.
+        /// Ascending indices into the cores of the node's topology.
         cores: Vec<u32>,
     },
-    /// A script's attempt has begun, and the next record gives it up. Only in a cluster.
+    /// A script's attempt had started, and the next record abandons it. Only in a cluster.
     Interrupted {
         subtask: SubtaskId,
         attempt: Attempt,

@@ -1,6 +1,6 @@
-//! A gang: the ranks of an MPI job. All of them are granted, launched and ended together: either every
-//! subtask of an attempt is committed, or none is. Each rank has a fixed list of subtasks. How one rank's end
-//! affects the others is decided here; plain jobs do not use this module.
+//! A gang: the ranks of an MPI job, which are granted, launched and ended together. Either every subtask of an attempt
+//! is committed, or none is. Each rank has a fixed list of subtasks. This module decides how one rank's end affects the
+//! others; plain jobs do not use it.
 
 use super::durable::JobPhase;
 use super::event::{Action, Member};
@@ -23,23 +23,23 @@ const SIGTERM: u8 = 15;
 /// The ranks of a gang and, while they run, their attempt.
 #[derive(Clone, Debug)]
 pub(super) struct Gang {
-    /// Each rank's subtasks, and what it needs: for the ranks of the running attempt, else for the most ranks.
+    /// Each rank's subtasks and needs: for the running attempt's ranks, otherwise for the maximum number of ranks.
     pub(super) lists: Vec<Vec<SubtaskId>>,
     pub(super) needs: Vec<Need>,
     /// The fewest and the most ranks of an attempt. They differ where the user allows it.
     pub(super) ranks_min: u32,
     pub(super) ranks_max: u32,
-    /// A part without cores, as others are made from.
+    /// An allocator without cores, cloned for each node share that joins.
     pub(super) no_part: Seats,
-    /// The parts, each with a lane for every rank.
+    /// One allocator per node share, each with a slot for every rank.
     pub(super) parts: BTreeMap<u32, Seats>,
-    /// Ranks may be in several parts; else all are in one of them.
+    /// Whether ranks may be in several node shares.
     pub(super) may_spread: bool,
     /// Nodes and NUMA domains get shares of the cells by their cores and speed.
     pub(super) is_by_cost: bool,
     /// Attempts may divide the subtasks differently.
     pub(super) lists_vary: bool,
-    /// On a cluster: the present parts cannot hold all ranks.
+    /// On a cluster: the current node shares cannot hold all ranks.
     pub(super) is_homeless: bool,
     pub(super) flight: Option<Flight>,
 }
@@ -54,7 +54,7 @@ pub(super) struct Flight {
     pub ends: BTreeMap<SubtaskId, End>,
     /// The first subtask that failed by itself.
     culprit: Option<SubtaskId>,
-    /// The first subtask that was stopped without the core having asked for it, or one of a lost part.
+    /// The first subtask that was stopped without the core's request, or one from a lost node share.
     pub lost: Option<SubtaskId>,
     /// Part of the gang is lost, which does not count as a failure.
     pub given_up: Option<GiveUp>,
@@ -68,25 +68,24 @@ impl Flight {
         Self { attempt, seats, ends: BTreeMap::new(), culprit, lost, given_up, further }
     }
 
-    /// Whether ranks of this attempt are in a part.
+    /// Whether any rank of this attempt is in the node share.
     pub fn is_in(&self, part: u32) -> bool {
         self.seats.iter().flatten().any(|seat| seat.part == part)
     }
 
-    /// Whether its ranks are being stopped.
+    /// Whether the attempt's ranks are being stopped.
     pub fn is_stopped(&self) -> bool {
         self.culprit.is_some() || self.lost.is_some() || self.given_up.is_some()
     }
 }
 
-/// How many ranks of a gang run at once on the idle node, with cores and memory, each with something to do.
-/// `None`: too few for the job.
+/// Returns how many of a gang's ranks get cores, memory and work on the idle node; `None` if too few for the job.
 #[must_use]
 pub fn gang_ranks(spec: &JobSpec) -> Option<u32> {
     gang_members(spec, &[]).map(|members| members.len() as u32)
 }
 
-/// The subtasks and cores of each of those ranks. `parts`: those of a job that has no machine of its own.
+/// Plans the subtasks and cores of each rank of a gang. `node_shares` is for a job that has no machine of its own.
 #[must_use]
 pub fn gang_members(spec: &JobSpec, parts: &[PartSpec]) -> Option<Vec<Member>> {
     let mut gang = Gang::new(spec);
@@ -103,7 +102,7 @@ pub fn gang_members(spec: &JobSpec, parts: &[PartSpec]) -> Option<Vec<Member>> {
     )
 }
 
-/// What the fewest ranks of a gang need, if they may be on several nodes.
+/// The needs of a gang at its minimum number of ranks, if it may span several nodes.
 #[must_use]
 pub fn gang_spread(spec: &JobSpec) -> Option<Spread> {
     Gang::new(spec).least_spread(&spec.all_weighed())
@@ -112,7 +111,7 @@ pub fn gang_spread(spec: &JobSpec) -> Option<Spread> {
 impl Gang {
     pub(super) fn new(spec: &JobSpec) -> Self {
         let ranks_min = spec.ranks_min();
-        // No rank is without work, where there may be fewer.
+        // Where fewer ranks are allowed, no rank is left without work.
         let live = spec.needs.iter().filter(|need| need.cells > 0).count() as u32;
         let ranks_max = spec.options.ranks.min(live.max(ranks_min));
         let lists = lists(&spec.all_weighed(), ranks_max);
@@ -145,7 +144,7 @@ impl Gang {
         self.ranks_min < self.ranks_max
     }
 
-    /// Divides the subtasks among so many ranks.
+    /// Divides the subtasks among this many ranks.
     pub(super) fn divide(&mut self, subtasks: &[Need], ranks: u32) {
         if self.lists_vary {
             self.lists = lists(subtasks, ranks);
@@ -170,8 +169,8 @@ impl Job {
         u64::try_from(share).unwrap_or(ran_ns)
     }
 
-    /// Puts all subtasks of a gang in the queue with equal attempt numbers: if an earlier epoch granted only
-    /// some of them, the others skip a number too.
+    /// Queues all subtasks of a gang with equal attempt numbers. If an earlier epoch granted only some of them, the
+    /// others skip a number too.
     pub(super) fn level_gang(&mut self, out: &mut Vec<Action>) {
         let Some(gang) = &self.gang else { return };
         let mut subtasks: Vec<SubtaskId> = gang.lists.iter().flatten().copied().collect();
@@ -189,7 +188,7 @@ impl Job {
         }
     }
 
-    /// Grants all subtasks at once, and launches them when all of that is on disk.
+    /// Grants all subtasks at once, and launches them when all grants are on disk.
     pub(super) fn want_gang(&mut self, out: &mut Vec<Action>) {
         let Some(gang) = self.gang.as_ref().filter(|gang| gang.flight.is_none() && !gang.parts.is_empty())
         else {
@@ -213,7 +212,7 @@ impl Job {
         let Some(seats) = gang.try_seats(&self.spec.all_weighed()) else {
             gang.is_homeless = true;
             if !self.spec.releases {
-                // Nothing else runs: what does not fit now never will, and the job would wait for ever.
+                // Nothing else runs here, so a gang that does not fit now never will. Stop instead of waiting forever.
                 self.on_stop(StopReason::Error, out);
             }
             return;
@@ -253,8 +252,8 @@ impl Job {
         }
     }
 
-    /// One subtask of the gang has ended. At the first that was not successful the others are stopped; what
-    /// becomes of all of them is decided when the last one has ended.
+    /// Handles the end of one subtask of the gang. The first failure stops the others. The gang's outcome is decided
+    /// when the last subtask has ended.
     pub(super) fn on_gang_ended(&mut self, subtask: SubtaskId, end: End, out: &mut Vec<Action>) {
         self.live.unknown.remove(subtask);
         let further = self.live.on_reached(subtask, end.progress_cells);
@@ -293,7 +292,7 @@ impl Job {
         }
     }
 
-    /// Whether some ranks of a gang have ended: that is in no record until all have.
+    /// Whether some ranks of a gang have ended. Their ends are journalled only when all have.
     pub(crate) fn has_unrecorded_ends(&self) -> bool {
         self.flight().is_some_and(|flight| !flight.ends.is_empty())
     }
@@ -306,7 +305,7 @@ impl Job {
         self.gang.as_ref()?.flight.as_ref()
     }
 
-    /// Stops what still runs of the gang. Attempts of unknown state are stopped when a node reports them.
+    /// Stops the gang's running ranks. Unreported attempts are stopped when a node reports them.
     pub(super) fn stop_gang(&self, signal: u8, out: &mut Vec<Action>) {
         let Some((gang, flight)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.flight.as_ref()?)))
         else {
@@ -320,8 +319,7 @@ impl Job {
         }
     }
 
-    /// All have ended: either all are done, or the failed one counts as a failure and the others are given
-    /// up.
+    /// Handles the end of all ranks: either all succeeded, or one counts as the failure and the others are abandoned.
     pub(super) fn on_gang_over(&mut self, out: &mut Vec<Action>) {
         let Some(mut flight) = self.take_flight() else { return };
         let (attempt, count) = (flight.attempt, flight.ends.len());
@@ -357,7 +355,7 @@ impl Job {
             let advanced = checkpoint.is_some() || flight.further;
             let failures = self.durable.gang.as_ref().map_or(0, |shared| shared.failures).saturating_add(1);
             let outcome = match flight.ends[&failed].outcome {
-                // It was stopped, though not by the core: its exit status then says nothing about the kernel.
+                // The rank was stopped, though not by the core, so its exit status says nothing about the kernel.
                 Outcome::Exited(_) if flight.culprit.is_none() => Outcome::Signalled(SIGKILL),
                 outcome => outcome,
             };
@@ -390,14 +388,14 @@ impl Job {
         self.end_step(out);
     }
 
-    /// A step has one attempt.
+    /// Stops the job if it is a step, since a step has only one attempt.
     pub(super) fn end_step(&mut self, out: &mut Vec<Action>) {
         if self.spec.options.is_step {
             self.on_stop(StopReason::Error, out);
         }
     }
 
-    /// The starter or the node is lost, and the gang with it.
+    /// Abandons the gang's attempt after its starter or node was lost.
     pub(super) fn lose_gang(&mut self, why: GiveUp, out: &mut Vec<Action>) {
         let Some(flight) = self.take_flight() else { return };
         let lists = self.gang.as_ref().map(|gang| gang.lists.clone()).unwrap_or_default();

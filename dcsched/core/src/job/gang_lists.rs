@@ -5,19 +5,19 @@ use dc_model::SubtaskId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Neighbours stay together if that takes no longer than this, in thousandths of the time after packing.
+/// Neighbours stay together if the run then takes at most this many thousandths of the bin-packed time.
 const TOGETHER_PERMILLE: u128 = 1020;
 
 type Lists = Vec<Vec<SubtaskId>>;
 
-/// The subtasks of each of so many equally fast ranks. With as many ranks as subtasks rank i computes subtask i.
-/// Subtasks without cells are assigned to no rank.
+/// Assigns subtasks to equally fast ranks. With as many ranks as subtasks, rank i computes subtask i. Subtasks without
+/// cells are assigned to no rank.
 #[must_use]
 pub fn lists(needs: &[Need], ranks: u32) -> Lists {
     by_speed(needs, &vec![1; ranks as usize])
 }
 
-/// The same for ranks of these speeds. Each list is in rising order, and that of rank 0 begins with the first subtask,
+/// Assigns subtasks to ranks of these speeds. Each list is ascending. Rank 0's list starts with the first subtask,
 /// which has the standard input.
 pub(super) fn by_speed(needs: &[Need], speeds: &[u32]) -> Lists {
     let all = (0..).map(SubtaskId).zip(needs).filter(|(_, need)| need.cells > 0);
@@ -56,7 +56,8 @@ fn in_runs(mut rest: &[(SubtaskId, u128)], speeds: &[u32]) -> Lists {
     lists
 }
 
-/// The longest subtasks first, each to the rank that would end it soonest. `None` if that leaves a rank without work.
+/// Assigns the longest subtasks first, each to the rank that would finish it soonest. Returns `None` if that leaves a
+/// rank without work.
 fn packed(mut live: Vec<(SubtaskId, u128)>, speeds: &[u32]) -> Option<Lists> {
     let first = live.first()?.0;
     // Cells and number of each rank, by speed.
@@ -80,7 +81,7 @@ fn packed(mut live: Vec<(SubtaskId, u128)>, speeds: &[u32]) -> Option<Lists> {
     lists.iter().all(|list| !list.is_empty()).then_some(lists)
 }
 
-/// What each rank needs for its subtasks.
+/// The combined need of each rank's subtasks.
 pub(super) fn needs_of(lists: &[Vec<SubtaskId>], subtasks: &[Need]) -> Vec<Need> {
     let of_rank = |list: &Vec<SubtaskId>| {
         list.iter().map(|id| subtasks[id.index()]).fold(

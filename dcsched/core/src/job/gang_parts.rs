@@ -1,4 +1,4 @@
-//! How a gang handles parts that join and are lost, and how a restarted scheduler takes it up.
+//! Handles node shares that join or leave a gang, and recovers a gang after a scheduler restart.
 
 use super::durable::JobPhase;
 use super::event::Action;
@@ -25,15 +25,15 @@ impl Gang {
         }
     }
 
-    /// Removes a part; returns whether ranks of the gang ran there.
+    /// Removes a node share. Returns whether ranks of the gang ran there.
     pub fn lose(&mut self, part: u32) -> bool {
         self.parts.remove(&part);
-        // The remaining parts do not hold all ranks.
+        // The remaining node shares cannot hold all ranks.
         self.is_homeless |= self.flight.is_none() && !self.parts.is_empty();
         self.flight.as_ref().is_some_and(|flight| flight.is_in(part))
     }
 
-    /// Unfinished subtasks of the ranks in a part.
+    /// Unfinished subtasks of the ranks in a node share.
     pub fn running_in(&self, part: u32) -> Vec<SubtaskId> {
         let Some(flight) = &self.flight else { return Vec::new() };
         let here = flight.seats.iter().zip(&self.lists);
@@ -42,8 +42,8 @@ impl Gang {
         subtasks.filter(|subtask| !flight.ends.contains_key(subtask)).collect()
     }
 
-    /// Releases free cores: those it does not run on while it runs; all, if the parts cannot hold it or it
-    /// needs none any more.
+    /// Releases free cores: the unused ones while the gang runs, or all if the gang does not fit or needs no more
+    /// cores.
     pub fn release(&mut self, is_over: bool) -> Vec<(u32, Vec<u32>)> {
         let is_seated = |(seat, list): (&Option<_>, &Vec<_>)| seat.is_some() || list.is_empty();
         let is_known =
@@ -67,18 +67,18 @@ impl Gang {
         Appetite { cores, piece: u32::try_from(cores).unwrap_or(u32::MAX), piece_mem_bytes: memory }
     }
 
-    /// What each rank needs, where ranks may be on several nodes.
+    /// The needs of each rank, if the gang may span several nodes.
     pub fn spread(&self) -> Option<Spread> {
         self.may_spread.then(|| spread_of(&self.needs))
     }
 
-    /// The same for fewer ranks, if there may be so few.
+    /// The gang's shape with this smaller number of ranks, if that number is allowed.
     pub fn spread_on(&self, subtasks: &[Need], ranks: u32) -> Option<Spread> {
         let is_allowed = self.may_spread && self.ranks_min <= ranks && self.is_elastic();
         is_allowed.then(|| spread_of(&needs_of(&lists(subtasks, ranks), subtasks)))
     }
 
-    /// The same for the fewest ranks.
+    /// The gang's shape with its minimum number of ranks.
     pub fn least_spread(&self, subtasks: &[Need]) -> Option<Spread> {
         self.spread_on(subtasks, self.ranks_min).or_else(|| self.spread())
     }
@@ -87,7 +87,8 @@ impl Gang {
         self.parts.get(&part).and_then(|seats| seats.node_of(part))
     }
 
-    /// Takes over which rank has which subtask: the number of ranks and their speeds are not in the journal.
+    /// Restores the assignment of subtasks to ranks from the launches. The number of ranks and their speeds are not in
+    /// the journal.
     pub(super) fn take_over(&mut self, launched: impl Iterator<Item = (SubtaskId, Rank)>, subtasks: &[Need]) {
         let ranks: BTreeMap<SubtaskId, Rank> =
             launched.filter(|(_, rank)| rank.0 < self.lists.len() as u32).collect();
@@ -115,9 +116,9 @@ pub(super) fn spread_of(needs: &[Need]) -> Spread {
 }
 
 impl Job {
-    /// Takes a gang up, if the job is one. If all its subtasks are granted or launched it may still run, and
-    /// nodes will report it. If only some are, nothing of it runs: a gang is launched when all its grants are
-    /// on disk, and its ends are recorded when all have ended. Then it begins anew.
+    /// Recovers the job's gang; returns `false` if it has none. If all subtasks are granted or launched, the gang may
+    /// still run and nodes will report it. If only some are, nothing runs and the gang restarts: it launches only when
+    /// all grants are on disk, and its ends are recorded only when all ranks have ended.
     pub(super) fn take_up_gang(&mut self, out: &mut Vec<Action>) -> bool {
         if self.requeue_unlaunched_step(out) {
             return true;
@@ -132,7 +133,7 @@ impl Job {
         let is_done =
             |subtask: &&SubtaskId| matches!(entry(subtask).phase, Phase::Computed | Phase::Completed);
         let done: Vec<SubtaskId> = subtasks.iter().filter(is_done).copied().collect();
-        // A crash may also have kept only the first records of lost results: then the others are given up too.
+        // A crash may also have kept only the first records of lost results: then the others are abandoned too.
         if open == 0 && (done.is_empty() || done.len() == subtasks.len()) {
             self.level_gang(out);
             if self.has_protected_end() {
@@ -212,8 +213,8 @@ impl Job {
         true
     }
 
-    /// These subtasks of the gang are lost with `node`: the rest of it is stopped, which does not count as a
-    /// failure. It waits again when all that was found of it has ended.
+    /// Abandons the gang's attempt because these subtasks are lost with `node`. The other ranks are stopped, which does
+    /// not count as a failure. The gang waits again when all its reported ranks have ended.
     pub(super) fn give_up_gang(
         &mut self,
         unknown: Vec<SubtaskId>,

@@ -1,4 +1,4 @@
-//! Finds cores for all ranks of a gang in its parts.
+//! Finds cores for all ranks of a gang in its node shares.
 
 use super::balance::arrange;
 use super::gang::Gang;
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const SPEED_STEP: u32 = 50;
 
 impl Gang {
-    /// Cores for as many ranks as fit, and may be; `None` if there are too few.
+    /// Places as many ranks as fit and are allowed. Returns `None` if fewer than the minimum fit.
     pub(super) fn try_seats(&mut self, subtasks: &[Need]) -> Option<Vec<Placement>> {
         loop {
             match self.try_all() {
@@ -28,8 +28,8 @@ impl Gang {
         None
     }
 
-    /// Cores for every rank, in the first part that has enough for all, else in several parts; or how many of
-    /// them fit.
+    /// Places every rank: in the first node share that holds all, else across several. The error is the number of ranks
+    /// that fit.
     fn try_all(&mut self) -> Result<Vec<Placement>, u32> {
         // Ranks with the most cores first, while they still fit into one domain; then those with the most cells.
         let mut order = order(self.needs.iter().map(|need| (need.cells, need.cores)));
@@ -37,7 +37,7 @@ impl Gang {
         let work = Work { order: &order, needs: &self.needs };
         let mut most = 0;
         for part in self.parts.values_mut() {
-            // A try takes time for each rank of the gang, which may have hundreds of parts.
+            // Skip shares that are too small: a try takes time per rank, and a gang may have hundreds of shares.
             let least = Need { cells: 1, cores: 1, mem_bytes: 0 };
             if self.may_spread && (part.slots(least) as usize) < self.needs.len() {
                 continue;
@@ -56,11 +56,11 @@ impl Gang {
         self.consecutive()
     }
 
-    /// Seats in several parts: consecutive ranks are neighbours, and as many as possible are in the same part.
+    /// Places ranks across several node shares, keeping as many consecutive ranks as possible in the same share.
     fn consecutive(&mut self) -> Result<Vec<Placement>, u32> {
         let mut seats = vec![None; self.needs.len()];
         for part in self.parts.values_mut() {
-            // As the parts were measured out (`Spread::seat`): a rank that is too large is passed over.
+            // Skip a rank that is too large, as `GangShape::place_ranks` did when the shares were sized.
             for ((rank, seat), need) in (0..).map(Rank).zip(&mut seats).zip(&self.needs) {
                 if seat.is_none() && part.any_free() {
                     *seat = part.try_rank(rank, *need);
@@ -74,8 +74,8 @@ impl Gang {
         Ok(seats.into_iter().flatten().collect())
     }
 
-    /// Gives each node and NUMA domain its share of the cells: faster ranks get more subtasks where they have several,
-    /// else ranks exchange their seats.
+    /// Balances cells over nodes and NUMA domains. Faster ranks get more subtasks if ranks have several; otherwise
+    /// ranks swap placements.
     fn by_cost(&mut self, subtasks: &[Need], mut seats: Vec<Placement>) -> Vec<Placement> {
         if !self.is_by_cost {
             return seats;
@@ -83,7 +83,7 @@ impl Gang {
         let cores: BTreeSet<_> =
             seats.iter().flat_map(|seat| seat.cores.iter().map(|core| (seat.part, core))).collect();
         if cores.len() < seats.iter().map(|seat| seat.cores.len()).sum() {
-            // Ranks share cores, whose loads were evened out when the seats were chosen.
+            // Ranks share cores, whose loads were already evened out during placement.
             return seats;
         }
         let speed = |seat: &Placement| self.parts[&seat.part].speed_permille(seat.part);
@@ -121,7 +121,7 @@ impl Gang {
     }
 }
 
-/// Seats ranks without a seat in a part, as far as it has room.
+/// Places unplaced ranks in a node share, as far as its capacity allows.
 fn fill(part: &mut Seats, work: Work<'_>, seats: &mut [Option<Placement>]) {
     let mut ready = part.ready();
     let class = |rank: &SubtaskId| part.class(*rank, work.needs[rank.index()]);

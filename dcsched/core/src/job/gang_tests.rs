@@ -1,4 +1,4 @@
-//! Gangs: what fits, which rank has which subtasks, how a rank's time is shared.
+//! Tests of gangs: placement, assignment of subtasks to ranks, and division of a rank's time.
 
 use super::super::Event;
 use super::*;
@@ -72,7 +72,7 @@ fn numa_domains_have_neighbours_and_equal_shares() {
     assert!(first.abs_diff(4128) <= 42, "{first} of 8,256 cells");
 }
 
-/// The cells on nodes of these cores and speeds, with a rank on each core.
+/// Returns the cells that each node gets, for nodes of these cores and speeds with one rank per core.
 fn cells_of_nodes(cells: &[u64], nodes: &[(u32, u32)]) -> Vec<u64> {
     let mut spec = native(cells, nodes.iter().map(|(cores, _)| cores).sum());
     spec.topology.cores.clear();

@@ -1,4 +1,4 @@
-//! Hands a job that was begun by one dcrun over to a cluster, whose scheduler goes on with it.
+//! Hands a job that a local dcrun started over to a cluster, whose scheduler resumes it.
 
 use super::event::Action;
 use super::{Durable, Job, JobPhase, Phase};
@@ -6,8 +6,8 @@ use dc_model::codec::Writer;
 use dc_model::{Attempt, GiveUp, Record, SubtaskId};
 
 impl Job {
-    /// Begins an epoch in which nothing runs, and gives the state for [`super::JobSpec::going_on`]. `used`: attempts
-    /// that have left files although the journal may lack them; their numbers are skipped.
+    /// Starts an epoch in which nothing runs, and returns the state for [`crate::job::JobSpec::resuming_from`]. `used`
+    /// lists attempts that left files but may be missing from the journal; their numbers are skipped.
     #[must_use]
     pub fn hand_over(&mut self, used: &[(SubtaskId, Attempt)], out: &mut Vec<Action>) -> Vec<u8> {
         self.on_begin(out);
@@ -30,7 +30,7 @@ impl Job {
         as_new(state)
     }
 
-    /// The same for a job that has ended in the cluster where it goes on: nodes keep their numbers.
+    /// Like [`Self::hand_over`], for a job that ended in the cluster where it will resume. Nodes keep their numbers.
     #[must_use]
     pub fn hand_back(mut self) -> Vec<u8> {
         self.on_begin(&mut Vec::new());
@@ -83,7 +83,7 @@ mod tests {
             matches!(record, Record::Granted { subtask: SubtaskId(1), attempt: Attempt(4) })
         };
         assert!(after.iter().any(granted), "{after:?}");
-        // The records of both together are one journal.
+        // The records of both runs together form one valid journal.
         before.extend(after);
         let whole = Job::replay(spec(), &before).unwrap();
         assert_eq!(whole.durable().entries, there.durable().entries);

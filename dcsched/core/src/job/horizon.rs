@@ -1,11 +1,12 @@
-//! The end of a run's time is near: subtasks that would not end before it are postponed to the next run, and
-//! shorter ones go first.
+//! Near the end of a run's time, postpones subtasks that would not finish to the next run, and starts shorter ones
+//! first.
 
 use super::{Action, Job};
 use dc_model::{StopReason, SubtaskId};
 
 impl Job {
-    /// Only after a success in this run: a wrong prediction must not keep every run from starting anything.
+    /// Postpones subtasks predicted to outlast the run. Applies only after a success in this run, so that a wrong
+    /// prediction cannot keep every run from starting anything.
     pub(super) fn want_postponed(&mut self) {
         let Self { spec, cost, live, .. } = self;
         let Some(left_ns) = live.horizon_ns.filter(|_| live.last_done_seq > 0) else { return };

@@ -1,5 +1,4 @@
-//! The state that exists only while this run lives: queues, lanes, cores, running attempts. Rebuilt from the
-//! durable state.
+//! A job's in-memory state for one run: queues, slots, cores and running attempts. Rebuilt from the durable state.
 
 use super::durable::Durable;
 use super::entry::Phase;
@@ -12,19 +11,18 @@ use crate::seats::{PartSpec, Seats};
 use dc_model::{Attempt, Rank, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Running attempts examined for one that the next subtask could follow.
+/// The most running attempts examined to find a predecessor for a prelaunch.
 const FOLLOWED_LOOK_MAX: usize = 256;
 
-/// The live state of a run.
+/// The in-memory state of a job's current run.
 #[derive(Clone, Debug)]
 pub struct Live {
     queue: Queue,
     seats: Seats,
-    /// No ready subtask found a seat, and nothing has changed since: another search would find none.
+    /// No ready subtask found a slot, and nothing has changed since, so another search is pointless.
     none_fits: bool,
     running: Runs,
-    /// Attempts whose processes have ended while their results are on their way to the disk: others may have
-    /// their lanes and cores.
+    /// Attempts whose processes have ended and whose results are being written to disk. Their slots and cores are free.
     vacated: BTreeMap<SubtaskId, Running>,
     /// Attempts whose processes wait in `dc_next` for an answer.
     pub(super) asking: BTreeMap<SubtaskId, Attempt>,
@@ -36,12 +34,12 @@ pub struct Live {
     cells_reached: BTreeMap<SubtaskId, u64>,
     /// The last record known to be on disk.
     pub durable_seq: u64,
-    /// The last record a sync was asked for.
+    /// The last record for which a sync was requested.
     pub sync_asked_seq: u64,
     /// Records of success that are not on disk yet, in order, with their subtasks.
     done: VecDeque<(u64, SubtaskId)>,
     uncommitted: BTreeSet<SubtaskId>,
-    /// The last record of success: what must be durable before results are merged.
+    /// The last success record, which must be durable before results are merged.
     pub last_done_seq: u64,
     /// The record that ends the job, and its status.
     pub ended: Option<(u64, u8)>,
@@ -51,7 +49,7 @@ pub struct Live {
     pub merge_failed: Option<u8>,
     /// Starters lost since a subtask last succeeded.
     pub starter_losses: u32,
-    /// The time that a subtask may take, where the run is about to end.
+    /// The longest time that a subtask may take, when the run is about to end.
     pub horizon_ns: Option<u64>,
 }
 
@@ -108,12 +106,11 @@ impl Live {
         self.none_fits = false;
     }
 
-    /// The lanes, and the parts' cores.
+    /// The allocator of the job's slots and cores.
     pub(super) fn seats(&mut self) -> &mut Seats {
         &mut self.seats
     }
 
-    /// Whether there is any part.
     #[must_use]
     pub fn has_parts(&self) -> bool {
         self.seats.has_parts()
@@ -139,9 +136,9 @@ impl Live {
         self.queue.first()
     }
 
-    /// Gives up free cores that the job has no use for; returns them by part.
+    /// Releases free cores that the job cannot use. Returns them by node share.
     pub fn release(&mut self, is_over: bool) -> Vec<(u32, Vec<u32>)> {
-        // The job is told of the loss of a part only while it has cores there.
+        // The job is notified of a node share's loss only while it holds cores there.
         let kept: BTreeSet<u32> = self.vacated.values().map(|vacated| vacated.placement.part).collect();
         if is_over || self.queue.is_empty() {
             return self.seats.release(false, &kept);
@@ -150,14 +147,14 @@ impl Live {
         if !withdrawn.is_empty() {
             withdrawn
         } else if self.none_fits && self.queue.ready_count() > 0 {
-            // If a part is idle and nothing fits on it, it is too small. Others may be offered in its place.
+            // An idle node share on which nothing fits is too small. Releasing it lets the cluster offer another.
             self.seats.release(true, &kept)
         } else {
             Vec::new()
         }
     }
 
-    /// Notes a subtask's progress; returns whether it is further than ever before.
+    /// Records a subtask's progress. Returns whether it exceeds that of all earlier attempts.
     pub fn on_reached(&mut self, subtask: SubtaskId, cells: u64) -> bool {
         let is_further = cells > self.cells_reached.get(&subtask).copied().unwrap_or(0);
         if is_further {
@@ -166,14 +163,14 @@ impl Live {
         is_further
     }
 
-    /// The record of its success is on its way to the disk.
+    /// Tracks a subtask's success record until it is durable.
     pub fn on_done(&mut self, subtask: SubtaskId, seq: u64) {
         self.done.push_back((seq, subtask));
         self.uncommitted.insert(subtask);
         self.last_done_seq = seq;
     }
 
-    /// Whether the record of its success is not on disk yet.
+    /// Whether the subtask's success record is not yet on disk.
     #[must_use]
     pub fn is_uncommitted(&self, subtask: SubtaskId) -> bool {
         self.uncommitted.contains(&subtask)
@@ -190,7 +187,7 @@ impl Live {
         }
     }
 
-    /// How many grants to keep ahead.
+    /// Sets how many grants to keep ahead of the launches.
     pub fn set_window(&mut self, grants: u32) {
         self.queue.set_window(grants);
     }
@@ -201,7 +198,7 @@ impl Live {
         self.queue.next_to_grant()
     }
 
-    /// Its grant is on its way to the disk.
+    /// Tracks a subtask's grant record until it is durable.
     pub fn on_granted(&mut self, subtask: SubtaskId, seq: u64) {
         self.queue.on_granted(subtask, seq);
     }
@@ -216,7 +213,7 @@ impl Live {
         }
     }
 
-    /// Takes a lane and cores for the next ready subtask that may have them (`seats` decides).
+    /// Allocates a slot and cores for the next ready subtask that the allocator accepts.
     pub fn try_launch(&mut self, spec: &JobSpec) -> Option<(SubtaskId, Rank, Placement)> {
         if self.none_fits {
             return None;
@@ -230,9 +227,9 @@ impl Live {
         Some((seat.subtask, seat.rank, seat.placement))
     }
 
-    /// Finds a running attempt that the next ready subtask can take over from: with as many cores and as much
-    /// memory, on a lane that the subtask may have, without a follower and not a follower itself; the
-    /// earliest launched of those. Returns the subtask and that attempt.
+    /// Finds a predecessor for prelaunching the next ready subtask: the earliest launched attempt with equal cores and
+    /// memory, on a rank that the subtask may use, and with neither successor nor predecessor. Returns the subtask and
+    /// that attempt.
     pub fn try_follow(
         &mut self,
         spec: &JobSpec,
@@ -251,7 +248,7 @@ impl Live {
         Some((subtask, ahead))
     }
 
-    /// Takes the next ready subtask if it can take over from this attempt; returns it and its lane.
+    /// Dequeues the next ready subtask if it can take over this attempt's slot. Returns the subtask and its rank.
     pub fn try_follow_one(&mut self, spec: &JobSpec, ahead: &Running) -> Option<(SubtaskId, Rank)> {
         let subtask = self.queue.first_ready()?;
         let need = spec.needs[subtask.index()];
@@ -267,7 +264,7 @@ impl Live {
         self.seats.lane_behind(subtask, ahead.rank).filter(|_| !self.seats.is_withdrawn(ahead.placement.node))
     }
 
-    /// The attempt of a subtask that has a lane and cores.
+    /// The subtask's attempt, if it holds a slot and cores.
     #[must_use]
     pub fn seated(&self, subtask: SubtaskId) -> Option<&Running> {
         self.running.get(subtask)
@@ -278,13 +275,13 @@ impl Live {
         &mut self.queue
     }
 
-    /// A subtask of a gang does not run any more; its cores belong to its rank.
+    /// Removes a gang's subtask that has stopped running. Its cores stay with its rank.
     pub fn forget(&mut self, subtask: SubtaskId) {
         self.running.remove(subtask);
         self.unknown.remove(subtask);
     }
 
-    /// A subtask of a gang has its cores.
+    /// Dequeues a gang's subtask that has been placed.
     pub fn seat_queued(&mut self, spec: &JobSpec, subtask: SubtaskId) {
         self.queue.on_seated(spec, subtask);
     }
@@ -311,8 +308,8 @@ impl Live {
         self.running.get(subtask).or_else(|| self.vacated.get(&subtask))
     }
 
-    /// Its process has ended, and its result is on its way to the disk: lane and cores are free, or go to its
-    /// follower.
+    /// Frees the slot and cores of an ended process whose result is still being written, or passes them to its
+    /// successor.
     pub fn on_vacated(&mut self, subtask: SubtaskId) {
         if let Some(running) = self.running.get(subtask).cloned() {
             self.on_ended(subtask);
@@ -320,7 +317,7 @@ impl Live {
         }
     }
 
-    /// Its attempt has ended: lane and cores are free, or go to its follower.
+    /// Frees the slot and cores of an ended attempt, or passes them to its successor.
     pub fn on_ended(&mut self, subtask: SubtaskId) {
         if let Some(lane) = self.unknown.remove(subtask) {
             lane.into_iter().for_each(|lane| self.seats.let_lane_go(lane));
@@ -333,7 +330,7 @@ impl Live {
         if let Some((ahead, _)) = running.behind
             && self.running.change(ahead, |ahead| ahead.follower = None)
         {
-            // A follower that never started had no lane and cores to give back.
+            // A prelaunched attempt that never started has no slot or cores to free.
             return;
         }
         if let Some(follower) = running.follower
@@ -345,15 +342,15 @@ impl Live {
         self.none_fits = false;
     }
 
-    /// What runs on a part, by subtask.
+    /// The subtasks that run in a node share.
     #[must_use]
     pub fn running_on(&self, part: u32) -> Vec<SubtaskId> {
         let vacated = self.vacated.values().filter(|vacated| vacated.placement.part == part);
         self.running.of_part(part).into_iter().chain(vacated.map(|vacated| vacated.subtask)).collect()
     }
 
-    /// An attempt on exactly these cores of a part and on this lane, without a follower and not a follower
-    /// itself.
+    /// Finds an attempt on exactly this rank and these cores of a node share that has neither successor nor
+    /// predecessor.
     #[must_use]
     pub fn alone_on(&self, rank: Rank, part: u32, cores: &[u32], mem_bytes: u64) -> Option<&Running> {
         let is_it = |running: &&Running| {

@@ -1,8 +1,8 @@
 //! The state machine of one job: `(now, event)` in, actions out. This file only dispatches.
 //!
-//! `on` handles events, `want` proposes what should follow. A proposal becomes a record, changes the durable
-//! state through `update` alone, and is appended to the journal before anything that depends on it leaves the
-//! core.
+//! `on_event` handles events, and `propose_actions` decides what should follow. Each decision becomes a record, changes
+//! the durable state only through `update`, and is appended to the journal before any action that depends on it leaves
+//! the core.
 
 mod balance;
 mod block;
@@ -76,7 +76,7 @@ impl std::fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-/// One job, on one machine or on parts of several nodes.
+/// The state machine of one job, on one machine or on shares of several nodes.
 #[derive(Clone, Debug)]
 pub struct Job {
     spec: Arc<JobSpec>,
@@ -86,22 +86,22 @@ pub struct Job {
     cost: CostModel,
     /// The ranks of an MPI job.
     gang: Option<gang::Gang>,
-    /// Subtasks that wait, are granted, or compute.
+    /// The number of subtasks that are waiting, granted or computing.
     unfinished: usize,
-    /// Subtasks that failed for good.
+    /// The number of subtasks that have failed permanently.
     failed: usize,
     finished: bool,
     is_paused: bool,
     rules: Rules,
-    /// The highest attempt of each subtask that has gone back to an earlier one.
+    /// The highest attempt number used by each subtask whose earlier attempt was reinstated.
     superseded: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
-    /// The latest attempt of each subtask that was stopped by [`Event::Requeue`].
+    /// The latest attempt of each subtask that was stopped by [`JobEvent::Requeue`].
     requeued: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
-    /// The subtasks that were running at their [`Event::Cancel`].
+    /// The subtasks that were running at their [`JobEvent::Cancel`].
     cancelled: std::collections::BTreeSet<SubtaskId>,
     /// Why the job was stopped, once it has ended.
     stopped_for: Option<dc_model::StopReason>,
-    /// See [`Event::Yield`].
+    /// See [`JobEvent::Yield`].
     yields: bool,
     most: Most,
     observed: resize::Observed,
@@ -109,7 +109,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// A job that has not begun.
+    /// Creates a job that has not started.
     #[must_use]
     pub fn new(spec: JobSpec) -> Self {
         let durable = Durable::of(&spec);
@@ -150,8 +150,8 @@ impl Job {
         Ok(durable)
     }
 
-    /// Adds what earlier runs have learned of the kernel's cost. It does not change the order of subtasks; it
-    /// predicts how long they take before the first of them has ended. Not part of the durable state.
+    /// Seeds the cost model from earlier runs, to predict subtask times before the first one has ended. The order of
+    /// subtasks is unaffected. Not part of the durable state.
     #[must_use]
     pub fn learned(mut self, before: CostModel) -> Self {
         self.cost = before;
@@ -192,8 +192,8 @@ impl Job {
         self.step_all(now, [event], out);
     }
 
-    /// Handles several events before anything is proposed: a part that joins together with all that runs
-    /// there, so that nothing is launched on cores in use.
+    /// Handles several events before proposing any action. Used when a node share joins together with the attempts that
+    /// run on it, so that nothing is launched on cores in use.
     pub fn step_all(&mut self, now: Tick, events: impl IntoIterator<Item = Event>, out: &mut Vec<Action>) {
         events.into_iter().for_each(|event| self.on(now, event, out));
         if self.durable.phase != JobPhase::New {
@@ -314,7 +314,7 @@ impl Job {
         self.live.running(subtask)
     }
 
-    /// All running attempts, by subtask, without followers that have not started.
+    /// All running attempts, sorted by subtask, except prelaunched attempts that have not started.
     #[must_use]
     pub fn all_running(&self) -> Vec<Running> {
         let mut all = self.live.all_running();
@@ -322,13 +322,13 @@ impl Job {
         all
     }
 
-    /// What was learned of the kernel's cost.
+    /// The learned model of the kernel's cost.
     #[must_use]
     pub fn cost(&self) -> &CostModel {
         &self.cost
     }
 
-    /// The word people see for a subtask: a success counts as completed once it is durable.
+    /// The subtask's state as shown to users. A success counts as completed once it is durable.
     #[must_use]
     pub fn shown(&self, subtask: SubtaskId) -> &'static str {
         let entry = &self.durable.entries[subtask.index()];
@@ -354,8 +354,8 @@ impl Job {
         done && !self.live.is_uncommitted(subtask)
     }
 
-    /// Learns from a success. An attempt that restarted from a checkpoint has computed an unknown part of its
-    /// cells, and teaches nothing.
+    /// Feeds a successful attempt's run time to the cost model. Attempts that restarted from a checkpoint are skipped:
+    /// they computed an unknown part of their cells.
     fn observe(&mut self, subtask: SubtaskId, ran_ns: u64) {
         let need = self.spec.needs.get(subtask.index()).copied();
         let from_the_beginning =
@@ -369,8 +369,7 @@ impl Job {
     /// Applies a record to the durable state and appends it to the journal.
     fn commit(&mut self, record: Record, out: &mut Vec<Action>) {
         let before = record.subtask().map(|subtask| self.durable.entries[subtask.index()].phase);
-        // Of the records about the whole job only a new epoch makes subtasks wait again; before the first
-        // epoch nothing ran.
+        // Among job-wide records, only a new epoch makes subtasks wait again. Nothing ran before the first epoch.
         let is_anew = matches!(record, Record::Epoch { .. }) && self.durable.phase != JobPhase::New;
         let updated = self.durable.update(&record);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");

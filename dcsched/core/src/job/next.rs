@@ -1,5 +1,5 @@
-//! Processes that wait in `dc_next`. Each keeps its lane and cores, and gets the next subtask as a follower, or
-//! is dismissed. No record tells these launches from others.
+//! Persistent workers, which wait in `dc_next`. Each keeps its slot and cores, and either gets the next subtask as a
+//! successor or is dismissed. The journal does not distinguish these launches from others.
 
 use super::durable::JobPhase;
 use super::event::Action;
@@ -13,8 +13,8 @@ impl Job {
         }
     }
 
-    /// Answers the processes that wait. The queue keeps its order: if the first subtask needs other cores or other
-    /// memory, the process is dismissed.
+    /// Answers the waiting workers. The queue keeps its order: a worker is dismissed if the first subtask needs
+    /// different cores or memory.
     pub(super) fn want_answers(&mut self, out: &mut Vec<Action>) {
         let launches = self.durable.phase == JobPhase::Running
             && !(self.is_paused || self.rules.is_held || self.yields)
@@ -30,7 +30,7 @@ impl Job {
             if launches && self.live.is_held_up() {
                 return;
             }
-            // A follower has no follower, so the end of its forerunner is waited for.
+            // A prelaunched attempt cannot have a successor, so wait for its predecessor to end.
             if launches && ahead.behind.is_some() {
                 continue;
             }

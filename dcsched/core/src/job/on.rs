@@ -1,4 +1,4 @@
-//! How the core handles each event: proposals go through `commit`, nothing else changes the durable state.
+//! A job's main event handlers. They change the durable state only through `commit`.
 
 use super::durable::JobPhase;
 use super::event::Action;
@@ -22,7 +22,7 @@ pub(super) struct End {
 }
 
 impl Job {
-    /// Opens the epoch and gives up what an earlier one may have left running.
+    /// Opens a new epoch and abandons the attempts that an earlier one may have left running.
     pub(super) fn on_begin(&mut self, out: &mut Vec<Action>) {
         let epoch = self.durable.epoch + 1;
         if self.durable.phase == JobPhase::New {
@@ -57,16 +57,15 @@ impl Job {
         }
     }
 
-    /// Frees the lane and cores of a subtask whose process has ended. The ranks of a gang keep their cores
-    /// together.
+    /// Frees the slot and cores of a subtask whose process has ended. A gang's ranks keep their cores until all have
+    /// ended.
     pub(super) fn on_vacated(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if self.gang.is_none() && self.is_running(subtask, attempt) {
             self.live.on_vacated(subtask);
         }
     }
 
-    /// An attempt has ended: done, failed, or given up. Reports of attempts that do not run any more are
-    /// ignored.
+    /// Records an ended attempt as done, failed or abandoned. Reports of stale attempts are ignored.
     pub(super) fn on_ended(
         &mut self,
         subtask: SubtaskId,
@@ -114,7 +113,7 @@ impl Job {
         }
     }
 
-    /// The starter and all it ran are lost; another one gets the same subtasks, as new attempts.
+    /// Abandons all attempts of a lost starter. A new starter gets the same subtasks, as new attempts.
     pub(super) fn on_starter_lost(&mut self, out: &mut Vec<Action>) {
         self.lose_gang(GiveUp::StarterLost, out);
         for running in self.live.all_running() {
@@ -131,7 +130,7 @@ impl Job {
         }
     }
 
-    /// Nothing new starts; what runs is stopped. The first reason is kept.
+    /// Stops running attempts and starts no new ones. The first stop reason is kept.
     pub(super) fn on_stop(&mut self, reason: StopReason, out: &mut Vec<Action>) {
         if !matches!(self.durable.phase, JobPhase::Running | JobPhase::Merging) {
             return;
@@ -168,9 +167,8 @@ impl Job {
         }
     }
 
-    /// Results are lost with their nodes: these subtasks are computed again, and then the merge is requested
-    /// again. Only while a merge is in progress: otherwise the results are not needed. The ranks of a gang can only
-    /// run together, so it gives up all its results.
+    /// Recomputes subtasks whose results were lost with their nodes, then merges again. Applies only during a merge;
+    /// otherwise the results are not needed. A gang can only run as a whole, so it discards all its results.
     pub(super) fn on_results_lost(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
         if !self.live.merging || self.durable.phase != JobPhase::Merging {
             return;
@@ -189,7 +187,7 @@ impl Job {
         for subtask in lost {
             let Entry { attempt, phase, .. } = self.durable.entries[subtask.index()];
             if phase == super::Phase::Waiting {
-                // The command has named it twice.
+                // The subtask was listed twice.
                 continue;
             }
             self.live.merging = false;
@@ -199,8 +197,8 @@ impl Job {
         self.count();
     }
 
-    /// The merge refuses these results, and would refuse them each time. They are given up and the job ends:
-    /// the same kernel would only produce the same results again.
+    /// Discards results that the merge refuses, and ends the job: the same kernel would only produce the same results
+    /// again.
     pub(super) fn on_results_refused(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
         if !std::mem::take(&mut self.live.merging) || self.durable.phase != JobPhase::Merging {
             return;

@@ -1,4 +1,5 @@
-//! Launch orders for starters, for single attempts and gangs: made from the job record and the placement.
+//! Builds the launch orders that starters receive, for single attempts and gangs, from the job record and the
+//! placement.
 
 use super::Member;
 use crate::place::Placement;
@@ -6,7 +7,7 @@ use dc_model::job::{GangLauncher, JobRecord};
 use dc_model::wire::{Gang, Launch, Resources};
 use dc_model::{Attempt, Rank, Restart, SubtaskId};
 
-/// The order for one attempt; `None` if the job has no such subtask.
+/// Builds the launch order for one attempt; `None` if the job has no such subtask.
 #[must_use]
 pub fn launch(
     record: &JobRecord,
@@ -41,7 +42,7 @@ pub fn launch(
     })
 }
 
-/// The order for the ranks of a gang on one node. `nodes`: the node of each rank of the gang.
+/// Builds the launch order for a gang's ranks on one node. `nodes` holds the node of each rank of the gang.
 #[must_use]
 pub fn gang(
     record: &JobRecord,
@@ -72,7 +73,7 @@ pub fn in_order(nodes: &[u32]) -> Vec<u32> {
     nodes.chunk_by(u32::eq).map(|run| run[0]).filter(|node| seen.insert(*node)).collect()
 }
 
-/// Each node's position in that order.
+/// For each rank, the index of its node in [`distinct_nodes`].
 fn indices(nodes: &[u32]) -> Vec<u32> {
     let places: std::collections::BTreeMap<u32, u32> = in_order(nodes).into_iter().zip(0..).collect();
     let runs: Vec<_> = nodes.chunk_by(u32::eq).map(|run| vec![places[&run[0]]; run.len()]).collect();

@@ -4,7 +4,7 @@ use super::{Durable, Job, JobSpec, Running};
 use dc_model::{Attempt, SubtaskId};
 
 impl Job {
-    /// Creates a job from a known durable state, to be taken up.
+    /// Creates a job from a known durable state, ready for recovery.
     #[must_use]
     pub fn resumed(spec: JobSpec, durable: Durable) -> Self {
         Self::with(spec, durable)
@@ -27,8 +27,8 @@ impl Job {
         self.unfinished == 0
     }
 
-    /// All attempts that were launched in these parts and have not ended, by subtask; also followers that
-    /// have not started.
+    /// All attempts launched in the selected node shares that have not ended, sorted by subtask. Includes prelaunched
+    /// attempts.
     #[must_use]
     pub fn launched_in(&self, is_meant: impl Fn(u32) -> bool) -> Vec<Running> {
         let all = self.live.all_running().into_iter();

@@ -1,4 +1,4 @@
-//! Parts that join and are lost, and which of their cores the job can use.
+//! Node shares that a job gains and loses, and its demand for more cores.
 
 use super::Job;
 use super::durable::JobPhase;
@@ -12,23 +12,22 @@ use dc_model::{GiveUp, StopReason};
 /// How many more cores a job could use.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Appetite {
-    /// Cores beyond those that it has (hardware threads, where ranks are bound to those).
+    /// Additional cores (hardware threads, if ranks are bound to those).
     pub cores: u64,
-    /// How many of them must be on one node: those of the subtask that is to start next, or of a whole gang.
-    /// 0: it wants none.
+    /// Cores that must be on one node: those of the next subtask, or of a whole gang. 0 if the job needs none.
     pub piece: u32,
-    /// The memory that goes with such a piece, in bytes.
+    /// The memory needed together with `piece` cores, in bytes.
     pub piece_mem_bytes: u64,
 }
 
-/// What the ranks need of a gang that may be on several nodes.
+/// The cores and memory that each rank of a multi-node gang needs.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Spread {
-    /// Consecutive ranks with equally many cores: how many there are, and the cores of each.
+    /// Runs of consecutive ranks with equal core counts, as (ranks, cores per rank).
     pub ranks: Vec<(u32, u32)>,
     /// The most memory of a rank, in bytes.
     pub mem_bytes: u64,
-    /// Further ranks that may share a core with its first (`--oversubscribe`).
+    /// How many additional ranks may share each core (`--oversubscribe`).
     pub sharers: u32,
 }
 
@@ -44,8 +43,8 @@ impl Spread {
         self.ranks.iter().map(|(_, cores)| *cores).min().unwrap_or(1)
     }
 
-    /// Takes out the ranks that get a place on a node with this many cores: at most `ranks_max`, the first that fit.
-    /// Returns how many they are, and their cores.
+    /// Removes the first ranks that fit on a node with this many cores, at most `ranks_max`. Returns their number and
+    /// the cores they use.
     pub fn seat(&mut self, cores: u32, ranks_max: u32) -> (u32, u32) {
         let places = self.places(cores);
         let (mut seated, mut free) = (0, places);
@@ -59,7 +58,7 @@ impl Spread {
         (seated, cores.min(places - free))
     }
 
-    /// These cores, each counted as often as ranks may have it.
+    /// The capacity of this many cores, counting each once for every rank that may share it.
     #[must_use]
     pub fn places(&self, cores: u32) -> u32 {
         cores.saturating_mul(self.sharers.saturating_add(1))
@@ -72,7 +71,7 @@ impl Spread {
         (nodes.iter().enumerate().map(seat).collect(), self.ranks.is_empty())
     }
 
-    /// The same ranks with the fewest sharers that let all of them run on nodes with these cores.
+    /// Returns the shape with the least oversubscription that lets all ranks run on nodes with these cores.
     #[must_use]
     pub fn sharing(self, nodes: &[u32], wants: &NodeWants) -> Self {
         let fits = |sharers: u32| Self { sharers, ..self.clone() }.over(nodes, wants).1;
@@ -82,37 +81,37 @@ impl Spread {
 }
 
 impl Job {
-    /// What each rank needs of a node, if it is a gang that may be on several.
+    /// The needs of each rank, if the job is a gang that may span several nodes.
     #[must_use]
     pub fn spread(&self) -> Option<Spread> {
         self.gang.as_ref()?.spread()
     }
 
-    /// The same for any gang.
+    /// The needs of each rank, if the job is any kind of gang.
     #[must_use]
     pub fn gang_needs(&self) -> Option<Spread> {
         self.gang.as_ref().map(|gang| super::gang_parts::spread_of(&gang.needs))
     }
 
-    /// The same for fewer ranks, where the job allows so few.
+    /// The gang's shape with this smaller number of ranks, if the job allows that number.
     #[must_use]
     pub fn spread_on(&self, ranks: u32) -> Option<Spread> {
         self.gang.as_ref()?.spread_on(&self.spec.needs, ranks)
     }
 
-    /// The same for the fewest ranks that it may have.
+    /// The gang's shape with its minimum number of ranks.
     #[must_use]
     pub fn least_spread(&self) -> Option<Spread> {
         self.gang.as_ref()?.least_spread(&self.spec.needs)
     }
 
-    /// The number of ranks, if it is a gang.
+    /// The number of ranks, if the job is a gang.
     #[must_use]
     pub fn gang_size(&self) -> Option<u32> {
         self.gang.as_ref().map(|gang| gang.needs.len() as u32)
     }
 
-    /// How much more it could use now. Looks at a few numbers only.
+    /// How many more cores the job could use now. Cheap to call.
     #[must_use]
     pub fn appetite(&self) -> Appetite {
         if self.durable.phase != JobPhase::Running || self.rules.is_held {
@@ -135,7 +134,7 @@ impl Job {
         }
     }
 
-    /// A part is lost, with all that ran there: its subtasks wait again.
+    /// Abandons the attempts of a lost node share; their subtasks wait again.
     pub(super) fn on_part_lost(&mut self, part: u32, why: GiveUp, out: &mut Vec<Action>) {
         if let Some(gang) = &mut self.gang {
             let running = gang.running_in(part);

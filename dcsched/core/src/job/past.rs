@@ -1,5 +1,4 @@
-//! A job that has ended: its state machine is gone, and its state is kept as the bytes that snapshots and
-//! followers get.
+//! An ended job: its state machine is dropped, and its state is kept as the bytes that snapshots and subscribers get.
 
 use super::durable::{Durable, JobPhase};
 use dc_model::codec::{DecodeError, Reader, Writer};
@@ -23,16 +22,16 @@ impl Past {
         Some(Self { status, seq: durable.seq, bytes: std::mem::take(&mut w.bytes).into() })
     }
 
-    /// Its state, as [`Durable::encode`] writes it.
+    /// The job's state, as [`DurableJobState::encode`] writes it.
     #[must_use]
     pub fn bytes(&self) -> &Arc<[u8]> {
         &self.bytes
     }
 
-    /// Decodes its state.
+    /// Decodes the archived state.
     ///
     /// # Errors
-    /// Never, for bytes made by [`Past::of`].
+    /// Never, for bytes made by [`ArchivedJobState::from_durable`].
     pub fn durable(&self) -> Result<Durable, DecodeError> {
         Durable::decode(&mut Reader::new(&self.bytes))
     }

@@ -1,4 +1,4 @@
-//! The queue of subtasks that wait for a grant, for the grant to be on disk, or for a lane and cores.
+//! The queue of subtasks that wait for a grant, for the grant to be on disk, or for a slot and cores.
 
 use super::spec::JobSpec;
 use crate::cost::order;
@@ -7,22 +7,21 @@ use crate::window::GRANTS_MIN;
 use dc_model::SubtaskId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Each class of the queue gets at least this share of the window as grants, even beyond the window, so that
-/// a subtask that could start beside one that waits for memory, or on another lane, is not blocked by those
-/// before it.
+/// Each resource class gets at least the window divided by this as grants, even beyond the window. So subtasks that
+/// wait for memory or a particular rank do not block others that could start.
 const WINDOW_CLASSES: u32 = 4;
 
 /// Subtasks that wait, in the order in which they start: longest first, ties by id.
 #[derive(Clone, Debug)]
 pub(super) struct Queue {
     order: Vec<SubtaskId>,
-    /// Each subtask's position in that order.
+    /// Each subtask's position in `order`.
     place_in_order: Vec<u32>,
-    /// The class of each position in that order; empty if there is only one class.
+    /// The resource class of each position in `order`; empty if there is only one class.
     class_of: Vec<u32>,
     /// Subtasks that wait for a grant.
     waiting: Ready,
-    /// Grants on their way to the disk: the record's number, and the position.
+    /// Grants that are not yet durable, as (record number, position).
     pending: VecDeque<(u64, u32)>,
     /// Subtasks whose grant is durable.
     ready: Ready,
@@ -33,7 +32,7 @@ pub(super) struct Queue {
     window: u32,
     /// Positions below this one are too long to start.
     horizon: u32,
-    /// Such positions that have left the queue, and whether each has its grant.
+    /// Positions removed from the queue as too long, and whether each has its grant.
     postponed: BTreeMap<u32, bool>,
 }
 
@@ -61,12 +60,12 @@ impl Queue {
         }
     }
 
-    /// How many grants to keep ahead.
+    /// Sets how many grants to keep ahead of the launches.
     pub fn set_window(&mut self, grants: u32) {
         self.window = grants;
     }
 
-    /// Sets which subtasks are too long to start; postponed ones that are not come back.
+    /// Sets which subtasks are too long to start, and requeues postponed subtasks that fit again.
     pub fn set_horizon(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
         self.horizon = self.order.partition_point(is_too_long) as u32;
         for (place, is_granted) in self.postponed.split_off(&self.horizon) {
@@ -135,7 +134,7 @@ impl Queue {
         place.map(|place| self.order[place as usize])
     }
 
-    /// Its grant is on its way to the disk.
+    /// Marks a subtask as granted by a record that is not yet durable.
     pub fn on_granted(&mut self, subtask: SubtaskId, seq: u64) {
         let place = self.place_in_order[subtask.index()];
         let class = self.class(place);
@@ -164,7 +163,7 @@ impl Queue {
         self.ready.first().map(|place| self.order[place as usize])
     }
 
-    /// A ready subtask leaves the queue: it has a lane, or will take one over.
+    /// Dequeues a ready subtask that has a slot or will take one over.
     pub fn on_seated(&mut self, spec: &JobSpec, subtask: SubtaskId) {
         let place = self.place_in_order[subtask.index()];
         let class = self.class(place);

@@ -23,7 +23,7 @@ impl Job {
         let Some(nodes) = self.nodes_of_ranks() else { return };
         let ranks = (0..).map(Rank).zip(&nodes).filter(|(_, of_rank)| **of_rank == node);
         let members: Option<Vec<Member>> = ranks.map(|(rank, _)| self.member(rank, node)).collect();
-        // Ranks that have found no cores stay unknown, and are given up.
+        // Ranks that found no cores stay unreported, and are abandoned later.
         let Some(members) = members.filter(|members| !members.is_empty()) else { return };
         let attempt = self.durable.entries[members[0].subtasks[0].index()].attempt;
         for Member { rank, placement, subtasks } in &members {
@@ -47,7 +47,7 @@ impl Job {
         out.push(Action::LaunchGang { attempt, members, nodes, before });
     }
 
-    /// A rank with its cores on `node`. After a restart of the scheduler it gets them anew.
+    /// Returns a rank with its cores on `node`. After a scheduler restart the cores are allocated again.
     fn member(&mut self, rank: Rank, node: u32) -> Option<Member> {
         let (gang, at) = (self.gang.as_mut()?, rank.0 as usize);
         let seat = &mut gang.flight.as_mut()?.seats[at];
@@ -60,8 +60,8 @@ impl Job {
         Some(Member { rank, placement: Placement { time_s, ..seat.clone()? }, subtasks })
     }
 
-    /// After a restart of the scheduler: lets a step wait for cores again if its launch is not wholly in the journal.
-    /// A step's orders wait for the disk, so no task has begun then. Returns whether it waits.
+    /// After a scheduler restart, requeues a step whose launch is not completely in the journal. A step's launch orders
+    /// wait for the disk, so none of its tasks has started. Returns whether the step was requeued.
     pub(super) fn requeue_unlaunched_step(&mut self, out: &mut Vec<Action>) -> bool {
         let mut entries = self.durable.entries.iter();
         let is_unsent = self.spec.options.is_step

@@ -1,5 +1,6 @@
-//! An MPI program that knows nothing of dc starts from its beginning, over the files that it has written. Its job
-//! fails instead, unless the attempt is known to have written none. docs/job-states.md has the table.
+//! Protects output files from reruns. An MPI program that does not use dc would restart from its beginning and
+//! overwrite its files. Its job fails instead, unless the attempt is known to have written none. docs/job-states.md has
+//! the table.
 
 use super::on::{End, SIGTERM};
 use super::{Action, Job, JobPhase, Phase};
@@ -7,7 +8,8 @@ use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
 use std::collections::BTreeMap;
 
-/// What the nodes have reported of the kernel. Not durable: without a report, an attempt has written files.
+/// Node reports that decide whether a rerun is safe. Not durable: without a report, an attempt is assumed to have
+/// written files.
 #[derive(Clone, Default, Debug)]
 pub(super) struct RerunEvidence {
     uses_dc: bool,
@@ -41,14 +43,14 @@ impl Job {
         match footprint {
             FileFootprint::MayHaveWritten => {}
             FileFootprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
-            // Outside of a gang it is a script around the MPI program that has called dc: only a checkpoint counts.
+            // Outside a gang, the caller of dc is a script around the MPI program, so only a checkpoint counts.
             FileFootprint::UsesDc => self.evidence.uses_dc |= self.spec.is_gang(),
             FileFootprint::Checkpointed => self.evidence.uses_dc = true,
             FileFootprint::LaunchedMpi => self.evidence.has_launched_mpi = true,
         }
     }
 
-    /// Takes the evidence that any end has, also one from a node of an earlier release.
+    /// Derives the file footprint from an attempt's end. Works also with nodes of an earlier release.
     pub(super) fn note_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &End) {
         if end.checkpoint.is_some() {
             self.on_footprint(subtask, attempt, FileFootprint::Checkpointed);
@@ -77,7 +79,7 @@ impl Job {
         refuses
     }
 
-    /// An attempt is lost or was stopped. Records its final failure if it must not run again; returns whether so.
+    /// Records a lost or stopped attempt as a final failure if it must not run again. Returns whether it did.
     pub(super) fn fail_if_protected(
         &mut self,
         subtask: SubtaskId,
@@ -98,7 +100,7 @@ impl Job {
         true
     }
 
-    /// The same for a gang, whose failure is that of the first of these subtasks that was launched.
+    /// Like [`Self::fail_if_protected`] for a gang. The failure is attributed to the first launched of these subtasks.
     pub(super) fn fail_gang_if_protected(
         &mut self,
         subtasks: impl IntoIterator<Item = SubtaskId>,
@@ -110,8 +112,8 @@ impl Job {
         self.fail_if_protected(first, why, out).then_some(first)
     }
 
-    /// A crash has cut off records of a gang's end. Whether these say that it must not run again: its final failure,
-    /// or the success of some of its ranks.
+    /// Whether a gang's end, partly lost in a crash, forbids a rerun: the remaining records show its final failure or
+    /// the success of some ranks.
     pub(super) fn has_protected_end(&self) -> bool {
         let has_ended = |entry: &super::Entry| matches!(entry.phase, Phase::Failed | Phase::Computed);
         let entries = || self.durable.entries.iter();
@@ -119,7 +121,7 @@ impl Job {
             || self.spec.options.is_step && entries().any(|entry| entry.phase == Phase::Failed)
     }
 
-    /// An independent subtask is lost or was stopped; returns whether it has failed for that.
+    /// Fails a lost or stopped independent subtask if it must not run again. Returns whether it failed.
     pub(super) fn fail_subtask_if_protected(
         &mut self,
         subtask: SubtaskId,

@@ -1,5 +1,5 @@
-//! More memory or time for a subtask that had too little, and requests of later subtasks that follow what
-//! earlier ones took. docs/job-states.md has the table.
+//! Raises the memory or time of a subtask that had too little, and adapts the requests of later subtasks to what
+//! earlier ones used. docs/job-states.md has the table.
 
 use super::sizes::{scaled, scaled_bytes};
 use super::{Action, Job, gang_lists, restart};
@@ -15,12 +15,12 @@ const STEP: u32 = 1100;
 const SAMPLES_MIN: u32 = 3;
 const LATE: Outcome = Outcome::NotLaunched { stage: LaunchStage::Time, errno: 0 };
 
-/// What this run has seen of the subtasks' memory.
+/// The subtasks' memory use as observed in this run.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Observed {
     /// The most memory that a node of the cluster can give.
     pub node_bytes: Option<u64>,
-    /// The largest request of the user's.
+    /// The largest memory request that the user made.
     asked_most_bytes: u64,
     samples: u32,
     /// The largest share of its request that a subtask needed, with the margin.
@@ -32,7 +32,7 @@ fn ratio(part: u64, whole: u64) -> u32 {
 }
 
 impl Job {
-    /// Whether [`super::Event::NodeMemory`] should precede an end with this outcome.
+    /// Whether [`crate::job::JobEvent::NodeMemory`] should precede an end with this outcome.
     #[must_use]
     pub fn wants_node_memory(&self, outcome: Outcome) -> bool {
         self.spec.options.failure.growth.of_memory()
@@ -55,7 +55,8 @@ impl Job {
             .unwrap_or(self.spec.needs[subtask.index()].mem_bytes)
     }
 
-    /// Decides whether a failed attempt is tried again, and raises what it lacked. `failures` includes this one.
+    /// Decides whether a failed attempt is retried, and raises the resource that it lacked. `failures` includes this
+    /// failure.
     pub(super) fn decide_retry(
         &mut self,
         subtask: SubtaskId,
@@ -89,7 +90,7 @@ impl Job {
         self.gang.as_ref().map_or_else(|| vec![subtask], |gang| gang.lists.concat())
     }
 
-    /// Returns whether there was more to give.
+    /// Raises the memory of a failed subtask, or of its whole gang. Returns whether more memory was available.
     fn raise_memory(&mut self, failed: SubtaskId, out: &mut Vec<Action>) -> bool {
         let subtasks = self.restarted_with(failed);
         let had = |id: SubtaskId| {
@@ -167,7 +168,7 @@ impl Job {
         self.apply_sizes((0..self.spec.needs.len() as u32).map(SubtaskId));
     }
 
-    /// Brings the needs of these subtasks in line with the durable state.
+    /// Updates the needs of these subtasks from the resource adjustments in the durable state.
     pub(super) fn apply_sizes(&mut self, subtasks: impl IntoIterator<Item = SubtaskId>) {
         if !self.spec.options.failure.growth.of_memory() {
             return;

@@ -1,4 +1,4 @@
-//! Jobs on a machine of 1000 MiB whose subtasks take a known amount of memory and time.
+//! Tests of memory and time growth, with subtasks of known needs on a machine of 1000 MiB.
 
 use super::*;
 use crate::job::{Durable, Event, JobPhase, JobSpec, Need};
@@ -15,7 +15,7 @@ fn spec(subtasks: usize, mib: u64) -> JobSpec {
     })
 }
 
-/// Runs subtasks that take so many MiB and seconds. Returns MiB and seconds of each launch, and the status.
+/// Runs subtasks that use the given MiB and seconds. Returns the MiB and seconds of each launch, and the exit status.
 fn play(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
     let (mut job, mut log, mut given) = (Job::new(spec.clone()), Vec::new(), Vec::new());
     let mut events = VecDeque::from([Event::Begin]);

@@ -4,7 +4,7 @@
 use dc_model::job::FailurePolicy;
 use dc_model::{Cause, LaunchStage, Outcome, RestartOn};
 
-/// Whether a subtask is tried again after its attempt has failed, the `failures`-th in this run.
+/// Whether a subtask is retried after a failed attempt. `failures` counts its failures in this run, including this one.
 pub(super) fn is_tried_again(
     policy: &FailurePolicy,
     outcome: Outcome,
@@ -14,13 +14,12 @@ pub(super) fn is_tried_again(
     failures <= policy.restarts && is_worthwhile(outcome, advanced, policy.restart_on)
 }
 
-/// Whether a failed attempt is of a kind that is tried again, as long as there are restarts left.
+/// Whether this kind of failure is retried, provided that restarts are left.
 ///
-/// By default signals, lack of memory and launches that failed before exec are tried again: their cause is
-/// the environment. The status with which a shell reports that its command was killed by a signal counts as
-/// that signal, and as a status too. Any other status than 0 comes from the kernel itself; it is tried again
-/// only if the attempt got further than any before it, or if the user says so. What cannot be executed now
-/// will not be executable a moment later.
+/// By default, signals, lack of memory and launch failures before exec are retried, since the environment causes them.
+/// A shell's status for a command killed by a signal counts both as that signal and as a status. Any other non-zero
+/// status comes from the kernel itself, and is retried only if the attempt got further than all before it or the user
+/// asks for it. A program that cannot be executed is never retried.
 #[must_use]
 pub fn is_worthwhile(outcome: Outcome, advanced: bool, restart_on: RestartOn) -> bool {
     let cause = match outcome {

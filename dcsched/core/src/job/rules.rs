@@ -1,23 +1,23 @@
-//! The cluster's rules for a job, and the fate of a batch script's lost attempts.
+//! The cluster's rules for a job, and the handling of a batch script's lost attempts.
 
 use super::{Action, Job, JobPhase, Phase};
 use dc_model::{Attempt, CpuSet, EndState, Outcome, Record, StopReason, SubtaskId, exit};
 use std::sync::Arc;
 
-/// Not durable: the cluster sets them before each step.
+/// Settings that the cluster imposes on a job. Not durable: the cluster sets them before each step.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Rules {
     pub is_script: bool,
     pub no_requeue: bool,
     /// A step's tasks on a lost node fail, and its other tasks run on.
     pub no_kill: bool,
-    /// A step that loses tasks takes its script's run with it, so its other tasks get time to save their work.
+    /// A step that loses tasks also ends its script's run, so its other tasks get time to save their work.
     pub requeues_script: bool,
     /// This run was stopped for another job, and not at the user's request.
     pub is_preempted: bool,
-    /// Nothing is launched and free cores are released; running attempts go on.
+    /// Nothing is launched and free cores are released; running attempts continue.
     pub is_held: bool,
-    /// Lower numbers may have been used before a restore.
+    /// The lowest attempt number to use. Lower numbers may have been used before a restore.
     pub attempt_min: u32,
 }
 
@@ -26,7 +26,7 @@ impl Job {
         self.rules = rules;
     }
 
-    /// 0: no limit.
+    /// Sets the time limit of each subtask; 0 means no limit.
     pub(crate) fn set_task_time(&mut self, seconds: u32) {
         let limit = Some(seconds).filter(|seconds| *seconds > 0);
         if self.spec.options.failure.subtask_time_s != limit {
@@ -43,7 +43,7 @@ impl Job {
             .max(Attempt(self.rules.attempt_min))
     }
 
-    /// A subtask's attempt is lost. Returns whether the subtask has failed for that; else it is to run again.
+    /// Handles a script's lost attempt. Returns `true` if the subtask fails for it, `false` if it is to run again.
     pub(super) fn on_interrupted(&mut self, subtask: SubtaskId, out: &mut Vec<Action>) -> bool {
         let super::Entry { phase, attempt, node, .. } = self.durable.entries[subtask.index()];
         if !self.rules.is_script || phase != Phase::Computing || self.durable.phase != JobPhase::Running {

@@ -1,4 +1,4 @@
-//! Running attempts, found by subtask, by part, and by whether they can be followed.
+//! The table of running attempts, indexed by subtask, by node share, and by whether they can get a successor.
 
 use crate::place::Placement;
 use dc_model::{Attempt, Rank, SubtaskId};
@@ -9,7 +9,7 @@ slotmap::new_key_type! {
     pub struct RunningKey;
 }
 
-/// An attempt that has a lane and cores.
+/// An attempt that has a slot and cores.
 #[derive(Clone, Debug)]
 pub struct Running {
     pub subtask: SubtaskId,
@@ -17,14 +17,14 @@ pub struct Running {
     pub rank: Rank,
     pub placement: Placement,
     pub number: u64,
-    /// The attempt whose lane and cores it takes over, once that has ended.
+    /// The attempt whose slot and cores this prelaunched attempt takes over when it ends.
     pub behind: Option<(SubtaskId, Attempt)>,
-    /// The subtask that takes over its lane and cores.
+    /// The prelaunched subtask that takes over this attempt's slot and cores.
     pub follower: Option<SubtaskId>,
 }
 
 impl Running {
-    /// Cores and memory: a follower must need the same.
+    /// The attempt's core count and memory. A successor must need the same.
     pub(super) fn size(&self) -> Size {
         (self.placement.cores.len(), self.placement.mem_bytes())
     }
@@ -42,9 +42,9 @@ pub(super) struct Runs {
     /// attempts.
     all: SlotMap<RunningKey, Box<Running>>,
     of: Vec<Option<RunningKey>>,
-    /// By part. One set for all parts: most have only one core.
+    /// Index by node share. One set serves all shares, since most have only one core.
     by_part: BTreeSet<(u32, SubtaskId)>,
-    /// Attempts without a follower that are not followers themselves, in the order of their launches.
+    /// Attempts with neither successor nor predecessor, in launch order.
     alone: BTreeMap<Size, BTreeSet<(u64, SubtaskId)>>,
 }
 
@@ -63,7 +63,7 @@ impl Runs {
         self.all.get((*self.of.get(subtask.index())?)?).map(|running| &**running)
     }
 
-    /// All of them, by subtask.
+    /// All running attempts, sorted by subtask.
     pub fn all(&self) -> Vec<Running> {
         // Sorted: the order of the map must not matter.
         let mut all: Vec<Running> = self.all.values().map(|running| (**running).clone()).collect();
@@ -71,14 +71,14 @@ impl Runs {
         all
     }
 
-    /// Those of one part, by subtask.
+    /// The subtasks that run in one node share, sorted.
     pub fn of_part(&self, part: u32) -> Vec<SubtaskId> {
         let there = (part, SubtaskId(0))..=(part, SubtaskId(u32::MAX));
         self.by_part.range(there).map(|(_, subtask)| *subtask).collect()
     }
 
-    /// At most `most` attempts with these cores and this memory that have no follower and are no followers;
-    /// in the order of their launches.
+    /// At most `most` attempts with these cores and memory that have neither successor nor predecessor, in launch
+    /// order.
     pub fn alone(&self, cores: usize, mem_bytes: u64, most: usize) -> impl Iterator<Item = &Running> {
         let launches = self.alone.get(&(cores, mem_bytes)).into_iter().flatten();
         launches.take(most).filter_map(|(_, subtask)| self.get(*subtask))
@@ -107,7 +107,7 @@ impl Runs {
         Some(*running)
     }
 
-    /// Changes an attempt's follower or forerunner; `false` when it does not run.
+    /// Changes an attempt's successor or predecessor. Returns `false` if the subtask is not running.
     pub fn change(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut Running)) -> bool {
         let key = self.of.get(subtask.index()).copied().flatten();
         let Some(running) = key.and_then(|key| self.all.get_mut(key)) else { return false };

@@ -1,4 +1,4 @@
-//! The durable part of requests that differ from the user's; `resize.rs` decides on them.
+//! Durable adjustments to the memory and time that the user requested. `resize.rs` decides on them.
 
 use dc_model::codec::{DecodeError, Layout, Reader, Writer};
 use dc_model::stored::Stored;
@@ -9,28 +9,28 @@ const MIB: u64 = 1 << 20;
 /// No request is lowered below this.
 const LOWERED_BYTES_MIN: u64 = 32 * MIB;
 
-/// What a subtask gets after it had too little; 0: no more than others.
+/// The memory and time that a subtask gets after it had too little; 0 means not raised.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Raise {
     pub mem_bytes: u64,
     pub time_s: u32,
-    /// Its failures in this run that led to more memory. They do not use up restarts.
+    /// The subtask's failures in this run that led to more memory. They do not use up restarts.
     pub excused: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Sizes {
-    /// Only of subtasks that are not done.
+    /// Raised limits of subtasks that are not done.
     pub(super) raised: BTreeMap<SubtaskId, Raise>,
     pub(super) later: Adjustment,
 }
 
-/// So many thousandths of an amount.
+/// Scales an amount by thousandths, rounding up.
 pub(super) fn scaled(amount: u64, permille: u32) -> u64 {
     u64::try_from((u128::from(amount) * u128::from(permille)).div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
-/// The same, rounded up to whole MiB.
+/// Scales a size by thousandths, rounding up to whole MiB.
 pub(super) fn scaled_bytes(bytes: u64, permille: u32) -> u64 {
     scaled(bytes, permille).div_ceil(MIB).saturating_mul(MIB)
 }
@@ -56,7 +56,7 @@ impl Sizes {
         self.raised.get(&subtask).copied().unwrap_or_default()
     }
 
-    /// The memory of a subtask that asked for so much, and has not been raised.
+    /// The adjusted memory for a subtask that requested `asked` bytes and has not been raised.
     pub(super) fn adjusted_bytes(&self, asked: u64) -> u64 {
         match self.later.mem_permille {
             0 => asked,

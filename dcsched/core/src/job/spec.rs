@@ -1,4 +1,4 @@
-//! What the core is told about a job before it starts: costs, needs, lanes, policy, the node.
+//! The fixed input of a job's state machine: costs, needs, ranks, policy and the node.
 
 use super::Durable;
 use crate::place::count_units;
@@ -8,10 +8,10 @@ use dc_model::{Bind, Device, Subtask, Topology};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// What one subtask costs and needs.
+/// The cost, cores and memory of one subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Need {
-    /// Effective cells; 0: it never becomes a process.
+    /// Effective cells. A subtask with 0 cells is never launched.
     pub cells: u64,
     /// Cores; at least 1.
     pub cores: u32,
@@ -45,7 +45,7 @@ pub struct JobSpec {
     /// The memory that the user asked for, by subtask, if `needs` may differ from that; else empty.
     pub asked_bytes: Vec<u64>,
     pub options: JobOptions,
-    /// The machine: part 0 on node 0. Without cores: parts join later.
+    /// The local machine, as node share 0 on node 0. Has no cores if node shares join later.
     pub topology: Topology,
     /// How many ranks may share a core (a hardware thread, where ranks are bound to those); 1: none.
     pub ranks_per_core: u32,
@@ -56,15 +56,15 @@ pub struct JobSpec {
     /// How much other jobs of the host use each core of the node: cores with a higher value are avoided. By
     /// index; 0 where none is given.
     pub crowd: Vec<u32>,
-    /// Whether its parts come and go: it runs on a cluster, and gives back cores that it has no use for.
+    /// Whether the job runs on a cluster, where node shares come and go and unused cores are released.
     pub releases: bool,
-    /// The state that it goes on from, where it was begun outside of this cluster ([`super::Job::hand_over`]).
+    /// The state to resume from, if the job started outside this cluster ([`super::Job::hand_over`]).
     pub before: Option<Arc<Durable>>,
 }
 
 impl JobSpec {
-    /// The spec of a job on these cores; without any it runs on a cluster, where parts join and go. The
-    /// caller adds limits on memory and the load by other jobs.
+    /// Builds the spec of a job on these cores. Without cores, the job runs on a cluster. The caller adds memory limits
+    /// and the load of other jobs.
     #[must_use]
     pub fn of(record: &JobRecord, topology: Topology) -> Self {
         let need = |subtask: &Subtask| Need {
@@ -90,7 +90,7 @@ impl JobSpec {
         spec
     }
 
-    /// A spec with defaults for all but these: one domain of two cores, bound to cores, chosen by cost.
+    /// A spec with default settings: one NUMA domain of two cores, core binding, and distribution by cost.
     #[must_use]
     pub fn plain(needs: Vec<Need>, ranks: u32) -> Self {
         Self {
@@ -107,7 +107,7 @@ impl JobSpec {
         }
     }
 
-    /// The same, going on from this state, as [`Durable::encode`] writes it; none if it is empty.
+    /// Sets the state to resume from, as [`DurableJobState::encode`] writes it. Empty bytes set none.
     ///
     /// # Errors
     /// When the bytes are invalid, or the state is another job's.
@@ -126,7 +126,7 @@ impl JobSpec {
         Ok(self)
     }
 
-    /// The same with other options.
+    /// Returns the spec with changed options.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut JobOptions)) -> Self {
         change(&mut self.options);
@@ -153,7 +153,7 @@ impl JobSpec {
         }
     }
 
-    /// [`Self::weighed`] of all subtasks.
+    /// [`Self::weighted_need`] of all subtasks.
     #[must_use]
     pub fn all_weighed(&self) -> Cow<'_, [Need]> {
         match self.expected_ns(0) {
@@ -162,25 +162,25 @@ impl JobSpec {
         }
     }
 
-    /// What ranks are bound to.
+    /// The ranks' binding mode; cores by default.
     #[must_use]
     pub fn bind(&self) -> &Bind {
         self.options.bind.as_ref().unwrap_or(&Bind::Core)
     }
 
-    /// Whether its ranks are a gang: an MPI job, whose ranks all run at once.
+    /// Whether the job is a gang: an MPI job, whose ranks all run at once.
     #[must_use]
     pub fn is_gang(&self) -> bool {
         self.options.mpi.is_some()
     }
 
-    /// Whether its ranks are a gang that may be on several nodes.
+    /// Whether the job is a gang that may span several nodes.
     #[must_use]
     pub fn may_spread(&self) -> bool {
         self.options.mpi.is_some_and(dc_model::MpiFamily::is_native)
     }
 
-    /// The fewest ranks that it may run on.
+    /// The fewest ranks that the job may run on.
     #[must_use]
     pub fn ranks_min(&self) -> u32 {
         self.options.ranks_min.filter(|_| self.is_gang()).unwrap_or(self.options.ranks)
@@ -192,7 +192,7 @@ impl JobSpec {
         !self.options.merges.is_empty()
     }
 
-    /// Ranks that must share a core so that all run at once.
+    /// How many ranks must share a core so that all run at once.
     fn ranks_that_share(&self) -> u32 {
         let bind = self.bind();
         if let Bind::Fixed(_) = bind {

@@ -1,5 +1,5 @@
-//! How a restarted scheduler takes a job up: attempts granted or launched before may still run. Nodes report
-//! those that do; the others are given up in the end.
+//! Recovers a job after a scheduler restart. Attempts granted or launched earlier may still run: those that nodes
+//! report are adopted, and the rest are abandoned in the end.
 
 use super::durable::JobPhase;
 use super::event::Action;
@@ -11,7 +11,7 @@ use dc_model::{Attempt, CpuSet, GiveUp, Rank, Record, SubtaskId};
 const SIGKILL: u8 = 9;
 
 impl Job {
-    /// Takes the job up in the state that the journal gives. A job that has not begun begins.
+    /// Recovers the job in its replayed state. A job that has not started is started.
     pub(super) fn on_take_up(&mut self, out: &mut Vec<Action>) {
         match self.durable.phase {
             JobPhase::New => return self.on_begin(out),
@@ -20,7 +20,7 @@ impl Job {
                 return;
             }
             JobPhase::Merging => {
-                // Whatever the result of that merge, merging again gives the same.
+                // Merging is idempotent, so repeat it whatever became of the earlier merge.
                 self.live.merging = true;
                 out.push(Action::Merge);
             }
@@ -41,7 +41,7 @@ impl Job {
         }
     }
 
-    /// A node reports that it runs this attempt. If it should not run it is stopped.
+    /// Adopts an attempt that a node reports as running, or stops it if it should not run.
     pub(super) fn on_adopted(&mut self, adopted: Adopted<'_>, out: &mut Vec<Action>) {
         let Adopted { subtask, attempt, part, .. } = adopted;
         let is_known = self
@@ -77,7 +77,7 @@ impl Job {
         let ahead = ahead.map(|ahead| (ahead.subtask, ahead.attempt, ahead.placement.clone()));
         let (placement, behind) = match (self.live.seats().adopt(part, cores, need), ahead) {
             (Some(placement), _) => (placement, None),
-            // One of the two is the other's follower: they share lane and cores.
+            // One of the two attempts is prelaunched behind the other: they share a slot and cores.
             (None, Some((ahead, of, placement))) => (placement, Some((ahead, of))),
             (None, None) => return false,
         };
@@ -119,7 +119,7 @@ impl Job {
         self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
     }
 
-    /// Gives up attempts that no node has reported: those launched on this node, or all.
+    /// Abandons attempts that no node has reported: those launched on this node, or all.
     pub(super) fn on_give_up_unknown(&mut self, node: Option<u32>, out: &mut Vec<Action>) {
         let given_up = self.live.unknown.of(node);
         if let Some(first) = given_up.first().filter(|_| self.gang.is_some()) {
@@ -132,7 +132,7 @@ impl Job {
         }
     }
 
-    /// Gives up an attempt: it does not count, and its subtask waits again.
+    /// Abandons an attempt: it does not count, and its subtask waits again.
     pub(super) fn give_up(
         &mut self,
         subtask: SubtaskId,

@@ -1,13 +1,13 @@
-//! Attempts that were granted or launched before the scheduler's restart and that no node has reported since:
-//! they may run, or not.
+//! Attempts that were granted or launched before the scheduler's restart and that no node has reported since. They may
+//! or may not be running.
 
 use dc_model::{Rank, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Those attempts, by subtask and by node.
+/// Attempts not reported since the scheduler's restart, indexed by subtask and by node.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Unknown {
-    /// The node each was launched on, if known, and the lane that is reserved for it.
+    /// The node that each attempt was launched on, if known, and the rank reserved for it.
     all: BTreeMap<SubtaskId, (Option<u32>, Option<Rank>)>,
     by_node: BTreeSet<(Option<u32>, SubtaskId)>,
 }
@@ -17,7 +17,7 @@ impl Unknown {
         self.all.is_empty()
     }
 
-    /// `node`: `None` if it was granted and perhaps never launched. `lane`: reserved for it.
+    /// `node` is `None` if the attempt was granted and perhaps never launched. `rank_slot` is reserved for the attempt.
     pub fn insert(&mut self, subtask: SubtaskId, node: Option<u32>, lane: Option<Rank>) {
         self.remove(subtask);
         self.all.insert(subtask, (node, lane));
@@ -32,12 +32,12 @@ impl Unknown {
         self.all.contains_key(&subtask)
     }
 
-    /// The node that an unknown attempt was launched on, if that is known.
+    /// The node that an unreported attempt was launched on, if known.
     pub fn node(&self, subtask: SubtaskId) -> Option<u32> {
         self.all.get(&subtask)?.0
     }
 
-    /// Removes a subtask; returns the lane that was reserved for it.
+    /// Removes a subtask. Returns the rank that was reserved for it.
     pub fn remove(&mut self, subtask: SubtaskId) -> Option<Option<Rank>> {
         let (node, lane) = self.all.remove(&subtask)?;
         self.by_node.remove(&(node, subtask));

@@ -1,5 +1,5 @@
-//! What the core proposes next: grants, launches, the merge, the end. Each function looks at queues only, and
-//! is idempotent.
+//! Decides a job's next actions: grants, launches, the merge and the end. Each function reads only the queues and is
+//! idempotent.
 
 use super::durable::JobPhase;
 use super::event::Action;
@@ -7,11 +7,11 @@ use super::{Job, Phase, Running};
 use crate::place::Placement;
 use dc_model::{Attempt, Rank, Record, StopReason, SubtaskId, exit};
 
-/// A subtask that is expected to take longer has no follower, and is none.
+/// A subtask predicted to take longer than this is neither prelaunched nor gets a prelaunched successor.
 const FOLLOWED_NS_MAX: u64 = 3_000_000;
 
 impl Job {
-    /// Makes all proposals.
+    /// Appends all actions that the current state calls for.
     pub(super) fn want(&mut self, out: &mut Vec<Action>) {
         if self.durable.phase == JobPhase::Running && !self.is_paused {
             if self.rules.is_held {
@@ -35,7 +35,7 @@ impl Job {
 
     pub(super) fn want_grants(&mut self, out: &mut Vec<Action>) {
         if !self.live.has_parts() {
-            // It may take long until there are cores.
+            // Grant nothing yet: the job may wait long for cores.
             return;
         }
         while let Some(subtask) = self.live.next_to_grant() {
@@ -51,11 +51,10 @@ impl Job {
         }
     }
 
-    /// If subtasks take less time than requesting the next one, the next one is sent ahead: the starter
-    /// launches it the moment its forerunner has ended. It is bound to that lane, so both must be short:
-    /// whatever the forerunner does, the job ends later by one such subtask at most. Only first attempts,
-    /// which have no checkpoint to look for. An array's tasks are listed and booked as running from their launch,
-    /// so they are never sent ahead.
+    /// Prelaunches subtasks that are shorter than the request for the next one; the starter runs each the moment its
+    /// predecessor ends. The successor is bound to that slot, so both must be short: the job then ends at most one such
+    /// subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do, since
+    /// they are listed and accounted as running from their launch.
     fn want_followers(&mut self, out: &mut Vec<Action>) {
         while !self.yields && self.spec.options.array.is_none() {
             let Self { live, spec, cost, durable, .. } = &mut *self;
@@ -124,7 +123,7 @@ impl Job {
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
             JobPhase::Running if self.live.is_drained() => self.status_of_subtasks(),
-            // The stop has reached nothing of a script that had ended by itself.
+            // The script had already ended by itself, so the stop had no effect.
             JobPhase::Stopping(_) if self.rules.is_script && self.unfinished == 0 => {
                 self.status_of_subtasks()
             }

@@ -4,13 +4,13 @@
 use super::region::{Axis, Region, Sums};
 use dc_model::Block;
 
-/// The order of the cuts of a split.
+/// The bisection tree of a split.
 enum Tree {
     Leaf,
     Cut { axis: Axis, low: Box<Tree>, high: Box<Tree>, low_parts: u32, parts: u32 },
 }
 
-/// Deeper cuts come from no bisection.
+/// No bisection produces a deeper tree than this.
 const DEPTH_MAX: u32 = 64;
 
 /// The moved blocks in the order of the cuts; `None` if the blocks come from no bisection, or a side has too few cells.
@@ -24,7 +24,7 @@ pub fn nest(blocks: &mut [Block]) -> bool {
     tree(blocks, DEPTH_MAX).is_some()
 }
 
-/// Takes the most even cut that passes between the blocks.
+/// Reconstructs the bisection tree, taking at each level the most even cut that passes between the blocks.
 fn tree(blocks: &mut [Block], depth: u32) -> Option<Tree> {
     let parts = blocks.len();
     if parts == 1 {
@@ -53,7 +53,7 @@ fn tree(blocks: &mut [Block], depth: u32) -> Option<Tree> {
 /// Regions of up to this many blocks try both positions around each cut; the work grows with its square.
 const SEARCHED_PARTS_MAX: u32 = 64;
 
-/// The blocks of a region, and the cost of the dearest.
+/// Returns the cost of the costliest block, and the blocks, of the best split of a region along `tree`.
 fn best(sums: &Sums<'_>, region: Region, tree: &Tree) -> Option<(u64, Vec<Region>)> {
     let region = sums.shrunk(region);
     let Tree::Cut { axis, low, high, low_parts, parts } = tree else {

@@ -1,22 +1,22 @@
-//! How many blocks: the number whose subtasks end together on the slots there are.
+//! Chooses the number of blocks so that all slots finish at about the same time.
 
 use super::Splitter;
 use crate::cost::makespan;
 use std::cmp::Reverse;
 
-/// A makespan of at most this many thousandths of the ideal, sum / slots, is good.
+/// A makespan is good if it is at most this many thousandths of the ideal, total cost / slots.
 pub const GOOD_PER_MILLE: u32 = 1020;
 
-/// Blocks per slot to try, in this order. Whole rounds only: a number just above a multiple of the slots
-/// leaves most of them idle for a round. All up to 8, then wider apart: 17 splits at most.
+/// Blocks per slot to try, in this order. Whole rounds only: a count just above a multiple of the slots leaves most of
+/// them idle for a round. At most 17 splits are tried.
 const ROUNDS: [u32; 17] = [1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 16, 20, 24, 32, 40, 48, 64];
 
-/// A number of blocks, and what is predicted of it.
+/// A number of blocks and its predicted makespan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Choice {
-    /// Blocks: what the split gives, which is less than asked for when there are too few effective cells.
+    /// The number of blocks produced; less than requested if there are too few effective cells.
     pub parts: u32,
-    /// Predicted time until all are done, longest first, in the time one slot takes for a cell of cost 1.
+    /// Predicted longest-first makespan. The unit is one slot's time for a cell of cost 1.
     pub makespan: u64,
     /// Subtasks at a time; at least 1.
     pub slots: u32,
@@ -34,7 +34,7 @@ impl Choice {
 }
 
 impl Splitter<'_> {
-    /// What is predicted of a number of blocks on `slots` slots (0 counts as 1).
+    /// Predicts the makespan of `parts` blocks on `slots` slots (0 counts as 1).
     #[must_use]
     pub fn predict(&self, parts: u32, slots: u32) -> Choice {
         let pieces = self.split(parts);
@@ -45,8 +45,8 @@ impl Splitter<'_> {
         Choice { parts: pieces.len() as u32, makespan, slots: slots.max(1), cells_total: self.domain.cost() }
     }
 
-    /// The smallest number of blocks, in whole rounds of the slots, whose predicted makespan is good; the one with the
-    /// shortest makespan where none is.
+    /// Returns the smallest multiple of `slots` blocks with a good predicted makespan or, if none is good, the one with
+    /// the shortest.
     ///
     /// The search is bounded: 1 to 8 rounds, then wider apart up to 64, and no further than effective cells go.
     #[must_use]
@@ -70,7 +70,7 @@ impl Splitter<'_> {
         best
     }
 
-    /// The better number of blocks, when `given` is not good and there is one.
+    /// Returns a better number of blocks, if `given` is not good and one exists.
     #[must_use]
     pub fn better_parts(&self, given: &Choice) -> Option<Choice> {
         if given.is_good() {

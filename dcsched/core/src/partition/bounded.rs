@@ -1,10 +1,10 @@
-//! A split whose rectangles have a bounded area. Rectangles that are too large are cut further, and the others are
-//! made fewer by as many, so that the number of blocks stays.
+//! Splits a domain into blocks of bounded area. Oversized blocks are cut further and the initial split is made coarser,
+//! so that the number of blocks stays the same.
 
 use super::region::{Axis, Region, Sums};
 use super::search;
 
-/// The bound needs more blocks than were asked for.
+/// Error: the area limit needs more blocks than were requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TooFewParts;
 
@@ -33,7 +33,7 @@ pub(super) fn split(sums: &Sums<'_>, parts: u32, area_max: u64) -> Result<Vec<Re
     Ok(best)
 }
 
-/// Cuts the regions until none is too large; `None` if that makes more than `parts`.
+/// Cuts the regions until none is too large. Returns `None` if that makes more than `parts`.
 fn bounded(sums: &Sums<'_>, mut open: Vec<Region>, area_max: u64, parts: usize) -> Option<Vec<Region>> {
     let mut leaves = Vec::with_capacity(parts);
     open.reverse();

@@ -1,11 +1,11 @@
-//! Sums over any rectangle of a domain in bounded time, at a fraction of a byte a cell: sums from the grid's corner
-//! along every row, but only at each `tile`-th column, and along every column, but only at each `strip`-th row; what
-//! lies between is counted in the domain.
+//! A sparse summed-area table: sums over any rectangle of a domain in bounded time, at a fraction of a byte per cell.
+//! Prefix sums are stored along every row at each `tile`-th column, and along every column at each `strip`-th row.
+//! Cells in between are counted in the domain.
 
 use super::numbers::Numbers;
 use dc_model::{Block, Domain};
 
-/// Up to this many cells the index is fine: 1 byte a cell, and sums that cost next to nothing.
+/// Domains up to this many cells get a dense table: 1 byte per cell, with very cheap sums.
 const FINE_CELLS_MAX: u64 = 1 << 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +38,7 @@ impl<'a> Index<'a> {
         let words = domain.is_mask() || quantity == Quantity::Count;
         let (tile, strip) = match (cells <= FINE_CELLS_MAX, words) {
             (true, _) => (8, 8),
-            // A row's tile is half of a cache line; to each of a strip's rows there is one.
+            // A tile of a row is half a cache line, and each row of a strip reads one tile.
             (false, true) => (256, 128),
             (false, false) => (16, 16),
         };
@@ -123,8 +123,8 @@ impl<'a> Index<'a> {
         }
     }
 
-    /// The sum over rows below `y` and columns below `x`; both within the grid. It goes from the nearer one of the two
-    /// rows that have sums of columns.
+    /// The sum over rows below `y` and columns below `x`, both within the grid. Starts from the nearer of the two rows
+    /// that have column sums.
     fn corner(&self, x: u32, y: u32) -> u64 {
         let above = y / self.strip;
         let below = above + 1;

@@ -1,8 +1,8 @@
-//! Partition: a domain cut into rectangles of equal cost.
+//! Splits a domain into rectangles of equal cost.
 //!
-//! Weighted recursive bisection. Each region is cut down to the smallest rectangle that holds its effective cells,
-//! then in two, across its longer side or, where that balances better, its shorter one; what holds no effective cell
-//! vanishes. Cuts are sought together under a limit on the dearest block, which is brought down in bounded steps
+//! Uses weighted recursive bisection. Each region is shrunk to the bounding box of its effective cells, then cut in
+//! two: across its longer side, or its shorter one if that balances better. Regions without effective cells are
+//! dropped. The cuts are searched together under a limit on the costliest block, which is lowered in bounded steps
 //! (`search.rs`). Costs are integers, so that every machine cuts alike.
 
 mod adjust;
@@ -27,34 +27,33 @@ use region::Sums;
 pub use rest::cover_rest;
 pub use tiles::{tiles, tiles_total};
 
-/// A block of the domain, made to be a subtask.
+/// A block of the domain that becomes one subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// The smallest rectangle that holds its effective cells.
+    /// The bounding box of the block's effective cells.
     pub block: Block,
-    /// Its cost: the sum of its cells' weights. In a mask that is the number of its effective cells.
+    /// The block's cost: the sum of its cells' weights. In a mask, the number of effective cells.
     pub cells: u64,
-    /// Its effective cells: the number of entries of its result.
+    /// The number of effective cells, which is also the number of entries in the block's result.
     pub effective: u64,
 }
 
-/// Splits a domain into at most `parts` blocks (0 counts as 1): as many, unless there are fewer effective cells.
+/// Splits a domain into `parts` blocks (0 counts as 1), or fewer if there are fewer effective cells.
 ///
-/// Every effective cell is in exactly one block, and no block is without one. Blocks do not overlap; they come row by
-/// row from the top, by (y0, x0), and a block's place here is its subtask's id. The same domain and number always
-/// give the same blocks.
+/// Every effective cell is in exactly one block, and every block has one. Blocks do not overlap. They are sorted by
+/// (y0, x0), and a block's index is its subtask's id. The result is deterministic.
 #[must_use]
 pub fn split(domain: &Domain, parts: u32) -> Vec<Piece> {
     Splitter::new(domain).split(parts)
 }
 
-/// The number of blocks for `slots` subtasks at a time; see [`Splitter::choose_parts`].
+/// The number of blocks for `slots` subtasks at a time; see [`DomainSplitter::choose_block_count`].
 #[must_use]
 pub fn choose_parts(domain: &Domain, slots: u32) -> Choice {
     Splitter::new(domain).choose_parts(slots)
 }
 
-/// A domain made ready to be split several times.
+/// A domain with precomputed sums, for splitting it several times.
 #[derive(Debug)]
 pub struct Splitter<'a> {
     domain: &'a Domain,
@@ -62,9 +61,8 @@ pub struct Splitter<'a> {
 }
 
 impl<'a> Splitter<'a> {
-    /// Sums up the domain, in about a nanosecond a cell. The sums take a byte a cell up to 16 million cells, above
-    /// that a twentieth; for weights 2 bytes, and above that 0.55. Where the whole is beyond 32 bits they take twice
-    /// that.
+    /// Computes the domain's prefix sums, in about a nanosecond per cell. They take 1 byte per cell up to 16 million
+    /// cells and 0.05 above; with weights, 2 bytes and 0.55. They take twice that if the total exceeds 32 bits.
     #[must_use]
     pub fn new(domain: &'a Domain) -> Self {
         Self { domain, sums: Sums::new(domain) }
@@ -77,7 +75,8 @@ impl<'a> Splitter<'a> {
         pieces
     }
 
-    /// The same pieces in the order of the cuts: consecutive ones form compact regions.
+    /// Splits the domain and returns the blocks in the order of the cuts, so that consecutive blocks form compact
+    /// regions.
     #[must_use]
     pub fn split_nested(&self, parts: u32) -> Vec<Piece> {
         search::split(&self.sums, parts).into_iter().map(piece).collect()
@@ -86,14 +85,14 @@ impl<'a> Splitter<'a> {
     /// As [`Self::split_nested`], with no rectangle of more than `area_max` cells.
     ///
     /// # Errors
-    /// When that takes more blocks.
+    /// If the area limit requires more than `parts` blocks.
     pub fn split_bounded(&self, parts: u32, area_max: Option<u64>) -> Result<Vec<Piece>, TooFewParts> {
         let Some(area_max) = area_max else { return Ok(self.split_nested(parts)) };
         Ok(bounded::split(&self.sums, parts, area_max)?.into_iter().map(piece).collect())
     }
 
-    /// The blocks of another split of this grid with their cuts moved, in the order of the cuts; `None` if they
-    /// cannot be moved.
+    /// Rebalances another split of this grid by moving its cuts. Returns the blocks in the order of the cuts, or `None`
+    /// if the cuts cannot be moved.
     #[must_use]
     pub fn adjust(&self, blocks: &[Block]) -> Option<Vec<Piece>> {
         Some(adjust::adjust(&self.sums, blocks)?.into_iter().map(piece).collect())

@@ -1,6 +1,6 @@
 //! A long list of sums: in 4 bytes each where the largest fits, else in 8.
 
-/// The list. It grows to the length that was said, and no further.
+/// A list of sums with a fixed capacity, stored as `u32` if the largest fits.
 #[derive(Debug)]
 pub(super) enum Numbers {
     Narrow(Vec<u32>),
@@ -8,7 +8,7 @@ pub(super) enum Numbers {
 }
 
 impl Numbers {
-    /// An empty list for `len` numbers, none above `most`.
+    /// Creates an empty list for `len` numbers, none above `max_value`.
     pub(super) fn new(most: u64, len: usize) -> Self {
         match u32::try_from(most) {
             Ok(_) => Self::Narrow(Vec::with_capacity(len)),
@@ -16,10 +16,9 @@ impl Numbers {
         }
     }
 
-    /// Puts one at the end.
     pub(super) fn push(&mut self, number: u64) {
         match self {
-            // `new` has seen to it that it fits.
+            // `new` chose this width, so the number fits.
             Self::Narrow(list) => list.push(number as u32),
             Self::Wide(list) => list.push(number),
         }

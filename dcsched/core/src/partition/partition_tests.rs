@@ -13,7 +13,7 @@ fn ocean_1deg() -> Domain {
     read(include_bytes!("../../../../examples/ocean/sea-mask-1deg.pbm"))
 }
 
-/// What must hold of every split, checked cell by cell.
+/// Checks the invariants of a split, cell by cell.
 fn check(domain: &Domain, parts: u32, pieces: &[Piece]) {
     let wanted = u64::from(parts.max(1)).min(domain.effective());
     assert_eq!(pieces.len() as u64, wanted, "as many blocks as asked for, or as there are cells");
@@ -44,7 +44,7 @@ fn check(domain: &Domain, parts: u32, pieces: &[Piece]) {
     assert_eq!(split(domain, parts), pieces, "the same every time");
 }
 
-/// The dearest block's cost over the mean, in millionths.
+/// The costliest block's cost relative to the mean, in millionths.
 fn balance_ppm(domain: &Domain, pieces: &[Piece]) -> u64 {
     let most = pieces.iter().map(|piece| piece.cells).max().unwrap();
     (u128::from(most) * pieces.len() as u128 * 1_000_000 / u128::from(domain.cost())) as u64
@@ -123,7 +123,7 @@ fn blocks_are_chosen_in_whole_rounds() {
     let better = splitter.better_parts(&given).unwrap();
     assert_eq!((better.parts, better.is_good()), (48, true));
     assert!(better.makespan < given.makespan);
-    // One block a slot is too coarse here, several make up for it.
+    // One block per slot is too coarse here; several per slot balance better.
     let coarse = splitter.predict(400, 400);
     let chosen = splitter.choose_parts(400);
     assert!(!coarse.is_good() && chosen.is_good(), "{coarse:?} {chosen:?}");
@@ -170,7 +170,7 @@ proptest! {
 }
 
 proptest! {
-    // Up to 17 splits a case.
+    // Each case runs up to 17 splits.
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]

@@ -3,7 +3,7 @@
 use super::index::{Index, Quantity};
 use dc_model::{Block, Domain};
 
-/// Along which a cut divides.
+/// The coordinate that a cut divides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Axis {
     /// Columns to the left and to the right.
@@ -12,7 +12,7 @@ pub(super) enum Axis {
 }
 
 impl Axis {
-    /// Where the block begins and ends along it.
+    /// The block's start and end along this axis.
     pub(super) fn ends(self, block: Block) -> (u32, u32) {
         match self {
             Self::X => (block.x0, block.x1),
@@ -25,26 +25,26 @@ impl Axis {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Region {
     pub(super) block: Block,
-    /// The sum of its weights.
+    /// The sum of the region's weights.
     pub(super) cost: u64,
     pub(super) count: u64,
 }
 
 impl Region {
-    /// Its longer side and its shorter one.
+    /// The lengths of the region's longer and shorter side.
     fn sides(&self) -> (u32, u32) {
         let (width, height) = (self.block.width(), self.block.height());
         (width.max(height), width.min(height))
     }
 
-    /// Whether it is no longer than `aspect` times its width.
+    /// Whether the region's aspect ratio is at most `aspect`.
     pub(super) fn is_within(&self, aspect: u32) -> bool {
         let (longer, shorter) = self.sides();
         u64::from(longer) <= u64::from(aspect) * u64::from(shorter)
     }
 
-    /// The axes along which it may be cut, shrunk as it is: across the longer side, and across the shorter one where
-    /// halves are still within `aspect`.
+    /// The axes along which the shrunk region may be cut: the longer one, and the shorter one if the halves stay within
+    /// `aspect`.
     pub(super) fn axes(&self, aspect: u32) -> impl Iterator<Item = Axis> + use<> {
         let (longer, shorter) = self.sides();
         let (long, short) =
@@ -64,13 +64,13 @@ pub(super) struct Cut {
 }
 
 impl Cut {
-    /// The larger cost a part of the two sides, as a fraction.
+    /// The higher cost per part of the two sides, as a fraction.
     fn worst(&self) -> (u64, u32) {
         let (low, high) = ((self.low.cost, self.low_parts), (self.high.cost, self.high_parts));
         if less(low, high) { high } else { low }
     }
 
-    /// Whether parts no dearer than `limit` can hold both sides, as far as sums tell.
+    /// Whether both sides have a mean cost per part of at most `limit`.
     pub(super) fn is_within(&self, limit: u64) -> bool {
         let (cost, parts) = self.worst();
         u128::from(cost) <= u128::from(parts) * u128::from(limit)
@@ -82,7 +82,7 @@ fn less(a: (u64, u32), b: (u64, u32)) -> bool {
     u128::from(a.0) * u128::from(b.1) < u128::from(b.0) * u128::from(a.1)
 }
 
-/// Sums over the rectangles of a domain: of cost, and of effective cells where that is not the same.
+/// Rectangle sums of a domain's cost and, unless it is a mask, of its effective cells.
 #[derive(Debug)]
 pub(super) struct Sums<'a> {
     cost: Index<'a>,
@@ -108,7 +108,7 @@ impl<'a> Sums<'a> {
         Region { block, cost, count: self.count.as_ref().map_or(cost, |count| count.sum(block)) }
     }
 
-    /// The same cells in the smallest rectangle that holds them. The region has effective cells.
+    /// Shrinks a region to the bounding box of its effective cells. The region must have some.
     pub(super) fn shrunk(&self, region: Region) -> Region {
         let mut block = region.block;
         let some = |block: Block| self.cost.sum(block) > 0;
@@ -119,8 +119,8 @@ impl<'a> Sums<'a> {
         Region { block, ..region }
     }
 
-    /// The two cut positions along `axis` between which the low side's cost passes `share` / `of` of the whole, the
-    /// nearer one first; either only where both sides keep something. In a shrunk region every cut within it does.
+    /// The two cut positions along `axis` between which the low side's cost passes `share` / `of` of the total, nearer
+    /// one first. A position is `None` unless both sides keep cells, which holds for every cut inside a shrunk region.
     pub(super) fn positions(&self, region: Region, axis: Axis, share: u32, of: u32) -> [Option<u32>; 2] {
         let wanted = u128::from(region.cost) * u128::from(share);
         let low = |at: u32| u128::from(self.cost.sum(halves(region.block, axis, at).0)) * u128::from(of);
@@ -143,8 +143,8 @@ impl<'a> Sums<'a> {
         (low, Region { block: high_block, cost: region.cost - low.cost, count: region.count - low.count })
     }
 
-    /// The cut there; parts go to the sides in proportion to their cost, at least one to each, and to none more
-    /// than it has effective cells. `parts` is at least 2 and at most the region's effective cells.
+    /// Cuts a region at `at` and divides `parts` between the sides in proportion to cost. Each side gets at least one
+    /// part and at most one per effective cell. `parts` must be between 2 and the region's effective cells.
     pub(super) fn cut(&self, region: Region, parts: u32, axis: Axis, at: u32) -> Cut {
         let (low, high) = self.sides(region, axis, at);
         let least = u64::from(parts).saturating_sub(high.count).max(1);
@@ -168,7 +168,7 @@ fn halves(block: Block, axis: Axis, at: u32) -> (Block, Block) {
     }
 }
 
-/// The first of `from + 1 ..= to` for which `holds`, which once true stays true; `to` if it never is.
+/// Binary search: the first of `from + 1 ..= to` for which the monotonic predicate `holds` is true, or `to` if none.
 fn first(from: u32, to: u32, holds: impl Fn(u32) -> bool) -> u32 {
     let (mut low, mut high) = (from, to);
     while high - low > 1 {
@@ -182,7 +182,7 @@ fn first(from: u32, to: u32, holds: impl Fn(u32) -> bool) -> u32 {
     high
 }
 
-/// As [`first`] from 0 on, for answers that are mostly small.
+/// Like [`binary_search_first`] from 0, but faster when the answer is small.
 fn beyond(to: u32, holds: impl Fn(u32) -> bool) -> u32 {
     let (mut low, mut high) = (0, 1);
     while high < to && !holds(high) {

@@ -3,8 +3,8 @@
 use super::Piece;
 use dc_model::{Block, Domain};
 
-/// Covers the effective cells outside of `taken` by blocks that overlap neither those nor each other. Each
-/// costs at most `cost_max`, or is a single cell. They come row by row from the top.
+/// Covers the effective cells outside `taken` with new blocks that overlap nothing. Each costs at most `cost_max`, or
+/// is a single cell. The blocks are sorted row by row from the top.
 #[must_use]
 pub fn cover_rest(domain: &Domain, taken: &[Block], cost_max: u64) -> Vec<Piece> {
     let mut pieces = Vec::new();

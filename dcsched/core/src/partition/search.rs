@@ -1,32 +1,32 @@
-//! The search for cuts: recursive bisection under a limit on what a part may cost, with backtracking. The limit is
-//! brought down by halving, from what plain bisection gives towards the mean; every try has its bound on steps.
+//! Searches for cuts by recursive bisection with backtracking, under a limit on a part's cost. A binary search lowers
+//! the limit from the result of plain bisection towards the mean. Every try has a step limit.
 
 use super::region::{Region, Sums};
 
-/// How long a block's longer side may be, in terms of its shorter one. The next is tried where blocks of the one
-/// before are not there or not within [`GOOD_PER_MILLE`]; the last takes what coasts and odd grids force.
-/// 3 costs the ocean masks nothing in balance, and keeps a block's edge within 1.16 of a square's.
+/// Maximum aspect ratios of a block, tried in order. The next is tried if the previous finds no split within
+/// [`GOOD_BALANCE_PERMILLE`]; the last accepts whatever coasts and odd grids force. 3 costs the ocean masks no balance,
+/// and keeps a block's perimeter within 1.16 times a square's.
 const ASPECTS: [u32; 3] = [3, 6, u32::MAX];
 
-/// If the dearest part is this close to the mean, no looser shape is tried.
+/// If the costliest part is within this ratio of the mean, no looser aspect ratio is tried.
 const GOOD_PER_MILLE: u64 = 1020;
 
-/// Cuts looked at in one try: this many, and [`STEPS_A_PART`] a part.
+/// Cuts examined in one try: this many, plus [`STEPS_PER_PART`] per part.
 const STEPS: u64 = 8_000;
-/// Without backtracking a split takes one a part.
+/// Without backtracking, a split takes one step per part.
 const STEPS_A_PART: u64 = 2;
-/// No further try begins after this many cuts.
+/// No further try starts after this many cuts in total.
 const STEPS_TOTAL: u64 = 50_000;
 
-/// A search over one domain.
+/// The state of a search for cuts in one domain.
 #[derive(Debug)]
 pub(super) struct Search<'a> {
     sums: &'a Sums<'a>,
-    /// No part may cost more.
+    /// The highest allowed cost of a part.
     limit: u64,
-    /// Nor be longer, in terms of its width.
+    /// The highest allowed aspect ratio of a part.
     aspect: u32,
-    /// Cuts that this try may still look at.
+    /// Cuts that this try may still examine.
     steps_left: u64,
     leaves: Vec<Region>,
 }
@@ -43,11 +43,11 @@ pub(super) fn split(sums: &Sums<'_>, parts: u32) -> Vec<Region> {
     let (mut best, mut most, mut used) = (vec![whole], u64::MAX, 0);
     for aspect in ASPECTS {
         search.aspect = aspect;
-        // Nothing is below the mean; `most` has been reached.
+        // No limit below the mean is possible; `max_cost` has been achieved.
         let mut below = mean - 1;
         while most - below > 1 && (used < STEPS_TOTAL || most == u64::MAX) {
             search.limit = if most == u64::MAX { u64::MAX } else { below + (most - below) / 2 };
-            // The last shape must give a result: its steps are not limited.
+            // The last aspect ratio must yield a result, so its steps are unlimited.
             search.steps_left = if aspect == u32::MAX && most == u64::MAX { u64::MAX } else { steps };
             let before = search.steps_left;
             search.leaves.clear();
@@ -70,9 +70,9 @@ pub(super) fn split(sums: &Sums<'_>, parts: u32) -> Vec<Region> {
 }
 
 impl Search<'_> {
-    /// Splits a region into parts within the limits, onto `leaves`; else leaves those as they are.
-    /// `parts` is at most the region's effective cells. A side with more than two thirds of the cost owes them to one
-    /// line of cells, which the next cuts set apart; so the depth grows with the logarithm of the cost.
+    /// Splits a region into parts within the limits and appends them to `leaves`; on failure `leaves` is unchanged.
+    /// `parts` is at most the region's effective cells. Recursion depth is logarithmic in the cost: a side gets more
+    /// than two thirds of it only through one line of cells, which the next cuts isolate.
     fn try_fit(&mut self, region: Region, parts: u32) -> bool {
         let region = self.sums.shrunk(region);
         if parts <= 1 {
@@ -105,8 +105,8 @@ impl Search<'_> {
     }
 }
 
-/// The parts that the low side may get: half, the nearest first, and one more or less where that leaves the sides
-/// alike in size. Shares that are not half make more cuts fit well.
+/// Candidate part counts for the low side: half first, then one more or less if the sides stay similar in size. Uneven
+/// counts let more cuts fit well.
 fn shares(parts: u32) -> impl Iterator<Item = u32> {
     let (down, up) = (parts / 2, parts.div_ceil(2));
     let also_up = (up > down).then_some(up);

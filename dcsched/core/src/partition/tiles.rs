@@ -1,17 +1,17 @@
-//! Uniform tiles: the same rectangle again and again from the upper left, for codes that want blocks of one shape.
+//! Splits a domain into uniform tiles from the upper left, for codes that need blocks of one shape.
 
 use super::Piece;
 use dc_model::{Block, Domain};
 
-/// How many tiles of `width` × `height` the grid takes, those without an effective cell counted too.
+/// The number of `width` × `height` tiles that cover the grid, including those without effective cells.
 #[must_use]
 pub fn tiles_total(domain: &Domain, width: u32, height: u32) -> u64 {
     let along = |side: u32, tile: u32| u64::from(side.div_ceil(tile.max(1)));
     along(domain.nx(), width) * along(domain.ny(), height)
 }
 
-/// Cuts a domain into tiles of `width` × `height` cells (0 counts as 1), from the upper left and row by row; those at
-/// the right and lower edge are smaller. A tile without an effective cell vanishes; the others are not shrunk.
+/// Cuts a domain into tiles of `width` × `height` cells (0 counts as 1), row by row from the upper left. Tiles at the
+/// right and lower edge are smaller. Tiles without effective cells are dropped; the others are not shrunk.
 #[must_use]
 pub fn tiles(domain: &Domain, width: u32, height: u32) -> Vec<Piece> {
     let (width, height) = (width.max(1), height.max(1));

@@ -1,4 +1,4 @@
-//! The choice among free cores: by cost, or in the order of domains that a rank prefers.
+//! Chooses among free cores: by cost, or in the order of NUMA domains that a rank prefers.
 
 use super::units::{Level, Unit};
 use super::{Chosen, CorePool, Lack, Share, Wish, share};
@@ -7,7 +7,7 @@ use dc_model::Bind;
 use std::cmp::Ordering;
 
 impl Share {
-    /// Compares running cells a core, as they would be with `more` of them.
+    /// Compares running cells per core, after adding `more` to each side.
     fn cmp_load(&self, other: &Self, more: u128) -> Ordering {
         let crossed =
             |a: &Self, b: &Self| a.load.saturating_add(more).saturating_mul(u128::from(b.units.max(1)));
@@ -33,10 +33,10 @@ impl CorePool {
             let memory = self.memory_for(&units, need, true).ok_or(Lack::Memory)?;
             return Ok((units, memory));
         }
-        // In one domain that has enough left; else over several, each of which has its share left.
+        // Prefer one domain with enough free memory; otherwise use several that each have their share free.
         let units = match self.choose_domain(need, wish, &is_open) {
             Some(units) => units,
-            // One core is in one domain: the domains with enough memory have no free core.
+            // A single core cannot span domains, so the domains with enough memory have no free core.
             None if need.cores <= 1 => {
                 let is_any = self.units.iter().any(is_open);
                 return Err(if is_any { Lack::Memory } else { Lack::Cores });
@@ -47,7 +47,7 @@ impl CorePool {
         Ok((units, memory))
     }
 
-    /// Units of one domain with enough memory left.
+    /// Chooses units within one NUMA domain that has enough free memory.
     fn choose_domain(
         &self,
         need: Need,
@@ -69,7 +69,7 @@ impl CorePool {
         self.choose_among(need, wish, &|unit| unit.domain == domain as usize && is_open(unit))
     }
 
-    /// Units among those that are open.
+    /// Chooses units among those that the predicate accepts.
     fn choose_among(&self, need: Need, wish: &Wish<'_>, is_open: &dyn Fn(&Unit) -> bool) -> Option<Vec<u32>> {
         let wanted = need.cores.max(1);
         if !wish.domains.is_empty() {
@@ -80,7 +80,7 @@ impl CorePool {
             return wish.domains.iter().find_map(within).or_else(|| self.lowest(wanted, is_open));
         }
         if self.bind == Bind::Thread {
-            // Idle cores before the second threads of busy ones.
+            // Prefer idle cores to the second threads of busy ones.
             let is_idle = |unit: &Unit| is_open(unit) && self.ranks_of_cores[unit.core as usize] == 0;
             if let Some(level) = self.level(wanted, &is_idle) {
                 return Some(self.cheapest(need.cells, wanted, level, &is_idle));
@@ -93,7 +93,7 @@ impl CorePool {
         Some(self.cheapest(need.cells, wanted, level, is_open))
     }
 
-    /// What [`CorePool::cheapest`] gives for one, in one pass.
+    /// [`CorePool::least_loaded_units`] for a single unit, in one pass.
     fn cheapest_one(&self, cells: u64, is_open: &dyn Fn(&Unit) -> bool) -> Option<u32> {
         let by_group = |a: &Unit, b: &Unit| {
             if a.group == b.group {
@@ -112,7 +112,7 @@ impl CorePool {
         best.map(|(index, _)| index)
     }
 
-    /// The lowest level such that `wanted` open units are no higher.
+    /// The lowest occupancy such that `wanted` available units are at or below it.
     fn level(&self, wanted: u32, is_open: &dyn Fn(&Unit) -> bool) -> Option<Level> {
         let mut levels: Vec<Level> =
             self.units.iter().filter(|unit| is_open(unit)).map(Unit::level).collect();
@@ -120,7 +120,7 @@ impl CorePool {
         Some(*levels.select_nth_unstable(at).1)
     }
 
-    /// The open units at the lowest levels, the lowest numbers first.
+    /// The least occupied available units, lowest numbers first.
     fn lowest(&self, wanted: u32, is_open: &dyn Fn(&Unit) -> bool) -> Option<Vec<u32>> {
         let open = (0u32..).zip(&self.units).filter(|(_, unit)| is_open(unit));
         let mut open: Vec<(Level, u32)> = open.map(|(index, unit)| (unit.level(), index)).collect();
@@ -133,7 +133,7 @@ impl CorePool {
         Some(units)
     }
 
-    /// `wanted` open units: all those below `level`, and the rest of those at it.
+    /// Chooses `wanted` available units: all below `level`, and the rest from those at it.
     fn cheapest(&self, cells: u64, wanted: u32, level: Level, is_open: &dyn Fn(&Unit) -> bool) -> Vec<u32> {
         let open = || (0u32..).zip(&self.units).filter(|(_, unit)| is_open(unit));
         let mut chosen: Vec<u32> =
@@ -142,7 +142,7 @@ impl CorePool {
         for group in self.choose_groups(cells, more, &|unit| unit.level() == level && is_open(unit)) {
             let left = (wanted as usize).saturating_sub(chosen.len());
             let here = open().filter(|(_, unit)| unit.group == group && unit.level() == level);
-            // The threads of one core together, those of the core with the fewest ranks first.
+            // Keep a core's threads together, and start with the core that has the fewest ranks.
             let key =
                 |(index, unit): (u32, &Unit)| (self.ranks_of_cores[unit.core as usize], unit.core, index);
             let mut here: Vec<_> = here.map(key).collect();
@@ -153,7 +153,7 @@ impl CorePool {
         chosen
     }
 
-    /// The groups from which to take `wanted` open units, the first ones first.
+    /// The cache groups from which to take `wanted` available units, best first.
     fn choose_groups(&self, cells: u64, wanted: u32, is_open: &dyn Fn(&Unit) -> bool) -> Vec<usize> {
         let mut in_group = vec![0u32; self.groups.len()];
         let mut in_domain = vec![0u32; self.domains.len()];
@@ -172,7 +172,7 @@ impl CorePool {
         if let Some(group) = one_group {
             return vec![group];
         }
-        // No L3 has room: as few of them as possible, in one domain if one has room.
+        // No single L3 has enough: use as few as possible, within one domain if one has enough.
         let one_domain =
             (0..self.domains.len()).filter(|d| in_domain[*d] >= wanted).min_by(|a, b| by_domain(*a, *b));
         let mut groups: Vec<usize> = (0..self.groups.len())
@@ -188,7 +188,7 @@ impl CorePool {
         groups
     }
 
-    /// Compares domains by the cells a core that they would run with one more of `cells`; ties by their order.
+    /// Compares domains by their cells per core after adding `cells`; ties by index.
     fn cmp_domains(&self, a: usize, b: usize, cells: u64) -> Ordering {
         self.domains[a].share.cmp_load(&self.domains[b].share, share(cells, 1)).then(a.cmp(&b))
     }

@@ -1,13 +1,12 @@
-//! Changes in the use of cores other than launches and their ends: attempts that run already, and cores that
-//! the job gives away.
+//! Adopts the cores of attempts that already run, and releases cores that the job returns to the cluster.
 
 use super::{CorePool, Placement};
 use crate::job::Need;
 use dc_model::Bind;
 
 impl CorePool {
-    /// Takes these units for an attempt that runs there already, as a node reports after a restart of the
-    /// scheduler. Memory beyond what is left is not counted. `None` if a unit does not exist or is not free.
+    /// Allocates these units to an attempt that already runs there, as a node reports after a scheduler restart. Memory
+    /// beyond what is free is not counted. Returns `None` if a unit does not exist or is not free.
     pub fn adopt(&mut self, units: &[u32], need: Need) -> Option<Placement> {
         let mut units = units.to_vec();
         units.sort_unstable();
@@ -16,15 +15,14 @@ impl CorePool {
         if units.is_empty() || !units.iter().all(is_open) {
             return None;
         }
-        // Each part of a node counts the domains' memory on its own: what is missing here comes from another
-        // domain.
+        // Each node share counts the domains' memory separately, so take what is missing here from another domain.
         let mem_bytes = need.mem_bytes.min(self.memory.node_left_bytes());
         let memory = self.memory.shares(mem_bytes, &self.domains_of(&units), true).unwrap_or_default();
         Some(self.give(units, memory, need))
     }
 
-    /// Releases all cores without a rank and returns them: indices into [`Topology::cores`], rising. Where
-    /// ranks are bound to more than their own cores nothing is released while any runs.
+    /// Releases all cores without a rank, and returns their ascending indices into [`Topology::cores`]. If ranks are
+    /// bound to more than their own cores, nothing is released while any runs.
     pub fn release(&mut self) -> Vec<u32> {
         let is_shared = !matches!(self.bind, Bind::Core | Bind::Thread | Bind::Fixed(_));
         if is_shared && self.ranks_of_cores.iter().any(|ranks| *ranks > 0) {

@@ -1,4 +1,4 @@
-//! The counted resources of a part: every rank of a job takes equally many, near its cores.
+//! The counted resources of a node share. Every rank of a job takes the same number, near its cores.
 
 use super::CorePool;
 use dc_model::{Counts, Device};
@@ -8,12 +8,12 @@ pub(super) struct Devices {
     /// The request of each rank.
     each: Counts,
     free: Vec<Device>,
-    /// How many ranks they are enough for.
+    /// How many ranks the devices suffice for.
     slots: u32,
 }
 
 impl CorePool {
-    /// Sets the devices, and the request of each rank. Call before anything is taken.
+    /// Sets the devices and each rank's request. Call before any allocation.
     #[must_use]
     pub fn with_devices(mut self, devices: &[Device], each: &Counts) -> Self {
         let devices =
@@ -22,7 +22,7 @@ impl CorePool {
         self
     }
 
-    /// Whether enough are free for one more rank.
+    /// Whether enough devices are free for one more rank.
     #[must_use]
     pub fn has_devices(&self) -> bool {
         self.devices.as_ref().is_none_or(|devices| devices.each.times_in(&devices.free) > 0)
@@ -45,7 +45,7 @@ impl CorePool {
         domains
     }
 
-    /// Devices for a rank on these units.
+    /// Allocates devices for a rank on these units.
     pub(super) fn take_devices(&mut self, units: &[u32]) -> Vec<Device> {
         let Some(devices) = &mut self.devices else { return Vec::new() };
         let numa = |unit: &u32| Some(self.domains[self.units[*unit as usize].domain].os_index);

@@ -1,8 +1,8 @@
-//! The memory of a node, consumed by what runs: of each NUMA domain, and of the node as a whole.
+//! Tracks free memory per NUMA domain and for the whole node.
 
 use dc_model::Topology;
 
-/// An amount, and what is left of it, in bytes.
+/// A memory capacity and its free part, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Amount {
     capacity: u64,
@@ -15,7 +15,7 @@ impl Amount {
     }
 }
 
-/// The memory of a node.
+/// The capacity and free memory of a node and its NUMA domains.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Memory {
     domains: Vec<Amount>,
@@ -23,7 +23,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// All free. No domain has more than the node may use.
+    /// Starts with all memory free. No domain gets more than the node's limit.
     pub fn new(topology: &Topology, domains: usize, max_bytes: Option<u64>) -> Self {
         let bytes = |domain: usize| topology.numa.get(domain).map_or(0, |numa| numa.memory_bytes);
         let sum = (0..domains).fold(0u64, |sum, domain| sum.saturating_add(bytes(domain)));
@@ -48,16 +48,15 @@ impl Memory {
         self.domains[domain as usize].left.min(self.node.left)
     }
 
-    /// How many times this amount fits, each time within one domain. For 0 bytes: without limit.
+    /// How many allocations of this size fit, each within one domain. Unlimited for 0 bytes.
     pub fn count(&self, bytes: u64) -> u64 {
         let times = |amount: &Amount| amount.capacity.checked_div(bytes).unwrap_or(u64::MAX);
         let sum = self.domains.iter().fold(0u64, |sum, domain| sum.saturating_add(times(domain)));
         sum.min(times(&self.node))
     }
 
-    /// What each domain gives to a launch with these numbers of cores in it: in proportion to the cores, odd
-    /// bytes from the first. With `spills` a domain that has less gives what it has, and others the rest.
-    /// `None` when there is too little.
+    /// Splits a launch's memory over NUMA domains in proportion to its cores in each; the first supplies the remainder.
+    /// With `may_spill`, other domains make up for one that has too little. Returns `None` if there is not enough.
     pub fn shares(&self, bytes: u64, counts: &[(u32, u32)], spills: bool) -> Option<Vec<(u32, u64)>> {
         if bytes == 0 {
             return Some(Vec::new());

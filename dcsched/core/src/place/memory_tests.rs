@@ -1,4 +1,4 @@
-//! Memory of domains and of the node; the words of binding; the orders of domains.
+//! Tests of memory allocation per domain and node, binding modes, and domain preferences.
 
 use super::*;
 use dc_model::{Core, NumaDomain};
@@ -140,7 +140,7 @@ fn words_of_binding() {
         let seen = (placement.cpus.to_string(), placement.numa, placement.threads);
         assert_eq!(seen, (wanted.to_owned(), numa, threads), "{bind:?}");
     }
-    // One domain a package: its memory.
+    // With one domain per package, socket binding uses that domain's memory.
     let mut one = topology.clone();
     one.cores.iter_mut().for_each(|core| core.numa = core.package);
     let mut pool = CorePool::new(&one, Bind::Socket, 1, None);
@@ -160,7 +160,7 @@ fn fixed_ones_are_given_as_they_are() {
     assert_eq!(pool.take(need(1, 0), &wish), Err(Lack::Cores));
     pool.give_back(&placement);
     assert_eq!(pool.take(need(1, 5 * G), &wish), Err(Lack::Memory));
-    // Above its own domains: from the others too.
+    // A request above its own domains' memory takes from the others too.
     assert_eq!(pool.take(need(1, 4 * G), &wish).unwrap().memory, [(0, G), (1, G), (2, G), (3, G)]);
 }
 
@@ -180,7 +180,7 @@ fn preferred_domains_come_in_their_order() {
 }
 
 proptest! {
-    /// Whatever is taken and given back, in whatever order: no domain gives more than it has, and all comes back.
+    /// In any order of allocating and freeing, no domain is overcommitted and all memory is returned.
     #[test]
     fn no_domain_is_over_committed(
         memory in prop::collection::vec(0u64..40, 3),

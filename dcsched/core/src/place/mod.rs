@@ -1,10 +1,10 @@
-//! Which cores and how much memory a launch gets, from one part of a job on a node, and what is in use.
+//! Allocates cores and memory to launches within one node share of a job, and tracks what is in use.
 //!
-//! Least loaded cores first, and of those the ones that are least crowded by other jobs of the host; then one L3 where
-//! the request fits, else one NUMA domain, else as few domains as possible; among those that fit, the domain whose
-//! running cells a core stay lowest, then the L3 with the fewest running cells a core (heavy subtasks keep apart), then
-//! the lowest logical index. Where memory is asked for, a domain must have enough of it left. The choice is in
-//! `choose.rs`, memory in `memory.rs`, what comes and goes otherwise in `coming.rs`.
+//! The least loaded cores are preferred, and among them those least used by other jobs on the host. A request goes into
+//! one L3 cache if it fits, else one NUMA domain, else as few domains as possible. Ties go to the domain, then the L3,
+//! with the fewest running cells per core (which keeps heavy subtasks apart), then to the lowest logical index. A
+//! domain must have enough free memory. `choose.rs` picks cores, `memory.rs` tracks memory, and `adopt_release.rs`
+//! handles adoption and release.
 
 mod choose;
 mod coming;
@@ -30,15 +30,15 @@ use memory::Memory;
 use std::collections::BTreeMap;
 use units::Unit;
 
-/// The resource that is lacking.
+/// The resource whose shortage prevents a placement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lack {
     Cores,
-    /// Memory; there would be enough cores.
+    /// There are enough cores, but not enough memory.
     Memory,
 }
 
-/// Units, and what each domain gives of its memory.
+/// The chosen units, and the memory taken from each NUMA domain.
 type Chosen = (Vec<u32>, Vec<(u32, u64)>);
 
 /// Where a launch prefers to be placed.
@@ -46,18 +46,18 @@ type Chosen = (Vec<u32>, Vec<(u32, u64)>);
 pub struct Wish<'a> {
     /// Exactly these cores (or threads).
     pub units: Option<&'a [u32]>,
-    /// The first of these domains that has room, and its lowest cores. Empty: chosen by cost.
+    /// Use the lowest cores of the first of these NUMA domains with capacity. If empty, choose by cost.
     pub domains: &'a [u32],
     pub except: Option<u32>,
 }
 
-/// The cores and the memory of one part, and how they are used.
+/// The cores and memory of one node share, and their current use.
 #[derive(Clone, Debug)]
 pub struct CorePool {
     bind: Bind,
     /// Ranks that may share a core.
     ranks_per_core: u32,
-    /// What ranks are given: cores, or hardware threads.
+    /// The allocation units: cores, or hardware threads.
     units: Vec<Unit>,
     /// Ranks on each core, by [`Topology::cores`].
     ranks_of_cores: Vec<u32>,
@@ -68,18 +68,18 @@ pub struct CorePool {
     packages: BTreeMap<u32, CpuSet>,
     memory: Memory,
     devices: Option<Box<devices::Devices>>,
-    /// Free places for ranks.
+    /// Free capacity for ranks; a unit counts once for each rank that it can still take.
     free: u64,
-    /// Units that take one more rank.
+    /// The number of units that can take another rank.
     open: u32,
-    /// Units that were not released.
+    /// The number of units that were not released.
     present: u32,
-    /// Cells of all that run.
+    /// Total cells of the running attempts.
     cells: u128,
     ticket: u64,
 }
 
-/// A part of the node and its load.
+/// The size and load of an L3 group or NUMA domain.
 #[derive(Clone, Default, Debug)]
 struct Share {
     units: u32,
@@ -114,7 +114,7 @@ impl CorePool {
             while domains.len() <= domain {
                 domains.push(Domain { os_index: domains.len() as u32, ..Domain::default() });
             }
-            // There are few, and a core is nearly always in the last one.
+            // There are few groups, and a core is nearly always in the last one.
             let key = (core.numa, core.l3);
             let group = keys.iter().rposition(|known| *known == key).unwrap_or_else(|| {
                 keys.push(key);
@@ -167,8 +167,8 @@ impl CorePool {
         }
     }
 
-    /// Sets how much other jobs use each core, by [`Topology::cores`]; 0 for cores that are not named. Call
-    /// before anything is taken.
+    /// Sets how much other jobs use each core, indexed like [`Topology::cores`]; missing entries count as 0. Call
+    /// before any allocation.
     #[must_use]
     pub fn crowded(mut self, crowd: &[u32]) -> Self {
         for unit in &mut self.units {
@@ -177,19 +177,19 @@ impl CorePool {
         self
     }
 
-    /// Cores of the part, or hardware threads where ranks are bound to those; no launch can have more.
+    /// The pool's cores, or hardware threads if ranks are bound to those. No launch can have more.
     #[must_use]
     pub fn cores(&self) -> u32 {
         self.present
     }
 
-    /// How many of them take one more rank.
+    /// The number of cores that can take another rank.
     #[must_use]
     pub fn open(&self) -> u32 {
         self.open
     }
 
-    /// The cells of all that run.
+    /// Total cells of the running attempts.
     #[must_use]
     pub fn running_cells(&self) -> u128 {
         self.cells
@@ -213,13 +213,13 @@ impl CorePool {
         u32::try_from(by_cores.min(by_memory)).unwrap_or(u32::MAX).min(self.device_slots())
     }
 
-    /// Places for ranks that are free: a core counts once for each rank it may still take.
+    /// Free capacity for ranks: a core counts once for each rank that it can still take.
     #[must_use]
     pub fn free(&self) -> u64 {
         self.free
     }
 
-    /// Whether a rank of one core would find a place.
+    /// Whether a single-core rank could be placed.
     #[must_use]
     pub fn any_free(&self) -> bool {
         self.free > 0
@@ -231,7 +231,7 @@ impl CorePool {
         self.memory.node_bytes()
     }
 
-    /// Memory left in the domain that has the most left, in bytes.
+    /// The largest free memory of any NUMA domain, in bytes.
     #[must_use]
     pub fn domain_left_bytes(&self) -> u64 {
         (0..self.domains.len() as u32).map(|domain| self.memory.left_bytes(domain)).max().unwrap_or(0)
@@ -243,14 +243,13 @@ impl CorePool {
         self.memory.node_left_bytes()
     }
 
-    /// Whether such a need can only be met by several domains: no single one has enough memory and cores.
+    /// Whether this need spans several NUMA domains, because no single one has enough memory and cores.
     #[must_use]
     pub fn spills(&self, need: Need) -> bool {
         self.home(need).is_none()
     }
 
-    /// The domain that could meet the need alone if nothing ran in it; among several the one with the most
-    /// memory left.
+    /// The NUMA domain that could meet the need alone if idle. Among several, the one with the most free memory.
     #[must_use]
     pub fn home(&self, need: Need) -> Option<u32> {
         let can = |domain: &u32| {
@@ -285,7 +284,7 @@ impl CorePool {
         placement.cores.iter().map(|index| self.units[*index as usize].core)
     }
 
-    /// Cores and memory for a subtask. 0 cores count as 1.
+    /// Allocates cores and memory for a subtask. 0 cores count as 1.
     pub fn take(&mut self, need: Need, wish: &Wish<'_>) -> Result<Placement, Lack> {
         if !self.has_devices() {
             return Err(Lack::Cores);
@@ -299,7 +298,7 @@ impl CorePool {
         Ok(self.give(units, memory, need))
     }
 
-    /// Whether these units exist, and each takes one more rank.
+    /// Whether each of these units can take another rank.
     #[must_use]
     pub fn are_open(&self, units: &[u32]) -> bool {
         units.iter().all(|index| self.is_open(&self.units[*index as usize]))
@@ -326,10 +325,10 @@ impl CorePool {
         Placement { devices: self.take_devices(&units), ..self.placement(units, need, memory) }
     }
 
-    /// The launch has ended: its cores and its memory are free again.
+    /// Frees the cores and memory of an ended launch.
     ///
     /// # Panics
-    /// When the placement is not from [`CorePool::take`], or was given back already.
+    /// If the placement is not from [`CorePool::allocate`], or was already freed.
     pub fn give_back(&mut self, placement: &Placement) {
         let share = share(placement.cells, placement.cores.len() as u32);
         for index in &placement.cores {
@@ -347,7 +346,7 @@ impl CorePool {
         self.give_back_devices(&placement.devices);
     }
 
-    /// The units that are asked for by number.
+    /// Checks the explicitly requested units, and finds memory for them.
     fn take_these(&self, units: &[u32], need: Need) -> Result<Chosen, Lack> {
         if !self.are_open(units) {
             return Err(Lack::Cores);
@@ -365,9 +364,8 @@ impl CorePool {
         counts.into_iter().collect()
     }
 
-    /// What a launch on these units takes of each domain's memory, if enough is left. What exceeds the
-    /// capacity of its one domain comes from others (`spills`), and so does what exceeds the shares of
-    /// several.
+    /// The memory that a launch on these units takes from each NUMA domain, if enough is free. With `may_spill`, other
+    /// domains supply what exceeds the capacity of a single domain or the shares of several.
     fn memory_for(&self, units: &[u32], need: Need, spills: bool) -> Option<Vec<(u32, u64)>> {
         let counts = self.domains_of(units);
         let fits_alone = match counts.as_slice() {

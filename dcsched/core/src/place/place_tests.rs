@@ -30,7 +30,7 @@ fn heavy_subtasks_keep_apart() {
 
 #[test]
 fn crowded_cores_come_last() {
-    // Two domains of two cores; others use the first of each, two of them the very first.
+    // Two domains of two cores. Two other jobs use core 0, and one uses core 2.
     let pool = || pool_of(&Topology::uniform(4, 2, 2), Bind::Core, 2).crowded(&[2, 0, 1]);
     let mut one_each = pool();
     let taken: Vec<_> = (0..5).map(|_| cores_of(&mut one_each, 1, 1)[0]).collect();

@@ -1,42 +1,42 @@
-//! What a launch is given of a part: its cores, its memory, and the CPUs it is bound to.
+//! The resources allocated to a launch: cores, memory, and the CPUs that it is bound to.
 
 use super::CorePool;
 use super::units::Unit;
 use crate::job::Need;
 use dc_model::{Bind, CpuSet, Device};
 
-/// What a launch was given.
+/// The cores, memory and devices allocated to one rank.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The part of the job it is in; 0 on one machine.
+    /// The job's node share that holds the rank; 0 on one machine.
     pub part: u32,
-    /// The cluster's number of that part's node; 0 on one machine.
+    /// The cluster's number of the node; 0 on one machine.
     pub node: u32,
-    /// Its cores: indices into [`Topology::cores`], rising. Where ranks are bound to hardware threads ([`Bind::Thread`],
-    /// [`Bind::Fixed`]), those, counted through the cores in their order.
+    /// Ascending indices into [`Topology::cores`]. With [`Bind::Thread`] or [`Bind::Fixed`], indices of hardware
+    /// threads, counted core by core.
     pub cores: Vec<u32>,
-    /// The CPUs it is bound to, by the OS's numbers; empty when it is not bound.
+    /// The CPUs that the rank is bound to, by the OS's numbers; empty if unbound.
     pub cpus: CpuSet,
-    /// The CPUs of its part, if it is not bound.
+    /// The CPUs of the node share, if the rank is unbound.
     pub within: CpuSet,
     pub devices: Vec<Device>,
-    /// Its time limit in seconds, where that is longer than the user's.
+    /// The time limit in seconds, if longer than the user's.
     pub time_s: u32,
-    /// Threads that have a core each; or, bound to hardware threads, a hardware thread each.
+    /// How many threads the rank can run with a core each (a hardware thread each, if bound to those).
     pub threads: u32,
-    /// The OS's number of the NUMA node its memory should come from: where the node has several, and it is bound
+    /// The OS's number of the NUMA node to allocate memory from. Set if the node has several and the rank is bound
     /// within one.
     pub numa: Option<u32>,
-    /// The cells it was taken for.
+    /// The cost of the work placed here, in cells.
     pub cells: u64,
-    /// The memory it was given: indices into [`Topology::numa`], rising, and bytes. Empty when it asked for none.
+    /// The allocated memory as (ascending index into [`Topology::numa`], bytes). Empty if none was requested.
     pub memory: Vec<(u32, u64)>,
-    /// Counts what was given; no other placement of this pool has it.
+    /// A serial number, unique among the placements of one pool.
     pub ticket: u64,
 }
 
 impl Placement {
-    /// All its memory, in bytes.
+    /// The total allocated memory, in bytes.
     #[must_use]
     pub fn mem_bytes(&self) -> u64 {
         self.memory.iter().map(|(_, bytes)| bytes).sum()

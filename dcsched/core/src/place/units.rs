@@ -1,4 +1,4 @@
-//! What ranks are given: whole cores, or single hardware threads where the binding says so.
+//! Allocation units: whole cores, or single hardware threads if the binding mode says so.
 
 use dc_model::{Bind, Core, CpuSet, Topology};
 
@@ -12,13 +12,13 @@ pub(super) struct Unit {
     pub domain: usize,
     pub package: u32,
     pub ranks: u32,
-    /// How much other jobs use it: among units with equally many ranks the lowest is taken first.
+    /// How much other jobs use the unit. Among units with equally many ranks, the lowest is taken first.
     pub crowd: u32,
-    /// It was released: the job may not use it any more.
+    /// The unit was released, and the job may not use it any more.
     pub is_gone: bool,
 }
 
-/// Ranks on a unit, then how crowded it is: the lowest are taken first.
+/// A unit's rank count, then its use by other jobs. The lowest is allocated first.
 pub(super) type Level = (u32, u32);
 
 impl Unit {
@@ -40,7 +40,7 @@ pub(super) fn of_core(core: &Core, bind: &Bind) -> Vec<CpuSet> {
     }
 }
 
-/// How many units a node has: what `-c` counts.
+/// The number of allocation units on a node, which is what `-c` counts.
 #[must_use]
 pub fn count(topology: &Topology, bind: &Bind) -> u32 {
     if is_by_thread(bind) {

@@ -1,11 +1,11 @@
-//! What waiting jobs lack, and how many of a provider's nodes that is.
+//! Converts the demand of waiting jobs into a number of a provider's nodes.
 
 use super::Rules;
 
-/// A node's start and its report of the remaining time take a part of its time limit, in ns.
+/// The part of a node's time limit used up by its start and its report of the remaining time, in ns.
 const START_NS: u64 = 60_000_000_000;
 
-/// The cores that a job could use beyond those it has, as equal pieces that each need one node.
+/// The additional cores that a job could use, as equal pieces that must each be on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Demand {
     pub pieces: u64,
@@ -17,28 +17,28 @@ pub struct Demand {
     pub per_node: u32,
     /// Pieces that must start together.
     pub pieces_min: u64,
-    /// Nodes that it needs at once.
+    /// Nodes that the job needs at once.
     pub nodes_min: u32,
-    /// The most nodes that it may still take.
+    /// The most nodes that the job may still take.
     pub nodes_max: Option<u32>,
     pub is_exclusive: bool,
-    /// The rest of its time limit; 0 without one.
+    /// The job's remaining time limit; 0 without one.
     pub time_ns: u64,
 }
 
-/// A demand in nodes of a provider.
+/// A job's demand, expressed in a provider's nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fit {
-    /// Nodes that it could fill, in thousandths.
+    /// Nodes that the job could fill, in thousandths.
     pub millinodes: u64,
-    /// Nodes that it needs at once.
+    /// Nodes that the job needs at once.
     pub together: u32,
     pub time_ns: u64,
 }
 
 impl Rules {
     /// # Errors
-    /// Why these nodes cannot run the job.
+    /// The reason why the provider's nodes cannot run the job.
     pub fn fit(&self, demand: &Demand) -> Result<Fit, &'static str> {
         let by_cores = u64::from(self.cores / demand.cores.max(1));
         let by_memory = self.memory_bytes.checked_div(demand.mem_bytes).unwrap_or(u64::MAX);

@@ -1,5 +1,5 @@
-//! Nodes on demand: when to ask another batch system for nodes, and when to give them back. A *loan* is one job of
-//! that system. States and rules are in docs/provider-states.md. Nothing here is durable: after a restart the
+//! Nodes on demand: decides when to request nodes from another batch system, and when to return them. A *loan* is one
+//! job in that system. States and rules are in docs/provider-states.md. Nothing here is durable: after a restart the
 //! loans are those that the other system lists.
 
 mod demand;
@@ -12,7 +12,7 @@ use dc_model::Tick;
 use std::collections::BTreeMap;
 
 const S: u64 = 1_000_000_000;
-/// The pause after a failure; it doubles with each further one, so many times.
+/// The back-off after a failure. It doubles with each further failure, up to [`BACKOFF_DOUBLINGS_MAX`] times.
 const PAUSE_NS: u64 = 60 * S;
 const DOUBLINGS_MAX: u32 = 6;
 /// The time in which the first node of a running loan must register.
@@ -37,30 +37,30 @@ pub enum Phase {
     #[default]
     Pending,
     Running,
-    /// It holds its nodes and does not compute: suspended, ending, or in an unknown state.
+    /// The loan holds its nodes but does not compute: suspended, ending, or in an unknown state.
     Stalled,
     Ended,
     Preempted,
     Failed,
 }
 
-/// A line of the other system's list.
+/// A loan as listed by the other batch system.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Listed {
     pub phase: Phase,
     pub nodes: u32,
     pub left_ns: Option<u64>,
-    /// The state in that system's words.
+    /// The state as that system names it.
     pub words: String,
 }
 
-/// What the nodes of a loan do.
+/// The activity of a loan's nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Usage {
     pub connected: u32,
     /// Nodes with cores in use, or with results that wait for a merge.
     pub busy: u32,
-    /// Subtasks done there so far.
+    /// Subtasks completed on the loan's nodes so far.
     pub done: u64,
 }
 
@@ -68,14 +68,14 @@ pub struct Usage {
 pub struct Loan {
     pub listed: Listed,
     pub usage: Usage,
-    /// Its time limit, once it runs.
+    /// When the loan's time limit expires, once it runs.
     pub ends: Option<Tick>,
     pub is_given_back: bool,
-    /// The cancel was ordered after the last list.
+    /// A cancel was ordered since the last listing.
     is_cancelled: bool,
     has_connected: bool,
     was_used: bool,
-    /// When it was last pending or busy, or its first node came.
+    /// When the loan was last pending or busy, or its first node connected.
     active: Tick,
 }
 
@@ -89,12 +89,12 @@ pub enum Order {
 pub struct Provider {
     pub rules: Rules,
     loans: BTreeMap<u64, Loan>,
-    /// Since when jobs have waited that its nodes could run.
+    /// Since when jobs that fit this provider's nodes have been waiting.
     wanted_since: Option<Tick>,
     failures: u32,
-    /// Until when nothing is asked for, and why.
+    /// Until when no nodes are requested, and why.
     pause: Option<(Tick, String)>,
-    /// Why the last decision asked for no nodes.
+    /// Why the last decision requested no nodes.
     reason: String,
 }
 
@@ -110,19 +110,19 @@ impl Provider {
         &self.loans
     }
 
-    /// Why it asks for no more nodes.
+    /// Why the provider requests no more nodes.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.reason
     }
 
-    /// The nodes that it may still ask for.
+    /// How many more nodes the provider may request.
     #[must_use]
     pub fn room(&self) -> u32 {
         self.loans.values().fold(self.rules.nodes_max, |room, loan| room.saturating_sub(loan.listed.nodes))
     }
 
-    /// Whether it can supply more nodes; if not, the next provider is asked too.
+    /// Whether the provider can supply more nodes. If not, the next provider is asked too.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.pause.is_none() && self.room() > 0
@@ -138,7 +138,7 @@ impl Provider {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Takes a complete list of its jobs: a loan that is not in it has ended.
+    /// Updates the loans from a complete listing of the other system's jobs. A loan that is missing has ended.
     pub fn on_listed(&mut self, now: Tick, mut list: BTreeMap<u64, Listed>) {
         for id in self.loans.keys() {
             list.entry(*id).or_insert_with(|| Listed {
@@ -183,7 +183,7 @@ impl Provider {
         }
     }
 
-    /// The next thing to do, given the waiting jobs that fit its nodes.
+    /// Returns the next command, given the waiting jobs that fit the provider's nodes.
     pub fn decide(&mut self, now: Tick, wanted: &[Fit]) -> Option<Order> {
         self.wanted_since = (!wanted.is_empty()).then(|| self.wanted_since.unwrap_or(now));
         self.pause.take_if(|(until, _)| *until <= now);
@@ -206,7 +206,7 @@ impl Provider {
         };
         let id = *self.loans.iter().find(|(_, loan)| is_due(loan))?.0;
         let loan = self.loans.get_mut(&id)?;
-        // Without a pause the same jobs would have the same useless nodes asked for again and again.
+        // Without a back-off, the same jobs would cause the same useless nodes to be requested again and again.
         let was_useless = !loan.is_given_back
             && !loan.was_used
             && self.wanted_since.is_some_and(|since| since <= loan.active);
@@ -246,7 +246,7 @@ impl Provider {
         if pending >= self.rules.pending_max as usize {
             return Err(format!("pending_max = {} is reached", self.rules.pending_max));
         }
-        // Nodes that are needed at once come in one job: the first of several would be idle until the last comes.
+        // Request nodes that are needed together in one job; otherwise the first would idle until the last arrives.
         let together = wanted.iter().map(|fit| fit.together).find(|together| *together <= self.room());
         let Some(together) = together else {
             return Err(format!("nodes_max = {} allows no more", self.rules.nodes_max));

@@ -26,7 +26,7 @@ fn list(phase: Phase, left_s: u64) -> BTreeMap<u64, Listed> {
     [(1, Listed { phase, nodes: 2, left_ns: Some(left_s * S), words: String::new() })].into()
 }
 
-/// With loan 1, of two nodes.
+/// A provider that has loan 1, of two nodes.
 fn lent(usage: Usage) -> Provider {
     let mut provider = Provider::new(RULES);
     provider.on_submitted(0, 1, 2);

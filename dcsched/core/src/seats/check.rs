@@ -1,44 +1,44 @@
-//! Whether every subtask can run on this node at all, when nothing else does: asked before anything starts.
+//! Checks, before anything starts, that every subtask could run on this node if it were idle.
 
 use super::Seats;
 use crate::job::{JobSpec, Need};
 use crate::place::Bind;
 use dc_model::{CpuSet, Rank, SubtaskId};
 
-/// What can never run here. Amounts of memory are in bytes.
+/// Why a job can never run on this node. Amounts of memory are in bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Misfit {
     /// A subtask needs more cores than there are.
     Cores {
-        /// The one that needs most.
+        /// The subtask that needs the most cores.
         subtask: SubtaskId,
         wanted: u32,
-        /// Cores there are (or hardware threads, where ranks are bound to those).
+        /// Available cores (or hardware threads, if ranks are bound to those).
         allowed: u32,
     },
     /// A subtask needs more memory than the node has.
     Memory {
-        /// The one that needs most.
+        /// The subtask that needs the most memory.
         subtask: SubtaskId,
         wanted: u64,
         node: u64,
     },
-    /// A CPU that a rank was given by number is not there, or not allowed.
+    /// A CPU in the CPU map does not exist or is not allowed.
     Cpu {
-        /// The first entry with such a CPU, counted from 0.
+        /// The first map entry with such a CPU, counted from 0.
         entry: u32,
         cpu: u32,
         allowed: CpuSet,
     },
-    /// Two entries share CPUs, and ranks must not.
+    /// Two entries of the CPU map share CPUs, and ranks may not share cores.
     Overlap {
-        /// The rank of the first.
+        /// The rank of the first entry.
         first: Rank,
-        /// The rank of the second.
+        /// The rank of the second entry.
         second: Rank,
         cpus: CpuSet,
     },
-    /// An entry has fewer CPUs than a subtask needs cores.
+    /// An entry of the CPU map has fewer CPUs than a subtask needs cores.
     Entry { rank: Rank, cpus: CpuSet, subtask: SubtaskId, wanted: u32 },
 }
 

@@ -1,23 +1,23 @@
-//! The lanes: with as many lanes as subtasks each subtask has its own, else it gets the lowest free one. If
-//! the user maps ranks to CPUs, each lane is tied to an entry of that map.
+//! Assigns rank numbers. With as many ranks as subtasks each subtask has its own; otherwise it gets the lowest free
+//! one. If the user maps ranks to CPUs, each rank is tied to an entry of that map.
 
 use crate::job::JobSpec;
 use crate::place::Bind;
 use dc_model::SubtaskId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The lanes of a job.
+/// The rank numbers of a job, and which of them are free.
 #[derive(Clone, Debug)]
 pub(super) struct Lanes {
     count: u32,
-    /// Lane i runs subtask i.
+    /// Rank i runs subtask i.
     own: bool,
-    /// Free lanes, by their entry; empty where each subtask has its own.
+    /// Free ranks, by CPU map entry; empty if each subtask has its own rank.
     free: Vec<BTreeSet<u32>>,
     free_count: u32,
-    /// Entries in use: lane r has entry r modulo this. 0: lanes are not tied.
+    /// CPU map entries in use: rank r has entry r modulo this. 0 without a map.
     entries: u32,
-    /// Lanes that several attempts have, and how many more than one: by attempts from before a restart that
+    /// Ranks held by several attempts, with the number of extra holders. Caused by attempts from before a restart that
     /// were reported late.
     shared: BTreeMap<u32, u32>,
 }
@@ -54,7 +54,7 @@ impl Lanes {
         self.own
     }
 
-    /// How many entries are in use; `None`: lanes are not tied.
+    /// How many CPU map entries are in use; `None` without a map.
     pub fn entries_used(&self) -> Option<u32> {
         (self.entries > 0).then_some(self.entries)
     }
@@ -63,12 +63,12 @@ impl Lanes {
         self.own || self.free_count > 0
     }
 
-    /// How many lanes are free; where each subtask has its own, all of them.
+    /// The number of free ranks; all of them if each subtask has its own.
     pub fn free_count(&self) -> u32 {
         if self.own { self.count } else { self.free_count }
     }
 
-    /// The lanes that a subtask could take, the best first: the lowest free one of each entry.
+    /// The ranks that a subtask could take, best first: the lowest free one of each CPU map entry.
     pub fn candidates(&self, subtask: SubtaskId) -> Vec<u32> {
         if self.own {
             return vec![subtask.0];
@@ -78,7 +78,7 @@ impl Lanes {
         lowest
     }
 
-    /// Takes a lane that is free.
+    /// Takes a free rank.
     pub fn take(&mut self, rank: u32) {
         if !self.own {
             let class = self.class(rank);
@@ -86,7 +86,7 @@ impl Lanes {
         }
     }
 
-    /// Takes a lane, even if another attempt has it.
+    /// Takes a rank, even if another attempt has it.
     pub fn share(&mut self, rank: u32) {
         let class = self.class(rank);
         if self.own || self.free[class].contains(&rank) {
@@ -117,12 +117,12 @@ impl Lanes {
         rank as usize % self.free.len()
     }
 
-    /// Which entry a lane is tied to.
+    /// The CPU map entry that a rank is tied to.
     pub fn entry(&self, rank: u32) -> Option<usize> {
         (self.entries > 0).then(|| self.class(rank))
     }
 
-    /// The lane of a subtask that takes over the cores of lane `ahead`; `None` if it is tied to other CPUs.
+    /// The rank for a subtask that takes over the cores of rank `predecessor`; `None` if it is tied to other CPUs.
     pub fn behind(&self, subtask: u32, ahead: u32) -> Option<u32> {
         let rank = if self.own { subtask } else { ahead };
         (self.class(rank) == self.class(ahead)).then_some(rank)

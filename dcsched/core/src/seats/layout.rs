@@ -1,18 +1,18 @@
-//! Which domains the ranks of a part prefer, if they are distributed in a fixed order and not by cost.
+//! The NUMA domains that ranks prefer under block or cyclic distribution.
 
 use crate::job::JobSpec;
 use crate::place::{Distribution, count_units};
 use dc_model::{Bind, Topology};
 use std::collections::BTreeMap;
 
-/// What determines the layout of a job's ranks.
+/// The job settings that determine the layout of its ranks.
 #[derive(Clone, Debug)]
 pub(super) struct Manner {
     pub distribution: Distribution,
     pub bind: Bind,
     pub ranks_per_core: u32,
     pub resources: dc_model::Counts,
-    /// Lanes of the job; `None` if parts come and go, as it is unknown how many lanes a part will have.
+    /// The job's number of ranks; `None` on a cluster, where the number per node share is unknown.
     lanes: Option<u32>,
     /// The fewest cores that a subtask needs: ranks are laid out for these.
     cores_min: u32,
@@ -23,7 +23,7 @@ impl Manner {
         let needs = spec.needs.iter().filter(|need| need.cells > 0);
         Self {
             distribution: spec.options.distribution,
-            // The CPU map is kept in `Parts`, once for all parts.
+            // The CPU map is stored once for all node shares, in `NodeShareSet`.
             bind: if matches!(spec.bind(), Bind::Fixed(_)) {
                 Bind::Fixed(Vec::new())
             } else {
@@ -37,15 +37,14 @@ impl Manner {
     }
 }
 
-/// Which domain each rank of a part prefers.
+/// The preferred NUMA domain of each rank in a node share.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     /// Domains in the order in which ranks go through them.
     order: Vec<u32>,
-    /// Positions in that order, by rank; for further ranks they repeat.
+    /// Each rank's first choice, as an index into `order`. Repeats for further ranks.
     first: Vec<u32>,
-    /// Ranks for each of those, as a fraction: above 1 where cores are shared and domains are filled one by
-    /// one.
+    /// Ranks per entry of `first_choice`, as a fraction. Above 1 if cores are shared and domains are filled one by one.
     ranks_a_slot: (u64, u64),
 }
 
@@ -98,7 +97,7 @@ fn used(topology: &Topology) -> BTreeMap<u32, u32> {
     packages
 }
 
-/// The domains, those of each package in turn: the first of every package, then the second of every package.
+/// The NUMA domains, interleaved by package: the first of every package, then the second of every package.
 fn packages_in_turn(topology: &Topology) -> Vec<u32> {
     let mut nth: BTreeMap<u32, u32> = BTreeMap::new();
     let mut keys: Vec<(u32, u32, u32)> = Vec::new();

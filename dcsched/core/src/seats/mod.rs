@@ -1,15 +1,13 @@
-//! Which subtask starts next, on which lane and cores, with which memory. The run and the plan both use this.
+//! Decides which subtask starts next, and on which rank, cores and memory. Used both to run a job and to plan one.
 //!
-//! Subtasks start in the order of their cost. No subtask overtakes the first one that waits for cores. The
-//! first one that waits for memory is overtaken by what fits beside it: a domain is reserved for it, and
-//! whatever starts in that domain after it, taken together, leaves room for it. So it starts at the latest
-//! when the subtasks have ended that ran when it began to wait. If no single domain has its memory, nothing
-//! overtakes it.
+//! Subtasks start in the order of their cost. Nothing overtakes a first subtask that waits for cores. If it waits for
+//! memory, a NUMA domain is reserved for it, and later subtasks may start as long as together they leave room for it.
+//! So it starts at the latest when the subtasks that ran when it began to wait have ended. If no single domain has
+//! enough memory for it, nothing overtakes it.
 //!
-//! Where parts come and go, a subtask that nothing overtakes would hold up all nodes. So a part is reserved
-//! for it: nothing starts there before it, and whatever fits elsewhere starts. It starts at the latest when
-//! the subtasks have ended that ran there. A subtask that no part could ever hold waits for a larger part,
-//! and blocks nothing.
+//! On a cluster, a subtask that nothing overtakes would hold up all nodes. So one node share is reserved for it:
+//! nothing starts there before it, while other shares stay in use. It starts at the latest when the subtasks that ran
+//! there have ended. A subtask that no share could ever hold waits for a larger one, and blocks nothing.
 
 mod check;
 mod lanes;
@@ -39,18 +37,17 @@ use std::collections::BTreeSet;
 /// How many subtasks of about the same memory are examined behind one that waits for memory.
 const LOOK_AHEAD_MAX: usize = 16;
 
-/// A lane and cores for a subtask.
+/// The rank and cores assigned to a subtask.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seat {
-    /// Its place in the order.
+    /// The subtask's position in the start order.
     pub place: u32,
     pub subtask: SubtaskId,
     pub rank: Rank,
-    /// Its cores and its memory.
     pub placement: Placement,
 }
 
-/// The subtasks to be seated: all of them in their order, and what each needs.
+/// All subtasks in start order, and what each needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Work<'a> {
     pub order: &'a [SubtaskId],
@@ -64,16 +61,16 @@ impl Work<'_> {
     }
 }
 
-/// Which subtasks behind the first waiting one may still start.
+/// Which subtasks may overtake the first waiting one.
 enum Beside {
     Any,
-    /// Those that ask for no memory.
+    /// Subtasks that request no memory.
     WithoutMemory,
-    /// Those that leave room for it.
+    /// Subtasks that leave room for the reservation.
     Reserved,
 }
 
-/// The lanes of a job, and the cores and the memory of its parts.
+/// Allocates a job's ranks, and the cores and memory of its node shares.
 #[derive(Clone, Debug)]
 pub struct Seats {
     lanes: Lanes,
@@ -82,14 +79,14 @@ pub struct Seats {
     reserved: Option<Reserved>,
     ranks_per_core: u32,
     has_memory: bool,
-    /// Whether parts come and go.
+    /// Whether node shares come and go.
     is_elastic: bool,
-    /// The first waiting subtask, if no part could ever hold it.
+    /// The first waiting subtask, if no node share could ever hold it.
     homeless: Option<SubtaskId>,
 }
 
 impl Seats {
-    /// All free; with one part if the job runs on one machine, else with none.
+    /// Creates an idle allocator: with one node share if the job runs on one machine, else with none.
     #[must_use]
     pub fn new(spec: &JobSpec) -> Self {
         let lanes = Lanes::new(spec);
@@ -107,13 +104,13 @@ impl Seats {
         }
     }
 
-    /// Adds a part. One without cores, or with a known number, is ignored.
+    /// Adds a node share. A share without cores, or with a known number, is ignored.
     pub fn join(&mut self, part: &PartSpec) {
         self.parts.join(part, &[]);
         self.homeless = None;
     }
 
-    /// Removes a lost part. What ran there gives back its lanes all the same.
+    /// Removes a lost node share. Its attempts must still free their ranks.
     pub fn lose(&mut self, part: u32) {
         self.parts.lose(part);
         self.reserved.take_if(|reserved| reserved.part == part);
@@ -124,12 +121,12 @@ impl Seats {
         self.parts.withdraw(node, is_withdrawn);
     }
 
-    /// The needs that the reservation was made for have changed.
+    /// Drops the reservation, because the needs that it was made for have changed.
     pub fn forget_reservation(&mut self) {
         (self.reserved, self.homeless) = (None, None);
     }
 
-    /// In a cluster, closes all present parts to new work: their memory was measured out for other needs.
+    /// On a cluster, closes all current node shares to new work: their memory was sized for other needs.
     pub fn retire_parts(&mut self) {
         if self.is_elastic {
             self.parts.retire();
@@ -147,27 +144,27 @@ impl Seats {
         self.parts.release_withdrawn(kept)
     }
 
-    /// Releases all free cores, and parts that have no others; returns the parts' numbers, and indices into
-    /// their topologies' cores. `idle`: only of parts where nothing runs; `kept`: not of these parts.
+    /// Releases all free cores, and drops node shares left without cores. Returns each share's number and its released
+    /// core indices. `idle` restricts this to shares where nothing runs; shares in `retained` are skipped.
     pub fn release(&mut self, idle: bool, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
         let released = self.parts.release(idle, kept);
         self.reserved.take_if(|reserved| self.parts.get(reserved.part).is_none());
         released
     }
 
-    /// Which node a part is on.
+    /// The node that a node share is on.
     #[must_use]
     pub fn node_of(&self, part: u32) -> Option<u32> {
         self.parts.get(part).map(|part| part.node)
     }
 
-    /// How fast a part's cores are; 1000 is as fast as the mean.
+    /// The speed of a node share's cores; 1000 is the mean.
     #[must_use]
     pub fn speed_permille(&self, part: u32) -> u32 {
         self.parts.get(part).map_or(1000, |part| part.speed_permille)
     }
 
-    /// The NUMA domain of a placement's first core, and the cores that its part has there.
+    /// The NUMA domain of a placement's first core, and how many cores its node share has there.
     #[must_use]
     pub fn numa_of(&self, placement: &Placement) -> (u32, u64) {
         self.parts.get(placement.part).map_or((0, 1), |part| {
@@ -176,36 +173,35 @@ impl Seats {
         })
     }
 
-    /// Whether there is any part.
     #[must_use]
     pub fn has_parts(&self) -> bool {
         !self.parts.is_empty()
     }
 
-    /// Cores (or hardware threads, where ranks are bound to those) that take one more rank, over all parts.
+    /// Cores (or hardware threads, if ranks are bound to those) that can take another rank, over all node shares.
     #[must_use]
     pub fn open_cores(&self) -> u64 {
         self.parts.open_cores()
     }
 
-    /// Number of free lanes; where each subtask has its own, all of them.
+    /// The number of free ranks; all of them if each subtask has its own.
     #[must_use]
     pub fn free_lanes(&self) -> u32 {
         self.lanes.free_count()
     }
 
-    /// Takes a lane for an attempt that is known to have it, even if another has it too.
+    /// Marks a rank as used by an attempt that is known to have it, even if another attempt has it too.
     pub fn hold_lane(&mut self, rank: Rank) {
         self.lanes.share(rank.0);
     }
 
-    /// Gives back a lane taken by [`Seats::hold_lane`].
+    /// Frees a rank taken by [`SlotAllocator::hold_rank`].
     pub fn let_lane_go(&mut self, rank: Rank) {
         self.lanes.give_back(rank.0);
     }
 
-    /// Takes the cores that an attempt has already, and the memory it needs; the caller handles its lane.
-    /// `cores` as in [`Placement::cores`]. `None` if they do not exist or are not free.
+    /// Allocates the cores that an attempt already has, and the memory it needs; the caller handles its rank. `cores`
+    /// is as in [`RankPlacement::cores`]. Returns `None` if they do not exist or are not free.
     pub fn adopt(&mut self, part: u32, cores: &[u32], need: Need) -> Option<Placement> {
         self.parts.adopt(part, cores, need)
     }
@@ -256,13 +252,13 @@ impl Seats {
         self.parts.get(placement.part).into_iter().flat_map(|part| part.pool.cores_of(placement))
     }
 
-    /// Whether a subtask of one core would find a lane and a core.
+    /// Whether a single-core subtask would find a rank and a core.
     #[must_use]
     pub fn any_free(&self) -> bool {
         self.lanes.any_free() && self.parts.any_open()
     }
 
-    /// Seats the next ready subtask, which the caller then removes from the queue. `None`: all wait.
+    /// Assigns a slot to the next ready subtask, which the caller then dequeues. Returns `None` if all must wait.
     pub fn try_seat(&mut self, ready: &Ready, work: Work<'_>) -> Option<Seat> {
         let head = ready.first()?;
         if !self.any_free() {
@@ -278,12 +274,12 @@ impl Seats {
         self.try_overtake(head, lack, ready, work)
     }
 
-    /// Seats a rank of a gang, whatever else waits.
+    /// Places a rank of a gang, regardless of what else waits.
     pub fn try_rank(&mut self, rank: Rank, need: Need) -> Option<Placement> {
         self.parts.take(rank.0, self.lanes.entry(rank.0), need, None).ok()
     }
 
-    /// A seat for the first subtask: anywhere, or in the part that is reserved for it.
+    /// Finds a slot for the first subtask: anywhere, or in the node share reserved for it.
     fn try_head(&mut self, head: u32, work: Work<'_>) -> Result<Seat, Lack> {
         let (subtask, need) = work.at(head);
         let lack = match self.try_place(head, work, None) {
@@ -302,7 +298,7 @@ impl Seats {
         Ok(Seat { place: head, subtask, rank: Rank(rank), placement })
     }
 
-    /// Seats a subtask from behind the first waiting one.
+    /// Finds a slot for a subtask behind the first waiting one.
     fn try_overtake(&mut self, head: u32, lack: Lack, ready: &Ready, work: Work<'_>) -> Option<Seat> {
         let (mut beside, each) = if self.is_lane_tied() {
             (if lack == Lack::Memory { Beside::WithoutMemory } else { Beside::Any }, 1)
@@ -338,7 +334,7 @@ impl Seats {
         None
     }
 
-    /// A lane and cores for a ready subtask, outside of the part or domain in `barred`.
+    /// Finds a rank and cores for a ready subtask, outside the `excluded` node share or domain.
     fn try_place(&mut self, place: u32, work: Work<'_>, barred: Option<Barred>) -> Result<Seat, Lack> {
         let (subtask, need) = work.at(place);
         let mut lack = Lack::Cores;
@@ -355,7 +351,7 @@ impl Seats {
         Err(lack)
     }
 
-    /// The attempt has ended: its lane, its cores and its memory are free again.
+    /// Frees the rank, cores and memory of an ended attempt.
     pub fn give_back(&mut self, rank: Rank, placement: &Placement) {
         self.lanes.give_back(rank.0);
         self.parts.give_back(placement);
@@ -364,19 +360,19 @@ impl Seats {
         }
     }
 
-    /// The lane of a subtask that takes over the lane and cores of another one: its own, where it has one.
-    /// `None` if that lane has other CPUs.
+    /// The rank for a subtask that takes over another's cores: its own rank, if it has one. `None` if that rank is tied
+    /// to other CPUs.
     #[must_use]
     pub fn lane_behind(&self, subtask: SubtaskId, ahead: Rank) -> Option<Rank> {
         self.lanes.behind(subtask.0, ahead.0).map(Rank)
     }
 
-    /// A subtask has its seat, or takes one over: its reservation ends.
+    /// Ends a subtask's reservation, once it has a slot or takes one over.
     pub fn on_taken_over(&mut self, subtask: SubtaskId) {
         self.reserved.take_if(|reserved| reserved.subtask == subtask);
     }
 
-    /// Whether each subtask has a lane of its own, tied to CPUs.
+    /// Whether each subtask has its own rank, tied to particular CPUs.
     fn is_lane_tied(&self) -> bool {
         self.lanes.is_own() && self.lanes.entries_used().is_some()
     }

@@ -1,29 +1,29 @@
-//! One part of a job: cores on a node that it may use, what runs there, and where its ranks prefer to be.
+//! One node share of a job: the cores that it may use on a node, what runs there, and its ranks' preferred domains.
 
 use super::layout::{Layout, Manner};
 use crate::place::{CorePool, units_of_cpus};
 use dc_model::{CpuSet, Device, Topology};
 
-/// Cores of a node that the job may use from now on.
+/// The cores, memory and devices of one node that a job may use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartSpec {
-    /// Its number. One that was lost or released is not used again.
+    /// The node share's number. Numbers of lost or released shares are not reused.
     pub part: u32,
     /// The cluster's number of the node; 0 on one machine.
     pub node: u32,
-    /// Those cores alone, with the numbers that they have on the node, and the node's NUMA domains.
+    /// Only the share's cores, numbered as on the node, and all of the node's NUMA domains.
     pub topology: Topology,
-    /// The most memory that its ranks together may have, in bytes, where that is less than its domains'.
+    /// The memory limit for the share's ranks together, in bytes, if lower than its domains' memory.
     pub memory_max_bytes: Option<u64>,
     pub devices: Vec<Device>,
-    /// How fast its cores are: 1000 is as fast as the mean.
+    /// The speed of the share's cores; 1000 is the mean.
     pub speed_permille: u32,
-    /// The most ranks of the job that run on the node at once, over all parts there; of several limits the least.
+    /// The most ranks of the job that may run on the node at once, over all its shares there. The lowest limit applies.
     pub ranks_max: Option<u32>,
 }
 
 impl PartSpec {
-    /// One machine: part 0 of node 0.
+    /// The node share of a job on one machine: share 0 of node 0.
     #[must_use]
     pub fn machine(topology: &Topology, memory_max_bytes: Option<u64>) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl PartSpec {
     }
 }
 
-/// A part and what runs there.
+/// A node share and the ranks that run in it.
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     pub node: u32,
@@ -46,7 +46,7 @@ pub(super) struct Part {
     pub speed_permille: u32,
     pub ranks_max: Option<u32>,
     pub ranks: u32,
-    /// Cores (or threads) of each entry of a CPU map; `None` if the part lacks some of its CPUs.
+    /// Cores (or threads) of each CPU map entry; `None` if the share lacks some of the entry's CPUs.
     pub entries: Vec<Option<Vec<u32>>>,
     layout: Option<Layout>,
 }
@@ -70,12 +70,12 @@ impl Part {
         }
     }
 
-    /// The domains that a rank prefers, the best first; empty: by cost.
+    /// The NUMA domains that a rank prefers, best first. Empty if domains are chosen by cost.
     pub fn domains(&self, rank: u32) -> Vec<u32> {
         self.layout.as_ref().map_or_else(Vec::new, |layout| layout.domains(rank))
     }
 
-    /// Running cells for each core, by its speed, in units of 2^-20.
+    /// Running cells per core, weighted by speed, in units of 2^-20.
     pub fn load(&self) -> u128 {
         let strength = u128::from(self.pool.cores().max(1)) * u128::from(self.speed_permille);
         // At most 2^20 ranks of 2^64 cells: below 2^114.

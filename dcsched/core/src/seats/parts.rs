@@ -1,9 +1,9 @@
-//! The parts of a job: which of them a launch goes to, and how they join, change and leave.
+//! A job's node shares: which one a launch goes to, and how they join, change and leave.
 //!
-//! A subtask runs within one part. By cost it goes to the part with the fewest running cells for each core
-//! and its speed; in blocks to the lowest part that has room; cyclic, rank r prefers the r-th node, and then
-//! the following ones. Ranks with a CPU map go to the lowest part where their CPUs are free. No choice
-//! examines all parts: where memory is asked for a few are tried.
+//! A subtask runs within one node share. Distribution by cost picks the share with the fewest running cells per core,
+//! weighted by speed. Block distribution picks the lowest share with capacity. With cyclic distribution, rank r prefers
+//! the r-th node, then the following ones. Ranks with a CPU map go to the lowest share where their CPUs are free. No
+//! choice examines all shares; a memory request tries a few.
 
 use super::layout::Manner;
 use super::part::{Part, PartSpec};
@@ -13,21 +13,21 @@ use crate::place::{Bind, Distribution, Lack, Placement, Wish};
 use dc_model::CpuSet;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Parts that are tried for one subtask that asks for memory.
+/// The most node shares tried for one subtask that requests memory.
 const TRIES_MAX: usize = 16;
 
-/// The same for a subtask that asks for more than any one domain has left.
+/// The most node shares tried for a subtask that needs more memory than any one domain has free.
 const SPILLS_MAX: usize = 4;
 
-/// Where a subtask may not go.
+/// A node share, or one of its NUMA domains, where a subtask may not be placed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Barred {
     pub part: u32,
-    /// This domain of the part; `None`: all of it.
+    /// The excluded NUMA domain; `None` excludes the whole share.
     pub domain: Option<u32>,
 }
 
-/// A node, and what runs there.
+/// A job's rank count and limit on one node.
 #[derive(Clone, Default, Debug)]
 struct Node {
     ranks: u32,
@@ -41,27 +41,27 @@ impl Node {
     }
 }
 
-/// All parts of a job.
+/// All node shares of a job.
 #[derive(Clone, Debug)]
 pub(super) struct Parts {
     manner: Manner,
     /// The user's map of CPUs, by entry.
     map: Vec<CpuSet>,
-    /// Boxed: a leaf of the map has room for eleven, and thousands of jobs have a core or two.
+    /// Boxed: a B-tree leaf reserves space for eleven values, and thousands of jobs have only a core or two.
     all: BTreeMap<u32, Box<Part>>,
     nodes: BTreeMap<u32, Node>,
     on_nodes: BTreeSet<(u32, u32)>,
     /// Nodes that are closed to new work.
     withdrawn: BTreeSet<u32>,
-    /// Parts up to this number are closed to new work.
+    /// Node shares up to this number are closed to new work.
     retired: Option<u32>,
     /// The nodes in their order, for cyclic distribution.
     ring: Vec<u32>,
     room: Room,
-    /// Parts with a core that takes one more rank, on full nodes too.
+    /// Node shares with a core that can take another rank, including those on full nodes.
     open: BTreeSet<u32>,
     open_cores: u64,
-    /// Whether ranks prefer domains by their lane, and not by how many run in their part.
+    /// Whether preferred domains follow from the rank number, rather than from the count of ranks running in the share.
     is_by_lane: bool,
 }
 
@@ -96,7 +96,7 @@ impl Parts {
         !self.room.is_empty()
     }
 
-    /// Cores that take one more rank.
+    /// The number of cores that can take another rank.
     pub fn open_cores(&self) -> u64 {
         self.open_cores
     }
@@ -109,7 +109,7 @@ impl Parts {
         self.all.values().map(|part| &**part)
     }
 
-    /// Adds a part. A known number is ignored.
+    /// Adds a node share. A known number is ignored.
     pub fn join(&mut self, spec: &PartSpec, crowd: &[u32]) {
         if spec.topology.cores.is_empty() || self.all.contains_key(&spec.part) {
             return;
@@ -120,7 +120,7 @@ impl Parts {
         self.on_node(spec.node);
     }
 
-    /// Removes a part, with all that ran there.
+    /// Removes a node share and the ranks that ran there.
     pub fn lose(&mut self, number: u32) {
         let Some(part) = self.all.remove(&number) else { return };
         self.unlist(number, part.pool.open());
@@ -157,7 +157,7 @@ impl Parts {
         self.nodes.get(&node).is_some_and(|node| node.is_withdrawn)
     }
 
-    /// Updates what depends on all parts of a node, after one has changed.
+    /// Updates the state that depends on all shares of a node, after one has changed.
     fn on_node(&mut self, number: u32) {
         let Some(node) = self.nodes.get_mut(&number) else { return };
         let parts = self.on_nodes.range((number, 0)..=(number, u32::MAX)).map(|(_, part)| *part);
@@ -173,7 +173,7 @@ impl Parts {
         parts.into_iter().for_each(|part| self.list(part));
     }
 
-    /// Takes a part out of the orders; `open`: its cores that were counted as open.
+    /// Removes a node share from the indexes. `open` is the number of its cores that were counted as available.
     fn unlist(&mut self, number: u32, open: u32) {
         self.room.remove(number);
         if self.open.remove(&number) {
@@ -181,7 +181,7 @@ impl Parts {
         }
     }
 
-    /// Puts a part into the orders, if it takes one more rank.
+    /// Adds a node share to the indexes, if it can take another rank.
     fn list(&mut self, number: u32) {
         let Some(part) = self.all.get(&number) else { return };
         self.room.remove(number);
@@ -199,8 +199,8 @@ impl Parts {
         }
     }
 
-    /// Updates the orders after a part has changed. `open`: its open cores before; `ranks`: how many more
-    /// ranks it has.
+    /// Updates the indexes after a node share has changed. `open` is its previous number of available cores, and
+    /// `ranks` the change in its rank count.
     fn on_changed(&mut self, number: u32, open: u32, ranks: i32) {
         self.unlist(number, open);
         let Some(part) = self.all.get_mut(&number) else { return };
@@ -218,7 +218,7 @@ impl Parts {
         }
     }
 
-    /// Cores and memory for a rank, if a part has them.
+    /// Allocates cores and memory for a rank, if any node share has them.
     pub fn take(
         &mut self,
         rank: u32,
@@ -231,7 +231,7 @@ impl Parts {
             |part: u32| barred.is_some_and(|barred| barred.part == part && barred.domain.is_none());
         let mut tried: Vec<u32> = Vec::new();
         let mut lack = Lack::Cores;
-        // The first part nearly always has room, unless its free cores and memory are in different domains.
+        // The first share nearly always fits, unless its free cores and memory are in different domains.
         for most in [1 + usize::from(barred.is_some()), TRIES_MAX] {
             let found: Vec<u32> = match entry {
                 Some(entry) => self.room.with_entry(entry).take(most).collect(),
@@ -255,7 +255,7 @@ impl Parts {
         if entry.is_some() || need.mem_bytes == 0 || !self.room.has_cores(cores) {
             return Err(lack);
         }
-        // More memory than any one domain has left may come from several, in parts where much is free.
+        // A request larger than any one domain's free memory may span several domains, in the emptiest shares.
         let emptiest: Vec<u32> = self.room.emptiest(if tried.is_empty() { SPILLS_MAX } else { 0 }).collect();
         for part in emptiest.into_iter().filter(|part| !is_barred(*part)) {
             if self.all.get(&part).is_some_and(|part| part.pool.memory_left_bytes() >= need.mem_bytes)
@@ -267,7 +267,7 @@ impl Parts {
         Err(Lack::Memory)
     }
 
-    /// The same in one part.
+    /// Allocates cores and memory for a rank in this node share.
     pub fn take_in(
         &mut self,
         number: u32,
@@ -301,7 +301,7 @@ impl Parts {
         Some(Placement { part: number, node, ..placement })
     }
 
-    /// Frees what was taken; does nothing if the part is gone.
+    /// Frees a placement. Does nothing if its node share is gone.
     pub fn give_back(&mut self, placement: &Placement) {
         if let Some(part) = self.all.get_mut(&placement.part) {
             let open = part.pool.open();
@@ -310,13 +310,13 @@ impl Parts {
         }
     }
 
-    /// Releases all free cores, and parts that have no others; returns the parts' numbers, and indices into
-    /// their topologies' cores. `idle`: only of parts where nothing runs.
+    /// Releases all free cores, and drops node shares left without cores. Returns each share's number and its released
+    /// core indices. `idle` restricts this to shares where nothing runs.
     pub fn release(&mut self, idle: bool, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
         self.release_of(kept, |_, part| !idle || part.ranks == 0)
     }
 
-    /// The same on nodes that are closed to new work.
+    /// Releases the free cores of retired node shares and of nodes that are closed to new work.
     pub fn release_withdrawn(&mut self, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
         if self.withdrawn.is_empty() && self.open.first().is_none_or(|first| !self.is_retired(*first)) {
             return Vec::new();
@@ -356,7 +356,7 @@ impl Parts {
         is_round.then(|| self.ring[rank as usize % self.ring.len()])
     }
 
-    /// The parts that may be reserved for a subtask, those with the most free cores first.
+    /// The node shares that may be reserved for a subtask, those with the most free cores first.
     pub fn homes(&self, most: usize) -> impl Iterator<Item = u32> {
         self.room.emptiest(most).chain(self.all.keys().copied().filter(|part| !self.is_retired(*part)))
     }

@@ -1,13 +1,13 @@
-//! The queue of ready subtasks, by their places in the order. It has classes, so that behind a waiting
-//! subtask only a few of each class are examined.
+//! The queue of ready subtasks, by position in the start order. It is divided into resource classes, so that only a few
+//! subtasks of each class are examined behind a waiting one.
 
 use std::collections::BTreeSet;
 
-/// Places in the order, lowest first.
+/// Subtasks as positions in the start order, lowest first.
 #[derive(Clone, Debug)]
 pub struct Ready {
     all: BTreeSet<u32>,
-    /// The same by classes, where there is more than one.
+    /// The positions by resource class, if there is more than one class.
     classes: Vec<BTreeSet<u32>>,
 }
 
@@ -17,7 +17,8 @@ impl Ready {
         Self { all: BTreeSet::new(), classes }
     }
 
-    /// Adds a place; `class` is what [`super::Seats::class`] says of its subtask. `false` when it was there already.
+    /// Enqueues the subtask at this position of the start order, under its [`super::SlotAllocator::resource_class`].
+    /// Returns `false` if it was already queued.
     pub fn insert(&mut self, place: u32, class: u32) -> bool {
         if let Some(class) = self.classes.get_mut(class as usize) {
             class.insert(place);
@@ -25,8 +26,7 @@ impl Ready {
         self.all.insert(place)
     }
 
-    /// Adds all of these places at once, which is faster and smaller than one by one. The queue must be
-    /// empty.
+    /// Enqueues all these positions at once, which is faster and more compact than one by one. The queue must be empty.
     pub fn fill(&mut self, places: &[u32], class_of: impl Fn(u32) -> u32) {
         self.all = places.iter().copied().collect();
         let mut by_class = vec![Vec::new(); self.classes.len()];
@@ -38,7 +38,7 @@ impl Ready {
         self.classes = by_class.into_iter().map(BTreeSet::from_iter).collect();
     }
 
-    /// Takes a place out; `false` when it was not there.
+    /// Dequeues a position. Returns `false` if it was not queued.
     pub fn remove(&mut self, place: u32, class: u32) -> bool {
         if let Some(class) = self.classes.get_mut(class as usize) {
             class.remove(&place);
@@ -51,13 +51,12 @@ impl Ready {
         self.all.first().copied()
     }
 
-    /// The first place of a class.
+    /// The first position in a resource class.
     #[must_use]
     pub fn first_of(&self, class: u32) -> Option<u32> {
         self.classes.get(class as usize).unwrap_or(&self.all).first().copied()
     }
 
-    /// How many classes there are.
     #[must_use]
     pub fn classes(&self) -> u32 {
         self.classes.len().max(1) as u32
@@ -73,7 +72,7 @@ impl Ready {
         self.all.is_empty()
     }
 
-    /// The first `each` places of every class, lowest first.
+    /// The first `each` positions of every class, lowest first.
     #[must_use]
     pub fn heads(&self, each: usize) -> Vec<u32> {
         let classes: &[BTreeSet<u32>] =

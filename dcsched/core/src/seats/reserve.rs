@@ -1,6 +1,5 @@
-//! The reservation for the first waiting subtask: a domain, if it waits for memory, with what has started
-//! there since; or, where parts come and go, a whole part, if it waits for cores or for more than a single
-//! domain has.
+//! The reservation for the first waiting subtask. If it waits for memory, a NUMA domain is reserved and later starts
+//! there are tracked. On a cluster, a whole node share is reserved if it waits for cores or needs more than one domain.
 
 use super::{Barred, Seat, Seats, Work};
 use crate::job::Need;
@@ -8,18 +7,18 @@ use crate::place::{Lack, Placement};
 use dc_model::SubtaskId;
 use std::collections::BTreeMap;
 
-/// A reservation, and what overtaking subtasks use of it.
+/// Capacity reserved for the first waiting subtask, and what overtaking subtasks use beside it.
 #[derive(Clone, Debug)]
 pub(super) struct Reserved {
     pub subtask: SubtaskId,
     pub part: u32,
-    /// `None`: the whole part.
+    /// The reserved NUMA domain; `None` reserves the whole node share.
     domain: Option<u32>,
-    /// What overtaking subtasks may use in the domain at a time: memory in bytes, and cores.
+    /// Memory in bytes, and cores, that overtaking subtasks may use in the domain at a time.
     room: (u64, u32),
-    /// Memory that they may use in the whole part, in bytes.
+    /// Memory that overtaking subtasks may use in the whole node share, in bytes.
     part_room: u64,
-    /// What each of them uses, by its ticket: memory and cores in the domain, memory in the part.
+    /// Each overtaking subtask's use, by placement serial: memory and cores in the domain, and memory in the share.
     overtook: BTreeMap<u64, (u64, u32, u64)>,
 }
 
@@ -33,11 +32,11 @@ impl Reserved {
     }
 }
 
-/// Parts with the most free cores that are examined for a reservation, before all others.
+/// How many of the emptiest node shares are examined first for a reservation.
 const LOOK_MAX: usize = 64;
 
 impl Seats {
-    /// Reserves a domain or a part for the first waiting subtask; `false`: nothing may overtake it.
+    /// Reserves a domain or node share for the first waiting subtask. Returns `false` if nothing may overtake it.
     pub(super) fn maybe_reserve(&mut self, place: u32, lack: Lack, work: Work<'_>) -> bool {
         let (subtask, need) = work.at(place);
         if self.reserved.as_ref().is_some_and(|reserved| reserved.subtask == subtask) {
@@ -73,12 +72,12 @@ impl Seats {
         true
     }
 
-    /// The reservation of a domain in this part that could meet the need alone.
+    /// Reserves a NUMA domain of this node share that could meet the need alone.
     fn domain_of(&self, part: u32, subtask: SubtaskId, need: Need) -> Option<Reserved> {
         let pool = &self.parts.get(part)?.pool;
         let domain = pool.home(need)?;
         let (mem_bytes, cores) = pool.capacity(domain);
-        // Where ranks share cores, free places are not free cores: nothing starts in the domain then.
+        // If ranks share cores, free capacity does not mean free cores, so nothing may start in the domain.
         let cores = if self.ranks_per_core > 1 { 0 } else { cores - need.cores.max(1) };
         Some(Reserved {
             subtask,
@@ -90,12 +89,12 @@ impl Seats {
         })
     }
 
-    /// Seats an overtaking subtask if it leaves room for the waiting one: in its best place, or else in
-    /// another domain or part.
+    /// Places an overtaking subtask if it leaves room for the waiting one: in its best location, or else in another
+    /// domain or node share.
     pub(super) fn try_beside(&mut self, place: u32, work: Work<'_>) -> Result<Seat, Lack> {
         let Some((part, domain)) = self.reserved.as_ref().map(|reserved| (reserved.part, reserved.domain))
         else {
-            // No part can hold the waiting subtask, whatever this one does.
+            // No node share can hold the waiting subtask, whatever this one does.
             return self.try_place(place, work, None);
         };
         let elsewhere = Some(Barred { part, domain });
@@ -107,7 +106,7 @@ impl Seats {
         for barred in [None, elsewhere] {
             let seat = match self.try_place(place, work, barred) {
                 Ok(seat) => seat,
-                // What is lacking everywhere is lacking without that domain too.
+                // If nothing fits anywhere, excluding a domain cannot help.
                 Err(lack) if is_single => return Err(lack),
                 Err(lack) => {
                     last = lack;
@@ -123,7 +122,7 @@ impl Seats {
         Err(last)
     }
 
-    /// Whether an overtaking subtask may use this placement. If so that is recorded.
+    /// Whether an overtaking subtask may use this placement. If so, its use is recorded.
     fn leaves_room(&mut self, placement: &Placement) -> bool {
         let Some(reserved) = self.reserved.as_mut().filter(|reserved| reserved.part == placement.part) else {
             return true;

@@ -1,12 +1,12 @@
-//! The parts that take one more rank, ordered so that the best is found without examining all.
+//! Indexes the node shares that can take another rank, so that the best is found without examining all.
 
 use super::part::Part;
 use crate::place::Distribution;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A part's position in the order in which parts are used. By cost: the fewest running cells for each core
-/// and its speed, then the fastest. In blocks: the lowest number. Cyclic: by node.
+/// A node share's sort key. By cost: fewest running cells per core weighted by speed, then the fastest. Block: the
+/// lowest number. Cyclic: by node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Turn {
     load: u128,
@@ -14,26 +14,26 @@ struct Turn {
     node: u32,
     part: u32,
     open: u32,
-    /// The most memory that one of its domains has left.
+    /// The largest free memory of any of the share's domains.
     left_bytes: u64,
 }
 
-/// How much room a part has. Without memory: the number of open cores; with memory: how many binary digits
-/// that number has, and the class of the memory left.
+/// A node share's capacity class. Without memory requests: its number of available cores. With them: the bit length of
+/// that number, and the class of its free memory.
 type Bucket = (u32, u32);
 
-/// Parts of a bucket that are examined for one with enough room.
+/// The most node shares examined in each bucket.
 const LOOK_MAX: usize = 16;
 
-/// The parts that take one more rank.
+/// An index of the node shares that can take another rank.
 #[derive(Clone, Debug)]
 pub(super) struct Room {
     distribution: Distribution,
-    /// Whether anything asks for memory.
+    /// Whether any subtask requests memory.
     has_memory: bool,
     buckets: BTreeMap<Bucket, BTreeSet<Turn>>,
     turns: BTreeMap<u32, (Bucket, Turn)>,
-    /// By entry of the CPU map: the parts where all of its CPUs are free.
+    /// For each CPU map entry, the node shares where all its CPUs are free.
     entries: Vec<BTreeSet<u32>>,
 }
 
@@ -65,7 +65,7 @@ impl Room {
         self.turns.is_empty()
     }
 
-    /// Takes a part out of all orders.
+    /// Removes a node share from the index.
     pub fn remove(&mut self, number: u32) {
         if let Some((bucket, turn)) = self.turns.remove(&number)
             && let Some(turns) = self.buckets.get_mut(&bucket)
@@ -80,7 +80,7 @@ impl Room {
         });
     }
 
-    /// Puts a part where it now belongs.
+    /// Indexes a node share by its current capacity.
     pub fn insert(&mut self, number: u32, part: &Part) {
         let (load, speed) = match self.distribution {
             Distribution::Cost => (part.load(), part.speed_permille),
@@ -100,8 +100,8 @@ impl Room {
         }
     }
 
-    /// At most `most` parts with this many open cores and a domain with this much memory left; the best
-    /// first. Only the first parts of each bucket are examined. `from`: go round the nodes from this one on.
+    /// Returns at most `most` node shares with this many available cores and a domain with this much free memory, best
+    /// first. Only the first shares of each bucket are examined. `from` is the node at which to start a round-robin.
     pub fn best(&self, cores: u32, mem_bytes: u64, from: Option<u32>, most: usize) -> Vec<u32> {
         let (least, memory) = self.bucket(cores, mem_bytes);
         let fits = |turn: &&Turn| turn.open >= cores && turn.left_bytes >= mem_bytes;
@@ -132,19 +132,19 @@ impl Room {
         found.into_iter().take(most).map(|(_, turn)| turn.part).collect()
     }
 
-    /// Whether a part has this many open cores, whatever its memory.
+    /// Whether any node share has this many available cores, regardless of memory.
     pub fn has_cores(&self, cores: u32) -> bool {
         let has = |turn: &Turn| turn.open >= cores;
         let (least, _) = self.bucket(cores, 0);
         self.buckets.range((least, 0)..).any(|(_, turns)| turns.iter().take(LOOK_MAX).any(has))
     }
 
-    /// At most `most` parts, those with the most open cores.
+    /// At most `most` node shares, those with the most available cores first.
     pub fn emptiest(&self, most: usize) -> impl Iterator<Item = u32> {
         self.buckets.values().rev().flatten().take(most).map(|turn| turn.part)
     }
 
-    /// The parts where an entry of the map is free, the lowest first.
+    /// The node shares where a CPU map entry is free, lowest first.
     pub fn with_entry(&self, entry: usize) -> impl Iterator<Item = u32> {
         self.entries.get(entry).into_iter().flatten().copied()
     }

@@ -1,4 +1,4 @@
-//! Order, overtaking behind a subtask that waits for memory, lanes with CPUs of their own, orders of domains.
+//! Tests of the slot allocator: start order, overtaking a subtask that waits for memory, CPU maps, and domain order.
 
 use super::*;
 use crate::cost::order;
@@ -18,7 +18,7 @@ fn spec(needs: &[Need], ranks: u32) -> JobSpec {
     JobSpec { topology, ..JobSpec::plain(needs.to_vec(), ranks) }
 }
 
-/// Seats and all subtasks, ready from the start.
+/// A slot allocator with all subtasks ready from the start.
 struct Stage {
     spec: JobSpec,
     order: Vec<SubtaskId>,
@@ -39,7 +39,7 @@ impl Stage {
         Self { spec, order, ready, seats, running: BTreeMap::new() }
     }
 
-    /// Starts all that can be; `subtask@cpus` each.
+    /// Starts every subtask that fits. Returns `subtask@cpus` for each.
     fn start(&mut self) -> Vec<String> {
         let mut started = Vec::new();
         let work = Work { order: &self.order, needs: &self.spec.needs };
@@ -118,13 +118,13 @@ fn fixed(cpus: &[&str]) -> Bind {
 #[test]
 fn a_lane_keeps_its_entry() {
     let needs = [need(9, 1, 0), need(8, 1, 0), need(7, 1, 0), need(6, 1, 0)];
-    // As many lanes as subtasks: lane r has entry r mod 2, and those of one entry take turns.
+    // As many ranks as subtasks: rank r has entry r mod 2, and ranks of one entry take turns.
     let own = spec(&needs, 4).with(|options| options.bind = Some(fixed(&["3", "0,1"])));
     let mut stage = Stage::new(own);
     assert_eq!(stage.start(), ["0@3", "1@0,1"]);
     assert_eq!(stage.end(1), ["3@0,1"], "2 waits for CPU 3");
     assert_eq!(stage.end(0), ["2@3"]);
-    // Fewer lanes: the lowest free one with free CPUs.
+    // Fewer ranks: each subtask gets the lowest free rank whose CPUs are free.
     let pulled = spec(&needs, 3).with(|options| options.bind = Some(fixed(&["3", "0,1"])));
     let mut stage = Stage::new(pulled);
     assert_eq!(stage.start(), ["0@3", "1@0,1"]);
@@ -190,7 +190,7 @@ fn ranks_fill_domains_or_go_round_them() {
     assert_eq!(seen(Distribution::Cyclic, &pairs, 1, 4), "0,1 4,5 2,3 6,7");
     let many = vec![need(1, 1, 0); 16];
     assert_eq!(seen(Distribution::Block, &many, 2, 16), "0 1 0 1 2 3 2 3 4 5 4 5 6 7 6 7");
-    // Three cores are in no domain: the lowest that are free.
+    // No domain has three cores, so the lowest free ones are used.
     assert_eq!(seen(Distribution::Block, &[need(1, 3, 0)], 1, 1), "0-2");
 }
 
@@ -228,8 +228,8 @@ fn a_step_looks_at_a_few() {
 }
 
 proptest! {
-    /// Any job ends, no core is given twice, no domain gives more than it has, and a subtask that waits for
-    /// memory starts at the latest when all have ended that ran when it began to wait.
+    /// Every job ends, no core is allocated twice, and no domain is overcommitted. A subtask that waits for memory
+    /// starts at the latest when all that ran when it began to wait have ended.
     #[test]
     fn every_job_ends(
         needs in prop::collection::vec((1u64..50, 1u32..4, prop::sample::select(vec![0u64, 0, 5, 20, 60, 100, 150])), 1..30),

@@ -1,4 +1,4 @@
-//! Simulated nodes with cores and processes, for the tests of parts: they check that no core is used twice.
+//! Simulated nodes with cores and processes, for the tests of node shares. They check that no core is used twice.
 
 use dc_model::{Attempt, Core, CpuSet, NumaDomain, Outcome, Rank, SubtaskId, Topology};
 use dcsched_core::job::{Event, PartSpec};
@@ -36,7 +36,7 @@ impl Random {
     }
 }
 
-/// A process, or one that waits for another's end.
+/// A simulated process, running or prelaunched behind another.
 #[derive(Clone, Debug)]
 pub struct Process {
     pub subtask: SubtaskId,
@@ -44,7 +44,7 @@ pub struct Process {
     rank: Rank,
     node: u32,
     part: u32,
-    /// Indices into the part's cores, and then into the node's.
+    /// Indices into the node share's cores until the launch, then into the node's.
     cores: Vec<u32>,
     mem_bytes: u64,
     after: Option<(SubtaskId, Attempt)>,
@@ -126,7 +126,7 @@ impl Nodes {
         } else {
             let taken = |core: &u32| here().any(|other| other.cores.contains(core));
             assert!(!process.cores.iter().any(taken), "a core is had twice");
-            // A follower will get its forerunner's memory.
+            // A prelaunched process will get its predecessor's memory.
             let used: u64 = here().filter(|other| other.after.is_none()).map(|other| other.mem_bytes).sum();
             let most = u64::from(self.cores[&process.node].div_ceil(2)) * DOMAIN_BYTES;
             assert!(used + process.mem_bytes <= most, "too little memory");
@@ -140,12 +140,12 @@ impl Nodes {
         self.processes.push(process);
     }
 
-    /// `false` when it does not run.
+    /// Ends a process. Returns `false` if it is not running.
     pub fn end(&mut self, subtask: SubtaskId, attempt: Attempt, outcome: Outcome, stopped: bool) -> bool {
         let is_it = |process: &Process| (process.subtask, process.attempt) == (subtask, attempt);
         let Some(at) = self.processes.iter().position(is_it) else { return false };
         let gone = self.processes.remove(at);
-        // Its follower runs now, or waits for the attempt that this one waited for.
+        // A successor runs now, or waits for the attempt that this one waited for.
         for process in self.processes.iter_mut().filter(|process| process.after == Some((subtask, attempt))) {
             process.after = gone.after;
         }
@@ -234,10 +234,10 @@ impl Nodes {
         PartSpec { part, node, topology, memory_max_bytes, speed_permille, ranks_max, devices: Vec::new() }
     }
 
-    /// Some free cores, no fewer than a piece.
+    /// Offers a random number of the node's free cores, at least `piece`.
     pub fn offer(&mut self, random: &mut Random, node: u32, piece: u32) -> Option<PartSpec> {
         let mut free = self.free_cores(node);
-        // Memory goes by cores: with two pieces at least one subtask always has enough.
+        // Memory is proportional to cores, and two cores have enough for any subtask.
         let least = u64::from(piece).max(2).min(u64::from(self.cores[&node]));
         if (free.len() as u64) < least {
             return None;
@@ -253,7 +253,7 @@ impl Nodes {
         all.saturating_sub(here.map(|part| part.mem_bytes).sum())
     }
 
-    /// Kills all that a node runs; returns the parts that were there.
+    /// Kills everything on a node. Returns the node shares that were there.
     pub fn kill(&mut self, node: u32) -> Vec<u32> {
         self.processes.retain(|process| process.node != node);
         self.ended.retain(|ended| ended.node != node);
@@ -267,7 +267,7 @@ impl Nodes {
         self.parts.clear();
     }
 
-    /// A part of what it runs, and perhaps more, and what runs there.
+    /// A reconnecting node's report: a node share that covers at least its running attempts, and those attempts.
     pub fn tell(&mut self, random: &mut Random, node: u32) -> (Option<PartSpec>, Vec<Event>) {
         let here: Vec<Process> =
             self.processes.iter().filter(|process| process.node == node).cloned().collect();

@@ -1,5 +1,5 @@
-//! The schedulers that dc's order is compared with: first come, first served, and EASY backfilling, in which
-//! a job may pass the first one if by the users' time limits it does not delay it.
+//! The baseline schedulers that dc is compared with: first come, first served, and EASY backfilling, in which a job may
+//! pass the first one if, by the users' time limits, it does not delay it.
 
 use super::swf::Trace;
 use std::collections::{BTreeSet, VecDeque};

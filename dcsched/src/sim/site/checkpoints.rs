@@ -7,27 +7,27 @@ use dc_model::{Attempt, JobUuid, Outcome, SubtaskId, Tick};
 use dcsched_core::cluster::Event;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a kernel saves; by default not at all.
+/// How a simulated kernel checkpoints; by default not at all.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Saving {
-    /// Interval of its own checkpoints, whose time is a part of its run time.
+    /// The interval of periodic checkpoints, whose time is part of the run time.
     pub every_ns: Option<u64>,
-    /// The time of a checkpoint on request; `None`: it ignores requests.
+    /// The time to write a requested checkpoint; `None` if the kernel ignores requests.
     pub asked_ns: Option<u64>,
     pub restore_ns: u64,
-    /// The scheduler learns nothing of its checkpoints.
+    /// The scheduler is not informed of the checkpoints.
     pub is_hidden: bool,
-    /// Only SIGKILL ends it.
+    /// Only SIGKILL ends the kernel.
     pub is_stubborn: bool,
 }
 
 /// The work of an attempt, in ns of computing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
-    /// When it began to compute, plus the time of the checkpoints that were asked for.
+    /// When the attempt started computing, plus the time spent on requested checkpoints.
     from: Tick,
     left_ns: u64,
-    /// The work in its newest checkpoint.
+    /// The work saved in the attempt's newest checkpoint.
     saved_ns: u64,
     checkpoints: u32,
 }
@@ -36,7 +36,7 @@ pub(super) struct Progress {
 enum Next {
     Began,
     Periodic,
-    /// The answer to a request; with a checkpoint or not.
+    /// The answer to a checkpoint request, and whether a checkpoint was written.
     Answer(bool),
 }
 
@@ -48,7 +48,7 @@ pub struct Kernels {
     /// Work that earlier attempts have saved.
     kept_ns: BTreeMap<(JobUuid, SubtaskId), u64>,
     next: BTreeSet<(Tick, Which, Next)>,
-    /// By job: the run time of its attempts that did not advance them.
+    /// For each job, the run time of its attempts that did not advance it.
     pub lost_ns: BTreeMap<JobUuid, u64>,
 }
 
@@ -65,7 +65,7 @@ impl Kernels {
         self.next.first().map(|(at, ..)| *at)
     }
 
-    /// Gives the time that the attempt takes, if nothing interrupts it.
+    /// Starts an attempt, and returns the time it takes if nothing interrupts it.
     pub(super) fn launch(&mut self, now: Tick, which: Which, takes_ns: u64) -> (u64, Progress) {
         let (saving, kept_ns) = (self.saving.get(&which.0), self.kept_ns.get(&(which.0, which.1)));
         let restore_ns = saving.zip(kept_ns).map_or(0, |(saving, _)| saving.restore_ns);
@@ -88,7 +88,7 @@ impl Kernels {
 }
 
 impl Site {
-    /// A kernel that answers computes nothing while it writes.
+    /// Handles a checkpoint request. A kernel that answers computes nothing while it writes.
     pub(super) fn on_save(&mut self, job: JobUuid, subtask: SubtaskId) {
         let Some((end, mut running)) = self.take_running(job, subtask) else { return };
         let computes = running.progress.from <= self.now;
@@ -106,7 +106,7 @@ impl Site {
         );
     }
 
-    /// Lets a kernel do what is due; gives its node's message about that.
+    /// Performs the next due kernel event. Returns the node's message about it.
     pub(super) fn next_checkpoint(&mut self) -> Option<Event> {
         self.kernels.due().filter(|due| *due <= self.now)?;
         let (_, which @ (job, subtask, attempt), next) = self.kernels.next.pop_first()?;

@@ -1,5 +1,5 @@
-//! A site without faults, in virtual time: the real core, nodes that run what they are told, and a disk that
-//! syncs at once. It shows the order of jobs: in transcripts, in replays of workloads, and in benchmarks.
+//! Simulates a fault-free site in virtual time: the real cluster core, obedient nodes, and a disk that syncs at once.
+//! Used to study scheduling order in transcripts, workload replays and benchmarks.
 
 mod baseline;
 mod checkpoints;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub const SECOND: u64 = 1_000_000_000;
 
-/// A job's subtasks, all alike.
+/// A simulated job's subtasks, all alike.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
     pub subtasks: u32,
@@ -37,9 +37,9 @@ pub struct Work {
     /// The true time of a subtask, which the core does not see.
     pub takes_ns: u64,
     pub fails: bool,
-    /// Not in the job record.
+    /// How the kernel checkpoints. Not in the job record.
     pub saving: Saving,
-    /// Each attempt ends so at once. Not in the job record.
+    /// If set, each attempt ends at once with this outcome. Not in the job record.
     pub mistake: Option<Outcome>,
 }
 
@@ -63,7 +63,7 @@ impl Work {
         }
     }
 
-    /// Stands in for a job record.
+    /// Encodes the workload as a stand-in for a job record.
     fn encode(self) -> Vec<u8> {
         let mut w = Writer::new();
         [self.subtasks, self.cores].into_iter().for_each(|value| w.u32(value));
@@ -132,7 +132,7 @@ pub enum Seen {
     Launched(JobId, NodeId),
     Ended(JobId, u8),
     Asked(JobId),
-    /// The job, and the one that it is stopped for.
+    /// The preempted job, and the job that it is stopped for.
     Preempted(JobId, JobId),
 }
 
@@ -150,13 +150,13 @@ pub struct Site {
     pub core: Cluster,
     pub now: Tick,
     pub seen: Vec<(Tick, Seen)>,
-    /// All records, if the caller sets it before the first.
+    /// All records, if the caller sets this to `Some` before the first.
     pub journal: Option<Vec<ClusterRecord>>,
-    /// By the time of their end.
+    /// Running attempts, sorted by end time.
     running: BTreeMap<(Tick, JobUuid, SubtaskId), Running>,
     pub kernels: checkpoints::Kernels,
     mistakes: BTreeMap<JobUuid, Outcome>,
-    /// Reports of starts that the core has yet to get. Only preemption needs them.
+    /// Start reports not yet delivered to the core. Only preemption needs them.
     starts: VecDeque<Event>,
     submissions: u64,
     refusal: String,
@@ -210,7 +210,7 @@ impl Site {
         }
     }
 
-    /// A power cut: the core is rebuilt from the journal, by way of a snapshot, and all nodes are gone.
+    /// Simulates a power cut: rebuilds the core from the journal, through a snapshot, with all nodes gone. Returns
     /// `None` if that fails.
     pub fn restart(&mut self, rules: Event) -> Option<()> {
         let mut replayed = Cluster::new(config()).with_specs(spec_of);
@@ -224,7 +224,7 @@ impl Site {
         Some(())
     }
 
-    /// Gives the job's number, or the refusal.
+    /// Submits a job. Returns its number, or the reason for refusal.
     pub fn submit(&mut self, uid: u32, wants: Wants, work: Work) -> Result<JobId, String> {
         self.submissions += 1;
         let key = u128::from(self.submissions).to_be_bytes();
@@ -297,7 +297,7 @@ impl Site {
         self.seen.push((self.now, Seen::Launched(job, node)));
     }
 
-    /// Removes a running attempt; gives the time of its end too.
+    /// Removes a running attempt, and returns it with its end time.
     fn take_running(&mut self, job: JobUuid, subtask: SubtaskId) -> Option<(Tick, Running)> {
         let key = *self.running.keys().find(|key| (key.1, key.2) == (job, subtask))?;
         Some((key.0, self.running.remove(&key)?))

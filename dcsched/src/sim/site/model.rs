@@ -12,7 +12,7 @@ const LOAD_PERCENT: u64 = 85;
 /// The time limits that users choose from, in minutes.
 const LIMITS: [u64; 9] = [15, 30, 60, 120, 240, 480, 720, 1440, 2880];
 
-/// A program's processors, usual time and time limit.
+/// Draws a program's processor count, typical run time and time limit.
 fn program(random: &mut Random, processors: u32) -> (u64, u64, u64) {
     let bits = u64::from(processors.max(1).ilog2());
     let width = 1 << random.between(0, bits).min(random.between(0, bits));
@@ -32,7 +32,7 @@ pub fn month(seed: u64, processors: u32) -> String {
     let mut left = u64::from(processors) * DAYS * 24 * HOUR * LOAD_PERCENT / 100;
     let (mut jobs, mut session) = (Vec::new(), 0);
     while left > 0 || session < USERS {
-        // One job of each user, then sessions, most of them of a few users.
+        // First one job of each user, then sessions, most of them from a few users.
         let (user, count) = match session {
             ..USERS => (session, 1),
             _ => (random.below(USERS).pow(3) / USERS.pow(2), random.between(1, 5)),

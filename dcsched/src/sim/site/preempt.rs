@@ -1,5 +1,5 @@
-//! The cost of preemption: a trace is replayed through the real core with an urgent queue, once for each way in
-//! which victims can go on. dcsched(8) states the assumptions.
+//! Measures the cost of preemption: replays a trace through the real core with an urgent queue, once for each way in
+//! which victims can resume. dcsched(8) states the assumptions.
 
 use super::replay::replay;
 use super::swf::{Trace, Traced};
@@ -8,21 +8,21 @@ use dcsched_core::cluster::{Policy, Queue};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Victims {
-    /// They are killed, and begin anew.
+    /// Victims are killed and start again from the beginning.
     FromStart,
-    /// They are killed, and go on from their last periodic checkpoint, of which the scheduler knows nothing.
+    /// Victims are killed and resume from their last periodic checkpoint, of which the scheduler knows nothing.
     FromLastCheckpoint,
     AskedToSave,
 }
 
-/// Times are in seconds.
+/// The assumptions of a preemption replay. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Assumed {
     pub urgent_percent: u64,
-    /// Of the programs.
+    /// The percentage of programs that checkpoint.
     pub saving_percent: u64,
     pub checkpoint_every: u64,
-    /// To write a checkpoint, and as much to read it.
+    /// The time to write a checkpoint, and also to read it.
     pub checkpoint_time: u64,
 }
 
@@ -30,7 +30,7 @@ pub struct Assumed {
 pub struct Losses {
     pub preemptions: usize,
     pub core_hours: f64,
-    /// The mean, in seconds.
+    /// The mean wait of urgent jobs, in seconds.
     pub urgent_wait: f64,
 }
 
@@ -55,7 +55,7 @@ pub fn losses(trace: &Trace, victims: Victims, assumed: Assumed, policy: &Policy
     let is_urgent = |at: usize| is_among(at as u64 + 1, urgent_percent);
     let adjust = |at: usize, job: &Traced, wants: &mut dc_model::cluster::Wants| {
         wants.ticket.queue = if is_urgent(at) { "urgent" } else { "main" }.to_owned();
-        // No job is to run out of time because it saved.
+        // Extend the limit, so that no job times out because it checkpointed.
         let limit =
             wants.holds.as_mut().and_then(|holds| std::sync::Arc::make_mut(holds).time_limit_ns.as_mut());
         limit.into_iter().for_each(|ns| *ns += 4 * restore_ns);

@@ -21,7 +21,7 @@ pub enum Scheduler {
     Dc,
 }
 
-/// Waits are in seconds.
+/// Summary statistics of a replay. Waits are in seconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Figures {
     pub mean_wait: f64,
@@ -44,7 +44,7 @@ impl Figures {
     }
 }
 
-/// The start of each job, in seconds. Of `policy` only the keys of `[priority]` count.
+/// Returns the start time of each job, in seconds. Only the `[priority]` keys of `policy` are used.
 pub fn starts(trace: &Trace, scheduler: Scheduler, policy: &Policy) -> Result<Vec<u64>, String> {
     match scheduler {
         Scheduler::Fcfs | Scheduler::Easy => Ok(baseline::starts(trace, scheduler == Scheduler::Easy)),
@@ -59,9 +59,9 @@ fn gcd(a: u32, b: u32) -> u32 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Each job is a batch script on whole nodes. A node stands for as many processors as divide all sizes, so
-/// that the same jobs fit together as in the other schedulers. `adjust` gets each job's index, may change its request,
-/// and says how it saves. Gives the site at the end, and the first starts.
+/// Replays each job as a batch script on whole nodes. A node stands for the greatest common divisor of all processor
+/// counts, so that the same jobs fit together as in the baselines. `adjust` gets each job's index, may change its
+/// request, and returns how it checkpoints. Returns the final site and each job's first start.
 pub(super) fn replay(
     trace: &Trace,
     learns: bool,

@@ -4,12 +4,12 @@
 /// The longest time in a trace, in seconds: about 60 years.
 const VALUE_MAX: f64 = 2e9;
 
-/// A job; times are in seconds.
+/// A job of a workload trace. Times are in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Traced {
     pub submitted: u64,
     pub takes: u64,
-    /// The time limit that its user gave; at least `takes`.
+    /// The user's time limit; at least `run_time`.
     pub guess: u64,
     pub processors: u32,
     pub user: u32,
@@ -22,11 +22,11 @@ pub struct Trace {
     pub processors: u32,
     /// In the order of submission, the first at time 0.
     pub jobs: Vec<Traced>,
-    /// Lines of jobs that never ran, and of parts of jobs.
+    /// The number of skipped lines: jobs that never ran, and parts of jobs.
     pub skipped: usize,
 }
 
-/// An error names the line.
+/// Parses a trace. An error names the line.
 pub fn parse(text: &str) -> Result<Trace, String> {
     let (mut trace, mut nodes) = (Trace::default(), 0);
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
